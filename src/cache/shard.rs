@@ -257,6 +257,11 @@ impl Shard {
         self.entries.show(tour, at_once, is_meant, look)
     }
 
+    /// The number of entries.
+    pub(super) fn len(&self) -> usize {
+        self.entries.len()
+    }
+
     /// Adds this shard's share to `stats`.
     pub(super) fn add_to(&self, stats: &mut Stats) {
         stats.bytes += self.bytes;

@@ -23,6 +23,9 @@ const WALKED_AT_ONCE: usize = 128;
 /// cost of a look at the entry.
 const PASSED_AT_ONCE: usize = 4_096;
 
+/// A batch ends once it has this many bytes, which limits the burst above `transfer.max_rate`.
+const BATCH_BYTES: u64 = 64 << 10;
+
 /// Some of the partitions.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PartitionSet(Box<[u64; PARTITIONS / 64]>);
@@ -181,6 +184,8 @@ pub struct Walk {
     left: usize,
     /// Whether all of it only fills room that nobody needs.
     is_spare: bool,
+    /// Work done so far, in slots scanned. An inspected entry counts as `PASSED_AT_ONCE / WALKED_AT_ONCE` slots.
+    work: usize,
 }
 
 impl Walk {
@@ -193,6 +198,7 @@ impl Walk {
             next: 0,
             left: SHARDS,
             is_spare: false,
+            work: 0,
         }
     }
 
@@ -291,6 +297,24 @@ impl Cache {
         }
     }
 
+    /// Repeats [`walk`](Self::walk) until it has done the work of one step in a full shard, the walk ends, or `feed` is
+    /// full. Returns the bytes of keys and values offered.
+    ///
+    /// A caller that pauses after each batch therefore pauses in proportion to the work, not to the number of shards.
+    pub(crate) fn walk_batch(
+        &self,
+        walk: &mut Walk,
+        feed: &Feed,
+        now: Millis,
+        is_meant: impl Fn(&Entry) -> bool,
+    ) -> u64 {
+        let (mut bytes, limit) = (0, walk.work + PASSED_AT_ONCE);
+        while walk.work < limit && bytes < BATCH_BYTES && !walk.is_over() && feed.has_room() {
+            bytes += self.walk(walk, feed, now, &is_meant);
+        }
+        bytes
+    }
+
     /// Gives `feed` some more of what is in the cache of the walk's partitions, as far as `is_meant` names it and it is
     /// alive at `now`: what is used most goes first, in each shard. Returns how many bytes of keys and values went.
     ///
@@ -312,7 +336,10 @@ impl Cache {
             let shard = self.inner.shards[index].lock();
             let (partitions, at_once) = (&walk.partitions, (PASSED_AT_ONCE, WALKED_AT_ONCE));
             let is_there = |partition| partitions.contains(partition);
+            // A tour scans each slot twice. At least 1, so that every step counts towards a batch's limit.
+            walk.work += (2 * shard.len()).clamp(1, PASSED_AT_ONCE);
             let is_over = shard.show(&mut tour, at_once, is_there, |entry, history| {
+                walk.work += PASSED_AT_ONCE / WALKED_AT_ONCE;
                 let is_alive = entry.phase(now) != Phase::Dead;
                 if !(is_alive && may_leave(entry) && is_meant(entry)) {
                     return true;

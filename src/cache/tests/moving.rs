@@ -120,6 +120,28 @@ fn a_walk_reports_all_that_is_meant_once_and_what_ends_last_first() {
 }
 
 #[test]
+fn the_number_of_batches_follows_the_entries_and_not_the_shards() {
+    for (entries, expected) in [(0, 1..=1), (100, 1..=1), (1_000, 7..=10), (10_000, 50..=90)] {
+        let bench = Bench::limited(64 << 20, 10, 10);
+        for n in 0..entries {
+            bench.load_value(&format!("key{n}"), "v");
+        }
+        let feed = Feed::new();
+        let mut walk = Walk::over((0..4_096).map(Partition).collect());
+        let (mut batches, mut sent) = (0, 0);
+        while !walk.is_over() {
+            bench
+                .cache
+                .walk_batch(&mut walk, &feed, bench.now, |_| true);
+            batches += 1;
+            sent += reported(&feed).len();
+        }
+        assert_eq!(sent, entries);
+        assert!(expected.contains(&batches), "{batches} for {entries}");
+    }
+}
+
+#[test]
 fn a_walk_passes_over_other_partitions() {
     let bench = Bench::limited(64 << 20, 10, 10);
     for n in 0..10_000 {

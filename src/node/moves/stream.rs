@@ -182,7 +182,7 @@ impl Walker {
         let is_meant = |entry: &Entry| is_meant(entry) && is_ours(entry);
         let bytes = parts
             .cache
-            .walk(&mut self.walk, feed, parts.clock.now(), is_meant);
+            .walk_batch(&mut self.walk, feed, parts.clock.now(), is_meant);
         let cost = Duration::from_secs_f64(bytes as f64 / self.rate as f64);
         let is_stuck = !feed.has_room();
         // A full feed is tried again in a moment.
