@@ -4,7 +4,7 @@
 //! Each node checks a group once, by which it learns how to load it. After that one node looks at all groups every few
 //! seconds, and the others at those that they know to be unusable: a cluster at rest asks little of its database.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -92,11 +92,10 @@ impl Checker {
                         || unusable.contains_key(&group.name)
                         || before.as_deref().is_none_or(|before| is_new(before, group))
                 };
-                self.round(&checked, is_due).await;
+                checked = self.round(checked, is_due).await;
                 let next = Instant::now() + CHECK_EVERY;
                 while let Some(view) = self.newer(&checked, next).await {
-                    self.round(&view, |group| is_new(&checked, group)).await;
-                    checked = view;
+                    checked = self.round(view, |group| is_new(&checked, group)).await;
                 }
                 before = Some(checked);
             }
@@ -128,27 +127,28 @@ impl Checker {
         timeout_at(next, found).await.ok()
     }
 
-    /// Checks those groups of a view that are `due`, some at once.
+    /// Checks those groups of a view that are `due`, some at once. A group that appears meanwhile takes the next free
+    /// slot. Returns the newest view whose groups were considered.
     ///
     /// An origin that leaves as many checks unanswered as there are at once is away: that says nothing about a group,
-    /// and the others keep what is known of them until the next round. So a new group waits no longer than for one check.
+    /// and the others keep what is known of them until the next round.
     /// Those that are known to be unusable come last: some may hang while the origin is well.
-    async fn round(&self, view: &View, due: impl Fn(&Group) -> bool) {
+    async fn round(&self, mut view: Arc<View>, due: impl Fn(&Group) -> bool) -> Arc<View> {
         let mut due: Vec<_> = view.groups().filter(|group| due(group)).cloned().collect();
         let known = self.unusable.lock().clone();
         due.sort_by_key(|group| known.contains_key(&group.name));
-        let rest = RESTS[usize::from(!self.checks_for_others(view))];
-        let (mut due, mut checks) = (due.into_iter(), FuturesUnordered::new());
+        let rest = RESTS[usize::from(!self.checks_for_others(&view))];
+        let (mut due, mut checks) = (VecDeque::from(due), FuturesUnordered::new());
         let (mut unanswered, mut began) = (0, Instant::now());
         // When the next check begins.
         let mut next = began;
-        while due.len() > 0 || !checks.is_empty() {
+        while !due.is_empty() || !checks.is_empty() {
             let (group, checked) = tokio::select! {
                 Some(checked) = checks.next() => checked,
-                () = sleep_until(next), if due.len() > 0 && checks.len() < AT_ONCE => {
+                () = sleep_until(next), if !due.is_empty() && checks.len() < AT_ONCE => {
                     began = Instant::now();
                     next = began + LONG;
-                    checks.extend(due.next().map(|group| self.checked(group)));
+                    checks.extend(due.pop_front().map(|group| self.checked(group)));
                     continue;
                 }
             };
@@ -157,6 +157,13 @@ impl Checker {
                 !matches!(&checked, Err(error) if error.kind == LoadErrorKind::Timeout);
             self.note(&group, checked);
             unanswered = if is_answered { 0 } else { unanswered + 1 };
+            let latest = Arc::clone(&self.view.borrow());
+            for group in latest.groups().filter(|group| is_new(&view, group)) {
+                due.retain(|queued| queued.id != group.id);
+                due.push_front(Arc::clone(group));
+                (unanswered, next) = (0, Instant::now());
+            }
+            view = latest;
             if unanswered == AT_ONCE {
                 break;
             }
@@ -164,6 +171,7 @@ impl Checker {
         let mut unusable = self.unusable.lock();
         unusable.retain(|name, _| view.group_by_name(name).is_some());
         self.count.set(unusable.len() as f64);
+        view
     }
 
     async fn checked(&self, group: Arc<Group>) -> (Arc<Group>, Result<(), LoadError>) {

@@ -133,7 +133,7 @@ async fn a_new_group_waits_for_one_check_and_not_for_those_of_all_others() {
     all.push(("new", "t"));
     views.send_replace(view(2, &all));
     while heard.recv().await.as_deref() != Some("new") {}
-    assert!(began.elapsed() < PATIENCE * 2, "{:?}", began.elapsed());
+    assert_eq!(began.elapsed(), PATIENCE);
     shutdown.begin();
     running.await.unwrap();
 }
