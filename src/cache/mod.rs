@@ -140,9 +140,9 @@ impl Cache {
     /// locks need, has nothing left to find.
     pub fn get_or_join(&self, request: &Request<'_>) -> Found {
         let mut shard = self.shard(request.hash);
-        let is_counted = shard.stride.is_due();
+        let sampling = shard.stride.advance(request.now);
         let found = self.find(&mut shard, request);
-        self.inner.demand.asked(request, &found, is_counted);
+        self.inner.demand.asked(request, &found, sampling);
         found
     }
 

@@ -25,6 +25,10 @@ use crate::overload::shares::NumberHasher;
 /// One look-up of so many is counted, on average.
 const COUNTED_ONE_OF: u32 = 32;
 
+/// A shard whose last stride took this long counts every lookup of the next one. At low rates a sample of one in 32 is
+/// too small for a hit ratio, and the lock is uncontended: about 32,000 lookups/s per node are counted this way at most.
+const SLOW_STRIDE_MS: u64 = 250;
+
 /// How often all counts are halved: what is older than a few minutes hardly counts.
 const HALVED_EVERY_MS: u64 = 120_000;
 
@@ -73,6 +77,19 @@ pub struct HotKey {
 pub(super) struct Stride {
     left: u32,
     state: u32,
+    /// When the current stride began; none for the first.
+    began: Option<Millis>,
+    /// Whether every lookup of this stride is counted. Decided before the stride, so the estimate is unbiased.
+    is_exact: bool,
+}
+
+/// How one lookup enters the estimates.
+#[derive(Clone, Copy)]
+pub(super) struct Sampling {
+    /// How many lookups it represents in the hit ratio; 0 if it is not counted.
+    weight: u32,
+    /// Whether it is in the hot key sample.
+    is_key_sampled: bool,
 }
 
 impl Stride {
@@ -82,6 +99,8 @@ impl Stride {
         let mut stride = Self {
             left: 0,
             state: state.wrapping_mul(0x9e37_79b9),
+            began: None,
+            is_exact: false,
         };
         stride.draw();
         stride
@@ -95,15 +114,24 @@ impl Stride {
         self.left = 1 + self.state % (2 * COUNTED_ONE_OF - 1);
     }
 
-    /// Whether this look-up is counted.
+    /// Advances by one lookup and returns how it is counted.
     #[inline]
-    pub(super) fn is_due(&mut self) -> bool {
+    pub(super) fn advance(&mut self, now: Millis) -> Sampling {
         self.left -= 1;
         if self.left > 0 {
-            return false;
+            return Sampling {
+                weight: self.is_exact.into(),
+                is_key_sampled: false,
+            };
         }
+        let weight = if self.is_exact { 1 } else { COUNTED_ONE_OF };
+        let began = self.began.replace(now);
+        self.is_exact = began.is_some_and(|began| now.since(began) >= SLOW_STRIDE_MS);
         self.draw();
-        true
+        Sampling {
+            weight,
+            is_key_sampled: true,
+        }
     }
 }
 
@@ -187,9 +215,9 @@ impl Demand {
 
     /// Notes a look-up and what came of it. Nearly always it is in no sample.
     #[inline]
-    pub(super) fn asked(&self, request: &Request<'_>, found: &Found, is_counted: bool) {
-        if (is_counted || self.has(request.hash)) && request.role == Role::Owner {
-            self.change(|sample| sample.asked(request, found, is_counted));
+    pub(super) fn asked(&self, request: &Request<'_>, found: &Found, sampling: Sampling) {
+        if (sampling.weight > 0 || self.has(request.hash)) && request.role == Role::Owner {
+            self.change(|sample| sample.asked(request, found, sampling));
         }
     }
 
@@ -304,18 +332,20 @@ fn share(part: f64, all: f64) -> f64 {
 }
 
 impl Sample {
-    fn asked(&mut self, request: &Request<'_>, found: &Found, is_counted: bool) {
+    fn asked(&mut self, request: &Request<'_>, found: &Found, sampling: Sampling) {
         let _seconds = self.age(request.now);
         let group = self.groups.entry(request.group.0.into()).or_default();
-        if is_counted {
+        if sampling.weight > 0 {
             let (is_hit, loads) = match found {
                 Found::Fresh(_) => (true, false),
                 Found::Stale { refresh, .. } => (true, refresh.is_some()),
                 Found::Lead { .. } => (false, true),
                 Found::Wait { .. } | Found::Refused { .. } => (false, false),
             };
-            group.calls += f64::from(COUNTED_ONE_OF);
-            group.counts.note(is_hit, loads, COUNTED_ONE_OF.into());
+            group.calls += f64::from(sampling.weight);
+            group.counts.note(is_hit, loads, sampling.weight.into());
+        }
+        if sampling.is_key_sampled {
             group.hot.note(request.hash, request.key);
         }
         let weight = self.ghosts.one_of() as f64;

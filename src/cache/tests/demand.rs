@@ -68,11 +68,10 @@ fn run(mut load: Load, memory: u64, (warm_up, all): (u64, u64)) -> (Bench, [f64;
 }
 
 #[test]
-fn other_sizes_of_the_memory_do_within_three_points_what_is_foretold() {
+fn other_sizes_of_the_memory_do_within_two_points_what_is_foretold() {
     const MEMORY: u64 = 24 << 20;
     const LOOK_UPS: (u64, u64) = (450_000, 900_000);
-    // One of them is due to chance: what is there now is known from some thousand look-ups.
-    const OFF_MAX: f64 = 0.03;
+    const OFF_MAX: f64 = 0.02;
     let load = || Load::new(200_000, 0.9);
     let (bench, present) = run(load(), MEMORY, LOOK_UPS);
     let estimates = bench.cache.estimates(bench.now);
