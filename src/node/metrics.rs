@@ -176,6 +176,9 @@ pub(super) struct CacheMetrics {
     not_stored: Counter,
     /// By cause, in the order of [`CAUSES`].
     removed: [Counter; CAUSES.len()],
+    /// Deprecated aliases of two causes.
+    evicted: Counter,
+    expired: Counter,
     evicted_ages: Histogram,
     groups: ByGroup<Share>,
 }
@@ -201,6 +204,8 @@ impl CacheMetrics {
             stored: registry.counter("gcache_cache_stored_entries_total", &[]),
             not_stored: registry.counter("gcache_cache_unstored_fills_total", &[]),
             removed: CAUSES.map(removed),
+            evicted: registry.counter("gcache_cache_evicted_entries_total", &[]),
+            expired: registry.counter("gcache_cache_expired_entries_total", &[]),
             evicted_ages: registry.histogram("gcache_cache_evicted_age_seconds", &[]),
             groups: ByGroup::default(),
         }
@@ -216,6 +221,8 @@ impl CacheMetrics {
         let counts = &stats.counts;
         self.stored.absolute(counts.stored);
         self.not_stored.absolute(counts.rejected);
+        self.evicted.absolute(counts.evicted);
+        self.expired.absolute(counts.expired);
         let removed = [
             counts.evicted,
             counts.expired,

@@ -47,10 +47,15 @@ pub fn faults(dashboards: &[(String, Dashboard)], rules: &str) -> Vec<String> {
             }
         }
     }
-    let all = catalogue::all().map(|metric| metric.name);
-    let unseen = all.filter(|name| !drawn.contains(name));
+    let unseen = current().filter(|name| !drawn.contains(name));
     faults.extend(unseen.map(|name| format!("{name} is in no panel and in no rule")));
     faults
+}
+
+/// The names of all metrics but the deprecated aliases, which dashboards should not use.
+fn current() -> impl Iterator<Item = &'static str> {
+    let current = catalogue::all().filter(|metric| !metric.meaning.starts_with("deprecated:"));
+    current.map(|metric| metric.name)
 }
 
 /// Alerts whose runbook or dashboard is not there. `runbooks` is the page that they name.
@@ -147,6 +152,6 @@ mod tests {
             }
         }
         let unseen = faults(&[], "");
-        assert_eq!(unseen.len(), catalogue::all().count());
+        assert_eq!(unseen.len(), current().count());
     }
 }

@@ -72,6 +72,16 @@ pub(super) const PART: Part = Part {
              or by a delete",
         ),
         counter(
+            "gcache_cache_evicted_entries_total",
+            &[],
+            "deprecated: evicted entries; use `gcache_cache_removed_entries_total` with cause `evicted`",
+        ),
+        counter(
+            "gcache_cache_expired_entries_total",
+            &[],
+            "deprecated: expired entries; use `gcache_cache_removed_entries_total` with cause `expired`",
+        ),
+        counter(
             "gcache_cache_compacted_bytes_total",
             &[],
             "bytes of entries that were moved closer together, after the sizes of values had changed",
