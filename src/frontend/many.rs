@@ -8,13 +8,15 @@ use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use http::StatusCode;
-use serde::Serialize;
+use serde::ser::SerializeMap;
+use serde::{Serialize, Serializer};
 use serde_json::value::RawValue;
 use tokio::task::spawn_blocking;
 
 use super::keys::{Limits, Name};
 use super::no_answer::NoAnswer;
 use super::problem::Problem;
+use super::query::Format;
 use super::route::{Asking, Router, TOGETHER_MAX};
 use super::unread::Reserved;
 use crate::http::{Reply, with_type};
@@ -35,23 +37,43 @@ struct One {
     #[serde(flatten)]
     name: Name,
     status: u16,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    value: Option<String>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    value_json: Option<Box<RawValue>>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    value_base64: Option<String>,
+    #[serde(flatten)]
+    value: Option<Value>,
     #[serde(skip_serializing_if = "Option::is_none")]
     problem: Option<Problem>,
 }
 
-impl One {
-    /// Bytes of its value.
-    fn bytes(&self) -> usize {
-        let json = self.value_json.as_ref().map_or(0, |json| json.get().len());
-        let texts = [&self.value, &self.value_base64].into_iter().flatten();
-        json + texts.map(String::len).sum::<usize>()
+/// A value, held once however many fields it is written to.
+struct Value {
+    bytes: Vec<u8>,
+    format: Format,
+}
+
+impl Serialize for Value {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let mut fields = serializer.serialize_map(None)?;
+        let Ok(text) = std::str::from_utf8(&self.bytes) else {
+            fields.serialize_entry("value_base64", &STANDARD.encode(&self.bytes))?;
+            return fields.end();
+        };
+        let json = match self.format {
+            Format::Text => None,
+            Format::Json | Format::Both => serde_json::from_str::<&RawValue>(text).ok(),
+        };
+        if json.is_none() || self.format == Format::Both {
+            fields.serialize_entry("value", text)?;
+        }
+        if let Some(json) = json {
+            fields.serialize_entry("value_json", json)?;
+        }
+        fields.end()
     }
+}
+
+/// A parsed multi-get request.
+pub(super) struct Request {
+    pub(super) names: Vec<Name>,
+    pub(super) format: Format,
 }
 
 /// Looks keys up: all at once, or as many as can be expected to fit in `max_value_bytes`.
@@ -62,12 +84,12 @@ impl One {
 pub(super) async fn answer(
     router: &Router,
     group: &Group,
-    names: Vec<Name>,
+    request: Request,
     limits: Limits,
     on: Asking<'_>,
 ) -> Reply {
     let unread = router.reserve();
-    let results = results(router, group, (names, limits, &unread), on).await;
+    let results = results(router, group, (request, limits, &unread), on).await;
     let body = match results.iter().map(One::bytes).sum::<usize>() {
         0..LONG_BYTES => written(results),
         // Other requests of this core would wait for it.
@@ -94,11 +116,14 @@ fn written(results: Vec<One>) -> Vec<u8> {
 async fn results(
     router: &Router,
     group: &Group,
-    (keys, limits, unread): (Vec<Name>, Limits, &Reserved),
+    (request, limits, unread): (Request, Limits, &Reserved),
     on: Asking<'_>,
 ) -> Vec<One> {
     let room = Room::new(limits.max_value_bytes);
-    let is_json = is_json(&group.spec.content_type);
+    let (keys, format) = (
+        request.names,
+        format_for(&group.spec.content_type, request.format),
+    );
     let written = |key: Name, value: Result<Bytes, Problem>| {
         let value = room.take(value).and_then(|value| {
             let busy = || router.retry_after(group);
@@ -106,7 +131,7 @@ async fn results(
             reserved.map_err(|reason| Problem::no_answer(reason, busy))?;
             Ok(value)
         });
-        One::new(key, value, is_json)
+        One::new(key, value, format)
     };
     let expected = router.expected_size(group);
     let mut results: Vec<Option<One>> = keys.iter().map(|_| None).collect();
@@ -148,10 +173,12 @@ async fn results(
     results.into_iter().flatten().collect()
 }
 
-/// Whether values of this type are JSON.
-fn is_json(content_type: &str) -> bool {
+/// The requested format if values of this type are JSON, and text otherwise.
+fn format_for(content_type: &str, requested: Format) -> Format {
     let kind = content_type.split(';').next().unwrap_or_default().trim();
-    kind.eq_ignore_ascii_case("application/json") || kind.to_ascii_lowercase().ends_with("+json")
+    let is_json = kind.eq_ignore_ascii_case("application/json")
+        || kind.to_ascii_lowercase().ends_with("+json");
+    if is_json { requested } else { Format::Text }
 }
 
 /// Bytes of values that are asked for at once even where they may not fit: the last ones are not to go one by one.
@@ -211,31 +238,33 @@ impl Room {
 }
 
 impl One {
-    /// What came of a key. A value of a group that `is_json` is a part of the answer, if it is JSON indeed.
-    fn new(name: Name, looked_up: Result<Bytes, Problem>, is_json: bool) -> Self {
-        let mut one = Self {
-            name,
-            status: StatusCode::OK.as_u16(),
-            value: None,
-            value_json: None,
-            value_base64: None,
-            problem: None,
+    /// The result for one key. The value is copied, so that it does not keep a pipeline's whole message alive.
+    fn new(name: Name, looked_up: Result<Bytes, Problem>, format: Format) -> Self {
+        let (value, problem) = match looked_up {
+            Ok(bytes) => (
+                Some(Value {
+                    bytes: bytes.into(),
+                    format,
+                }),
+                None,
+            ),
+            Err(problem) => (None, Some(problem)),
         };
-        match looked_up {
-            Ok(value) => match String::from_utf8(value.into()) {
-                Ok(text) if is_json => match serde_json::from_str::<&RawValue>(&text) {
-                    Ok(json) => one.value_json = Some(json.to_owned()),
-                    Err(_) => one.value = Some(text),
-                },
-                Ok(text) => one.value = Some(text),
-                Err(binary) => one.value_base64 = Some(STANDARD.encode(binary.as_bytes())),
-            },
-            Err(problem) => {
-                one.status = problem.status().as_u16();
-                one.problem = Some(problem);
-            }
+        let status = problem
+            .as_ref()
+            .map_or(StatusCode::OK, Problem::status)
+            .as_u16();
+        Self {
+            name,
+            status,
+            value,
+            problem,
         }
-        one
+    }
+
+    /// Bytes of its value.
+    fn bytes(&self) -> usize {
+        self.value.as_ref().map_or(0, |value| value.bytes.len())
     }
 }
 
@@ -267,29 +296,29 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_json_value_is_a_part_of_the_answer_where_its_group_says_so() {
-        let one = |value: &'static [u8], content_type: &str| {
-            let name = Name::Plain("k".into());
-            let one = One::new(name, Ok(Bytes::from_static(value)), is_json(content_type));
-            serde_json::to_string(&one).unwrap()
-        };
-        for (value, content_type, written) in [
-            (
-                &b"{\"a\": 1}"[..],
-                "application/json",
-                r#""value_json":{"a": 1}"#,
-            ),
+    fn a_json_value_is_written_in_the_requested_format() {
+        use Format::{Both, Json, Text};
+        const JSON: &str = "application/json";
+        for (value, content_type, format, written) in [
+            (&b"{\"a\": 1}"[..], JSON, Json, r#""value_json":{"a": 1}"#),
+            (b" 7\n", JSON, Both, r#""value":" 7\n","value_json":7"#),
+            (b"null", JSON, Both, r#""value":"null","value_json":null"#),
+            (b"7", JSON, Text, r#""value":"7""#),
             (
                 b"7",
                 "Application/Problem+JSON; charset=utf-8",
+                Json,
                 r#""value_json":7"#,
             ),
-            (b"{", "application/json", r#""value":"{""#),
-            (b"7", "text/plain", r#""value":"7""#),
-            (b"\xff", "application/json", r#""value_base64":"/w==""#),
+            (b"{", JSON, Json, r#""value":"{""#),
+            (b"{", JSON, Both, r#""value":"{""#),
+            (b"7", "text/plain", Json, r#""value":"7""#),
+            (b"\xff", JSON, Both, r#""value_base64":"/w==""#),
         ] {
+            let (name, format) = (Name::Plain("k".into()), format_for(content_type, format));
+            let one = One::new(name, Ok(Bytes::from_static(value)), format);
             assert_eq!(
-                one(value, content_type),
+                serde_json::to_string(&one).unwrap(),
                 format!(r#"{{"key":"k","status":200,{written}}}"#)
             );
         }

@@ -262,6 +262,13 @@ impl Problem {
         ))
     }
 
+    /// A query that multi-get does not accept.
+    pub(super) fn bad_format(shown: &str) -> Self {
+        Self::bad_query(format!(
+            "{shown:?}; multi-get accepts only ?format=json, ?format=text or ?format=both; a ? in a path is written %3F"
+        ))
+    }
+
     pub(super) fn bad_query(detail: String) -> Self {
         Self::new(StatusCode::BAD_REQUEST, "bad-query", "bad query", detail)
     }

@@ -14,6 +14,27 @@ pub(super) fn flag(query: Option<&str>, known: &str) -> Result<bool, String> {
     }
 }
 
+/// Which fields of a multi-get result carry a JSON value.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Format {
+    /// `value` and `value_json`: released clients read either one.
+    Both,
+    /// `value`, a string.
+    Text,
+    /// `value_json`, embedded.
+    Json,
+}
+
+/// Parses the query of a multi-get. The error shows the rejected query.
+pub(super) fn format(query: Option<&str>) -> Result<Format, String> {
+    match query {
+        None | Some("format=both") => Ok(Format::Both),
+        Some("format=text") => Ok(Format::Text),
+        Some("format=json") => Ok(Format::Json),
+        Some(query) => Err(shown(query)),
+    }
+}
+
 /// That there is no query. The error shows what there is.
 pub(super) fn none(query: Option<&str>) -> Result<(), String> {
     match query {

@@ -338,11 +338,15 @@ impl Service {
     }
 
     async fn get_many(&self, group: &Group, head: &Parts, body: Incoming, on: Asking<'_>) -> Reply {
-        if let Err(shown) = query::none(head.uri.query()) {
-            return Problem::no_query(&shown).reply();
-        }
+        let format = match query::format(head.uri.query()) {
+            Ok(format) => format,
+            Err(shown) => return Problem::bad_format(&shown).reply(),
+        };
         match self.names(head, body).await {
-            Ok(names) => many::answer(&self.router, group, names, self.many, on).await,
+            Ok(names) => {
+                let request = many::Request { names, format };
+                many::answer(&self.router, group, request, self.many, on).await
+            }
             Err(problem) => problem.reply(),
         }
     }

@@ -8,6 +8,7 @@
 //! | [`faults`] | nodes, links and disks that fail under load, and histories with every fault |
 //! | [`security`] | who is let in: certificates between processes, tokens of clients |
 //! | [`cli`] | the executable: commands, mistakes, exit codes, `dev`, `loadgen`, SIGTERM |
+//! | [`compat`] | behavior, public surface and stored data of releases |
 //! | [`harness`] | what they are driven with, on top of [`testkit`], which benches use too |
 //!
 //! Each test claims a block of loopback addresses of its own and starts what it needs there, with the
@@ -24,6 +25,8 @@ mod testkit;
 // For clippy, which is told so that claims are tests too: a test calls them.
 #[cfg(test)]
 mod cli;
+#[cfg(test)]
+mod compat;
 mod control;
 mod faults;
 #[cfg(test)]

@@ -1,0 +1,3 @@
+//! Compatibility with releases: their behavior, their public surface and their stored data.
+
+mod behavior;
