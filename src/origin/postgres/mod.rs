@@ -12,6 +12,7 @@ mod credentials;
 mod crowd;
 mod dial;
 mod error;
+mod explain;
 mod inspect;
 mod keys;
 mod lag;

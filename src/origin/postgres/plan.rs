@@ -5,10 +5,11 @@
 
 use postgres_types::{ToSql, Type};
 
-use super::ask::{Parameter, Raw};
+use super::ask::Parameter;
 use super::columns::{Column, columns};
 use super::connect::Connection;
 use super::error::{bad_statement, of_statement};
+use super::explain::explain;
 use super::keys::{Value, array_types, sample};
 use super::scans::{Scan, locks_rows, scans};
 use crate::cache::{LoadError, LoadErrorKind};
@@ -137,13 +138,13 @@ impl Plan {
         let keys = sample(&key_types);
         let keys = with_types(&keys, &key_types);
         // By itself, so that nothing but a whole statement gets through.
-        let explained = explain(connection, None, statement, &keys).await?;
+        let (explained, plannable) = explain(connection, None, statement, &keys).await?;
         if locks_rows(&explained) {
             return Err(bad_statement(
                 "the query locks rows, and gcache only reads: leave out FOR UPDATE and FOR SHARE",
             ));
         }
-        let columns = columns(connection, statement, &keys, 2).await;
+        let columns = columns(connection, &plannable, &keys, 2).await;
         let columns: Result<[Column; 2], _> = columns.map_err(whole)?.try_into();
         let [key, value] = columns.expect("two were asked for");
         check_key(&key, key_type)?;
@@ -180,7 +181,8 @@ impl Plan {
         let keys = sample(&self.key_types);
         let parameters = self.parameters(&keys, &0);
         let begin = "BEGIN READ ONLY; SET LOCAL enable_seqscan = off";
-        explain(connection, Some(begin), &self.text, &parameters).await
+        let (plan, _) = explain(connection, Some(begin), &self.text, &parameters).await?;
+        Ok(plan)
     }
 }
 
@@ -248,26 +250,6 @@ fn check_key(key: &Column, key_type: KeyType) -> Result<(), LoadError> {
         key.name,
         key_type.name()
     )))
-}
-
-/// Returns PostgreSQL's plan of a statement, as JSON.
-async fn explain(
-    connection: &Connection,
-    begin: Option<&str>,
-    statement: &str,
-    parameters: &[Parameter<'_>],
-) -> Result<String, LoadError> {
-    let text = format!("EXPLAIN (VERBOSE, FORMAT JSON) {statement}");
-    let rows = match begin {
-        Some(begin) => connection.rows_after(begin, &text, parameters).await,
-        None => connection.rows(&text, parameters).await,
-    };
-    let rows = rows.map_err(|error| of_statement(&error))?;
-    let plan = rows
-        .first()
-        .and_then(|row| row.try_get::<_, Raw<'_>>(0).ok());
-    let plan = plan.map(|Raw(plan)| String::from_utf8_lossy(plan).into_owned());
-    Ok(plan.unwrap_or_default())
 }
 
 /// `schema.table` with each part quoted: the groups file lets nothing but identifiers through.

@@ -61,3 +61,74 @@ async fn deprecated_cache_counters_equal_their_replacements() {
         .await;
     }
 }
+
+#[tokio::test]
+async fn a_query_may_cast_or_validate_its_keys() {
+    const ID: &str = "c4ca4238-a0b9-2382-0dcc-509a6f75849b";
+    let sql = "create domain positive as int not null check (value > 0); \
+        create function checked(keys text[]) returns int[] immutable language plpgsql as \
+          $$ begin if '' = any(keys) then raise 'empty key'; end if; return keys; end $$; \
+        create table t (id uuid unique, n numeric unique, i int unique, a inet unique, plain int); \
+        insert into t select md5(n::text)::uuid, n + 0.5, n, '127.0.0.0'::inet + n, n \
+          from generate_series(1, 20000) n; analyze t";
+    let cases = [
+        ("uuid", "text", "id::text", "id = ANY($1::uuid[])", ID),
+        (
+            "numeric",
+            "text",
+            "n::text",
+            "n = ANY($1::numeric[])",
+            "1.5",
+        ),
+        ("int", "text", "i::text", "i = ANY(CAST($1 AS int[]))", "1"),
+        (
+            "inet",
+            "text",
+            "host(a)",
+            "a = ANY($1::inet[])",
+            "127.0.0.1",
+        ),
+        (
+            "unnest",
+            "text",
+            "id::text",
+            "id IN (SELECT unnest($1::uuid[]))",
+            ID,
+        ),
+        ("function", "text", "i::text", "i = ANY(checked($1))", "1"),
+        ("domain", "bigint", "i", "i = ANY($1::positive[])", "1"),
+        (
+            "unindexed",
+            "text",
+            "plain::text",
+            "plain = ANY($1::int[])",
+            "1",
+        ),
+    ];
+    let groups = cases.map(|(name, key_type, key, condition, _)| {
+        query(
+            name,
+            key_type,
+            &format!("SELECT {key}, i FROM t WHERE {condition}"),
+        )
+    });
+    let first = query("first", "text", "SELECT k, k FROM unnest($1) k");
+    let fronted = Fronted::start(sql, &first, &[]).await;
+    std::fs::write(
+        fronted.dev.folder.path().join("casts.toml"),
+        groups.concat(),
+    )
+    .unwrap();
+    let plan = fronted.dev.json(&["group", "plan", "casts.toml"]).await;
+    let findings = plan["findings"].as_array().unwrap().iter();
+    let scans = findings.filter(|finding| finding.to_string().contains("index"));
+    let scans: Vec<_> = scans.map(|finding| &finding["group"]).collect();
+    assert_eq!(scans, ["unindexed"], "{plan:#}");
+    fronted.dev.json(&["group", "apply", "casts.toml"]).await;
+    for (group, .., key) in cases {
+        fronted.get(group, key).await.assert_value("1");
+    }
+    let results = fronted.get_many("int", &["2", "no-number", "3"]).await;
+    let statuses: Vec<_> = results.iter().map(|result| &result["status"]).collect();
+    assert_eq!(statuses, [200, 404, 200], "{results:?}");
+}
