@@ -39,7 +39,7 @@ impl Freshness {
             stale_if_error_ms: millis(spec.stale_if_error),
             negative_ttl_ms: millis(spec.negative_ttl),
             error_ttl_ms: millis(spec.error_ttl),
-            max_value_bytes: spec.max_value_bytes,
+            max_value_bytes: spec.max_cached_bytes(),
         }
     }
 

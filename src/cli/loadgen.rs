@@ -16,6 +16,7 @@ use crate::net::raise_open_files;
 use crate::security::Visitor;
 use crate::shutdown::{Shutdown, Signals};
 use crate::topology::model::group::Group;
+use crate::topology::model::rules::MAX_VALUE_BYTES;
 
 pub(super) async fn loadgen(args: args::Loadgen) -> Result<(), Failure> {
     if args.experiment.is_wanted() {
@@ -118,14 +119,16 @@ fn truth(args: &args::Loadgen) -> Result<Option<Truth>, Failure> {
 }
 
 /// Returns how the database may be asked: as a node would, by the environment and the defaults.
-fn bounds() -> Result<config::Origin, Failure> {
-    let loaded = config::load(&Layers {
+fn bounds() -> Result<config::Config, Failure> {
+    let mut loaded = config::load(&Layers {
         file: None,
         environment: std::env::vars_os().collect(),
         sets: Vec::new(),
         flags: Vec::new(),
     })?;
-    Ok(loaded.config.origin)
+    // The cluster may send larger values than the default allows.
+    loaded.config.pipeline.max_message.0 = MAX_VALUE_BYTES;
+    Ok(loaded.config)
 }
 
 fn open_timeline(path: &Path) -> Result<Timeline, Failure> {

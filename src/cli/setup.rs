@@ -14,6 +14,7 @@ use crate::config::{
 use crate::identity;
 use crate::machine::cache_bytes;
 use crate::net::listen;
+use crate::node::settings::transport_limit;
 use crate::origin::memory::Faults;
 use crate::origin::{self, Origin};
 use crate::telemetry::LostLines;
@@ -120,10 +121,10 @@ fn check_sizes(config: &Config, file: &str, groups: &[(String, GroupSpec)]) -> R
     let mut mistakes = Vec::new();
     for (group, spec) in groups {
         for (setting, half) in bounds {
-            if spec.max_value_bytes > half {
+            if spec.max_cached_bytes() > half {
                 mistakes.push(format!(
                     "{file}: groups.{group}.max_value_bytes is {}; half of {setting}, {half} bytes, is the most",
-                    spec.max_value_bytes
+                    spec.max_cached_bytes()
                 ));
             }
         }
@@ -188,22 +189,23 @@ pub(super) fn bind(
 pub(super) fn origin(config: &Config) -> Result<Option<Arc<dyn Origin>>, Failure> {
     let url = config.origin.url.as_ref();
     let name = format!("gcache/{}/{}", config.cluster.name.as_str(), name(config));
-    url.map(|url| open_origin("origin.url", url, &config.origin, &name))
+    url.map(|url| open_origin("origin.url", url, config, &name))
         .transpose()
 }
 
-/// Opens the origin at `url`, which `setting` was given as, within the bounds of `section`. `name` is what the server is
+/// Opens the origin at `url`, which `setting` was given as, within the bounds of `config`. `name` is what the server is
 /// told of who connects.
 pub(super) fn open_origin(
     setting: &str,
     url: &OriginUrl,
-    section: &config::Origin,
+    config: &Config,
     name: &str,
 ) -> Result<Arc<dyn Origin>, Failure> {
+    let (section, limit) = (&config.origin, transport_limit(config) as u64);
     match url {
         OriginUrl::Memory(path) => origin::open_rows(path, faults(section))
             .map_err(|error| Failure::Usage(error.to_string())),
-        OriginUrl::Postgres(url) => origin::open_postgres(url, section, name)
+        OriginUrl::Postgres(url) => origin::open_postgres_limited(url, section, name, limit)
             .map_err(|error| Failure::Usage(format!("{setting}: {error}"))),
     }
 }

@@ -21,7 +21,7 @@ use super::report::{Mistakes, quote};
 use super::rule::{Count, Rule, Share, Size, Span, Text};
 use super::value::{ByteSize, Given};
 use crate::topology::model::group::{
-    Admission, GroupSpec, MAX_COPIES, MAX_KEY_COLUMNS, OnIsolated, Source, TableValue,
+    Admission, GroupSpec, MAX_COPIES, MAX_KEY_COLUMNS, OnIsolated, OnOversize, Source, TableValue,
 };
 use crate::topology::model::keys::KeyType;
 use crate::topology::model::rules::{
@@ -117,6 +117,12 @@ const ON_ISOLATED: Text<OnIsolated> = Text {
         let known = OnIsolated::ALL.iter().find(|(_, name)| *name == text);
         known.map(|(choice, _)| *choice)
     },
+    write: |choice| choice.name().to_owned(),
+};
+
+const ON_OVERSIZE: Text<OnOversize> = Text {
+    expects: "\"serve\" or \"refuse\"",
+    read: |text| OnOversize::ALL.into_iter().find(|it| it.name() == text),
     write: |choice| choice.name().to_owned(),
 };
 
@@ -236,6 +242,7 @@ fn read_group(mut fields: Fields<'_, '_>, mistakes: &mut Mistakes) -> Option<Gro
     let error_ttl = fields.optional("error_ttl", &ERROR_TTL, half_second, mistakes);
     let one_mib = ByteSize::mib(1);
     let max_value_bytes = fields.optional("max_value_bytes", &MAX_VALUE, one_mib, mistakes);
+    let on_oversize = fields.optional("on_oversize", &ON_OVERSIZE, OnOversize::Serve, mistakes);
     let serve = OnIsolated::Serve;
     let on_isolated = fields.optional("on_isolated", &ON_ISOLATED, serve, mistakes);
     let copies = fields.optional("copies", &COPIES, 1, mistakes);
@@ -252,7 +259,7 @@ fn read_group(mut fields: Fields<'_, '_>, mistakes: &mut Mistakes) -> Option<Gro
         stale_if_error: stale_if_error?,
         negative_ttl: negative_ttl?,
         error_ttl: error_ttl?,
-        max_value_bytes: max_value_bytes?.0,
+        max_value_bytes: on_oversize?.with_limit(max_value_bytes?.0),
         on_isolated: on_isolated?,
         copies: copies?,
         max_age: max_age?,

@@ -23,7 +23,7 @@ use crate::clock::Clock;
 use crate::ids::Millis;
 use crate::ids::as_millis;
 use crate::metrics::Registry;
-use crate::origin::{Origin, Row, too_large, unanswered};
+use crate::origin::{Origin, Row, ValueLimit, unanswered};
 use crate::overload::queues::{Bounds, Class, Entered, QueueId, Queued, Queues};
 use crate::rpc::transfer::CameEntry;
 use crate::rpc::unsent::Unsent;
@@ -49,6 +49,8 @@ pub(super) struct Settings {
     pub(super) miss_queue_timeout: Duration,
     /// The most refreshes of one group that queue.
     pub(super) refresh_queue: usize,
+    /// The largest value that can be sent to a frontend.
+    pub(super) transport_bytes: u64,
 }
 
 impl Settings {
@@ -286,11 +288,12 @@ async fn run(shared: Arc<Shared>, (group, class): QueueId, batch: Vec<Waiting>) 
     let span = query(&group, &batch);
     let mut batch: Vec<Option<Waiting>> = batch.into_iter().map(Some).collect();
     let mut failed = None;
+    let limit = ValueLimit::of(&group.spec, shared.settings.transport_bytes);
     let mut land = |place: usize, row: Row| {
         let Some(waiting) = batch.get_mut(place).and_then(Option::take) else {
             return;
         };
-        let row = within_bounds(row, &group);
+        let row = within_bounds(row, limit);
         failed = failed.or(row.as_ref().err().map(|error| error.kind));
         shared.land((&group, class), waiting, &row, started);
     };
@@ -324,13 +327,12 @@ async fn run(shared: Arc<Shared>, (group, class): QueueId, batch: Vec<Waiting>) 
     }
 }
 
-/// A row, unless its value is larger than its group may have.
-fn within_bounds(row: Row, group: &Group) -> Row {
-    let max = group.spec.max_value_bytes;
-    match row {
-        Ok(Some(value)) if value.len() as u64 > max => Err(too_large(value.len() as u64, max)),
-        row => row,
+/// A row, unless its value exceeds the limit.
+fn within_bounds(row: Row, limit: ValueLimit) -> Row {
+    if let Ok(Some(value)) = &row {
+        limit.check(value.len() as u64)?;
     }
+    row
 }
 
 impl Shared {

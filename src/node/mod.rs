@@ -24,7 +24,7 @@ mod probe;
 mod read;
 mod reclaim;
 mod service;
-mod settings;
+pub(crate) mod settings;
 mod sweep;
 mod targets;
 #[cfg(test)]

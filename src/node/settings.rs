@@ -14,6 +14,11 @@ pub(super) fn max_message(config: &Config) -> usize {
     usize::try_from(config.pipeline.max_message.0).unwrap_or(usize::MAX)
 }
 
+/// The largest value that fits in a message to a frontend.
+pub(crate) fn transport_limit(config: &Config) -> usize {
+    max_message(config) - MESSAGE_OVERHEAD_BYTES.min(max_message(config) / 2)
+}
+
 /// What counts the answers that wait for frontends.
 pub(super) fn unsent(config: &Config) -> Unsent {
     Unsent::new(usize::try_from(config.node.max_unsent.0).unwrap_or(usize::MAX))
@@ -37,6 +42,7 @@ pub(super) fn loader_settings(config: &Config) -> loader::Settings {
         miss_queue: config.node.miss_queue,
         miss_queue_timeout: config.node.miss_queue_timeout,
         refresh_queue: config.node.refresh_queue,
+        transport_bytes: transport_limit(config) as u64,
     }
 }
 
@@ -44,7 +50,7 @@ pub(super) fn read_settings(config: &Config) -> read::Settings {
     read::Settings {
         epoch_wait: config.node.epoch_wait,
         max_deadline: config.node.max_deadline,
-        max_value_bytes: max_message(config) - MESSAGE_OVERHEAD_BYTES.min(max_message(config) / 2),
+        max_value_bytes: transport_limit(config),
     }
 }
 

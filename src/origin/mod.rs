@@ -3,6 +3,7 @@
 //! Called by a node's loader and by the load generator's verification, in batches; nothing here caches,
 //! retries or coalesces.
 
+mod limit;
 pub mod memory;
 mod postgres;
 pub mod rows;
@@ -16,6 +17,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+pub(crate) use self::limit::ValueLimit;
 pub use self::postgres::OpenError;
 use self::rows::RowsError;
 use crate::cache::{LoadError, LoadErrorKind};
@@ -23,6 +25,7 @@ use crate::config;
 use crate::metrics::Registry;
 use crate::ownership::fences::{Need, Position};
 use crate::topology::model::group::Group;
+use crate::topology::model::rules::MAX_VALUE_BYTES;
 
 /// What became of one key: its value, none if the origin has no such key, or why it cannot be had.
 pub type Row = Result<Option<Bytes>, LoadError>;
@@ -102,12 +105,6 @@ pub async fn load_all(
 pub(crate) fn unanswered(answered: usize, keys: usize) -> LoadError {
     let message = format!("the origin answered {answered} of {keys} keys");
     LoadError::new(LoadErrorKind::Internal, message)
-}
-
-/// A value has more bytes than its group may have.
-pub(crate) fn too_large(bytes: u64, max: u64) -> LoadError {
-    let message = format!("the value has {bytes} bytes; max_value_bytes of its group is {max}");
-    LoadError::new(LoadErrorKind::TooLarge, message)
 }
 
 /// Where values come from.
@@ -259,7 +256,18 @@ pub fn open_postgres(
     section: &config::Origin,
     name: &str,
 ) -> Result<Arc<dyn Origin>, OpenError> {
-    Ok(Arc::new(postgres::Postgres::open(url, section, name)?))
+    open_postgres_limited(url, section, name, MAX_VALUE_BYTES)
+}
+
+/// As [`open_postgres`], but values above `transport_bytes` are never read from the database.
+pub(crate) fn open_postgres_limited(
+    url: &config::PostgresUrl,
+    section: &config::Origin,
+    name: &str,
+    transport_bytes: u64,
+) -> Result<Arc<dyn Origin>, OpenError> {
+    let postgres = postgres::Postgres::open(url, section, name, transport_bytes)?;
+    Ok(Arc::new(postgres))
 }
 
 /// Opens an embedded origin with the rows of a file.

@@ -33,6 +33,11 @@ pub(super) const PART: Part = Part {
             ],
             "keys asked of the origin",
         ),
+        counter(
+            "gcache_origin_oversize_keys_total",
+            &[GROUP],
+            "loaded values that exceed the group's `max_value_bytes` and are served uncached",
+        ),
         latency(
             "gcache_origin_load_seconds",
             &[LOAD_KIND, these("outcome", &["ok", "failed"])],

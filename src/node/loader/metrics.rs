@@ -3,6 +3,8 @@
 use std::time::Duration;
 
 use metrics::{Counter, Gauge};
+use parking_lot::Mutex;
+use tokio::time::Instant;
 
 use super::{Bound, Waiting};
 use crate::cache::LoadErrorKind;
@@ -29,6 +31,9 @@ const REASONS: [&str; 5] = ["timeout", "connection", "statement", "row", "other"
 /// The kinds of loads: misses and refreshes.
 const KINDS: [&str; 2] = ["miss", "refresh"];
 
+/// The shortest interval between two warnings about oversize values of one group.
+const OVERSIZE_LOG_INTERVAL: Duration = Duration::from_secs(60);
+
 /// The metrics of a loader.
 pub(super) struct Metrics {
     registry: Registry,
@@ -47,6 +52,8 @@ pub(super) struct Metrics {
 struct OfGroup {
     found: Counter,
     absent: Counter,
+    oversize: Counter,
+    oversize_logged: Mutex<Option<Instant>>,
     failed: [Counter; FAILURES.len()],
     refused: [Counter; Bound::LIMITS.len()],
     calls: [Counter; REASONS.len()],
@@ -71,10 +78,26 @@ impl OfGroup {
         Self {
             found: keys("found"),
             absent: keys("absent"),
+            oversize: registry.counter("gcache_origin_oversize_keys_total", &labels),
+            oversize_logged: Mutex::default(),
             failed: FAILURES.map(|(_, outcome, _)| keys(outcome)),
             refused: Bound::LIMITS.map(refused),
             calls: REASONS.map(calls),
             seconds: registry.histogram("gcache_origin_group_load_seconds", &labels),
+        }
+    }
+
+    /// Counts and logs a value of `bytes` if it is too large to be cached.
+    fn note_size(&self, group: &Group, bytes: u64) {
+        let max_value_bytes = group.spec.max_cached_bytes();
+        if bytes <= max_value_bytes {
+            return;
+        }
+        self.oversize.increment(1);
+        let mut logged = self.oversize_logged.lock();
+        if logged.is_none_or(|at| at.elapsed() >= OVERSIZE_LOG_INTERVAL) {
+            *logged = Some(Instant::now());
+            tracing::warn!(group = %group.name, bytes, max_value_bytes, "value exceeds max_value_bytes and is served uncached");
         }
     }
 }
@@ -147,6 +170,7 @@ impl Metrics {
         self.of(group, |counters| match row {
             Ok(Some(value)) => {
                 counters.found.increment(1);
+                counters.note_size(group, value.len() as u64);
                 self.received_bytes.increment(value.len() as u64);
             }
             Ok(None) => counters.absent.increment(1),

@@ -213,6 +213,7 @@ fn lender(
         miss_queue: 1000,
         miss_queue_timeout: Duration::from_secs(60),
         refresh_queue: 1000,
+        transport_bytes: 8 << 20,
     };
     change(&mut settings);
     let origin = Arc::new(Obedient {

@@ -14,7 +14,7 @@ use super::plan::Plan;
 use super::send::{Answered, On};
 use super::{At, Shared};
 use crate::cache::{LoadError, LoadErrorKind};
-use crate::origin::{Land, too_large};
+use crate::origin::{Land, ValueLimit};
 use crate::ownership::fences::Need;
 use crate::topology::model::group::Group;
 
@@ -34,7 +34,7 @@ struct Batch {
 struct Work {
     asked: Asked,
     batches: Vec<Batch>,
-    max_value: u64,
+    max_value: ValueLimit,
     /// The statement by itself is not to blame.
     is_right: bool,
     /// Single keys that failed; none once a statement has succeeded.
@@ -49,8 +49,7 @@ impl Work {
         self.failed_keys = None;
         let mut longer = Vec::new();
         for (key, bytes) in answered.too_long {
-            if bytes > self.max_value {
-                let error = too_large(bytes, self.max_value);
+            if let Err(error) = self.max_value.check(bytes) {
                 self.asked.land(landing, key, Err(error));
             } else {
                 longer.push(key);
@@ -64,7 +63,7 @@ impl Work {
         let (_, longest) = answered.lengths.too_long;
         self.batches.push(Batch {
             keys: longer,
-            max_row: longest.min(self.max_value),
+            max_row: longest.min(self.max_value.bytes),
             on: left.on,
         });
     }
@@ -157,8 +156,9 @@ impl Shared {
         (needs, is_right): (&[Need], bool),
     ) -> Result<(), LoadError> {
         let asked = Asked::of(&plan.key_types, landing);
-        let (max_value, slot) = (group.spec.max_value_bytes, self.plan_of(group.id));
-        let max_row = slot.share.expected().min(max_value);
+        let max_value = ValueLimit::of(&group.spec, self.transport_bytes);
+        let slot = self.plan_of(group.id);
+        let max_row = slot.share.expected().min(max_value.bytes);
         let needs = match slot.is_for_primary.load(Ordering::Relaxed) {
             true => &[],
             false => needs,

@@ -94,6 +94,8 @@ struct Shared {
     primary: Server,
     replicas: Replicas,
     room: Room,
+    /// The largest value that the node can send to a frontend.
+    transport_bytes: u64,
     plans: Mutex<HashMap<GroupId, Arc<PlanOf>>>,
     /// Locked by the one inspection that runs.
     inspecting: tokio::sync::Mutex<()>,
@@ -149,6 +151,7 @@ impl Postgres {
         url: &config::PostgresUrl,
         section: &config::Origin,
         name: &str,
+        transport_bytes: u64,
     ) -> Result<Self, OpenError> {
         let login = Login::called(name);
         let primary = Server::open(url, section, &login, Wanted::Primary)?;
@@ -157,6 +160,7 @@ impl Postgres {
                 primary,
                 replicas: Replicas::open(section, name)?,
                 room: Room::new(section.max_loading.0),
+                transport_bytes,
                 plans: Mutex::default(),
                 inspecting: tokio::sync::Mutex::default(),
                 wanted: u32::try_from(section.max_connections).unwrap_or(u32::MAX),

@@ -16,6 +16,7 @@ use super::room::{Lengths, Taken};
 use super::server::Server;
 use super::statement::{self, Told};
 use crate::cache::{LoadError, LoadErrorKind};
+use crate::origin::ValueLimit;
 use crate::ownership::fences::Need;
 use crate::topology::model::group::Group;
 
@@ -147,7 +148,8 @@ impl Shared {
             drop(seat);
             ended
         });
-        let hearing = hear(rows, (asked, landing), keys, group.spec.max_value_bytes);
+        let limit = ValueLimit::of(&group.spec, self.transport_bytes);
+        let hearing = hear(rows, (asked, landing), keys, limit.bytes);
         let answered = tokio::select! {
             answered = hearing => answered,
             () = on.is_out() => return Err(Failure::of_server(out())),

@@ -42,7 +42,7 @@ pub struct GroupSpec {
     pub negative_ttl: Duration,
     /// How long a failed load is remembered before the origin is asked again: 100 ms to 1 s.
     pub error_ttl: Duration,
-    /// A larger value is not read: its callers are told so.
+    /// The largest value that is cached. The top bit is not part of the size: it is set for `on_oversize = "refuse"`.
     pub max_value_bytes: u64,
     /// What a node answers while it may have been replaced without knowing it.
     pub on_isolated: OnIsolated,
@@ -52,6 +52,57 @@ pub struct GroupSpec {
     pub max_age: Duration,
     /// Which values go when a node needs room.
     pub admission: Admission,
+}
+
+/// The bit of [`GroupSpec::max_value_bytes`] that selects [`OnOversize::Refuse`]. A new field would break every program
+/// that builds a `GroupSpec` literal.
+const REFUSE_OVERSIZE: u64 = 1 << 63;
+
+impl GroupSpec {
+    /// The size of the largest value that is cached.
+    pub(crate) fn max_cached_bytes(&self) -> u64 {
+        self.max_value_bytes & !REFUSE_OVERSIZE
+    }
+
+    /// How a larger value is handled.
+    pub(crate) fn on_oversize(&self) -> OnOversize {
+        if self.max_value_bytes & REFUSE_OVERSIZE == 0 {
+            OnOversize::Serve
+        } else {
+            OnOversize::Refuse
+        }
+    }
+}
+
+/// How a group handles a value above its `max_value_bytes`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum OnOversize {
+    /// Serve it without caching it, up to the transport limit.
+    Serve,
+    /// Leave it in the database and respond with 413.
+    Refuse,
+}
+
+impl OnOversize {
+    /// Every choice.
+    pub(crate) const ALL: [Self; 2] = [Self::Serve, Self::Refuse];
+
+    /// The name in the groups file.
+    pub(crate) fn name(self) -> &'static str {
+        match self {
+            Self::Serve => "serve",
+            Self::Refuse => "refuse",
+        }
+    }
+
+    /// Returns [`GroupSpec::max_value_bytes`] for this choice and size. A size that is out of range stays so.
+    pub(crate) fn with_limit(self, bytes: u64) -> u64 {
+        let bytes = bytes.min(!REFUSE_OVERSIZE);
+        match self {
+            Self::Serve => bytes,
+            Self::Refuse => bytes | REFUSE_OVERSIZE,
+        }
+    }
 }
 
 /// By what a node chooses what goes when it needs room.

@@ -173,7 +173,7 @@ pub(crate) fn wrong_field(spec: &GroupSpec) -> Option<&'static str> {
     let is_jitter =
         spec.ttl_jitter.is_sign_positive() && (0.0..=MAX_TTL_JITTER).contains(&spec.ttl_jitter);
     let is_error_ttl = (MIN_ERROR_TTL..=MAX_ERROR_TTL).contains(&spec.error_ttl);
-    let is_max_value = (1..=MAX_VALUE_BYTES).contains(&spec.max_value_bytes);
+    let is_max_value = (1..=MAX_VALUE_BYTES).contains(&spec.max_cached_bytes());
     let others = [
         ("content_type", is_content_type(&spec.content_type)),
         ("ttl", (MIN_TTL..=MAX_TTL).contains(&spec.ttl)),

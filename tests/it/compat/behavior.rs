@@ -121,7 +121,7 @@ async fn a_query_may_cast_or_validate_its_keys() {
     .unwrap();
     let plan = fronted.dev.json(&["group", "plan", "casts.toml"]).await;
     let findings = plan["findings"].as_array().unwrap().iter();
-    let scans = findings.filter(|finding| finding.to_string().contains("index"));
+    let scans = findings.filter(|finding| finding["text"].to_string().contains("no index"));
     let scans: Vec<_> = scans.map(|finding| &finding["group"]).collect();
     assert_eq!(scans, ["unindexed"], "{plan:#}");
     fronted.dev.json(&["group", "apply", "casts.toml"]).await;
@@ -131,4 +131,50 @@ async fn a_query_may_cast_or_validate_its_keys() {
     let results = fronted.get_many("int", &["2", "no-number", "3"]).await;
     let statuses: Vec<_> = results.iter().map(|result| &result["status"]).collect();
     assert_eq!(statuses, [200, 404, 200], "{results:?}");
+}
+
+#[tokio::test]
+async fn an_oversize_value_is_served_uncached_up_to_the_transport_limit() {
+    const LIMIT: usize = (1 << 20) - (64 << 10);
+    let select = "SELECT k, repeat('x', k::int) FROM unnest($1) k";
+    let groups = query("sized", "bigint", select) + "max_value_bytes = '1KiB'\n";
+    let settings = ["pipeline.max_message=1MiB", "hot.max_age=500ms"];
+    let fronted = Fronted::start("", &groups, &settings).await;
+    for bytes in [1024, 1025, LIMIT] {
+        for is_repeat in [false, true] {
+            let response = fronted.get("sized", &bytes.to_string()).await;
+            assert_eq!((response.status, response.body.len()), (200, bytes));
+            let status = response.cache_status();
+            assert_eq!(
+                status.contains("hit"),
+                is_repeat && bytes == 1024,
+                "{status}"
+            );
+            assert_eq!(
+                status.contains("stored"),
+                !is_repeat && bytes == 1024,
+                "{status}"
+            );
+        }
+    }
+    assert_eq!(
+        fronted.dev.sum("gcache_origin_oversize_keys_total").await,
+        4.0
+    );
+    until("one warning is logged", async || {
+        let log = fronted.dev.process.stderr();
+        (log.matches("served uncached").count() == 1)
+            .then_some(())
+            .ok_or(log)
+    })
+    .await;
+
+    let beyond = (LIMIT + 1).to_string();
+    let statements = fronted.loads();
+    let refused = fronted.get("sized", &beyond).await;
+    refused.assert_problem(413, "value-too-large", &[&beyond, "pipeline.max_message"]);
+    assert_eq!(fronted.loads(), statements + 1, "only its length is read");
+    let results = fronted.get_many("sized", &["5000", &beyond, "7"]).await;
+    let statuses: Vec<_> = results.iter().map(|result| &result["status"]).collect();
+    assert_eq!(statuses, [200, 413, 200]);
 }

@@ -21,7 +21,10 @@ pub(super) fn rows() -> String {
 
 /// The group that has small values only, and one with values that no message takes.
 pub(super) fn groups() -> String {
-    group("small", "ttl = '60s'\nmax_value_bytes = '4KiB'") + &group("unbounded", "ttl = '60s'")
+    group(
+        "small",
+        "ttl = '60s'\nmax_value_bytes = '4KiB'\non_oversize = 'refuse'",
+    ) + &group("unbounded", "ttl = '60s'")
 }
 
 async fn assert_others_are_served(cluster: &Cluster) {

@@ -12,7 +12,7 @@ async fn a_value_above_the_groups_bound_is_413_and_stays_where_it_is() {
     let sql = "create table files (name text primary key, body text, raw bytea); \
         insert into files select name, repeat('x', bytes), convert_to(repeat('x', bytes), 'UTF8') \
         from (values ('fits', 1024), ('over', 1025), ('far over', 100000000)) as f (name, bytes)";
-    let bound = "max_value_bytes = '1KiB'\n";
+    let bound = "max_value_bytes = '1KiB'\non_oversize = 'refuse'\n";
     let of = |group: &str, column| table(group, "files", "name", column) + bound;
     let groups = of("text", "body") + &of("bytes", "raw");
     let fronted = Fronted::start(sql, &groups, &[]).await;

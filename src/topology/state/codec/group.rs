@@ -7,7 +7,9 @@ use std::time::Duration;
 
 use super::error::{DecodeError, bad};
 use super::pb;
-use crate::topology::model::group::{Admission, GroupSpec, OnIsolated, Source, TableValue};
+use crate::topology::model::group::{
+    Admission, GroupSpec, OnIsolated, OnOversize, Source, TableValue,
+};
 use crate::topology::model::keys::KeyType;
 
 pub(super) fn spec_to_wire(name: &str, spec: &GroupSpec) -> pb::GroupSpec {
@@ -23,7 +25,7 @@ pub(super) fn spec_to_wire(name: &str, spec: &GroupSpec) -> pb::GroupSpec {
         stale_if_error_ns: ns(spec.stale_if_error),
         negative_ttl_ns: ns(spec.negative_ttl),
         error_ttl_ns: ns(spec.error_ttl),
-        max_value_bytes: spec.max_value_bytes,
+        max_value_bytes: spec.max_cached_bytes(),
         on_isolated: on_isolated_to_wire(spec.on_isolated),
         copies: match spec.copies {
             1 => 0,
@@ -31,10 +33,16 @@ pub(super) fn spec_to_wire(name: &str, spec: &GroupSpec) -> pb::GroupSpec {
         },
         max_age_ns: ns(spec.max_age),
         is_lru: spec.admission == Admission::Lru,
+        refuses_oversize: spec.on_oversize() == OnOversize::Refuse,
     }
 }
 
 pub(super) fn spec(wire: pb::GroupSpec) -> Result<(Arc<str>, GroupSpec), DecodeError> {
+    let on_oversize = if wire.refuses_oversize {
+        OnOversize::Refuse
+    } else {
+        OnOversize::Serve
+    };
     let spec = GroupSpec {
         source: source(wire.source.ok_or_else(|| bad("source"))?)?,
         content_type: wire.content_type,
@@ -44,7 +52,7 @@ pub(super) fn spec(wire: pb::GroupSpec) -> Result<(Arc<str>, GroupSpec), DecodeE
         stale_if_error: Duration::from_nanos(wire.stale_if_error_ns),
         negative_ttl: Duration::from_nanos(wire.negative_ttl_ns),
         error_ttl: Duration::from_nanos(wire.error_ttl_ns),
-        max_value_bytes: wire.max_value_bytes,
+        max_value_bytes: on_oversize.with_limit(wire.max_value_bytes),
         on_isolated: on_isolated(wire.on_isolated)?,
         copies: match wire.copies {
             0 => 1,
