@@ -12,6 +12,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use bytes::Bytes;
 use http::{Method, Request, StatusCode};
 use hyper::body::Incoming;
 use serde_json::Value;
@@ -21,6 +22,9 @@ use crate::http::{Limits, Port, Reply, serve, text, with_type};
 use crate::metrics::Registry;
 use crate::net::Cores;
 use crate::shutdown::Shutdown;
+
+/// Where `gcache dev` publishes its addresses, on the admin port and on the frontend's.
+pub(crate) const DEV_PATH: &str = "/dev.json";
 
 /// Enough for a scraper, a load balancer and some operators.
 const MAX_CONNECTIONS: usize = 64;
@@ -130,6 +134,17 @@ impl std::fmt::Debug for Asked {
 
 /// Serves the admin port until shutdown begins.
 pub async fn run(listener: TcpListener, registry: Registry, asked: Asked, shutdown: Shutdown) {
+    run_with(listener, registry, asked, None, shutdown).await;
+}
+
+/// As [`run`], and serves `dev_manifest` at [`DEV_PATH`].
+pub(crate) async fn run_with(
+    listener: TcpListener,
+    registry: Registry,
+    asked: Asked,
+    dev_manifest: Option<Bytes>,
+    shutdown: Shutdown,
+) {
     let connections = registry.gauge("gcache_admin_connections", &[]);
     let limits = Limits {
         max_connections: MAX_CONNECTIONS,
@@ -148,7 +163,14 @@ pub async fn run(listener: TcpListener, registry: Registry, asked: Asked, shutdo
             seen.fetch_or(readiness.is_ready(), Ordering::Relaxed);
             readiness
         });
-        async move { answer(&request, &registry, &asked, &has_started).await }
+        let is_manifest = request.method() == Method::GET && request.uri().path() == DEV_PATH;
+        let manifest = dev_manifest.clone().filter(|_| is_manifest);
+        async move {
+            match manifest {
+                Some(manifest) => with_type(StatusCode::OK, "application/json", manifest),
+                None => answer(&request, &registry, &asked, &has_started).await,
+            }
+        }
     };
     let port = Port {
         listener,

@@ -316,12 +316,8 @@ pub(super) struct Del {
 pub(super) struct Loadgen {
     #[command(subcommand)]
     pub(super) reports: Option<Reports>,
-    /// A frontend's base URL; may be repeated: connections are spread over all
-    #[arg(
-        long = "url",
-        value_name = "URL",
-        default_value = "http://127.0.0.1:9999"
-    )]
+    /// A frontend's base URL; may be repeated: connections are spread over all [default: port 9999 of 127.0.0.1]
+    #[arg(long = "url", value_name = "URL")]
     pub(super) urls: Vec<String>,
     #[command(flatten)]
     pub(super) visitor: Visitor,

@@ -13,7 +13,8 @@ use tokio::time::{Instant, timeout_at};
 pub(super) use self::look::Look;
 use super::args;
 use super::failure::Failure;
-use crate::config::{NAME_VARIABLE, SEEDS_VARIABLE, read_cluster_name, read_seeds};
+use crate::config::{NAME_VARIABLE, read_cluster_name, read_seeds};
+use crate::dev::manifest::{DEFAULT_ADMIN_URL, DEFAULT_URL, Manifest};
 use crate::discovery;
 use crate::ids::{Epoch, NodeId};
 use crate::net::{Caller, ClusterName};
@@ -26,6 +27,10 @@ use crate::rpc::pipeline::Target;
 use crate::topology::commands::Command;
 use crate::topology::model::member::MemberStatus;
 use crate::topology::state::State;
+
+/// The remedy when no seeds were given and no cluster was found.
+pub(super) const START_HINT: &str =
+    "start one with `gcache dev`, or name a cluster with --seeds HOST[:PORT],… or GCACHE_SEEDS";
 
 /// How long a command may take in all: longer than an election.
 const DEADLINE: Duration = Duration::from_secs(10);
@@ -75,21 +80,35 @@ enum Said<T> {
 }
 
 impl Cluster {
-    /// The cluster at `--seeds` or `GCACHE_SEEDS`.
+    /// The cluster at `--seeds` or `GCACHE_SEEDS`; without either, the `gcache dev` on this machine.
     pub(super) async fn of(reach: &args::Reach) -> Result<Self, Failure> {
-        let (name, text) = match &reach.seeds {
-            Some(text) => ("--seeds", text.clone()),
-            None => match std::env::var(SEEDS_VARIABLE) {
-                Ok(text) => (SEEDS_VARIABLE, text),
-                Err(_) => {
-                    let reason = "no node is known: give --seeds HOST[:PORT],… or set GCACHE_SEEDS";
-                    return Err(Failure::Usage(reason.into()));
-                }
-            },
-        };
-        let seeds = read_seeds(&text)
-            .map_err(|expects| Failure::Usage(format!("{name} is {text:?}; expected {expects}")))?;
-        let cluster = name_of(reach)?;
+        if let Some((source, text)) = reach.given_seeds() {
+            return Self::at(reach, source, &text, None).await;
+        }
+        let dev = Manifest::find().await.ok_or_else(|| {
+            Failure::Usage(format!(
+                "no gcache dev responds at {DEFAULT_URL} or {DEFAULT_ADMIN_URL}: {START_HINT}"
+            ))
+        })?;
+        Self::of_dev(reach, &dev).await
+    }
+
+    /// The cluster of a `gcache dev`.
+    pub(super) async fn of_dev(reach: &args::Reach, dev: &Manifest) -> Result<Self, Failure> {
+        Self::at(reach, "gcache dev", &dev.seeds(), Some(&dev.cluster)).await
+    }
+
+    /// The cluster at the seeds in `text`, which come from `source`. `dev_name` applies unless the user names the cluster.
+    pub(super) async fn at(
+        reach: &args::Reach,
+        source: &str,
+        text: &str,
+        dev_name: Option<&str>,
+    ) -> Result<Self, Failure> {
+        let seeds = read_seeds(text).map_err(|expects| {
+            Failure::Usage(format!("{source} is {text:?}; expected {expects}"))
+        })?;
+        let cluster = name_of(reach, dev_name)?;
         let from = Caller {
             address: FROM.into(),
             security: reach.credentials.open(cluster.as_str())?,
@@ -337,8 +356,8 @@ impl Cluster {
     }
 }
 
-/// The name of the cluster that is meant: `--cluster-name` or `GCACHE_CLUSTER_NAME`.
-fn name_of(reach: &args::Reach) -> Result<ClusterName, Failure> {
+/// The name of the cluster that is meant: `--cluster-name` or `GCACHE_CLUSTER_NAME`, or else `dev_name`.
+fn name_of(reach: &args::Reach, dev_name: Option<&str>) -> Result<ClusterName, Failure> {
     let variable = || {
         std::env::var(NAME_VARIABLE)
             .ok()
@@ -349,6 +368,7 @@ fn name_of(reach: &args::Reach) -> Result<ClusterName, Failure> {
         .clone()
         .map(|text| ("--cluster-name", text));
     let given = flag.or_else(|| Some((NAME_VARIABLE, variable()?)));
+    let given = given.or_else(|| Some(("the name of gcache dev", dev_name?.to_owned())));
     let Some((name, text)) = given else {
         return Ok(ClusterName::default());
     };

@@ -9,6 +9,7 @@ use super::print::write;
 use super::security;
 use super::setup::{groups_of, open_origin};
 use crate::config::{self, Layers};
+use crate::dev::manifest::DEFAULT_URL;
 use crate::ids::{Epoch, Generation, GroupId};
 use crate::loadgen::plan::{Options, Plan};
 use crate::loadgen::{self, Report, Timeline, Truth};
@@ -18,9 +19,12 @@ use crate::shutdown::{Shutdown, Signals};
 use crate::topology::model::group::Group;
 use crate::topology::model::rules::MAX_VALUE_BYTES;
 
-pub(super) async fn loadgen(args: args::Loadgen) -> Result<(), Failure> {
+pub(super) async fn loadgen(mut args: args::Loadgen) -> Result<(), Failure> {
     if args.experiment.is_wanted() {
         return Box::pin(experiment(args)).await;
+    }
+    if args.urls.is_empty() {
+        args.urls.push(DEFAULT_URL.into());
     }
     let truth = truth(&args)?;
     if let Some(path) = &args.json {

@@ -5,6 +5,7 @@
 //! origin, a data directory, one admin port.
 
 mod form;
+pub(crate) mod manifest;
 #[cfg(test)]
 mod tests;
 
@@ -15,10 +16,12 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use anyhow::bail;
+use bytes::Bytes;
 use tokio::net::TcpListener;
 use tokio::time::{Instant, timeout_at};
 
 use self::form::{Forming, name};
+use self::manifest::Manifest;
 use crate::admin::{self, Asked, Probe, Targets};
 use crate::clock::Clock;
 use crate::config::{Config, NodeAddress, Seed};
@@ -318,6 +321,10 @@ impl World<'_> {
         }
     }
 
+    fn manifest(&self) -> Bytes {
+        Manifest::encode(self.config.cluster.name.as_str(), self.addresses)
+    }
+
     fn admin(&self, listener: TcpListener, ready: Probe, targets: Option<Targets>) {
         let who = "dev".into();
         let asked = Asked {
@@ -326,7 +333,8 @@ impl World<'_> {
             targets,
         };
         let shutdown = self.shutdown.clone();
-        let serving = admin::run(listener, self.registry.clone(), asked, shutdown);
+        let manifest = Some(self.manifest());
+        let serving = admin::run_with(listener, self.registry.clone(), asked, manifest, shutdown);
         self.shutdown.spawn_critical("admin port", serving);
     }
 
@@ -353,7 +361,7 @@ impl World<'_> {
             clock: self.clock,
             shutdown: self.shutdown.clone(),
         };
-        frontend::start(self.config, parts).ready
+        frontend::start_with(self.config, parts, Some(self.manifest())).ready
     }
 }
 

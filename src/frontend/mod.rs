@@ -24,6 +24,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use bytes::Bytes;
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 
@@ -146,6 +147,11 @@ fn caller(config: &Config, security: Security) -> Caller {
 /// It is ready while it holds a view and reaches nodes that can serve, and until shutdown begins.
 #[must_use]
 pub fn start(config: &Config, parts: Parts) -> Frontend {
+    start_with(config, parts, None)
+}
+
+/// As [`start`], and serves `dev_manifest` at [`DEV_PATH`](crate::admin::DEV_PATH).
+pub(crate) fn start_with(config: &Config, parts: Parts, dev_manifest: Option<Bytes>) -> Frontend {
     let Parts {
         listener,
         cores,
@@ -190,6 +196,7 @@ pub fn start(config: &Config, parts: Parts) -> Frontend {
     let shared = Shared {
         router: router(config, routings.last(), clock, &registry),
         ready: ready_for_clients,
+        dev_manifest,
         tracer: tracer.clone(),
         guard: Arc::new(access::Guard::new(entrance.access, &registry, &shutdown)),
     };
@@ -217,6 +224,7 @@ pub fn start(config: &Config, parts: Parts) -> Frontend {
 struct Shared {
     router: route::Router,
     ready: Probe,
+    dev_manifest: Option<Bytes>,
     tracer: Tracer,
     guard: Arc<access::Guard>,
 }
@@ -234,6 +242,7 @@ impl Shared {
             deadline: config.frontend.deadline,
             many: many_keys(&config.frontend),
             ready: Arc::clone(&self.ready),
+            dev_manifest: self.dev_manifest.clone(),
             metrics: metrics::Metrics::register(registry),
             tracer: self.tracer.clone(),
             guard: Arc::clone(&self.guard),

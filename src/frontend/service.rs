@@ -21,7 +21,7 @@ use super::problem::Problem;
 use super::query;
 use super::respond::{detail, respond};
 use super::route::{Asking, Router};
-use crate::admin::Probe;
+use crate::admin::{DEV_PATH, Probe};
 use crate::config::Scope;
 use crate::http::{Client, Reply, empty, text, with_type};
 use crate::ids::Epoch;
@@ -39,6 +39,7 @@ pub(super) struct Service {
     pub(super) deadline: Duration,
     pub(super) many: Limits,
     pub(super) ready: Probe,
+    pub(super) dev_manifest: Option<Bytes>,
     pub(super) metrics: Metrics,
     pub(super) tracer: Tracer,
     pub(super) guard: Arc<Guard>,
@@ -392,7 +393,12 @@ impl Service {
             ("/livez" | "/readyz" | "/health" | "/openapi.json", _) => {
                 Problem::bad_query("only ?verbose is known, of health".into()).reply()
             }
-            _ => Problem::no_such_path().reply(),
+            _ => match &self.dev_manifest {
+                Some(manifest) if path == DEV_PATH && method == Method::GET => {
+                    with_type(StatusCode::OK, "application/json", manifest.clone())
+                }
+                _ => Problem::no_such_path().reply(),
+            },
         };
         reply.headers_mut().insert(header::CACHE_CONTROL, NO_STORE);
         reply

@@ -55,7 +55,7 @@ pub(in crate::cli) struct Experiment {
     /// The folder of the report [default: experiment-NAME; with --upload none]
     #[arg(long, value_name = "DIR")]
     pub(in crate::cli) out: Option<PathBuf>,
-    /// Where to find nodes; by default what GCACHE_SEEDS says, or the host of --url
+    /// Node addresses [default: GCACHE_SEEDS, the gcache dev at --url, or the host of --url]
     #[arg(long, value_name = "HOST[:PORT],…")]
     pub(in crate::cli) seeds: Option<String>,
     /// The name of the cluster; by default what GCACHE_CLUSTER_NAME says, or gcache
@@ -75,11 +75,10 @@ impl Experiment {
         self.experiment.is_some() || self.scenario.is_some()
     }
 
-    /// How its cluster is reached: without other seeds by `host`.
-    pub(in crate::cli) fn reach(&mut self, host: String) -> Reach {
-        let is_set = std::env::var_os(crate::config::SEEDS_VARIABLE).is_some();
+    /// How its cluster is reached.
+    pub(in crate::cli) fn reach(&mut self) -> Reach {
         Reach {
-            seeds: self.seeds.take().or((!is_set).then_some(host)),
+            seeds: self.seeds.take(),
             cluster_name: self.cluster_name.take(),
             credentials: std::mem::take(&mut self.credentials),
             json: false,

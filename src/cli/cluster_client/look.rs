@@ -56,6 +56,11 @@ impl Cluster {
     /// the members that they know.
     pub(in crate::cli) async fn newest(&self) -> Result<State, Failure> {
         let mut states = shown(&self.seeds).await;
+        if states.is_empty() {
+            // Asks again to tell an unreachable node from one of another cluster, or of none.
+            let found = self.newest_of(&self.standings().await).await;
+            return found.map(|(state, _)| state).map_err(Failure::Failed);
+        }
         let members = states.iter().flat_map(State::members);
         let members = members.map(|member| self.target(&member.host, member.grpc_port));
         let mut others: Vec<Target> = members

@@ -1,5 +1,6 @@
 //! `gcache loadgen --experiment`: from its flags to a run, and from its record to a report and an exit code.
 
+mod locate;
 mod metrics;
 mod sight;
 
@@ -49,10 +50,8 @@ pub(super) async fn experiment(mut args: args::Loadgen) -> Result<(), Failure> {
     let scenario = scenario(&args.experiment)?;
     let driver = driver(&args.experiment)?;
     let folder = folder(&mut args.experiment, &scenario.name);
-    let host = args.urls[0].parse::<http::Uri>().ok();
-    let host = host.and_then(|url| url.host().map(str::to_owned));
     let frontend = args.experiment.frontend_tls_bundle.take();
-    let cluster = Cluster::of(&args.experiment.reach(host.unwrap_or_default())).await?;
+    let cluster = locate::locate(&mut args).await?;
     let frontend = security::of_frontend(frontend, cluster.from().cluster.as_str())?;
     let visitor = security::visitor(&args.visitor)?;
     let folder = folder.map(made).transpose()?;

@@ -7,6 +7,7 @@ use futures_util::future::join_all;
 use parking_lot::Mutex;
 
 use crate::cli::cluster_client::Cluster;
+use crate::cli::failure::Failure;
 use crate::cli::top::scrape::{Sample, Scrape, scrape};
 use crate::clock::unix_ms;
 use crate::ids::NodeId;
@@ -77,7 +78,7 @@ impl Eyes {
             Some(newest) => newest,
             None => {
                 let found = self.cluster.newest().await;
-                found.map_err(|failure| format!("{failure:?}"))?
+                found.map_err(Failure::text)?
             }
         };
         *self.last.lock() = Some(newest.clone());

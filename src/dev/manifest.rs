@@ -1,0 +1,71 @@
+//! How commands find a running `gcache dev`: it publishes its addresses over HTTP.
+//!
+//! Its nodes listen on ephemeral ports, so several clusters fit on one machine. No other process publishes a manifest, so
+//! an operator command without seeds never reaches a production cluster by accident.
+
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use bytes::Bytes;
+use http::Method;
+use serde::{Deserialize, Serialize};
+
+use super::{Addresses, SEEDS_SHOWN, inside};
+use crate::admin::DEV_PATH;
+use crate::client::{Bounds, ask_within};
+
+/// The base URL of a frontend with default settings.
+pub(crate) const DEFAULT_URL: &str = "http://127.0.0.1:9999";
+
+/// The base URL of the default admin port, which finds a `dev` that was started with another `--port`.
+pub(crate) const DEFAULT_ADMIN_URL: &str = "http://127.0.0.1:2112";
+
+const LIMITS: Bounds = Bounds {
+    deadline: Duration::from_secs(3),
+    body_bytes: 4 << 10,
+};
+
+/// The addresses of a `dev` cluster.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct Manifest {
+    /// The cluster's name.
+    pub(crate) cluster: String,
+    /// The frontend's HTTP address.
+    pub(crate) http: SocketAddr,
+    /// The gRPC addresses of some nodes.
+    seeds: Vec<SocketAddr>,
+}
+
+impl Manifest {
+    /// The JSON document that a cluster publishes.
+    pub(super) fn encode(cluster: &str, addresses: &Addresses) -> Bytes {
+        let manifest = Self {
+            cluster: cluster.to_owned(),
+            http: SocketAddr::new(inside(addresses.http.ip()), addresses.http.port()),
+            seeds: addresses.nodes.iter().take(SEEDS_SHOWN).copied().collect(),
+        };
+        let json = serde_json::to_vec(&manifest);
+        json.expect("strings and addresses always serialize").into()
+    }
+
+    /// Finds a `dev` on the default HTTP port or, failing that, the default admin port.
+    pub(crate) async fn find() -> Option<Self> {
+        match Self::fetch(DEFAULT_URL).await {
+            None => Self::fetch(DEFAULT_ADMIN_URL).await,
+            found => found,
+        }
+    }
+
+    /// The manifest at a base URL; none if no `dev` responds there within three seconds.
+    pub(crate) async fn fetch(base: &str) -> Option<Self> {
+        let url = format!("{}{DEV_PATH}", base.trim_end_matches('/'));
+        let response = ask_within(Method::GET, &url, LIMITS).await.ok()?;
+        serde_json::from_slice(&response.body).ok()
+    }
+
+    /// The seeds in the form of `--seeds`.
+    pub(crate) fn seeds(&self) -> String {
+        let seeds: Vec<_> = self.seeds.iter().map(SocketAddr::to_string).collect();
+        seeds.join(",")
+    }
+}
