@@ -92,7 +92,9 @@ pub(super) async fn drive(
     let ended = asking.try_join_next();
     shutdown.begin();
     drop(asking);
-    ensure!(ended.is_none(), "a look-up failed: {ended:?}");
+    if let Some(reason) = ended {
+        anyhow::bail!("a lookup failed: {}", reason?);
+    }
     told(&first, &last, rest_cores)
 }
 
@@ -130,7 +132,9 @@ async fn ask(line: Pipeline, keys: Arc<[Bytes]>, call: Call) -> String {
     while let Some(answer) = answers.next().await {
         match answer {
             Ok(reply) if !reply.value.is_empty() => {}
-            Ok(reply) => return format!("{:?}", reply.answer),
+            Ok(reply) => {
+                return format!("no value, status {}", reply.answer.status().as_str_name());
+            }
             Err(error) => return error.to_string(),
         }
     }

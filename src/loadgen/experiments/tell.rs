@@ -1,9 +1,16 @@
 //! How an experiment goes, on stderr: a line for each thing that happens.
 
+use std::io::{IsTerminal, stderr};
+
 use crate::telemetry::complain;
 
 /// Tells people who watch.
 pub(super) fn note(text: &str) {
     // Load may have left half a line.
-    complain(&format!("\r\x1b[K{text}"));
+    let erase = if stderr().is_terminal() {
+        "\r\x1b[K"
+    } else {
+        ""
+    };
+    complain(&format!("{erase}{text}"));
 }

@@ -72,7 +72,7 @@ pub(super) fn reporter(inbox: Inbox) -> transport::Reporter {
             });
         }
         Report::Refused { by, refusal } => {
-            tracing::warn!(peer = %by, ?refusal, "peer refuses this node's messages");
+            tracing::warn!(peer = %by, refusal = refusal.name(), "peer refuses this node's messages");
         }
     })
 }

@@ -144,7 +144,7 @@ impl Loaded {
         let there = there.unwrap_or(self.truncated);
         if there != snapshot {
             return Err(format!(
-                "the snapshot is at {snapshot:?}, the log has {there:?} there"
+                "the snapshot is at {snapshot}, the log has {there} there"
             ));
         }
         Ok(())

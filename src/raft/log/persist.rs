@@ -93,7 +93,7 @@ impl<D: Disk> Log<D> {
         }
         shape::check_snapshot(&snapshot).map_err(refuse)?;
         if self.term_at(at.index) != Some(at.term) {
-            return Err(refuse(format!("the log has no entry {at:?} to compact at")));
+            return Err(refuse(format!("the log has no entry {at} to compact at")));
         }
         let mut after = self.shape();
         after.snapshot = at;

@@ -17,6 +17,12 @@ pub struct Position {
     pub term: u64,
 }
 
+impl std::fmt::Display for Position {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "index {} (term {})", self.index, self.term)
+    }
+}
+
 impl Position {
     /// Returns where `snapshot` was taken.
     #[must_use]
@@ -61,12 +67,12 @@ impl Shape {
         } = self;
         if truncated.index > snapshot.index || truncated.term > snapshot.term {
             return Err(format!(
-                "entries up to {truncated:?} are dropped, the snapshot is at {snapshot:?}"
+                "entries up to {truncated} are dropped, the snapshot is at {snapshot}"
             ));
         }
         if snapshot.index > last.index || snapshot.term > last.term {
             return Err(format!(
-                "the log ends at {last:?}, before its snapshot at {snapshot:?}"
+                "the log ends at {last}, before its snapshot at {snapshot}"
             ));
         }
         if hard.commit < snapshot.index || hard.commit > last.index {

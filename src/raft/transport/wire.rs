@@ -34,6 +34,12 @@ impl Refusal {
         (Self::Unacceptable, "unacceptable"),
         (Self::Unexplained, "unexplained"),
     ];
+
+    /// The name used in metrics and logs.
+    pub(crate) fn name(self) -> &'static str {
+        let named = Self::ALL.iter().find(|(refusal, _)| *refusal == self);
+        named.expect("ALL lists every refusal").1
+    }
 }
 
 impl From<Refusal> for proto::Nack {
