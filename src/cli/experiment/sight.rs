@@ -181,8 +181,18 @@ fn figures(samples: &[Sample], node: &str) -> Option<Figures> {
         let of_name = samples.iter().filter(move |sample| sample.name == name);
         of_name.filter(is_own)
     };
-    let sum = |name| named(name).map(|sample| sample.value).sum::<f64>();
-    let most = |name| named(name).map(|sample| sample.value).fold(0.0, f64::max);
+    // The nodes of `dev` share a process and an origin, whose series have no node label. Only the first node reports
+    // these, so that a sum over all nodes counts them once.
+    let infos = samples
+        .iter()
+        .filter(|it| it.name == "gcache_process_info" && it.label("role") != "frontend");
+    let is_first = infos.map(|it| it.label("node")).min() == Some(node);
+    let values = |name| {
+        let counted = named(name).filter(|it| is_first || it.label("node") == node);
+        counted.map(|sample| sample.value)
+    };
+    let sum = |name| values(name).sum::<f64>();
+    let most = |name| values(name).fold(0.0, f64::max);
     named("gcache_process_info").next()?;
     let lookups = named(NODE_CALLS).filter(|it| !NO_LOOKUPS.contains(&it.label("outcome")));
     let evicted = named("gcache_cache_removed_entries_total");
@@ -211,7 +221,7 @@ fn figures(samples: &[Sample], node: &str) -> Option<Figures> {
         lookups: lookups.map(|sample| sample.value).sum(),
         loaded_keys,
         cpu_seconds: sum("process_cpu_seconds_total"),
-        started: sum("process_start_time_seconds"),
+        started: named("process_start_time_seconds").map(|it| it.value).sum(),
         epoch: sum("gcache_topology_epoch") as u64,
         resident_bytes: sum("process_resident_memory_bytes"),
         unfinished: sum("gcache_cache_flights") + sum("gcache_cache_waiters"),
@@ -227,6 +237,17 @@ fn figures(samples: &[Sample], node: &str) -> Option<Figures> {
 mod tests {
     use super::*;
     use crate::cli::top::scrape::read;
+
+    #[test]
+    fn series_that_nodes_share_are_counted_once() {
+        let samples = read(
+            "gcache_process_info{node=\"frontend\",role=\"frontend\"} 1\n\
+            gcache_process_info{node=\"n2\"} 1\ngcache_process_info{node=\"n1\"} 1\n\
+            gcache_origin_open_connections{server=\"p\"} 4\n",
+        );
+        let connections = ["n1", "n2"].map(|node| figures(&samples, node).unwrap().connections);
+        assert_eq!(connections, [4.0, 0.0]);
+    }
 
     #[test]
     fn the_figures_of_one_node_are_found_among_those_of_others() {

@@ -85,7 +85,10 @@ pub fn judge(hypotheses: &[Hypothesis], record: &Record) -> Vec<Verdict> {
 fn rule(hypothesis: &Hypothesis, record: &Record) -> Verdict {
     let found = hypothesis.measure.of(record, &hypothesis.after);
     let (verdict, detail) = match &found {
-        None => (Ruling::NotMeasured, "nothing of it has happened".to_owned()),
+        None => (
+            Ruling::NotMeasured,
+            hypothesis.measure.why_unmeasured(record).to_owned(),
+        ),
         Some((value, detail)) => {
             let is_above = hypothesis.at_most.is_some_and(|most| *value > most);
             let is_below = hypothesis.at_least.is_some_and(|least| *value < least);
@@ -126,6 +129,30 @@ fn round(value: f64) -> f64 {
 }
 
 impl Measure {
+    /// Why a record has no value for this measure.
+    fn why_unmeasured(self, record: &Record) -> &str {
+        let has_waves = !record.waves.is_empty();
+        let has_database = record.waves.iter().any(|wave| wave.max_connections > 0.0);
+        let memory = record
+            .afterwards
+            .as_ref()
+            .and_then(|it| it.memory_unmeasured.as_deref());
+        match (self, memory) {
+            (Self::MemoryGrowthPercent, Some(reason)) => reason,
+            (Self::Connections | Self::ConnectionsPercent | Self::ConnectionWait, _)
+                if has_waves && !has_database =>
+            {
+                "the origin is not a database"
+            }
+            (Self::TimesDirect | Self::WaitBeyondLoad | Self::ConnectionWait, _)
+                if record.waves.iter().any(is_cpu_bound) =>
+            {
+                "the waves were CPU-bound"
+            }
+            _ => "no part of this run measures it",
+        }
+    }
+
     fn of(self, record: &Record, after: &[String]) -> Option<Found> {
         let is_meant = |step: &&Step| match after.is_empty() {
             true => !step.action.is_empty(),
@@ -135,10 +162,12 @@ impl Measure {
         let afterwards = record.afterwards.as_ref();
         match self {
             Self::Unfinished => afterwards.map(|it| (it.unfinished, "of all nodes".into())),
-            Self::MemoryGrowthPercent => afterwards.map(|it| {
-                let detail = format!("after {} callers", it.callers);
-                (it.memory_growth_percent, detail)
-            }),
+            Self::MemoryGrowthPercent => afterwards
+                .filter(|it| it.memory_unmeasured.is_none())
+                .map(|it| {
+                    let detail = format!("after {} callers", it.callers);
+                    (it.memory_growth_percent, detail)
+                }),
             Self::CostGrowth => cost_growth(&record.stages),
             Self::LinearPercent => linear(&record.stages),
             Self::RingOffPartitions | Self::RingSurplusMoves => self.of_rings(&record.rings),
@@ -190,8 +219,8 @@ impl Measure {
             if !wave.action.is_empty() && self != Self::FailedPercent {
                 return None;
             }
-            // Callers who wait longer than a load for hits measure their own machine.
-            let is_plain = wave.is_answered && wave.served > 0 && wave.warm_p99_ms <= wave.load_ms;
+            let is_plain = wave.is_answered && wave.served > 0 && !is_cpu_bound(wave);
+            let has_database = wave.max_connections > 0.0;
             let load_ms = wave.load_ms.max(f64::MIN_POSITIVE);
             match self {
                 Self::SparedQueriesPercent if is_crowd && wave.is_answered => {
@@ -207,11 +236,13 @@ impl Measure {
                 Self::WaitBeyondLoad if is_crowd && is_plain => {
                     Some((wave.p99_ms - wave.warm_p99_ms - wave.load_ms) / load_ms)
                 }
-                Self::Connections => Some(wave.connections),
-                Self::ConnectionsPercent if wave.max_connections > 0.0 => {
+                Self::Connections if has_database => Some(wave.connections),
+                Self::ConnectionsPercent if has_database => {
                     Some(100.0 * wave.connections / wave.max_connections)
                 }
-                Self::ConnectionWait if is_plain => Some(wave.connection_wait_ms / load_ms),
+                Self::ConnectionWait if has_database && is_plain => {
+                    Some(wave.connection_wait_ms / load_ms)
+                }
                 _ => None,
             }
         };
@@ -220,12 +251,19 @@ impl Measure {
             .iter()
             .filter_map(|wave| Some((of(wave)?, wave.what.clone())));
         let (value, detail) = worst(found)?;
-        let value = if self == Self::SparedQueriesPercent {
-            -value
-        } else {
-            value
-        };
-        Some((value, detail))
+        let excluded = record
+            .waves
+            .iter()
+            .filter(|wave| is_cpu_bound(wave))
+            .count();
+        Some(match self {
+            Self::SparedQueriesPercent => (-value, detail),
+            Self::TimesDirect | Self::WaitBeyondLoad | Self::ConnectionWait if excluded > 0 => (
+                value,
+                format!("{detail}; CPU-bound waves excluded: {excluded}"),
+            ),
+            _ => (value, detail),
+        })
     }
 
     fn of_steps(self, steps: &[&Step]) -> Option<Found> {
@@ -270,6 +308,11 @@ impl Measure {
             .filter_map(|step| Some((of(step)?, step.what.clone())));
         worst(found)
     }
+}
+
+/// Whether a wave's hits took longer than a load. Its latency then measures the machine and not the cache.
+fn is_cpu_bound(wave: &Wave) -> bool {
+    wave.served > 0 && wave.warm_p99_ms > wave.load_ms
 }
 
 fn worst(found: impl Iterator<Item = Found>) -> Option<Found> {

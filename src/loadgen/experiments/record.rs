@@ -140,6 +140,9 @@ pub struct Afterwards {
     pub unfinished: f64,
     /// How much more memory all nodes had than after the first wave, in per cent.
     pub memory_growth_percent: f64,
+    /// Why the memory growth was not measured; none if it was.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) memory_unmeasured: Option<String>,
 }
 
 /// Something that was done under load.

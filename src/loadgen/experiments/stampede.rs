@@ -17,6 +17,9 @@ const FIRST_KEYS: std::ops::Range<u64> = 1_000_000..900_000_000;
 /// How long callers may be waited for when all is over.
 const END_PATIENCE: Duration = Duration::from_secs(15);
 
+/// The interval between memory samples. The allocator returns freed pages after a second.
+const MEMORY_INTERVAL: Duration = Duration::from_secs(3);
+
 /// How long a cluster may take to be whole again.
 const WHOLE_PATIENCE: Duration = Duration::from_secs(120);
 
@@ -61,10 +64,19 @@ pub(super) async fn run<C: Cluster>(
         }
         callers += wave.callers as u64 * wave.times;
     }
-    let end = waves.afterwards(begin.as_ref(), callers).await?;
-    let before = record.afterwards.get_or_insert_with(|| end.clone());
-    before.unfinished = before.unfinished.max(end.unfinished);
+    match &mut record.afterwards {
+        Some(earlier) => {
+            let unfinished = waves.quiet().await?.sum(|figures| figures.unfinished);
+            earlier.unfinished = earlier.unfinished.max(unfinished);
+        }
+        None => record.afterwards = Some(waves.afterwards(begin.as_ref(), callers).await?),
+    }
     Ok(())
+}
+
+/// The resident bytes of all nodes.
+fn memory(look: &Look) -> f64 {
+    look.sum(|figures| figures.resident_bytes)
 }
 
 struct Waves<'a, C> {
@@ -95,16 +107,46 @@ impl<C: Cluster> Waves<'_, C> {
         }
     }
 
-    /// What there is now, against what there was at the `begin`.
-    async fn afterwards(&self, begin: Option<&Look>, callers: u64) -> anyhow::Result<Afterwards> {
-        let end = self.quiet().await?;
-        let memory = |look: &Look| look.sum(|figures| figures.resident_bytes);
-        let begin = begin.map_or(0.0, memory);
-        Ok(Afterwards {
+    /// Closes all connections and compares the cluster with its state at `begin`.
+    async fn afterwards(
+        &mut self,
+        begin: Option<&Look>,
+        callers: u64,
+    ) -> anyhow::Result<Afterwards> {
+        let mut afterwards = Afterwards {
             callers,
-            unfinished: end.sum(|figures| figures.unfinished),
-            memory_growth_percent: 100.0 * (memory(&end) / begin.max(1.0) - 1.0),
-        })
+            unfinished: self.quiet().await?.sum(|figures| figures.unfinished),
+            ..Afterwards::default()
+        };
+        self.crowd = None;
+        match begin.map(memory) {
+            Some(before) if before > 0.0 => {
+                let after = self.settled_memory().await?;
+                afterwards.memory_growth_percent = 100.0 * (after / before - 1.0);
+            }
+            Some(_) => {
+                afterwards.memory_unmeasured =
+                    Some("the nodes share a process with the frontend".into())
+            }
+            None => {
+                afterwards.memory_unmeasured = Some("it needs a first wave as a baseline".into())
+            }
+        }
+        Ok(afterwards)
+    }
+
+    /// The resident memory of all nodes once it has stopped falling, or after [`END_PATIENCE`].
+    async fn settled_memory(&self) -> anyhow::Result<f64> {
+        let deadline = Instant::now() + END_PATIENCE;
+        let mut last = memory(&self.look().await?);
+        loop {
+            sleep(MEMORY_INTERVAL).await;
+            let now = memory(&self.look().await?);
+            if now > last * 0.995 || Instant::now() > deadline {
+                return Ok(now);
+            }
+            last = now;
+        }
     }
 
     /// Does to the cluster what a wave wants while its callers wait; why it was not done.

@@ -76,7 +76,11 @@ fn waves(record: &Record) -> Table {
             format!("{:.0}", wave.load_ms),
             format!("{:.0} / {:.0}", wave.p50_ms, wave.p99_ms),
             format!("{:.0}", wave.warm_p99_ms),
-            format!("{} of {}", wave.connections, wave.max_connections),
+            if wave.max_connections > 0.0 {
+                format!("{} of {}", wave.connections, wave.max_connections)
+            } else {
+                "–".into()
+            },
         ]
     };
     Table {

@@ -4,5 +4,6 @@ mod bad_address;
 mod bad_input;
 mod client_commands;
 mod dev;
+mod find_dev;
 mod loadgen;
 mod shutdown;
