@@ -47,4 +47,6 @@ MISTAKES = [
     ("a parameter that nobody gives", "monitoring", "SnapshotDays: {Type: Number, Default: 30,", "SnapshotDays: {Type: Number,", "monitoring: the parameter SnapshotDays has no value"),
     ("a size that is not allowed", "nodes", 'AllowedValues: ["512", "1024",', 'AllowedValues: ["512",', "nodes: Cpu=1024 is not allowed"),
     ("a size out of bounds", "nodes", "Default: 9, MinValue: 0, MaxValue: 9", "Default: 2, MinValue: 0, MaxValue: 2", "nodes: SpotNodesMax=3 is out of bounds"),
+    ("an apostrophe in a rule description", "data", "database-role task}", "the reader's role}", "data.DatabaseGroup: EC2 rejects the description"),
+    ("an apostrophe in a group description", "data", "GroupDescription: PostgreSQL", "GroupDescription: PostgreSQL's", "data.DatabaseGroup: EC2 rejects the description"),
 ]  # fmt: skip

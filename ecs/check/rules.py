@@ -190,7 +190,18 @@ def experiments(stacks):
             yield f"monitoring.Experimenters: {statement['Action']} is not limited to the load generator"
 
 
-RULES = [task_definitions, services, spot_nodes, balancers, others, dashboards, experiments]
+def security_groups(stacks):
+    """EC2 restricts the characters and the length of group and rule descriptions."""
+    found = of(stacks, "AWS::EC2::SecurityGroupIngress") + of(stacks, "AWS::EC2::SecurityGroupEgress")
+    for name, group in of(stacks, "AWS::EC2::SecurityGroup"):
+        found += [(name, each) for each in (group, *group.get("SecurityGroupIngress", []), *group.get("SecurityGroupEgress", []))]
+    for name, each in found:
+        text = each.get("GroupDescription", each.get("Description", ""))
+        if not re.fullmatch(r"[A-Za-z0-9 ._:/()#,@\[\]+=;{}!$*-]{0,255}", text):
+            yield f"{name}: EC2 rejects the description {text!r}"
+
+
+RULES = [task_definitions, services, spot_nodes, balancers, others, dashboards, experiments, security_groups]
 
 
 def check(stacks):
