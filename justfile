@@ -235,7 +235,7 @@ ecs-tool *ARGS:
 infra-check *ARGS:
     "$HOME/.cache/gcache/tools/ecs/bin/cfn-lint" --regions us-east-1 eu-central-1 ap-southeast-2 -- ecs/*.yaml
     cd ecs && "$HOME/.cache/gcache/tools/ecs/bin/python" -m check "$@"
-    cd ecs && "$HOME/.cache/gcache/tools/ecs/bin/python" -m unittest --quiet local.tests tool.tests
+    cd ecs && "$HOME/.cache/gcache/tools/ecs/bin/python" -m unittest --quiet check.tests local.tests tool.tests
 
 # Deploy them on a local ECS, under load: another image, a killed node, a broken image, a rollback
 infra-try: infra-check tested

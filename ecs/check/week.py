@@ -22,6 +22,7 @@ from local.ask import call
 from tool import aws, stacks
 
 from .load import GROUPS, Load, Watch, metrics, secret, tasks
+from .verdict import problems
 
 ROOT = pathlib.Path(__file__).resolve().parents[2]
 RESULTS = ROOT / "bench/results/ecs"
@@ -387,6 +388,8 @@ def main():
             live(gcache, list(some), options, keep)
     finally:
         environment.write_text(written)
+    if found := [problem for name in names or PARTS for problem in problems(kept[name])]:
+        sys.exit("\n".join(found))
 
 
 if __name__ == "__main__":

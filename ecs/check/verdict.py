@@ -1,0 +1,26 @@
+"""Decides whether one part of `just ecs-week` passed."""
+
+from collections.abc import Iterator, Mapping
+from typing import Any
+
+# The share of requests that may fail; none in any other part. A lost zone takes a frontend with it before the load
+# balancer notices. The two recoveries start from a total outage and fail by timeout if service does not return.
+FAILURE_LIMITS = {"zone": 0.01, "recover": 1.0, "restore": 1.0}
+
+# Parts that run without load.
+IDLE = {"rest"}
+
+
+def problems(result: Mapping[str, Any]) -> Iterator[str]:
+    """Yields each reason why a part's result is a failure."""
+    name = result["name"]
+    if name in IDLE:
+        return
+    if not result["requests"] or not result["verified_keys"]:
+        yield f"{name}: no response was verified"
+    if result["different"]:
+        yield f"{name}: {result['different']} values differ from the database"
+    if result["failed"] > FAILURE_LIMITS.get(name, 0) * result["requests"]:
+        yield f"{name}: {result['failed']} of {result['requests']} requests failed"
+    if result.get("failed of them"):
+        yield f"{name}: {result['failed of them']} requests of the additional load failed"
