@@ -61,6 +61,10 @@ const SEEDS: u64 = 2_000;
 /// Wild seeds of a batch, where nobody says how many.
 const WILD_SEEDS: u64 = 170;
 
+/// The largest share of wild seeds that may end in a violation listed in `expected`; about 10 % do. The list accepts a
+/// violation whenever its fault occurred, so a new defect can hide there and show only as a higher rate.
+const EXPECTED_PERCENT_MAX: u64 = 14;
+
 /// Seeds after which every kind of fault must have happened.
 const SEEDS_THAT_SEE_ALL: u64 = 300;
 
@@ -128,6 +132,11 @@ fn no_wild_seed_breaks_a_promise_but_as_expected() {
         panic!("{}", run::report(Kind::Wild, seed, None));
     }
     if count >= WILD_SEEDS {
+        assert!(
+            batch.expected * 100 <= count * EXPECTED_PERCENT_MAX,
+            "{} of {count} seeds ended in an allowed violation; the limit is {EXPECTED_PERCENT_MAX} %",
+            batch.expected
+        );
         let missing = batch.seen.missing(&Fault::WILD);
         assert!(missing.is_empty(), "no run saw {missing:?}");
     }
