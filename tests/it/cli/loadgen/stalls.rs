@@ -163,7 +163,8 @@ async fn an_interrupt_ends_the_run_soon_and_it_is_reported() {
         let process = spawn(folder.path(), &args);
         until("requests are being sent", async || {
             let asked = *seen.borrow();
-            if asked > 100 { Ok(()) } else { Err(asked) }
+            // One of them is never answered, and more than 100 responses are required below.
+            if asked > 101 { Ok(()) } else { Err(asked) }
         })
         .await;
         process.signal(signal);
