@@ -22,15 +22,18 @@ pub(crate) const GCACHE: &str = match option_env!("GCACHE_TESTED") {
 };
 
 /// The commit of the oldest release that present nodes must live with.
-const OLDEST_RELEASE: &str = include_str!("../tests/data/oldest-release");
+pub(crate) const OLDEST_RELEASE: &str = include_str!("../tests/data/oldest-release");
 
-/// The executable of that release. It panics where it was not built.
-pub(crate) fn oldest_release() -> PathBuf {
-    let target = Path::new(GCACHE).ancestors().nth(2);
+/// The commit of the most recent release.
+pub(crate) const PREVIOUS_RELEASE: &str = include_str!("../tests/data/previous-release");
+
+/// The executable of the release at `commit`. It panics where it was not built.
+pub(crate) fn release_executable(commit: &str) -> PathBuf {
+    let target = Path::new(env!("CARGO_BIN_EXE_gcache")).ancestors().nth(2);
     let folder = target
         .expect("it is in a folder of the target folder")
         .join("oldest-release");
-    let executable = folder.join(OLDEST_RELEASE.trim()).join("gcache");
+    let executable = folder.join(commit.trim()).join("gcache");
     assert!(
         executable.exists(),
         "{} is missing: `just oldest-release` builds it",

@@ -12,7 +12,7 @@ use crate::harness::grown::Grown;
 use crate::harness::setup::group;
 use crate::harness::versions::{Versions, rows};
 use crate::testkit::postgres::Postgres;
-use crate::testkit::process::{GCACHE, oldest_release};
+use crate::testkit::process::{GCACHE, OLDEST_RELEASE, PREVIOUS_RELEASE, release_executable};
 use crate::testkit::wait::until;
 
 /// How long the two releases run side by side.
@@ -114,7 +114,18 @@ async fn start_as(grown: &mut Grown, node: usize, executable: &Path) {
 
 #[tokio::test]
 async fn the_oldest_release_and_this_one_go_forth_and_back_under_load_until_it_is_finalized() {
-    let (old, new) = (oldest_release(), PathBuf::from(GCACHE));
+    upgrade_from(OLDEST_RELEASE, 2).await;
+}
+
+#[tokio::test]
+async fn the_previous_release_and_this_one_go_forth_and_back_under_load_until_it_is_finalized() {
+    upgrade_from(PREVIOUS_RELEASE, 7).await;
+}
+
+/// Upgrades from the release at `commit`, which knows commands up to `version`, rolls back, upgrades and finalizes.
+async fn upgrade_from(commit: &str, version: u32) {
+    let up_to = format!("up to {version}");
+    let (old, new) = (release_executable(commit), PathBuf::from(GCACHE));
     let folder = tempfile::tempdir().expect("the machine has room for files");
     let postgres = Postgres::start(folder.path(), &[], None);
     postgres.sql(&rows());
@@ -137,7 +148,7 @@ async fn the_oldest_release_and_this_one_go_forth_and_back_under_load_until_it_i
     let refused = grown.operate(&["cluster", "finalize"]).await;
     assert_eq!(refused.code, Some(1), "{}", refused.stderr);
     assert!(
-        refused.stderr.contains("n3 knows up to 2"),
+        refused.stderr.contains(&format!("n3 knows {up_to}")),
         "{}",
         refused.stderr
     );
@@ -163,6 +174,15 @@ async fn the_oldest_release_and_this_one_go_forth_and_back_under_load_until_it_i
         }
     })
     .await;
+    grown.write(
+        "strict.toml",
+        &group("strict", "ttl = '60s'\non_oversize = 'refuse'"),
+    );
+    let early = grown.operate(&["group", "apply", "strict.toml"]).await;
+    assert!(
+        early.stderr.contains("gcache cluster finalize"),
+        "{early:?}"
+    );
     let finalized = grown.json(&["cluster", "finalize"]).await;
     assert_eq!(finalized["version"], COMMAND_VERSION);
     assert_eq!(finalized["was_so"], false);
@@ -170,6 +190,9 @@ async fn the_oldest_release_and_this_one_go_forth_and_back_under_load_until_it_i
     assert_eq!(again["was_so"], true);
     versions.go_on_for(2).await;
     versions.assert_kept().await;
+    grown.json(&["group", "apply", "strict.toml"]).await;
+    let strict = grown.json(&["group", "show", "strict"]).await;
+    assert_eq!(strict["on_oversize"], "refuse");
 
     // Back again is not possible, and nothing is lost by trying.
     let newest = grown.nodes[2].take().expect("it runs");
@@ -181,7 +204,7 @@ async fn the_oldest_release_and_this_one_go_forth_and_back_under_load_until_it_i
     until("the older executable is refused", async || {
         let log = refused.stderr();
         let in_use = format!("version {COMMAND_VERSION} is in use");
-        let words = [&*in_use, "up to 2", "control plane ended"];
+        let words = [&*in_use, &up_to, "control plane ended"];
         match words.into_iter().all(|words| log.contains(words)) {
             true => Ok(()),
             false => Err(log),
