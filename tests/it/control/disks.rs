@@ -7,22 +7,12 @@ use crate::testkit::disk::Disk;
 use crate::testkit::process::Process;
 use crate::testkit::wait::until;
 
-#[expect(
-    clippy::print_stderr,
-    reason = "whoever reads the results should know what was not tested"
-)]
-fn skip() {
-    eprintln!("SKIPPED: no disk can be mounted here: needs root");
-}
-
 #[tokio::test]
 async fn a_full_disk_ends_the_nodes_raft_and_its_process_once_others_own() {
     const FULL: usize = 2;
     let mut controlled = Controlled::new(3, &[]);
     let at = controlled.folder().join("small");
-    let Some(disk) = Disk::mount(&at) else {
-        return skip();
-    };
+    let disk = Disk::mount(&at).expect("mounting a disk needs root");
     controlled.data[FULL] = at;
     controlled.run_all();
     let before = controlled.settled().await;
@@ -60,9 +50,7 @@ async fn a_full_disk_ends_the_nodes_raft_and_its_process_once_others_own() {
 async fn a_node_alone_opens_its_log_again_once_its_disk_has_space() {
     let mut controlled = Controlled::new(1, &[]);
     let at = controlled.folder().join("small");
-    let Some(disk) = Disk::mount(&at) else {
-        return skip();
-    };
+    let disk = Disk::mount(&at).expect("mounting a disk needs root");
     controlled.data[0] = at;
     controlled.run_all();
     let before = controlled.settled().await;

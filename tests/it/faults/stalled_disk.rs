@@ -10,14 +10,6 @@ use crate::testkit::wait::until;
 /// The node whose disk hangs.
 const SICK: usize = 2;
 
-#[expect(
-    clippy::print_stderr,
-    reason = "whoever reads the results should know what was not tested"
-)]
-fn skip() {
-    eprintln!("SKIPPED: no disk can be frozen here: needs root and loop devices");
-}
-
 async fn status_of(grown: &Grown, node: usize) -> String {
     let told = grown.json(&["cluster", "members"]).await;
     let members = told["members"].as_array().cloned().unwrap_or_default();
@@ -38,9 +30,7 @@ async fn a_disk_that_hangs_costs_no_read_and_no_commit_and_its_node_comes_back()
     let mut grown = Grown::new(3);
     let at = grown.folder().join("sick");
     // Declared last: it thaws before the processes are killed, which could not die of it otherwise.
-    let Some(disk) = Freezer::mount(&at) else {
-        return skip();
-    };
+    let disk = Freezer::mount(&at).expect("mounting a disk needs root and loop devices");
     for node in 0..3 {
         let data = if node == SICK { "sick/data" } else { "data" };
         grown.run_in(data, node, &[]);
