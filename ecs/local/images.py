@@ -63,8 +63,8 @@ class Images:
             with tarfile.open(archive) as packed:
                 (manifest,) = json.load(packed.extractfile("manifest.json"))
                 for layer in manifest["Layers"]:
-                    with tarfile.open(fileobj=packed.extractfile(layer)) as files:
-                        files.extractall(folder, filter="tar")
+                    # The Python of Debian 12 has no extraction filters.
+                    subprocess.run(["tar", "-x", "-C", folder], input=packed.extractfile(layer).read(), check=True)
 
         self.keep(digest, unpack)
 
