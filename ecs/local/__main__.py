@@ -10,6 +10,8 @@ import subprocess
 import sys
 import time
 
+from tool import aws
+
 from . import limits, where
 from .ask import ask
 
@@ -153,6 +155,19 @@ def run(args):
     os.execvp("nsenter", ["nsenter", f"--net=/proc/{first}/ns/net", "--", *args.command])
 
 
+def token(_args):
+    """Prints the token that clients of the local deployment send."""
+
+    def show():
+        aws.use_local()
+        found = aws.find("secretsmanager", "get-secret-value", "--secret-id", "gcache/local/token")
+        if not found:
+            raise aws.Lacking("nothing is deployed yet: run 'just deploy local'")
+        print(found["SecretString"])
+
+    aws.end(show)
+
+
 def scale(args):
     """More or fewer nodes, or larger ones: as `just scale local`."""
     return subprocess.run([sys.executable, "-m", "tool", "scale", "local", *args.change], cwd=where.HERE.parent, check=False).returncode
@@ -168,6 +183,8 @@ def main():
     made.set_defaults(run=up)
     commands.add_parser("down", help="end it, and all that it has started").set_defaults(run=down)
     commands.add_parser("logs", help="print what all processes write").set_defaults(run=logs)
+    commands.add_parser("token", help="print the client token").set_defaults(run=token)
+    commands.add_parser("ca", help="print the path of the load balancer's CA certificate").set_defaults(run=lambda _: print(where.folder() / "ca.pem"))
     made = commands.add_parser("run", help="run a program inside the VPC")
     made.add_argument("command", nargs=argparse.REMAINDER, help="such as curl http://10.20.48.11:2112/metrics")
     made.set_defaults(run=run)
