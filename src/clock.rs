@@ -7,7 +7,8 @@
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use self::moment::Moment;
-use crate::ids::{Millis, as_millis};
+use crate::ids::Millis;
+pub use crate::ids::as_millis;
 
 /// A cheap copyable clock. Every copy shows the same time.
 #[derive(Clone, Copy, Debug)]

@@ -244,6 +244,12 @@ impl Signals {
         Ok(signals)
     }
 
+    /// The former name of [`next`](Self::next).
+    #[deprecated(note = "use `next`")]
+    pub async fn first(&mut self) -> &'static str {
+        self.next().await
+    }
+
     /// Resolves with the name of the next signal, also if it came before the call. Those that repeat the first one,
     /// within [`REPEAT_MAX`], do not count.
     pub async fn next(&mut self) -> &'static str {

@@ -110,6 +110,8 @@ struct Shared {
     others: AtomicU64,
     /// There is something to take.
     filled: Notify,
+    /// Items were taken, or the feed has ended.
+    drained: Notify,
 }
 
 /// Whoever waits to hear of a mark, by that mark. Nothing is ever sent: dropping it is the news.
@@ -175,6 +177,18 @@ impl Feed {
         state.end.is_none() && state.entry_bytes < self.bytes_max()
     }
 
+    /// Waits until there is room for entries, or the feed has ended. Cancel-safe.
+    #[deprecated(note = "use `has_room`")]
+    pub async fn roomy(&self) {
+        loop {
+            let drained = self.0.drained.notified();
+            if self.has_room() || self.end().is_some() {
+                return;
+            }
+            drained.await;
+        }
+    }
+
     /// Puts an entry in, if there is room. Only under the lock of its shard.
     pub(super) fn offer(&self, entry: &Entry) -> bool {
         self.offer_used(entry, Usage::default())
@@ -231,6 +245,7 @@ impl Feed {
         if state.end.is_none() {
             if mark - state.acknowledged > FEED_VOIDS_MAX {
                 ended = state.finish(End::Broken);
+                self.0.drained.notify_waiters();
             } else {
                 state.items.push_back(Item::Void(void));
                 state.waiters.push_back((mark, waiter));
@@ -247,6 +262,7 @@ impl Feed {
     #[must_use]
     pub fn take(&self, max: usize) -> Batch {
         let mut state = self.0.state.lock();
+        self.0.drained.notify_waiters();
         let count = max.min(state.items.len());
         let items: Vec<Item> = state.items.drain(..count).collect();
         for item in &items {
@@ -298,6 +314,7 @@ impl Feed {
     pub fn finish(&self, end: End) {
         let ended = self.0.state.lock().finish(end);
         drop(ended);
+        self.0.drained.notify_waiters();
         self.0.filled.notify_one();
     }
 

@@ -28,6 +28,7 @@ mod arrivals;
 mod budget;
 mod compact;
 mod demand;
+mod deprecated;
 mod entries;
 mod entry;
 mod explain;
@@ -56,6 +57,7 @@ use parking_lot::{Mutex, MutexGuard, RwLock};
 
 pub use self::arrivals::{ARRIVAL_VOIDS_MAX, StreamId};
 pub use self::demand::{AtSize, Estimate, HOTTEST, HotKey, SIZES};
+pub use self::deprecated::*;
 pub use self::entries::History;
 pub use self::entry::{Entry, EntryParts, Kind, Phase, REPORTED_EVERY_MS};
 pub use self::explain::Worth;

@@ -265,6 +265,10 @@ pub struct KeptClient {
     open: Mutex<Option<(Target, Client)>>,
 }
 
+/// The former name of [`KeptClient`].
+#[deprecated(note = "use `KeptClient`")]
+pub type Line = KeptClient;
+
 impl KeptClient {
     /// Asks the node at `target` for a lease to go on, within `patience`.
     ///

@@ -50,3 +50,7 @@ mod stream;
 pub mod transfer;
 pub mod unsent;
 pub mod wire;
+
+// Former paths, kept for programs written against a1f2860.
+pub use self::transfer as hand_over;
+pub use crate::overload::shares;

@@ -38,11 +38,14 @@ pub mod leader;
 
 pub mod losses;
 
+mod deprecated;
+
 #[cfg(test)]
 pub(crate) mod fixtures;
 
 pub use commands::refusal::Refusal;
 pub use commands::{Agreed, COMMAND_VERSION, Change, Command, Joiner};
+pub use deprecated::*;
 pub use model::group::{Group, GroupSpec, Source};
 pub use model::keys::KeyType;
 pub use model::member::{

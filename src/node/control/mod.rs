@@ -33,6 +33,7 @@ use crate::shutdown::Shutdown;
 use crate::topology::commands::Joiner;
 
 pub(super) use self::service::Service;
+pub use super::member::Leaver;
 
 /// The parts of a node's control plane.
 pub struct Parts {

@@ -53,7 +53,7 @@ use crate::topology::model::member::MemberRecord;
 use crate::topology::state::State;
 use crate::topology::view::View;
 
-pub(super) use self::leave::Leaver;
+pub use self::leave::Leaver;
 pub(super) use self::life::Life;
 pub(super) use self::obstacles::Obstacles;
 pub(super) use self::renew::Renewer;

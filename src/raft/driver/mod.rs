@@ -36,7 +36,7 @@ use super::filter::{self, Facts, MessageRefusal};
 use super::log::{Ident, Log};
 use crate::ids::{Incarnation, NodeId};
 use crate::metrics::Registry;
-use crate::topology::model::quorum::Progress;
+pub use crate::topology::model::quorum::Progress;
 use crate::topology::state::State;
 
 pub use self::settings::{

@@ -324,9 +324,26 @@ impl<F: Frame> Outbox<F> {
     ///
     /// A reader that stops reading thus stops being answered, instead of filling memory.
     pub async fn room(&self) {
+        self.until(|state| self.has_room(state)).await;
+    }
+
+    /// Resolves once fewer than `bytes` are queued, or the stream has ended. Cancel-safe.
+    #[deprecated(note = "use `room`")]
+    pub async fn below(&self, bytes: usize) {
+        self.until(|state| state.waiting_bytes < bytes || state.closed)
+            .await;
+    }
+
+    /// The bytes that are queued.
+    #[must_use]
+    pub fn waiting_bytes(&self) -> usize {
+        self.state.lock().waiting_bytes
+    }
+
+    async fn until(&self, is_met: impl Fn(&State<F::Item>) -> bool) {
         std::future::poll_fn(|cx| {
             let mut state = self.state.lock();
-            if self.has_room(&state) {
+            if is_met(&state) {
                 return Poll::Ready(());
             }
             // Few wait here: the reader of calls, and whoever has the turn.

@@ -45,7 +45,7 @@ use thiserror::Error;
 pub use self::book::{Answers, FROZEN_MS, LeaseBook, Round};
 use crate::ids::{Epoch, Incarnation, Millis, NodeId};
 use crate::topology::connections::Connections;
-use crate::topology::model::timing::LEASE_MS;
+pub use crate::topology::model::timing::{DOWN_MS, LEASE_MS};
 use crate::topology::moves::MoveReport;
 
 /// How often a member renews, unless its lease is so short that it renews [`RENEWALS`] times in it.
