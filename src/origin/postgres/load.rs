@@ -158,7 +158,9 @@ impl Shared {
         let asked = Asked::of(&plan.key_types, landing);
         let max_value = ValueLimit::of(&group.spec, self.transport_bytes);
         let slot = self.plan_of(group.id);
-        let max_row = slot.share.expected().min(max_value.bytes);
+        // An oversize row is loaded again and again. Only its own second statement reserves memory for it.
+        let max_cached = group.spec.max_cached_bytes().min(max_value.bytes);
+        let max_row = slot.share.expected().min(max_cached);
         let needs = match slot.is_for_primary.load(Ordering::Relaxed) {
             true => &[],
             false => needs,
