@@ -127,7 +127,8 @@ async fn results(
     let written = |key: Name, value: Result<Bytes, Problem>| {
         let value = room.take(value).and_then(|value| {
             let busy = || router.retry_after(group);
-            let reserved = router.grow(group, unread, value.len());
+            let fields = if format == Format::Both { 2 } else { 1 };
+            let reserved = router.grow(group, unread, fields * value.len());
             reserved.map_err(|reason| Problem::no_answer(reason, busy))?;
             Ok(value)
         });
