@@ -32,6 +32,8 @@ async fn a_killed_node_costs_no_request_and_is_used_again_when_it_is_back() {
     load.go_on_for(4_000).await;
     cluster.restart_node(VICTIM).await;
     cluster.reached(3).await;
+    // After three seconds away it has been failed over, and gets no request until its partitions are back.
+    cluster.complete().await;
     load.go_on_for(2_000).await;
     let report = load.stop().await;
     report.assert_none_failed();
@@ -42,7 +44,6 @@ async fn a_killed_node_costs_no_request_and_is_used_again_when_it_is_back() {
 
     let calls = cluster.calls(VICTIM).await;
     assert!(calls > 0.0, "it was used again under load");
-    // On a slow machine it was away for so long that others own what it had, for a while.
     cluster.complete().await;
     let row = row_of(&cluster, VICTIM);
     let before = cluster.calls(VICTIM).await;
