@@ -32,6 +32,8 @@ pub(crate) struct Manifest {
     pub(crate) cluster: String,
     /// The frontend's HTTP address.
     pub(crate) http: SocketAddr,
+    /// Whether the executable is a debug build.
+    pub(crate) is_debug: bool,
     /// The gRPC addresses of some nodes.
     seeds: Vec<SocketAddr>,
 }
@@ -42,6 +44,7 @@ impl Manifest {
         let manifest = Self {
             cluster: cluster.to_owned(),
             http: SocketAddr::new(inside(addresses.http.ip()), addresses.http.port()),
+            is_debug: cfg!(debug_assertions),
             seeds: addresses.nodes.iter().take(SEEDS_SHOWN).copied().collect(),
         };
         let json = serde_json::to_vec(&manifest);

@@ -7,10 +7,10 @@ use crate::cli::cluster_client::{Cluster, START_HINT};
 use crate::cli::failure::Failure;
 use crate::dev::manifest::{DEFAULT_URL, Manifest};
 
-/// Returns the cluster and fills in `args.urls` if none was given.
+/// Returns the cluster, and whether it is known to run a debug build. Fills in `args.urls` if none was given.
 ///
 /// Without seeds, the nodes are those of the `gcache dev` behind the first URL, or else on that URL's host.
-pub(super) async fn locate(args: &mut Loadgen) -> Result<Cluster, Failure> {
+pub(super) async fn locate(args: &mut Loadgen) -> Result<(Cluster, bool), Failure> {
     let reach = args.experiment.reach();
     let has_seeds = reach.given_seeds().is_some();
     let dev = match args.urls.first() {
@@ -23,10 +23,10 @@ pub(super) async fn locate(args: &mut Loadgen) -> Result<Cluster, Failure> {
         args.urls.push(of_dev.unwrap_or_else(|| DEFAULT_URL.into()));
     }
     if has_seeds {
-        return Cluster::of(&reach).await;
+        return Ok((Cluster::of(&reach).await?, false));
     }
     if let Some(dev) = &dev {
-        return Cluster::of_dev(&reach, dev).await;
+        return Ok((Cluster::of_dev(&reach, dev).await?, dev.is_debug));
     }
     let url = &args.urls[0];
     let parsed = url.parse::<Uri>().ok();
@@ -37,7 +37,7 @@ pub(super) async fn locate(args: &mut Loadgen) -> Result<Cluster, Failure> {
     })?;
     let cluster = Cluster::at(&reach, "the host of --url", host, None).await?;
     match cluster.newest().await {
-        Ok(_) => Ok(cluster),
+        Ok(_) => Ok((cluster, false)),
         Err(failure) => Err(Failure::Failed(format!(
             "no gcache dev responds at {url}: {START_HINT} ({})",
             failure.text()

@@ -51,7 +51,7 @@ pub(super) async fn experiment(mut args: args::Loadgen) -> Result<(), Failure> {
     let driver = driver(&args.experiment)?;
     let folder = folder(&mut args.experiment, &scenario.name);
     let frontend = args.experiment.frontend_tls_bundle.take();
-    let cluster = locate::locate(&mut args).await?;
+    let (cluster, is_debug) = locate::locate(&mut args).await?;
     let frontend = security::of_frontend(frontend, cluster.from().cluster.as_str())?;
     let visitor = security::visitor(&args.visitor)?;
     let folder = folder.map(made).transpose()?;
@@ -59,7 +59,7 @@ pub(super) async fn experiment(mut args: args::Loadgen) -> Result<(), Failure> {
     // From here on something may be left behind.
     let mut signals = Signals::with_hangup().map_err(anyhow::Error::from)?;
     let eyes = Arc::new(Eyes::new(cluster, frontend));
-    let (begun, members) = begin(&scenario, &eyes, args.experiment.note.take()).await?;
+    let (begun, members) = begin(&scenario, &eyes, args.experiment.note.take(), is_debug).await?;
     let shown = metrics::show(&eyes, &begun).await;
     let mut skipped = Vec::new();
     let added = match &args.group {
@@ -289,6 +289,7 @@ async fn begin(
     scenario: &Scenario,
     eyes: &Eyes,
     note: Option<String>,
+    is_debug_cluster: bool,
 ) -> Result<(Record, usize), Failure> {
     let look = experiments::sight::Cluster::look(eyes).await;
     let look = look.map_err(Failure::Failed)?;
@@ -309,7 +310,7 @@ async fn begin(
     let note = note.map(|note| ("note", note));
     let environment = environment.into_iter().chain(naive).chain(note);
     let environment = environment.map(|(name, value)| (name.to_owned(), value));
-    let record = Record {
+    let mut record = Record {
         experiment: scenario.name.clone(),
         question: scenario.question.clone(),
         began: day_and_time(unix_ms()).unwrap_or_default(),
@@ -317,6 +318,9 @@ async fn begin(
         environment: environment.collect(),
         ..Record::default()
     };
+    if is_debug_cluster || cfg!(debug_assertions) {
+        record.mark_debug_build();
+    }
     Ok((record, members))
 }
 

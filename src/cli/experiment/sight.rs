@@ -223,7 +223,11 @@ fn figures(samples: &[Sample], node: &str) -> Option<Figures> {
         cpu_seconds: sum("process_cpu_seconds_total"),
         started: named("process_start_time_seconds").map(|it| it.value).sum(),
         epoch: sum("gcache_topology_epoch") as u64,
-        resident_bytes: sum("process_resident_memory_bytes"),
+        // A shared process also holds the frontend's connections, so its memory is not that of the nodes.
+        resident_bytes: named("process_resident_memory_bytes")
+            .filter(|it| it.label("node") == node)
+            .map(|it| it.value)
+            .sum(),
         unfinished: sum("gcache_cache_flights") + sum("gcache_cache_waiters"),
         connections: most("gcache_origin_open_connections"),
         max_connections: most("gcache_origin_max_connections"),

@@ -129,6 +129,14 @@ fn round(value: f64) -> f64 {
 }
 
 impl Measure {
+    /// Whether it compares a wave's latency with the duration of a load.
+    fn is_latency(self) -> bool {
+        matches!(
+            self,
+            Self::TimesDirect | Self::WaitBeyondLoad | Self::ConnectionWait
+        )
+    }
+
     /// Why a record has no value for this measure.
     fn why_unmeasured(self, record: &Record) -> &str {
         let has_waves = !record.waves.is_empty();
@@ -144,9 +152,10 @@ impl Measure {
             {
                 "the origin is not a database"
             }
-            (Self::TimesDirect | Self::WaitBeyondLoad | Self::ConnectionWait, _)
-                if record.waves.iter().any(is_cpu_bound) =>
-            {
+            _ if self.is_latency() && record.is_debug_build() => {
+                "latency needs a release build (./justw release)"
+            }
+            _ if self.is_latency() && record.waves.iter().any(is_cpu_bound) => {
                 "the waves were CPU-bound"
             }
             _ => "no part of this run measures it",
@@ -161,6 +170,7 @@ impl Measure {
         let steps: Vec<&Step> = record.steps.iter().filter(is_meant).collect();
         let afterwards = record.afterwards.as_ref();
         match self {
+            _ if self.is_latency() && record.is_debug_build() => None,
             Self::Unfinished => afterwards.map(|it| (it.unfinished, "of all nodes".into())),
             Self::MemoryGrowthPercent => afterwards
                 .filter(|it| it.memory_unmeasured.is_none())
@@ -258,7 +268,7 @@ impl Measure {
             .count();
         Some(match self {
             Self::SparedQueriesPercent => (-value, detail),
-            Self::TimesDirect | Self::WaitBeyondLoad | Self::ConnectionWait if excluded > 0 => (
+            _ if self.is_latency() && excluded > 0 => (
                 value,
                 format!("{detail}; CPU-bound waves excluded: {excluded}"),
             ),

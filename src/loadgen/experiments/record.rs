@@ -314,7 +314,22 @@ pub struct Series {
     pub lookups: Vec<(String, Vec<f64>)>,
 }
 
+/// The entry of [`Record::environment`] for a debug build.
+const DEBUG_BUILD: (&str, &str) = ("build", "debug");
+
 impl Record {
+    /// Notes that the cluster or the load generator is a debug build, whose latency is not judged.
+    pub(crate) fn mark_debug_build(&mut self) {
+        self.environment
+            .push((DEBUG_BUILD.0.into(), DEBUG_BUILD.1.into()));
+    }
+
+    pub(super) fn is_debug_build(&self) -> bool {
+        self.environment
+            .iter()
+            .any(|(name, value)| (name.as_str(), value.as_str()) == DEBUG_BUILD)
+    }
+
     /// Whether a claim was refuted.
     #[must_use]
     pub fn is_refuted(&self) -> bool {

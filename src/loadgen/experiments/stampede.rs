@@ -20,6 +20,9 @@ const END_PATIENCE: Duration = Duration::from_secs(15);
 /// The interval between memory samples. The allocator returns freed pages after a second.
 const MEMORY_INTERVAL: Duration = Duration::from_secs(3);
 
+/// The most rounds of hits that the latency of a wave is compared with.
+const BASELINE_ROUNDS_MAX: u64 = 20;
+
 /// How long a cluster may take to be whole again.
 const WHOLE_PATIENCE: Duration = Duration::from_secs(120);
 
@@ -126,7 +129,7 @@ impl<C: Cluster> Waves<'_, C> {
             }
             Some(_) => {
                 afterwards.memory_unmeasured =
-                    Some("the nodes share a process with the frontend".into())
+                    Some("no node reports its own memory; in gcache dev they share a process with the frontend".into())
             }
             None => {
                 afterwards.memory_unmeasured = Some("it needs a first wave as a baseline".into())
@@ -223,7 +226,16 @@ impl<C: Cluster> Waves<'_, C> {
         }
         let after = self.quiet().await?;
         let last = first + all - keys;
-        let warm = crowd.ask(wave.callers, last, keys).await;
+        // The p99 of many rounds is close to their slowest, so a baseline of one round would be too low.
+        let rounds = if wave.fails {
+            1
+        } else {
+            wave.times.min(BASELINE_ROUNDS_MAX)
+        };
+        let mut warm = Answers::default();
+        for _ in 0..rounds {
+            warm.add(crowd.ask(wave.callers, last, keys).await);
+        }
         self.crowd = Some((group.to_owned(), crowd));
         if wave.action.is_some() {
             self.whole(&before).await?;

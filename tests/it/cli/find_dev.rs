@@ -14,7 +14,7 @@ groups = """
 query = "SELECT k, k FROM unnest($1) AS k"
 ttl = "1m"
 """
-wave = [{ what = "one caller", callers = 1, keys = 1 }]
+wave = [{ what = "one caller", callers = 1, keys = 1 }, { what = "ten callers", callers = 10, keys = 1 }]
 hypothesis = [
     { claim = "loads", of = "literal", measure = "surplus-queries", at_least = 0 },
     { claim = "connections", of = "literal", measure = "connections", at_most = 99 },
@@ -59,6 +59,7 @@ async fn an_experiment_finds_the_dev_behind_its_url_and_reports_only_what_it_mea
             "| not measured | connections",
             "| not measured | wait",
             "| not measured | memory",
+            "share a process with the frontend",
         ] {
             assert!(ended.stdout.contains(line), "{line}: {}", ended.stdout);
         }

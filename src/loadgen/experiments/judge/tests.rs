@@ -82,6 +82,21 @@ fn waves_are_judged_by_their_worst() {
 }
 
 #[test]
+fn a_debug_build_is_judged_on_everything_but_latency() {
+    let mut record = Record {
+        waves: vec![wave(1, 1.0), wave(200, 4.0)],
+        ..Record::default()
+    };
+    let rulings = |record: &Record| {
+        [Measure::TimesDirect, Measure::SurplusQueries]
+            .map(|measure| ruled(measure, 0.0, record, &[]).1)
+    };
+    assert_eq!(rulings(&record), [Ruling::Refuted; 2]);
+    record.mark_debug_build();
+    assert_eq!(rulings(&record), [Ruling::NotMeasured, Ruling::Refuted]);
+}
+
+#[test]
 fn steps_are_judged_by_what_was_done() {
     let record = Record {
         steps: vec![
