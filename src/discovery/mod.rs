@@ -272,8 +272,8 @@ impl Discovery {
         if is_news && is_empty {
             tracing::warn!(name = %name.seed, "seed has no address");
         } else if is_news {
-            let addresses: Vec<_> = name.addresses().collect();
-            tracing::info!(name = %name.seed, ?addresses, "seed resolved");
+            let addresses: Vec<_> = name.addresses().map(|it| it.to_string()).collect();
+            tracing::info!(name = %name.seed, addresses = %addresses.join(","), "seed resolved");
         }
         drop(name);
         self.count();

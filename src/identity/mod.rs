@@ -194,8 +194,9 @@ impl ContainerAnswer {
         let any = v4.or_else(|| own.iter().find_map(|network| first(&network.v6)));
         any.ok_or_else(|| {
             format!(
-                "address of this container in a network of mode awsvpc (its modes: {modes:?}): \
-                 give --host IP"
+                "address of this container in a network of mode awsvpc (its modes: {}): \
+                 give --host IP",
+                modes.join(", ")
             )
         })
     }
