@@ -1,0 +1,181 @@
+"""Lists what programs can depend on in a gcache executable and its source tree, one item per line."""
+
+import json
+import re
+import subprocess
+import time
+import urllib.error
+import urllib.request
+from collections.abc import Iterator
+from contextlib import contextmanager
+from dataclasses import dataclass
+from pathlib import Path
+
+TIMEOUT = 60
+
+GROUPS = """
+[groups.documents]
+table = "dev"
+key_column = "name"
+value_column = "score"
+content_type = "application/json"
+ttl = "1h"
+"""
+
+# Run in this order with --json. A command that the executable lacks contributes nothing.
+JSON_COMMANDS = [
+    "group plan groups.toml", "group apply groups.toml", "group list", "group show scores", "group history",
+    "ring explain scores Tom", "ring show", "ring plan --weight node-1=512", "ring pause", "ring resume",
+    "cluster status", "cluster members", "cluster audit", "cluster finalize --dry-run", "cluster snapshot snapshot",
+    "cluster recover --from snapshot --data-dir recovered --id node-1 --dry-run",
+    "settings show", "settings set origin.connections=60", "top --every 1s", "hotkeys", "sizing --prices",
+    "group reset scores", "group show missing", "metrics --list",
+]  # fmt: skip
+
+REQUESTS = [
+    *(("admin", "GET", path) for path in ("/", "/metrics", "/livez", "/readyz", "/health", "/startedz", "/targets")),
+    *(("http", "GET", path) for path in ("/livez", "/readyz?verbose", "/health", "/dev.json")),
+    *(("http", method, "/v1/documents/Tom") for method in ("GET", "HEAD", "DELETE")),
+    ("http", "DELETE", "/v1/documents/Tom?expire"),
+    ("http", "POST", "/v1/documents"),
+    ("http", "POST", "/v1/documents/delete"),
+]
+
+
+@dataclass
+class Dev:
+    """A running `gcache dev`."""
+
+    executable: Path
+    folder: Path
+    urls: dict[str, str]
+    seeds: str
+
+    def run(self, command: str, check: bool = True) -> subprocess.CompletedProcess[str]:
+        """Runs a command against this cluster."""
+        return subprocess.run(
+            [self.executable, *command.split()], cwd=self.folder, env={"GCACHE_SEEDS": self.seeds},
+            capture_output=True, text=True, timeout=TIMEOUT, check=check,
+        )  # fmt: skip
+
+    def request(self, port: str, method: str, path: str) -> str | None:
+        """The body of a successful response; None for an error status."""
+        body = b'{"keys": ["Tom", "missing", ""]}' if method == "POST" else None
+        request = urllib.request.Request(self.urls[port] + path, body, method=method)
+        opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
+        try:
+            with opener.open(request, timeout=TIMEOUT) as response:
+                return str(response.read().decode())
+        except urllib.error.HTTPError:
+            return None
+
+
+@contextmanager
+def start_dev(executable: Path, folder: Path, *flags: str) -> Iterator[Dev]:
+    """Runs `gcache dev` on free ports in `folder`, and stops it on exit."""
+    log = folder / "dev.log"
+    with log.open("w") as output:
+        command = [str(executable), "dev", "--port=0", "--admin-port=0", *flags]
+        process = subprocess.Popen(command, cwd=folder, env={}, stdout=output, stderr=output)
+    try:
+        deadline = time.monotonic() + TIMEOUT
+        while "Ctrl-C" not in (banner := log.read_text()):
+            if process.poll() is not None or time.monotonic() > deadline:
+                raise RuntimeError(f"gcache dev did not start:\n{banner}")
+            time.sleep(0.05)
+        http, admin = re.findall(r"^  (?:HTTP|metrics) +(http://[^/]+)", banner, re.M)
+        yield Dev(executable, folder, {"http": http, "admin": admin}, re.findall(r"status --seeds (\S+)", banner)[0])
+    finally:
+        process.terminate()
+        process.wait(TIMEOUT)
+
+
+def fields(value: object, path: str) -> Iterator[str]:
+    """The path of every field in a JSON value."""
+    if isinstance(value, dict):
+        for name, inner in value.items():
+            yield f"{path}.{name}"
+            yield from fields(inner, f"{path}.{name}")
+    elif isinstance(value, list):
+        for inner in value:
+            yield from fields(inner, f"{path}[]")
+
+
+def json_fields(source: str, text: str) -> Iterator[str]:
+    """The fields of `text`, if it is JSON."""
+    if text.startswith(("{", "[")):
+        yield from fields(json.loads(text), f"json {source}: ")
+
+
+def commands(dev: Dev, path: str = "") -> Iterator[str]:
+    """Subcommands, flags and environment variables, from --help."""
+    text = dev.run(f"{path} --help").stdout
+    yield f"command gcache{path}"
+    yield from (f"flag gcache{path} {flag}" for flag in re.findall(r"^(?:  -\w, | {6})(--[\w-]+)", text, re.M))
+    yield from (f"variable {name}" for name in re.findall(r"GCACHE_[A-Z][A-Z_]+", text))
+    section = text.partition("\nCommands:\n")[2].partition("\n\n")[0]
+    for name in re.findall(r"^  (?!help )([\w-]+)", section, re.M):
+        yield from commands(dev, f"{path} {name}")
+
+
+def settings(dev: Dev) -> Iterator[str]:
+    """Process settings, from --print-config."""
+    section = ""
+    for line in dev.run("node --print-config").stdout.splitlines():
+        if line.startswith("["):
+            section = line.strip("[]")
+        elif match := re.match(r"(\w+) +=", line):
+            yield f"setting {section}.{match[1]}"
+
+
+def outputs(dev: Dev) -> Iterator[str]:
+    """Fields of command output, cluster settings and metrics."""
+    (dev.folder / "groups.toml").write_text(GROUPS)
+    dev.request("http", "GET", "/v1/scores/Tom")
+    # Enough lookups for hotkeys and sizing to have rows.
+    load = "--group scores --keys 1 --rate 200 --duration 2s --json report.json"
+    dev.run(f"loadgen --url {dev.urls['http']} {load}", check=False)
+    yield from json_fields("loadgen", (dev.folder / "report.json").read_text())
+    for command in JSON_COMMANDS:
+        done = dev.run(f"{command} --json", check=False)
+        yield from json_fields(command, done.stdout or done.stderr)
+        if done.returncode == 0 and command == "settings show":
+            yield from (f"cluster setting {row['setting']}" for row in json.loads(done.stdout)["settings"])
+        if done.returncode == 0 and command == "metrics --list":
+            yield from (f"metric {name}" for name in re.findall(r'"name": ?"((?:gcache|process)_\w+)"', done.stdout))
+
+
+def routes(dev: Dev) -> Iterator[str]:
+    """Routes that respond, the fields of their responses, and the OpenAPI document's operations and schemas."""
+    for port, method, path in REQUESTS:
+        if (body := dev.request(port, method, path)) is not None:
+            yield f"route {port} {method} {path}"
+            yield from json_fields(f"{method} {path}", body)
+    metrics = dev.request("admin", "GET", "/metrics") or ""
+    yield from (f"exported {family}" for family in re.findall(r"^# TYPE (gcache_(?:cache|node)_.*)", metrics, re.M))
+    api = json.loads(dev.request("http", "GET", "/openapi.json") or "")
+    for path, operations in api["paths"].items():
+        yield from (f"openapi {method} {path}" for method in operations if method != "parameters")
+    for name, schema in api["components"]["schemas"].items():
+        yield from (f"openapi {name}.{field}" for field in schema.get("properties", {}))
+
+
+def declared(tree: Path) -> Iterator[str]:
+    """Recipes, group options, problem types and the gRPC protocol, from the source tree."""
+    recipes = subprocess.check_output(["just", "--justfile", tree / "justfile", "--summary"], text=True)
+    yield from (f"recipe {name}" for name in recipes.split())
+    example = (tree / "config/groups.example.toml").read_text()
+    yield from (f"group option {name}" for name in re.findall(r"^(\w+) = ", example, re.M))
+    for source in tree.glob("src/frontend/**/*.rs"):
+        yield from (f"problem {name}" for name in re.findall(r'StatusCode::\w+,\s*"([a-z-]+)",', source.read_text()))
+    for proto in tree.glob("proto/*.proto"):
+        text = re.sub(r"//.*|{}", "", proto.read_text())
+        for owner, body in re.findall(r"^(?:message|enum|service) (\w+) {(.*?)^}", text, re.M | re.S):
+            yield from (f"proto {proto.stem}.{owner}.{name}" for name in re.findall(r"\w+ = \d+|(?<=rpc )\w+", body))
+
+
+def surface(executable: Path, tree: Path, scratch: Path) -> set[str]:
+    """Everything but the Rust API. Runs a cluster in the directory `scratch`."""
+    with start_dev(executable, scratch, "--set=origin.memory_latency=1ms") as dev:
+        found = {*commands(dev), *settings(dev), *outputs(dev), *routes(dev), *declared(tree)}
+        return found | set(json_fields("group rollback", dev.run("group rollback 1 --json").stdout))

@@ -1,0 +1,124 @@
+//! Data directories and snapshots written by each release open whole. The fixtures are in `tests/data/releases/`.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::process::Command;
+
+use serde_json::Value;
+use tempfile::TempDir;
+
+use crate::harness::dev::Dev;
+use crate::testkit::http::{ask, get};
+use crate::testkit::process::Start;
+
+/// The unpacked files of one release.
+struct Fixture {
+    folder: TempDir,
+    /// What the release printed for each command.
+    expected: BTreeMap<String, Value>,
+}
+
+fn fixtures() -> Vec<Fixture> {
+    let releases = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/data/releases");
+    let fixtures = releases.read_dir().unwrap().map(|release| {
+        let (release, folder) = (release.unwrap().path(), tempfile::tempdir().unwrap());
+        let mut tar = Command::new("tar");
+        tar.arg("-xzf").arg(release.join("data.tar.gz"));
+        assert!(tar.current_dir(&folder).status().unwrap().success());
+        let expected = std::fs::read(release.join("expected.json")).unwrap();
+        let mut expected: BTreeMap<String, Value> = serde_json::from_slice(&expected).unwrap();
+        // Starting a node advances the epoch.
+        for output in expected.values_mut() {
+            output.as_object_mut().unwrap().remove("epoch");
+        }
+        Fixture { folder, expected }
+    });
+    let fixtures: Vec<_> = fixtures.collect();
+    assert!(fixtures.len() >= 2, "a release is missing");
+    fixtures
+}
+
+impl Fixture {
+    /// Starts a cluster on the directory `data`, checks it against `expected`, and returns its status.
+    async fn open(&self, data: &str) -> Value {
+        let path = |name| self.folder.path().join(name).display().to_string();
+        // The groups file is already applied. If it were not, the revision would advance.
+        let dev = Dev::start(&["--data-dir", &path(data), "--groups", &path("groups.toml")]).await;
+        for (command, expected) in &self.expected {
+            let args: Vec<_> = command.split(' ').collect();
+            assert_contains(&dev.json(&args).await, expected, command);
+        }
+        get(dev.http, "/v1/documents/Tom").await.assert_value("630");
+        assert_eq!(
+            ask(dev.http, "DELETE", "/v1/documents/Tom").await.status,
+            204
+        );
+        dev.json(&["cluster", "finalize"]).await;
+        dev.json(&["cluster", "status"]).await
+    }
+}
+
+/// Asserts that `found` equals `expected`, except that its objects may have more fields and the audit log more entries.
+fn assert_contains(found: &Value, expected: &Value, path: &str) {
+    match (found, expected) {
+        (_, Value::Object(fields)) => {
+            for (name, expected) in fields {
+                assert_contains(&found[name], expected, &format!("{path}.{name}"));
+            }
+        }
+        (Value::Array(found), Value::Array(expected)) => {
+            let has_grown = path.starts_with("cluster audit") && found.len() > expected.len();
+            assert!(
+                found.len() == expected.len() || has_grown,
+                "{path}: {found:?}"
+            );
+            for (found, expected) in found.iter().zip(expected) {
+                assert_contains(found, expected, path);
+            }
+        }
+        _ => assert_eq!(found, expected, "{path}"),
+    }
+}
+
+#[tokio::test]
+async fn the_data_directory_of_each_release_opens_whole() {
+    for mut fixture in fixtures() {
+        let before = fixture.expected.remove("cluster status").unwrap();
+        let after = fixture.open("data").await;
+        let identity = |status: &Value| {
+            let members = status["members"].as_array().unwrap().iter();
+            let members = members.map(|it| ["id", "name", "zone"].map(|field| it[field].clone()));
+            (
+                status["cluster_id"].as_str().unwrap().to_owned(),
+                members.collect::<Vec<_>>(),
+            )
+        };
+        assert_eq!(identity(&after), identity(&before));
+    }
+}
+
+#[tokio::test]
+async fn the_snapshot_of_each_release_restores_whole() {
+    for mut fixture in fixtures() {
+        let args = "cluster recover --from cluster.snapshot --data-dir restored --id node-1";
+        let args: Vec<_> = args.split(' ').collect();
+        let ended = Start::new("recover", fixture.folder.path())
+            .gcache(&args)
+            .ended()
+            .await;
+        assert_eq!(ended.code, Some(0), "{ended:?}");
+        // Recovery founds a new cluster and invalidates every group.
+        fixture.expected.remove("cluster status");
+        fixture.expected.values_mut().for_each(advance_generations);
+        fixture.open("restored").await;
+    }
+}
+
+fn advance_generations(output: &mut Value) {
+    if let Some(generation) = output.get_mut("generation") {
+        *generation = (generation.as_u64().unwrap() + 1).into();
+    }
+    if let Some(Value::Array(groups)) = output.get_mut("groups") {
+        groups.iter_mut().for_each(advance_generations);
+    }
+}
