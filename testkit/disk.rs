@@ -16,6 +16,7 @@ pub(crate) struct Disk(PathBuf);
 impl Disk {
     /// None where it is not for this user to mount one.
     pub(crate) fn mount(at: &Path) -> Option<Self> {
+        super::privilege::require();
         std::fs::create_dir_all(at).expect("the test's folder is writable");
         let mut mount = Command::new("mount");
         mount.args(["-t", "tmpfs", "-o", SIZE, "gcache-test"]);
@@ -54,6 +55,7 @@ pub(crate) struct Freezer(PathBuf);
 impl Freezer {
     /// None where it is not for this user to mount one, or where there are no loop devices.
     pub(crate) fn mount(at: &Path) -> Option<Self> {
+        super::privilege::require();
         let image = at.with_extension("image");
         let file = std::fs::File::create(&image).expect("the test's folder is writable");
         file.set_len(64 << 20).expect("a file with a hole");

@@ -39,6 +39,7 @@ impl Network {
     /// A network with a host for each of this many nodes and frontends. It becomes the calling thread's,
     /// for the rest of the thread's life, and that of what the thread starts, threads included.
     pub(crate) fn new(nodes: usize, frontends: usize) -> Self {
+        super::privilege::require();
         if let Err(error) = unshare(CloneFlags::CLONE_NEWNET) {
             panic!("this test cuts networks, which needs network namespaces, so root: {error}");
         }

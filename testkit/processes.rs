@@ -245,6 +245,7 @@ impl Processes {
         if !matches!(self.seeds, Seeds::Name(_)) {
             return command;
         }
+        super::privilege::require();
         let mut named = Command::new("unshare");
         let own = std::fs::metadata("/proc/self").expect("Linux tells of a process");
         if own.uid() != 0 {
