@@ -2,6 +2,13 @@
 
 set positional-arguments
 
+# Resolves features as a test build does, so that dependencies are compiled once per profile. There are no examples:
+# asking for them makes Cargo take dev-dependencies into account without building them.
+shared := "--features simulation --examples"
+
+# The release executable with the test features. It is a copy, because `release` builds another one in the same place.
+tested_executable := absolute_path(env("CARGO_TARGET_DIR", "target")) / "tested/gcache"
+
 # List the recipes
 [private]
 default:
@@ -11,9 +18,9 @@ default:
 dev *ARGS: dev-binary
     @exec "${CARGO_TARGET_DIR:-target}/debug/gcache" dev "$@"
 
-[private]
+# Build only the debug executable, target/debug/gcache
 dev-binary:
-    @cargo build --bin gcache
+    @cargo build --bin gcache {{ shared }}
 
 # Start a throw-away PostgreSQL on loopback: its URL is the first line
 pg *ARGS:
@@ -23,11 +30,13 @@ pg *ARGS:
 pg-cluster *ARGS:
     @exec tests/pg-cluster "$@"
 
-# Run all tests but the long histories, or those that ARGS of nextest select
-test *ARGS: oldest-release
-    @if [ $# -gt 0 ]; then set -x; exec cargo nextest run --features simulation "$@"; fi; \
-        set -x; cargo nextest run --features simulation -E 'not binary(sim) and not test(thousands_of_histories)' && \
-        exec just simulations
+# Run the tests that need no root, Git history or release build, or those that nextest's ARGS select
+test *ARGS:
+    @exec tests/run "$@"
+
+# Run the tests that `test` skips: privileged tests, mixed versions and simulations
+test-extended: && simulations
+    @exec tests/run --extended
 
 # Run the simulations, optimised: else they take five times as long
 simulations *ARGS:
@@ -39,20 +48,16 @@ simulations *ARGS:
 tested:
     @# With the same targets each time: without tests cargo would choose other features of dependencies, and build all anew.
     cargo build --locked --quiet --release --features simulation --bin gcache --test sim --bench counts
+    @install -D "${CARGO_TARGET_DIR:-target}/release/gcache" "{{ tested_executable }}"
 
-[private]
-test-all: oldest-release tested && simulations
-    GCACHE_TESTED="$(realpath "${CARGO_TARGET_DIR:-target}")/release/gcache" \
-        cargo nextest run --features simulation -E 'not binary(sim)'
-
-# Build the executable of the oldest release that present nodes must live with, once
+# Build the older executables for the mixed-version tests, once
 oldest-release:
     @tests/oldest-release
 
 # Try gcache with clients of others: schemathesis, grpcio, h2load, and the examples of docs/applications.md
 foreign: tested
     @NODE_MODULES="$HOME/.cache/gcache/tools/foreign/" "$HOME/.cache/gcache/tools/foreign/bin/python" \
-        tests/foreign/run.py "$(realpath "${CARGO_TARGET_DIR:-target}")/release/gcache"
+        tests/foreign/run.py "{{ tested_executable }}"
 
 # Simulate SEEDS clusters from seed SEED on, as many wild ones, as many histories of ownership and a tenth as many rollouts; one that breaks a promise tells how
 sim SEEDS SEED="0":
@@ -71,11 +76,44 @@ trace:
     cargo test --locked --features simulation --test it -- a_stampede_is_one_load --nocapture
 
 # Run everything that must pass before a push
-ci: fmt-check lint dashboards-check test-all foreign beside
+ci: tested && ci-rest
+    GCACHE_TESTED="{{ tested_executable }}" just test
 
-# Local deployments wait most of the time; the others need a processor and no clock.
+# Everything in `ci` after `test`.
+[private]
+ci-rest: fmt-check tested oldest-release ci-lanes manual
+
+# Process tests mostly wait for timeouts. CPU-bound checks fill that time, at the lowest priority.
 [private, parallel]
-beside: infra-try counts doc deny
+ci-lanes: ci-processes ci-compute
+
+[private]
+ci-processes: && foreign infra-try
+    GCACHE_TESTED="{{ tested_executable }}" tests/run --extended
+
+# `release` is for `manual`.
+[private]
+ci-compute:
+    nice -n 19 just simulations counts lint dashboards-check api-check deny release
+
+# Run the shell blocks of the manual as written, or those of the given PAGES; needs root
+manual *PAGES:
+    @# The pages run without a network.
+    cargo fetch --locked --quiet --target host-tuple
+    python3 .ci/manual.py "$@"
+
+# Check that every public Rust path of a release still exists
+api-check: && doc
+    python3 .ci/compat.py check-rust
+
+# Record this checkout as the release NAME, for the compatibility checks
+record-release NAME: dev-binary
+    python3 .ci/compat.py record "$1" "${CARGO_TARGET_DIR:-target}/debug/gcache"
+
+# Check that each role accepts the built-in configuration
+config-check: dev-binary
+    "${CARGO_TARGET_DIR:-target}/debug/gcache" node --print-config >/dev/null
+    "${CARGO_TARGET_DIR:-target}/debug/gcache" frontend --print-config >/dev/null
 
 # Make grafana/dashboards/ from grafana/panels/
 dashboards:
@@ -147,17 +185,20 @@ fmt-check:
     cargo fmt --all -- --check
 
 # Check the code and the scripts for what a reviewer should not have to say
-lint:
+lint: lint-scripts
     @# By pattern: those that are only run when named are not among all benches.
     cargo clippy --locked --lib --bins --tests --bench '*' --features simulation -- -D warnings
     cargo clippy --locked --package dashboards --all-targets -- -D warnings
-    @if command -v shellcheck >/dev/null; then shellcheck --external-sources justw .ci/run .cargo/c++ bench/turns bench/profile bench/servers.sh tests/postgres tests/pg-cluster \
-        tests/oldest-release ecs/image/build ecs/image/files ecs/image/rds-ca ecs/image/try config/compose/*.sh; else echo "shellcheck is not installed: scripts are not checked"; fi
-    @if command -v docker-compose >/dev/null; then docker-compose --file compose.yaml config --quiet; else echo "docker-compose is not installed: compose.yaml is not checked"; fi
+
+# Check shell, Python, JavaScript, TypeScript and compose.yaml, and test the checks in .ci/
+lint-scripts:
+    python3 .ci/lint_scripts.py
+    python3 -m unittest discover --quiet --start-directory .ci
+    docker-compose --file compose.yaml config --quiet
 
 # Build the documentation; a broken link is an error
 doc:
-    RUSTDOCFLAGS="-D warnings" cargo doc --locked --quiet --features simulation --no-deps --document-private-items
+    RUSTDOCFLAGS="-D warnings" cargo doc --locked --quiet --lib {{ shared }} --no-deps --document-private-items
 
 # Build for development
 build:
@@ -239,7 +280,7 @@ infra-check *ARGS:
 
 # Deploy them on a local ECS, under load: another image, a killed node, a broken image, a rollback
 infra-try: infra-check tested
-    @just ecs-python check.deployment "$(realpath "${CARGO_TARGET_DIR:-target}")/release/gcache"
+    @just ecs-python check.deployment "{{ tested_executable }}"
 
 # Bring a local ECS up or down, and break things in it; `just deploy local` deploys to it
 ecs-local *ARGS:
