@@ -91,10 +91,13 @@ ci-lanes: ci-processes ci-compute
 ci-processes: && foreign infra-try
     GCACHE_TESTED="{{ tested_executable }}" tests/run --extended
 
-# `release` is for `manual`.
 [private]
 ci-compute:
-    nice -n 19 just simulations counts lint dashboards-check api-check deny release
+    nice -n 19 just ci-checks
+
+# Dependencies, because on a command line `simulations` would take the others as arguments. `release` is for `manual`.
+[private]
+ci-checks: simulations counts lint dashboards-check api-check deny release
 
 # Run the shell blocks of the manual as written, or those of the given PAGES; needs root
 manual *PAGES:
