@@ -25,6 +25,8 @@ impl Held for Value {
 }
 
 fn store() -> Entries<Value> {
+    // The index draws its hash factors at random, and its size depends on them.
+    fastrand::seed(1);
     Entries::new(7, Arc::new(Lessons::default()))
 }
 
