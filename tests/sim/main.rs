@@ -61,7 +61,7 @@ const SEEDS: u64 = 2_000;
 /// Wild seeds of a batch, where nobody says how many.
 const WILD_SEEDS: u64 = 170;
 
-/// The largest share of wild seeds that may end in a violation listed in `expected`; about 10 % do. The list accepts a
+/// The largest share of wild seeds that may end in a violation listed in `expected`; 10 to 12 % do. The list accepts a
 /// violation whenever its fault occurred, so a new defect can hide there and show only as a higher rate.
 const EXPECTED_PERCENT_MAX: u64 = 14;
 
