@@ -1,4 +1,4 @@
-# What is done with this repository, by name. `./justw NAME` installs what is missing first.
+# The project's recipes. `./justw NAME` installs the prerequisites of a recipe and runs it.
 
 set positional-arguments
 
@@ -14,7 +14,7 @@ tested_executable := absolute_path(env("CARGO_TARGET_DIR", "target")) / "tested/
 default:
     @just --list --unsorted
 
-# Run a whole cluster in one process: frontend on http://127.0.0.1:9999
+# Run a three-node cluster in one process, on http://127.0.0.1:9999
 dev *ARGS: dev-binary
     @exec "${CARGO_TARGET_DIR:-target}/debug/gcache" dev "$@"
 
@@ -22,11 +22,11 @@ dev *ARGS: dev-binary
 dev-binary:
     @cargo build --bin gcache {{ shared }}
 
-# Start a throw-away PostgreSQL on loopback: its URL is the first line
+# Start a temporary PostgreSQL on loopback and print its URL
 pg *ARGS:
     @exec tests/postgres "$@"
 
-# Start a throw-away PostgreSQL with two replicas, which lag, freeze and are promoted on command
+# Start a temporary PostgreSQL primary with two replicas that can be delayed, frozen and promoted
 pg-cluster *ARGS:
     @exec tests/pg-cluster "$@"
 
@@ -38,7 +38,7 @@ test *ARGS:
 test-extended: && simulations
     @exec tests/run --extended
 
-# Run the simulations, optimised: else they take five times as long
+# Run the simulations in the release profile, or those that ARGS select
 simulations *ARGS:
     @# The feature lets them make a driver's mistakes, to see that these are found.
     cargo test --locked --release --features simulation --test sim -- "$@"
@@ -54,24 +54,24 @@ tested:
 oldest-release:
     @tests/oldest-release
 
-# Try gcache with clients of others: schemathesis, grpcio, h2load, and the examples of docs/applications.md
+# Test the API with third-party clients: schemathesis, grpcio, h2load and the examples of docs/applications.md
 foreign: tested
     @NODE_MODULES="$HOME/.cache/gcache/tools/foreign/" "$HOME/.cache/gcache/tools/foreign/bin/python" \
         tests/foreign/run.py "{{ tested_executable }}"
 
-# Simulate SEEDS clusters from seed SEED on, as many wild ones, as many histories of ownership and a tenth as many rollouts; one that breaks a promise tells how
+# Run every kind of simulation for SEEDS seeds, starting at SEED, and print the trace of a violation
 sim SEEDS SEED="0":
     GCACHE_SIM_SEEDS="$1" GCACHE_SIM_SEED="$2" cargo test --locked --release --features simulation --test sim -- breaks_a_promise --nocapture
 
-# Verify N histories on real processes, with every fault in turn: changes of rows that are deleted or reset
+# Check N invalidation histories against real processes while injecting faults
 histories N:
     GCACHE_HISTORIES="$1" cargo test --locked --features simulation --test it -- thousands_of_histories --nocapture
 
-# Replace all voters of three nodes within seconds, N times in a row, under load
+# Replace all three voters N times under load
 rollovers N:
     GCACHE_ROLLOVERS="$1" cargo test --locked --features simulation --test it -- all_voters_are_replaced --nocapture
 
-# Print the trace of a stampede as a tree: who loaded, and who waited for that load
+# Print the trace of a cache stampede as a tree
 trace:
     cargo test --locked --features simulation --test it -- a_stampede_is_one_load --nocapture
 
@@ -118,26 +118,26 @@ config-check: dev-binary
     "${CARGO_TARGET_DIR:-target}/debug/gcache" node --print-config >/dev/null
     "${CARGO_TARGET_DIR:-target}/debug/gcache" frontend --print-config >/dev/null
 
-# Make grafana/dashboards/ from grafana/panels/
+# Generate grafana/dashboards/ from grafana/panels/
 dashboards:
     cargo run --locked --quiet --package dashboards
 
-# Check that dashboards are as they would be made, and that alerts fire when they should
+# Check that the generated dashboards are current, and test the alert rules
 dashboards-check:
     cargo test --locked --quiet --package dashboards
     cargo run --locked --quiet --package dashboards -- --check
     promtool check config --lint=none grafana/prometheus/prometheus.yml
     promtool test rules grafana/prometheus/tests/*.yml
 
-# Show all dashboards in the browser, without Grafana: a cluster on loopback with load and faults
+# Preview the dashboards without Grafana, on a local cluster with load and faults
 monitor *ARGS: dev-binary preview
     @exec node grafana/preview/monitor.mjs "$@"
 
-# Run ten ordinary minutes with a join, a change of the groups and a leave, in which no alert may fire
+# Check that no alert fires during a join, a group change and a leave; takes ten minutes
 alerts-silent: dev-binary preview
     node grafana/preview/monitor.mjs --port 0 --calm
 
-# Draw docs/images/dashboards/ from such a cluster: six minutes
+# Regenerate the screenshots in docs/images/dashboards/; takes six minutes
 dashboards-preview: dev-binary preview
     node grafana/preview/monitor.mjs --port 0 --shoot docs/images/dashboards
 
@@ -150,32 +150,32 @@ preview:
 bench *ARGS:
     cargo bench "$@"
 
-# Count what the hot paths cost and compare it with what is kept; --bless keeps it
+# Compare instruction and allocation counts of the hot paths with the baseline; --bless updates it
 counts *ARGS:
     @# With the feature that the simulations have, so that one optimised library serves both.
     cargo bench --locked --quiet --features simulation --bench counts -- "$@"
 
-# Compare the processor time per request of two gcache executables that take turns: A B [ROUNDS]
+# Compare CPU time per request of two executables in interleaved rounds: A B [ROUNDS]
 turns *ARGS:
     @exec bench/turns "$@"
 
-# Draw where the processor time of one GET goes, in the frontend and in the node
+# Profile a GET in the frontend and the node, and write docs/images/get.svg
 profile: release
     bench/profile "${CARGO_TARGET_DIR:-target}/release/gcache" docs/images/get.svg
 
-# Compare with nginx and memcached, groupcache and Redis on this machine: half an hour, or five minutes with --quick
+# Benchmark against nginx with memcached, groupcache and Redis; takes 30 minutes, or 5 with --quick
 bench-rivals *ARGS:
     cargo bench --bench rivals -- "$@"
 
-# Measure the commits and the idle load of three real nodes on this machine's disk
+# Measure Raft commit latency and idle load on three nodes
 bench-control *ARGS:
     cargo bench --bench cluster -- control "$@"
 
-# Measure how fast a cluster forms, heals and tells, with real processes that are killed
+# Measure bootstrap, failover and topology propagation times
 bench-faults *ARGS:
     cargo bench --bench cluster -- faults "$@"
 
-# Watch clusters under load while nodes join, leave and die; NAMEs select scenarios
+# Measure errors, hit ratio and latency while nodes join, leave and fail; ARGS select scenarios
 bench-moves *ARGS:
     cargo bench --bench cluster -- moves "$@"
 
@@ -183,11 +183,11 @@ bench-moves *ARGS:
 fmt:
     cargo fmt --all
 
-# Check the format
+# Check the formatting
 fmt-check:
     cargo fmt --all -- --check
 
-# Check the code and the scripts for what a reviewer should not have to say
+# Run clippy and the script linters
 lint: lint-scripts
     @# By pattern: those that are only run when named are not among all benches.
     cargo clippy --locked --lib --bins --tests --bench '*' --features simulation -- -D warnings
@@ -211,62 +211,62 @@ build:
 release:
     cargo build --locked --release
 
-# Make the container image, without Docker: target/image/gcache.tar
+# Build the container image without Docker: target/image/gcache.tar
 image: release
     @ecs/image/build "${CARGO_TARGET_DIR:-target}/release/gcache" "${CARGO_TARGET_DIR:-target}/image"
 
-# Run that image in Docker: a node, a frontend, and an operator's command
+# Smoke-test the image in Docker with a node, a frontend and an operator command
 image-try: image
     @ecs/image/try "${CARGO_TARGET_DIR:-target}/image/gcache.tar" \
         "gcache:$("${CARGO_TARGET_DIR:-target}/release/gcache" --version | cut -d ' ' -f 2)"
 
-# Bring gcache to AWS, or change it there: ENV [PARAMETER=VALUE ...] [--keep-images] [--groups FILE] [--dry-run]
+# Create or update a deployment on AWS: ENV [PARAMETER=VALUE ...] [--keep-images] [--groups FILE] [--dry-run]
 deploy *ARGS:
     @# What is missing is said before minutes of building.
     @case " $* " in *" --dry-run "* | *" --keep-images "* | *" Image="* | *" --help "* | *" -h "*) ;; *) just ecs-tool deploy --check "$@" && just image ;; esac
     @just ecs-tool deploy "$@"
 
-# Have a cluster on AWS take over other groups, and let its nodes read new tables
+# Apply a groups file to a deployment, and grant its nodes access to the tables
 groups ENV FILE:
     @just ecs-tool groups "$@"
 
-# Bring back what ran before the last deployment
+# Roll back to the previous deployment
 rollback ENV:
     @just ecs-tool rollback "$@"
 
-# Run more or fewer nodes, or replace them by larger ones, one at a time: ENV nodes=6 | cpu=4096 memory=8192
+# Change the number or size of the nodes: ENV nodes=6 | cpu=4096 memory=8192
 scale *ARGS:
     @just ecs-tool scale "$@"
 
-# Say what runs on AWS, and what the cluster says of itself
+# Show the ECS services and the cluster status of a deployment
 status ENV:
     @just ecs-tool status "$@"
 
-# Run an operator's command inside the VPC: ENV cluster status
+# Run an operator command inside the VPC: ENV cluster status
 operator *ARGS:
     @just ecs-tool operator "$@"
 
-# Replace the authorities by which processes on AWS prove themselves, while they serve
+# Rotate the mTLS certificate authorities of a deployment without downtime
 certs ENV:
     @just ecs-tool certs "$@"
 
-# Keep a cluster's state in S3 now, as happens once a day
+# Save a snapshot of the cluster state to S3, in addition to the daily one
 snapshot ENV:
     @just ecs-tool snapshot "$@"
 
-# Found a cluster anew that has lost most of its voters, from their logs or from a snapshot: ENV [--from NAME|latest] [--dry-run]
+# Recover from a lost quorum, using the Raft logs or a snapshot: ENV [--from NAME|latest] [--dry-run]
 recover *ARGS:
     @just ecs-tool recover "$@"
 
-# Print what all processes on AWS write
+# Print the logs of a deployment
 logs *ARGS:
     @just ecs-tool logs "$@"
 
-# Print the task definitions as ECS registers them, for who deploys by other means
+# Print the ECS task definitions, for use with another deployment tool
 task-definitions ENV:
     @just ecs-tool task-definitions "$@"
 
-# Delete an environment; it asks first
+# Delete a deployment, after confirmation
 destroy *ARGS:
     @just ecs-tool destroy "$@"
 
@@ -275,25 +275,25 @@ ecs-tool *ARGS:
     @target=${CARGO_TARGET_DIR:-target}; \
         PYTHONPATH=ecs exec python3 -m tool --image "$target/image" --gcache "$target/release/gcache" "$@"
 
-# Check the stacks for AWS: by cfn-lint in three regions, and by rules of our own; --bless writes what docs/ says of them
+# Check the CloudFormation stacks with cfn-lint and project rules; --bless regenerates their documentation
 infra-check *ARGS:
     "$HOME/.cache/gcache/tools/ecs/bin/cfn-lint" --regions us-east-1 eu-central-1 ap-southeast-2 -- ecs/*.yaml
     cd ecs && "$HOME/.cache/gcache/tools/ecs/bin/python" -m check "$@"
     cd ecs && "$HOME/.cache/gcache/tools/ecs/bin/python" -m unittest --quiet check.tests local.tests tool.tests
 
-# Deploy them on a local ECS, under load: another image, a killed node, a broken image, a rollback
+# Test deployments on the local ECS under load: a new image, a killed node, a broken image and a rollback
 infra-try: infra-check tested
     @just ecs-python check.deployment "{{ tested_executable }}"
 
-# Bring a local ECS up or down, and break things in it; `just deploy local` deploys to it
+# Start or stop the local ECS, or inject faults; `./justw deploy local` deploys to it
 ecs-local *ARGS:
     @just ecs-python local "$@"
 
-# Live through an ordinary week on the local ECS, or through the NAMEd parts of it: bench/results/ecs/
+# Run operational scenarios on the local ECS, or those that ARGS name, and write bench/results/ecs/
 ecs-week *ARGS: release
     @just ecs-python check.week "$(realpath "${CARGO_TARGET_DIR:-target}")/release/gcache" "$@"
 
-# Hold what is claimed of gcache against what it does, on a local ECS: scaling, stampede, fault, cost or all; --quick
+# Run an experiment on the local ECS: scaling, stampede, fault, cost or all [--quick]
 experiment *ARGS: release
     @release=$(realpath "${CARGO_TARGET_DIR:-target}")/release; executable=$release/gcache; \
         case " $* " in *" --naive "*) just naive; executable=$release/gcache-naive ;; esac; \
@@ -311,7 +311,7 @@ naive:
 ecs-python *ARGS:
     @PYTHONPATH=ecs exec "$HOME/.cache/gcache/tools/ecs/bin/python" -m "$@"
 
-# Write what the executable is made of to gcache.cdx.json (CycloneDX)
+# Write a CycloneDX software bill of materials to gcache.cdx.json
 sbom:
     cargo cyclonedx --quiet --format json --describe binaries --target x86_64-unknown-linux-gnu
     @rm -f grafana/generator/*.cdx.json
