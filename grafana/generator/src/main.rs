@@ -56,7 +56,7 @@ fn run() -> anyhow::Result<String> {
     let rules = rules(&root.join("prometheus"))?;
     let mut faults = check::faults(&dashboards);
     faults.extend(names::faults(&dashboards, &rules));
-    let runbooks = fs::read_to_string(root.join("../docs/operations.md"))?;
+    let runbooks = fs::read_to_string(root.join("../docs/runbooks.md"))?;
     faults.extend(names::dead_links(&rules, &runbooks, &dashboards));
     let into = root.join("dashboards");
     let mut unlike = Vec::new();

@@ -65,7 +65,7 @@ pub fn dead_links(rules: &str, runbooks: &str, dashboards: &[(String, Dashboard)
         .filter_map(|line| line.strip_prefix("### "))
         .map(str::to_lowercase)
         .collect();
-    let is_dead = |link: &&str| match link.split_once("docs/operations.md#") {
+    let is_dead = |link: &&str| match link.split_once("docs/runbooks.md#") {
         Some((_, heading)) => !headings.contains(heading),
         None => !dashboards
             .iter()
@@ -117,7 +117,7 @@ mod tests {
 
     #[test]
     fn a_runbook_or_a_dashboard_that_is_not_there_is_found() {
-        let rules = "runbook_url: docs/operations.md#a\n runbook_url: docs/operations.md#b\n dashboard_url: /d/c";
+        let rules = "runbook_url: docs/runbooks.md#a\n runbook_url: docs/runbooks.md#b\n dashboard_url: /d/c";
         let found = dead_links(rules, "# A\n### A\n## B\n", &[]);
         assert_eq!(found.len(), 2, "{found:?}");
         assert!(found[0].contains("#b") && found[1].contains("/d/c"));

@@ -18,7 +18,7 @@ tests:
           - exp_labels: { severity: page, window: 1h, cluster: c }
             exp_annotations:
               summary: "c: requests fail 14.4 times as often as the objective bears"
-              runbook_url: docs/operations.md#gcacheavailabilitybudget
+              runbook_url: docs/runbooks.md#gcacheavailabilitybudget
               dashboard_url: /d/gcache-overview
   - name: GcacheLatencyBudget
     interval: 30s
@@ -35,7 +35,7 @@ tests:
           - exp_labels: { severity: page, window: 1h, cluster: c }
             exp_annotations:
               summary: "c: gets take more than 100 ms 14.4 times as often as the objective bears"
-              runbook_url: docs/operations.md#gcachelatencybudget
+              runbook_url: docs/runbooks.md#gcachelatencybudget
               dashboard_url: /d/gcache-overview
   - name: GcacheTargetDown
     interval: 30s
@@ -50,7 +50,7 @@ tests:
           - exp_labels: { severity: ticket, job: gcache, instance: "n1:2112" }
             exp_annotations:
               summary: "n1:2112 is not scraped"
-              runbook_url: docs/operations.md#gcachetargetdown
+              runbook_url: docs/runbooks.md#gcachetargetdown
               dashboard_url: /d/gcache-overview
   - name: GcacheNoLeader
     interval: 5s
@@ -67,7 +67,7 @@ tests:
           - exp_labels: { severity: page, cluster: c }
             exp_annotations:
               summary: "c has no Raft leader: deletes and changes fail, reads go on"
-              runbook_url: docs/operations.md#gcachenoleader
+              runbook_url: docs/runbooks.md#gcachenoleader
               dashboard_url: /d/gcache-raft
   - name: GcacheQuorumAtRisk
     interval: 30s
@@ -84,7 +84,7 @@ tests:
           - exp_labels: { severity: page, cluster: c }
             exp_annotations:
               summary: "c: when one more voter is lost, nothing can be changed"
-              runbook_url: docs/operations.md#gcachequorumatrisk
+              runbook_url: docs/runbooks.md#gcachequorumatrisk
               dashboard_url: /d/gcache-raft
   - name: GcacheManyElections
     interval: 30s
@@ -99,7 +99,7 @@ tests:
           - exp_labels: { severity: ticket, cluster: c }
             exp_annotations:
               summary: "c has elected a leader 19 times in 15 min"
-              runbook_url: docs/operations.md#gcachemanyelections
+              runbook_url: docs/runbooks.md#gcachemanyelections
               dashboard_url: /d/gcache-raft
   - name: GcacheNodeIsolated
     interval: 5s
@@ -114,7 +114,7 @@ tests:
           - exp_labels: { severity: page, cluster: c, node: n1 }
             exp_annotations:
               summary: "n1 holds no lease: what it answers may be old, and it confirms no delete"
-              runbook_url: docs/operations.md#gcachenodeisolated
+              runbook_url: docs/runbooks.md#gcachenodeisolated
               dashboard_url: /d/gcache-raft
   - name: GcacheNodeKeptOut
     interval: 30s
@@ -129,7 +129,7 @@ tests:
           - exp_labels: { severity: ticket, cluster: c, node: n1, reason: no_route }
             exp_annotations:
               summary: "n1 cannot join: no_route"
-              runbook_url: docs/operations.md#gcachenodekeptout
+              runbook_url: docs/runbooks.md#gcachenodekeptout
               dashboard_url: /d/gcache-raft
   - name: GcacheStatesApart
     interval: 30s
@@ -144,7 +144,7 @@ tests:
           - exp_labels: { severity: page, cluster: c, node: n1 }
             exp_annotations:
               summary: "n1 found a peer with another state at the same index: a bug"
-              runbook_url: docs/operations.md#gcachestatesapart
+              runbook_url: docs/runbooks.md#gcachestatesapart
               dashboard_url: /d/gcache-raft
   - name: GcacheRaftDiskSlow
     interval: 30s
@@ -163,7 +163,7 @@ tests:
           - exp_labels: { severity: ticket, cluster: c, node: n1 }
             exp_annotations:
               summary: "n1: a hundredth of the log's synced writes takes more than 248.5ms"
-              runbook_url: docs/operations.md#gcacheraftdiskslow
+              runbook_url: docs/runbooks.md#gcacheraftdiskslow
               dashboard_url: /d/gcache-raft
   - name: GcacheEpochBehind
     interval: 5s
@@ -180,7 +180,7 @@ tests:
           - exp_labels: { severity: page, cluster: c, node: n2 }
             exp_annotations:
               summary: "n2 goes by a topology that was replaced more than 30 s ago"
-              runbook_url: docs/operations.md#gcacheepochbehind
+              runbook_url: docs/runbooks.md#gcacheepochbehind
               dashboard_url: /d/gcache-hash
   - name: GcacheGroupUnusable
     interval: 30s
@@ -195,7 +195,7 @@ tests:
           - exp_labels: { severity: page, cluster: c, node: n1 }
             exp_annotations:
               summary: "n1 cannot load 2 groups"
-              runbook_url: docs/operations.md#gcachegroupunusable
+              runbook_url: docs/runbooks.md#gcachegroupunusable
               dashboard_url: /d/gcache-database
   - name: GcacheOriginRefusing
     interval: 30s
@@ -210,7 +210,7 @@ tests:
           - exp_labels: { severity: page, cluster: c, group: users, limit: miss_queue }
             exp_annotations:
               summary: "users: misses are refused at miss_queue"
-              runbook_url: docs/operations.md#gcacheoriginrefusing
+              runbook_url: docs/runbooks.md#gcacheoriginrefusing
               dashboard_url: /d/gcache-database
   - name: GcacheOriginSaturated
     interval: 30s
@@ -227,7 +227,7 @@ tests:
           - exp_labels: { severity: ticket, cluster: c, node: n1 }
             exp_annotations:
               summary: "n1 has used every connection to PostgreSQL for 2 min"
-              runbook_url: docs/operations.md#gcacheoriginsaturated
+              runbook_url: docs/runbooks.md#gcacheoriginsaturated
               dashboard_url: /d/gcache-database
   - name: GcacheOriginLoginsFail
     interval: 30s
@@ -244,7 +244,7 @@ tests:
           - exp_labels: { severity: ticket, cluster: c, server: "db:5432" }
             exp_annotations:
               summary: "db:5432 has let nodes in for 3 min only in part, or not at all"
-              runbook_url: docs/operations.md#gcacheoriginloginsfail
+              runbook_url: docs/runbooks.md#gcacheoriginloginsfail
               dashboard_url: /d/gcache-database
   - name: GcacheFencesWait
     interval: 30s
@@ -259,7 +259,7 @@ tests:
           - exp_labels: { severity: ticket, cluster: c, node: n1 }
             exp_annotations:
               summary: "n1 does not hear how far the primary's log goes, and reads no replica for what was deleted"
-              runbook_url: docs/operations.md#gcachefenceswait
+              runbook_url: docs/runbooks.md#gcachefenceswait
               dashboard_url: /d/gcache-database
   - name: GcacheReplicaOut
     interval: 30s
@@ -276,7 +276,7 @@ tests:
           - exp_labels: { severity: ticket, cluster: c, server: "db:5432" }
             exp_annotations:
               summary: "db:5432: no node has read this replica for 5 min"
-              runbook_url: docs/operations.md#gcachereplicaout
+              runbook_url: docs/runbooks.md#gcachereplicaout
               dashboard_url: /d/gcache-database
   - name: GcacheHitRatioFell
     interval: 30s
@@ -293,7 +293,7 @@ tests:
           - exp_labels: { severity: ticket, cluster: c, group: users }
             exp_annotations:
               summary: "users: 30% of the look-ups hit, much less than an hour ago"
-              runbook_url: docs/operations.md#gcachehitratiofell
+              runbook_url: docs/runbooks.md#gcachehitratiofell
               dashboard_url: /d/gcache-overview
   - name: GcacheMemoryNearLimit
     interval: 30s
@@ -314,7 +314,7 @@ tests:
           - exp_labels: { severity: page, cluster: c, node: n1 }
             exp_annotations:
               summary: "n1 uses 95% of the memory at which the kernel kills it"
-              runbook_url: docs/operations.md#gcachememorynearlimit
+              runbook_url: docs/runbooks.md#gcachememorynearlimit
               dashboard_url: /d/gcache-memory
   - name: GcacheCacheTooSmall
     interval: 30s
@@ -331,7 +331,7 @@ tests:
           - exp_labels: { severity: ticket, cluster: c }
             exp_annotations:
               summary: "c: half of what is stored makes room for the rest before its time"
-              runbook_url: docs/operations.md#gcachecachetoosmall
+              runbook_url: docs/runbooks.md#gcachecachetoosmall
               dashboard_url: /d/gcache-memory
   - name: GcachePartitionsUneven
     interval: 30s
@@ -354,7 +354,7 @@ tests:
           - exp_labels: { severity: ticket, cluster: c }
             exp_annotations:
               summary: "c: a member owns 1.5 times its share"
-              runbook_url: docs/operations.md#gcachepartitionsuneven
+              runbook_url: docs/runbooks.md#gcachepartitionsuneven
               dashboard_url: /d/gcache-hash
   - name: GcachePauseForgotten
     interval: 30s
@@ -369,7 +369,7 @@ tests:
           - exp_labels: { severity: ticket, cluster: c }
             exp_annotations:
               summary: "c: the ring has been paused for an hour"
-              runbook_url: docs/operations.md#gcachepauseforgotten
+              runbook_url: docs/runbooks.md#gcachepauseforgotten
               dashboard_url: /d/gcache-hash
   - name: GcacheCopiesLost
     interval: 30s
@@ -384,7 +384,7 @@ tests:
           - exp_labels: { severity: ticket, cluster: c, node: n1 }
             exp_annotations:
               summary: "n1 did not reach a standby, and took its copies from it"
-              runbook_url: docs/operations.md#gcachecopieslost
+              runbook_url: docs/runbooks.md#gcachecopieslost
               dashboard_url: /d/gcache-hash
   - name: GcacheCpuThrottled
     interval: 30s
@@ -399,7 +399,7 @@ tests:
           - exp_labels: { severity: ticket, cluster: c, node: n1 }
             exp_annotations:
               summary: "n1 is held still 20% of the time by its quota of processor time"
-              runbook_url: docs/operations.md#gcachecputhrottled
+              runbook_url: docs/runbooks.md#gcachecputhrottled
               dashboard_url: /d/gcache-ecs
   - name: GcacheLogLost
     interval: 30s
@@ -414,7 +414,7 @@ tests:
           - exp_labels: { severity: ticket, cluster: c, node: n1 }
             exp_annotations:
               summary: "n1 cannot write its log: the disk is full, or nobody reads it"
-              runbook_url: docs/operations.md#gcacheloglost
+              runbook_url: docs/runbooks.md#gcacheloglost
               dashboard_url: /d/gcache-overview
   - name: GcacheTlsRefused
     interval: 30s
@@ -429,7 +429,7 @@ tests:
           - exp_labels: { severity: ticket, cluster: c, reason: plain_text }
             exp_annotations:
               summary: "c refuses connections: plain_text"
-              runbook_url: docs/operations.md#gcachetlsrefused
+              runbook_url: docs/runbooks.md#gcachetlsrefused
               dashboard_url: /d/gcache-grpc
   - name: GcacheCertificateExpires
     interval: 30s
@@ -444,5 +444,5 @@ tests:
           - exp_labels: { severity: page, cluster: c, node: n1 }
             exp_annotations:
               summary: "the certificate of n1 has 10% of its life left, and is not renewed"
-              runbook_url: docs/operations.md#gcachecertificateexpires
+              runbook_url: docs/runbooks.md#gcachecertificateexpires
               dashboard_url: /d/gcache-grpc

@@ -18,17 +18,17 @@ tests:
           - exp_labels: { cluster: c, severity: page, window: 6h }
             exp_annotations:
               summary: "c: requests fail 6 times as often as the objective bears"
-              runbook_url: docs/operations.md#gcacheavailabilitybudget
+              runbook_url: docs/runbooks.md#gcacheavailabilitybudget
               dashboard_url: /d/gcache-overview
           - exp_labels: { cluster: c, severity: ticket, window: 1d }
             exp_annotations:
               summary: "c: requests fail 3 times as often as the objective bears"
-              runbook_url: docs/operations.md#gcacheavailabilitybudget
+              runbook_url: docs/runbooks.md#gcacheavailabilitybudget
               dashboard_url: /d/gcache-overview
           - exp_labels: { cluster: c, severity: ticket, window: 3d }
             exp_annotations:
               summary: "c: requests fail 1 times as often as the objective bears"
-              runbook_url: docs/operations.md#gcacheavailabilitybudget
+              runbook_url: docs/runbooks.md#gcacheavailabilitybudget
               dashboard_url: /d/gcache-overview
   - name: GcacheLatencyBudget
     interval: 1m
@@ -45,17 +45,17 @@ tests:
           - exp_labels: { cluster: c, severity: page, window: 6h }
             exp_annotations:
               summary: "c: gets take more than 100 ms 6 times as often as the objective bears"
-              runbook_url: docs/operations.md#gcachelatencybudget
+              runbook_url: docs/runbooks.md#gcachelatencybudget
               dashboard_url: /d/gcache-overview
           - exp_labels: { cluster: c, severity: ticket, window: 1d }
             exp_annotations:
               summary: "c: gets take more than 100 ms 3 times as often as the objective bears"
-              runbook_url: docs/operations.md#gcachelatencybudget
+              runbook_url: docs/runbooks.md#gcachelatencybudget
               dashboard_url: /d/gcache-overview
           - exp_labels: { cluster: c, severity: ticket, window: 3d }
             exp_annotations:
               summary: "c: gets take more than 100 ms 1 times as often as the objective bears"
-              runbook_url: docs/operations.md#gcachelatencybudget
+              runbook_url: docs/runbooks.md#gcachelatencybudget
               dashboard_url: /d/gcache-overview
   - name: GcacheTlsMigrating
     interval: 4m
@@ -70,5 +70,5 @@ tests:
           - exp_labels: { severity: ticket, cluster: c }
             exp_annotations:
               summary: "c: 1 processes still accept plain text"
-              runbook_url: docs/operations.md#gcachetlsmigrating
+              runbook_url: docs/runbooks.md#gcachetlsmigrating
               dashboard_url: /d/gcache-grpc
