@@ -18,7 +18,7 @@ impl ValueLimit {
         if spec.on_oversize() == OnOversize::Refuse && bytes <= transport_bytes {
             Self {
                 bytes,
-                source: "max_value_bytes of its group",
+                source: "the group's max_value_bytes",
             }
         } else {
             Self {
@@ -34,7 +34,7 @@ impl ValueLimit {
         if size <= bytes {
             return Ok(());
         }
-        let message = format!("the value has {size} bytes; {source} is {bytes}");
+        let message = format!("the value is {size} bytes; {source} is {bytes}");
         Err(LoadError::new(LoadErrorKind::TooLarge, message))
     }
 }

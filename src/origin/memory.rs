@@ -74,7 +74,8 @@ impl Memory {
         } = source
         else {
             return Err(refuse(
-                "the embedded origin runs no queries; name a table of its file".into(),
+                "the embedded origin does not support queries; specify a table from its data file"
+                    .into(),
             ));
         };
         let value = match value {
@@ -103,7 +104,7 @@ impl Memory {
                 let mut known: Vec<_> = self.tables.keys().map(String::as_str).collect();
                 known.sort_unstable();
                 refuse(format!(
-                    "no table {:?}; there is {}",
+                    "table {:?} does not exist; available tables: {}",
                     table,
                     known.join(", ")
                 ))
@@ -114,7 +115,7 @@ impl Memory {
                 .position(|name| name == column)
                 .ok_or_else(|| {
                     refuse(format!(
-                        "table {:?} has no column {column:?}; it has {}",
+                        "table {:?} has no column {column:?}; available columns: {}",
                         table,
                         rows.columns.join(", ")
                     ))
@@ -153,7 +154,7 @@ impl Memory {
         if fastrand::f64() < failure_ratio {
             return Err(LoadError::new(
                 LoadErrorKind::Unavailable,
-                "the embedded origin fails as configured",
+                "simulated failure of the embedded origin, as configured",
             ));
         }
         Ok(())
@@ -202,7 +203,7 @@ fn check(source: &Source, key: &[u8]) -> Result<(), LoadError> {
     if columns == 1 || found.is_some_and(|parts| parts.len() == columns) {
         return Ok(());
     }
-    let message = format!("a key of this group is {columns} parts with / between them");
+    let message = format!("keys of this group must have {columns} parts separated by /");
     Err(LoadError::new(LoadErrorKind::BadKey, message))
 }
 

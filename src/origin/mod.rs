@@ -103,7 +103,7 @@ pub async fn load_all(
 
 /// An origin has ended a load without a word of some keys.
 pub(crate) fn unanswered(answered: usize, keys: usize) -> LoadError {
-    let message = format!("the origin answered {answered} of {keys} keys");
+    let message = format!("the origin returned results for only {answered} of {keys} keys");
     LoadError::new(LoadErrorKind::Internal, message)
 }
 
@@ -218,7 +218,7 @@ pub trait Origin: Send + Sync + std::fmt::Debug {
     /// Why that is not known: there is no log, or the primary is away.
     fn position(&self) -> BoxFuture<'_, Result<(i64, Position), LoadError>> {
         Box::pin(async {
-            let message = "this origin has no log";
+            let message = "this origin has no WAL";
             Err(LoadError::new(LoadErrorKind::Internal, message))
         })
     }

@@ -60,7 +60,7 @@ pub fn read(path: &Path) -> Result<Tables, RowsError> {
         .len();
     if size > MAX_FILE_BYTES {
         return Err(fail(format!(
-            "{size} bytes; the embedded origin takes up to {MAX_FILE_BYTES}"
+            "the file is {size} bytes; the limit for the embedded origin is {MAX_FILE_BYTES}"
         )));
     }
     let text = std::fs::read(path).map_err(|error| fail(error.to_string()))?;
@@ -72,9 +72,11 @@ pub fn read(path: &Path) -> Result<Tables, RowsError> {
         Some("csv") => csv_rows(&name, table, &text),
         Some("jsonl" | "ndjson") => match std::str::from_utf8(&text) {
             Ok(text) => json_rows(&name, table, text),
-            Err(error) => Err(fail(format!("JSON is UTF-8, and this is not: {error}"))),
+            Err(error) => Err(fail(format!("the file is not valid UTF-8: {error}"))),
         },
-        _ => Err(fail("the ending must be .csv, .jsonl or .ndjson".into())),
+        _ => Err(fail(
+            "the file extension must be .csv, .jsonl or .ndjson".into(),
+        )),
     }
 }
 

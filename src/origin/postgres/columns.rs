@@ -56,11 +56,13 @@ pub(super) async fn columns(
     );
     let rows = connection.rows(&text, keys).await;
     let rows = rows.map_err(|error| of_statement(&error))?;
-    let row = rows.first().ok_or_else(|| bad_statement("no types"))?;
+    let row = rows
+        .first()
+        .ok_or_else(|| bad_statement("failed to determine the statement's column types"))?;
     let returned: i64 = row.get(1);
     if usize::try_from(returned) != Ok(count) {
         return Err(bad_statement(format!(
-            "the query returns {returned} columns; two are wanted, key and value"
+            "the query returns {returned} columns; expected two: key and value"
         )));
     }
     let oids: Vec<u32> = row.get(0);
@@ -72,7 +74,7 @@ pub(super) async fn columns(
     let made = made.map_err(|error| of_statement(&error))?;
     if made.len() != oids.len() {
         // Dropped between the two statements.
-        let message = "a type of the statement's columns has changed just now";
+        let message = "a column type changed while the statement was being checked";
         return Err(LoadError::new(LoadErrorKind::Unavailable, message));
     }
     let columns = oids.iter().zip(&made);
@@ -149,7 +151,7 @@ impl Column {
             Some(own) if TEXT_FORM.contains(own) => Ok("::text"),
             _ if self.is_enum => Ok("::text"),
             _ => Err(bad_statement(format!(
-                "the value column has type {}, which cannot be served; a query can make text or json of it",
+                "the value column has unsupported type {}; use a query that converts it to text or json",
                 self.name
             ))),
         }

@@ -102,7 +102,8 @@ fn credentials(
         (Some(file), _) => Some(Credentials::of_file(file.clone()).map_err(OpenError)?),
         (None, Some(_)) if address.tls.mode != SslMode::VerifyFull => {
             return Err(OpenError(
-                "origin.password_command needs sslmode=verify-full: a token is not to be shown to just any server"
+                "origin.password_command requires sslmode=verify-full, so that the token is sent only to a \
+                 verified server"
                     .to_owned(),
             ));
         }

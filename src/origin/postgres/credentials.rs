@@ -87,7 +87,7 @@ impl Credentials {
     pub(super) async fn now(&self, refused: Option<&Credential>) -> Result<Credential, String> {
         let (shared, refused) = (Arc::clone(&self.0), refused.cloned());
         let got = tokio::spawn(async move { shared.now(refused).await }).await;
-        got.unwrap_or_else(|_| Err("the process ends".into()))
+        got.unwrap_or_else(|_| Err("the process is shutting down".into()))
     }
 }
 
@@ -99,7 +99,7 @@ impl Shared {
                 let path = path.clone();
                 // A file may be on a network.
                 let got = tokio::task::spawn_blocking(move || read(&path)).await;
-                got.unwrap_or_else(|_| Err("the process ends".into()))
+                got.unwrap_or_else(|_| Err("the process is shutting down".into()))
             }
             Source::Command(command, variables) => match &*last {
                 Some((last, at)) if refused.as_ref() != Some(last) && at.elapsed() < KEPT_FOR => {
@@ -116,7 +116,7 @@ impl Shared {
             }
             (Err(why), Some((known, _))) => {
                 if self.trouble.lock().replace(why.clone()).as_ref() != Some(&why) {
-                    tracing::warn!(%why, "credentials not had again, using the last ones");
+                    tracing::warn!(%why, "failed to refresh database credentials, using cached ones");
                 }
                 Ok(known.clone())
             }
@@ -148,7 +148,7 @@ async fn run(command: &str, variables: &[(&'static str, String)]) -> Result<Cred
             false => Err(status.to_string()),
         }
     };
-    let late = |_| Err(format!("it has not ended within {COMMAND_PATIENCE:?}"));
+    let late = |_| Err(format!("timed out after {COMMAND_PATIENCE:?}"));
     let text = timeout(COMMAND_PATIENCE, ended).await.unwrap_or_else(late);
     credential(text.map_err(about)?).map_err(about)
 }
@@ -157,7 +157,7 @@ fn read(path: &Path) -> Result<Credential, String> {
     let about = |why: String| format!("origin.password_file: {}: {why}", path.display());
     let size = std::fs::metadata(path).map_err(|error| about(error.to_string()))?;
     if size.len() > MAX_BYTES {
-        let why = format!("{} bytes; a password has up to {MAX_BYTES}", size.len());
+        let why = format!("the file is {} bytes; the limit is {MAX_BYTES}", size.len());
         return Err(about(why));
     }
     let text = std::fs::read(path).map_err(|error| about(error.to_string()))?;
@@ -173,7 +173,7 @@ fn credential(mut text: Vec<u8>) -> Result<Credential, String> {
         text.pop();
     }
     if text.is_empty() {
-        return Err("it is empty".into());
+        return Err("the password is empty".into());
     }
     if text[0] != b'{' {
         return Ok(Credential {
@@ -192,7 +192,7 @@ fn credential(mut text: Vec<u8>) -> Result<Credential, String> {
         }
     };
     let field = |name: &str| secret[name].as_str().map(str::to_owned);
-    let password = field("password").ok_or("it is JSON without a password")?;
+    let password = field("password").ok_or("the JSON secret has no password field")?;
     Ok(Credential {
         user: field("username"),
         password: password.into_bytes(),
@@ -218,7 +218,7 @@ mod tests {
         assert!(
             of("{\"user\": \"secret\"}")
                 .unwrap_err()
-                .contains("without a password")
+                .contains("has no password field")
         );
         assert!(of("\n").is_err());
     }

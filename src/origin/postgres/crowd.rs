@@ -32,8 +32,8 @@ pub(super) async fn crowded(server: &Server, all: u32) -> Result<Option<String>,
     Ok(lacks.map(|room| {
         let name = &server.name;
         format!(
-            "{name} lets in {room} connections, and {NAME} is {all}: set it to less, or let the server, the role and the \
-             database have more"
+            "{name} allows {room} connections, but {NAME} is {all}: lower the setting, or raise the \
+             connection limits of the server, role and database"
         )
     }))
 }

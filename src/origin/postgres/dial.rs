@@ -107,7 +107,7 @@ impl Trial<'_> {
         let before = circuit.why().map(|why| &why.error.message);
         if before != Some(&why.error.message) {
             let server = self.shared.address.describe();
-            tracing::warn!(%server, why = %why.error, "no log-in");
+            tracing::warn!(%server, why = %why.error, "failed to open a database connection");
         }
         circuit.failed(Instant::now(), why, fastrand::f64());
     }
@@ -120,8 +120,7 @@ impl Trial<'_> {
 }
 
 fn silent(patience: Duration) -> Refusal {
-    let message =
-        format!("PostgreSQL did not let us in within {patience:?} (origin.connect_timeout)");
+    let message = format!("PostgreSQL login timed out after {patience:?} (origin.connect_timeout)");
     unavailable(message).into()
 }
 
@@ -278,7 +277,11 @@ impl Shared {
                 }
             }
         }
-        spare.ok_or_else(|| refused.unwrap_or_else(|| unavailable("no host has an address").into()))
+        spare.ok_or_else(|| {
+            refused.unwrap_or_else(|| {
+                unavailable("no PostgreSQL host name resolved to an address").into()
+            })
+        })
     }
 
     /// Logs in at one server.
@@ -321,7 +324,7 @@ impl Shared {
                 && known.database == history.database
                 && known.timeline > history.timeline
             {
-                let message = "this server was the primary before another was promoted";
+                let message = "this server is a former primary: another server has been promoted";
                 return Err(unavailable(message).into());
             }
             let before = primary.replace(history.clone());
@@ -350,11 +353,11 @@ fn unwanted(place: &Place, is_standby: bool) -> Refusal {
     let port = place.port;
     let message = if is_standby {
         format!(
-            "{host} port {port} is a standby: a value that is read there after a delete may be older than the \
-             delete; name the primary, or say that this is known, by target_session_attrs=any in origin.url"
+            "{host} port {port} is a standby, which can return stale rows after an invalidation; point \
+             origin.url at the primary, or add target_session_attrs=any to accept stale reads"
         )
     } else {
-        format!("{host} port {port} is no standby, which target_session_attrs asks for")
+        format!("{host} port {port} is not a standby, but target_session_attrs requires one")
     };
     Refusal {
         is_unwanted: true,

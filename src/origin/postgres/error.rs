@@ -71,9 +71,9 @@ impl Refusal {
     /// No more than `most` connections may be opened here, and there are as many.
     pub(super) fn of_share(most: usize) -> Self {
         let message = match most {
-            0 => "this node has no share of the connections to PostgreSQL yet (gcache settings)"
+            0 => "this node has not been assigned a share of the PostgreSQL connections yet (see gcache settings)"
                 .to_owned(),
-            _ => format!("all {most} connections to PostgreSQL that this node may have are open"),
+            _ => format!("this node has reached its limit of {most} PostgreSQL connections"),
         };
         Self {
             is_full: true,
@@ -86,16 +86,16 @@ impl Refusal {
         match error {
             PoolError::Backend(error) => Self::of(error),
             PoolError::Timeout(_) => {
-                unavailable("no connection to PostgreSQL came free in time").into()
+                unavailable("timed out waiting for a free PostgreSQL connection").into()
             }
-            other => unavailable(format!("no connection to PostgreSQL: {other}")).into(),
+            other => unavailable(format!("failed to get a PostgreSQL connection: {other}")).into(),
         }
     }
 }
 
 /// What helps where sessions are not our own.
-const POOLED: &str = "a pooler stands between gcache and PostgreSQL: say so, by origin.pooler = \"transaction\", so that no \
-     session of others is changed";
+const POOLED: &str = "detected a connection pooler between gcache and PostgreSQL: set origin.pooler = \
+    \"transaction\" so that gcache does not alter other clients' sessions";
 
 /// Says why connecting failed: always a matter of the server or of how it is reached.
 fn of_connect(error: &Error) -> LoadError {
@@ -103,14 +103,13 @@ fn of_connect(error: &Error) -> LoadError {
         // Poolers pass on few of the parameters that a connection may start with.
         Some(refusal) if refusal.message().contains("startup parameter") => unavailable(POOLED),
         Some(refusal) if refusal.code().code().starts_with("28") => unavailable(format!(
-            "PostgreSQL refuses the log-in: a wrong user or password, or pg_hba.conf does not let \
-             this host in ({})",
+            "PostgreSQL authentication failed: wrong user or password, or pg_hba.conf does not allow this host ({})",
             refusal.code().code()
         )),
         // PostgreSQL's own message may name the user.
         Some(refusal) if *refusal.code() == SqlState::TOO_MANY_CONNECTIONS => unavailable(
-            "PostgreSQL has no connection left: max_connections, or a limit of the database or of \
-             the user, is reached (53300)",
+            "PostgreSQL has no free connection slots: max_connections or the connection limit of the database \
+             or user has been reached (53300)",
         ),
         Some(refusal) => unavailable(describe(refusal)),
         None => unavailable(format!(
@@ -283,14 +282,14 @@ pub(super) fn of_statement(error: &Error) -> LoadError {
         LoadErrorKind::BadValue => LoadError::new(
             LoadErrorKind::BadValue,
             format!(
-                "PostgreSQL cannot make a value of what the row holds ({})",
+                "PostgreSQL failed to produce a value from the row ({})",
                 code.code()
             ),
         ),
         LoadErrorKind::Timeout => LoadError::new(
             LoadErrorKind::Timeout,
             format!(
-                "PostgreSQL ended the statement, which took too long ({})",
+                "PostgreSQL canceled the statement after a timeout ({})",
                 code.code()
             ),
         ),
@@ -340,11 +339,10 @@ pub(super) fn is_outdated(error: &Error) -> bool {
 }
 
 /// What helps where a query compares its column with all keys at once: PostgreSQL's own hint speaks of type casts.
-const ALL_KEYS: &str =
-    "the keys come as one array: compare with = ANY($1), and not with = $1 or IN ($1)";
+const ALL_KEYS: &str = "keys are passed as one array: use = ANY($1) instead of = $1 or IN ($1)";
 
 /// What helps where the keys are of another type than the column that they are compared with.
-const KEY_TYPE: &str = "key_type says what the keys in $1 are";
+const KEY_TYPE: &str = "key_type sets the type of the keys in $1";
 
 /// What helps where a statement compares what cannot be compared, which is mostly its keys.
 fn hint_at_comparison(code: &SqlState, message: &str) -> Option<&'static str> {

@@ -73,8 +73,8 @@ async fn findings(
     let explained = plan.explain(connection).await?;
     if is_limited(&explained) {
         return Err(bad_statement(
-            "the query has a LIMIT or OFFSET over the rows of all keys: where several are asked for at once, some would \
-             be missing; DISTINCT ON, or a LIMIT in a LATERAL subquery, is one for each key",
+            "the query has a LIMIT or OFFSET that applies across all keys, so a load of several keys would \
+             miss rows; to limit rows per key, use DISTINCT ON or a LIMIT in a LATERAL subquery",
         ));
     }
     let scans = scans(&explained);
@@ -89,7 +89,7 @@ async fn findings(
         && whole.is_empty()
     {
         findings.push(Finding::warning(format!(
-            "nothing keeps {} unique, and a key with two rows is answered 502: a unique index would",
+            "no unique index covers {}, so a key that matches more than one row returns 502; add a unique index",
             names(key_columns)
         )));
     }
@@ -157,7 +157,7 @@ fn of_catalog(error: &tokio_postgres::Error) -> LoadError {
     let reason = of_statement(error).message;
     LoadError::new(
         LoadErrorKind::Internal,
-        format!("the catalog cannot be read: {reason}"),
+        format!("failed to read the system catalog: {reason}"),
     )
 }
 
@@ -180,14 +180,18 @@ fn no_index(whole: &[&Table], source: &Source) -> Option<Finding> {
     let read = listed(whole.iter().map(each).collect());
     let right = match source {
         Source::Table { key_columns, .. } => {
-            format!("CREATE INDEX ON {} ({})", first.name, names(key_columns))
+            format!(
+                "run CREATE INDEX ON {} ({})",
+                first.name,
+                names(key_columns)
+            )
         }
         Source::Query { .. } => {
-            "an index that begins with the column that $1 is compared to".into()
+            "create an index whose first column is the one compared with $1".into()
         }
     };
     Some(Finding::warning(format!(
-        "each load reads all of {read}, because no index can be used: {right} would end that"
+        "no usable index, so every load does a full scan of {read}; {right}"
     )))
 }
 
@@ -196,18 +200,21 @@ async fn may_write(
     tables: &[Table],
 ) -> Result<Option<Finding>, LoadError> {
     const TEXT: &str = "SELECT rolsuper FROM pg_catalog.pg_roles WHERE rolname = current_user";
-    const RIGHT: &str = "what gcache sends is read-only, but a role that has nothing else cannot be \
-         misused: GRANT SELECT and no more; or say that this is known, by origin.read_only = true";
+    const RIGHT: &str = "gcache only reads, but a read-only role limits the damage from misuse: grant only \
+        SELECT, or set origin.read_only = true to suppress this warning";
     let found = connection.rows(TEXT, &[]).await;
     let found = found.map_err(|error| of_catalog(&error))?;
     if found.first().is_some_and(|row| row.get(0)) {
-        let text = format!("the role is a superuser and may write anything; {RIGHT}");
+        let text = format!("the database role is a superuser and can write to any table; {RIGHT}");
         return Ok(Some(Finding::warning(text)));
     }
     let writable = tables.iter().filter(|table| table.is_writable);
     let writable: Vec<String> = writable.map(|table| table.name.clone()).collect();
     Ok((!writable.is_empty()).then(|| {
-        let text = format!("the role may write to {}; {RIGHT}", listed(writable));
+        let text = format!(
+            "the database role has write privileges on {}; {RIGHT}",
+            listed(writable)
+        );
         Finding::warning(text)
     }))
 }

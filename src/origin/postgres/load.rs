@@ -193,7 +193,7 @@ impl Shared {
                 Err(failure) => match &left.on {
                     On::Replica(replica, _) => {
                         // Whatever it was: the primary says what is right.
-                        tracing::debug!(error = %failure.error, "asked of the primary instead");
+                        tracing::debug!(error = %failure.error, "read replica query failed, retrying on the primary");
                         match failure.scope {
                             Scope::Server if failure.is_lost => replica.failed(),
                             Scope::Statement => slot.is_for_primary.store(true, Ordering::Relaxed),

@@ -131,7 +131,7 @@ type Made = (Source, Arc<Plan>);
 fn keep(made: &mut Option<Made>, group: &Group, plan: Arc<Plan>) {
     let is_known = made.as_ref().is_some_and(|(_, known)| *known == plan);
     if plan.lacks_index && !is_known {
-        tracing::warn!(group = %group.name, "key column begins no index, each load reads the whole table");
+        tracing::warn!(group = %group.name, "no index starts with the key column, every load scans the whole table");
     }
     *made = Some((group.spec.source.clone(), plan));
 }
@@ -209,7 +209,7 @@ impl Shared {
             // One that does not say is asked again.
             if let Ok(found) = crowded(server, all).await {
                 if let Some(why) = &found {
-                    tracing::warn!(%why, "too many connections for a server");
+                    tracing::warn!(%why, "configured connection limit exceeds what the database server allows");
                 }
                 *server.crowd.lock() = (all, found);
             }

@@ -100,8 +100,8 @@ impl Plan {
         let own = columns.iter().zip(key_columns).map(|(column, key)| {
             column.key_type().ok_or_else(|| {
                 bad_statement(format!(
-                    "the key column {key:?} has type {}; keys are text, varchar, uuid, date or a whole number: for \
-                     others use a query that makes text of them",
+                    "the key column {key:?} has unsupported type {}; keys must be text, varchar, uuid, date \
+                     or an integer type; for other types, use a query that casts the key to text",
                     column.name
                 ))
             })
@@ -141,7 +141,7 @@ impl Plan {
         let (explained, plannable) = explain(connection, None, statement, &keys).await?;
         if locks_rows(&explained) {
             return Err(bad_statement(
-                "the query locks rows, and gcache only reads: leave out FOR UPDATE and FOR SHARE",
+                "the query locks rows, but gcache is read-only: remove FOR UPDATE and FOR SHARE",
             ));
         }
         let columns = columns(connection, &plannable, &keys, 2).await;
@@ -229,7 +229,7 @@ fn whole(error: LoadError) -> LoadError {
     match error.kind {
         LoadErrorKind::BadStatement if error.message.starts_with("PostgreSQL") => {
             bad_statement(format!(
-                "the query must be one SELECT that can be a subquery: {}",
+                "the query must be a single SELECT that is valid as a subquery: {}",
                 error.message
             ))
         }
@@ -246,7 +246,7 @@ fn check_key(key: &Column, key_type: KeyType) -> Result<(), LoadError> {
         _ => {}
     }
     Err(bad_statement(format!(
-        "the query returns keys of type {}, and the group's key_type is {}",
+        "the query returns keys of type {}, but the group's key_type is {}",
         key.name,
         key_type.name()
     )))

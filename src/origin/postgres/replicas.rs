@@ -159,7 +159,7 @@ impl Replicas {
         let state = |replica: &Arc<Replica>| {
             let why = replica.seen.lock().why.clone();
             let is_in = *replica.is_in.borrow();
-            let why = why.or((!is_in).then(|| "it was not looked at yet".to_owned()));
+            let why = why.or((!is_in).then(|| "the replica has not been checked yet".to_owned()));
             (replica.server.name.clone(), why.map_or(Ok(()), Err))
         };
         self.all.iter().map(state).collect()
@@ -239,16 +239,22 @@ impl Replicas {
                     let why = match primary.as_ref() {
                         _ if leads_anywhere(replica.server.place()) => Some(ANYWHERE.to_owned()),
                         _ if identity.is_aurora => Some(AURORA.to_owned()),
-                        None => Some("the server of origin.url was not reached yet".to_owned()),
-                        Some((primary, _)) if primary.database != identity.database => {
-                            Some("it follows another database than that of origin.url".to_owned())
+                        None => {
+                            Some("the primary (origin.url) has not been reached yet".to_owned())
                         }
-                        Some((_, timeline)) if *timeline != replayed.timeline => {
-                            Some("it has missed a promotion, or is about to follow it".to_owned())
+                        Some((primary, _)) if primary.database != identity.database => Some(
+                            "the replica and origin.url are in different database clusters"
+                                .to_owned(),
+                        ),
+                        Some((_, timeline)) if *timeline != replayed.timeline => Some(
+                            "timeline mismatch: the replica has not followed a promotion"
+                                .to_owned(),
+                        ),
+                        _ if is_twin => {
+                            Some("another replica URL points to the same server".to_owned())
                         }
-                        _ if is_twin => Some("another URL leads to the same server".to_owned()),
                         _ if lag > self.max_lag => Some(format!(
-                            "it lags by more than {:?} (origin.max_replica_lag)",
+                            "replication lag exceeds {:?} (origin.max_replica_lag)",
                             self.max_lag
                         )),
                         _ => None,
@@ -263,12 +269,12 @@ impl Replicas {
 }
 
 /// Why a replica of Aurora's is not read.
-const AURORA: &str =
-    "it is one of Aurora's, whose log says nothing of what a replica has: name no replicas";
+const AURORA: &str = "Aurora replicas are not supported because their WAL position does not show what they \
+    have replayed: leave origin.replicas empty";
 
 /// Why an address of several replicas is not read.
-const ANYWHERE: &str = "it is the address of all readers, behind which each connection may lead to another one: name \
-     each replica by its own address";
+const ANYWHERE: &str = "the address is a reader endpoint, so each connection may reach a different replica: \
+    list each replica by its own address";
 
 /// Whether this is a reader endpoint, as AWS names those of its clusters.
 fn leads_anywhere(place: &str) -> bool {
@@ -297,7 +303,7 @@ impl Replica {
             if is_in && !is_alone {
                 self.server.distrust(began);
             }
-            let message = format!("it has not answered within {patience:?}");
+            let message = format!("the replica did not respond within {patience:?}");
             Err(LoadError::new(LoadErrorKind::Timeout, message))
         })
     }
@@ -311,12 +317,12 @@ impl Replica {
             Ok(replayed) => {
                 seen.replayed = replayed;
                 if seen.why.take().is_some() || !*self.is_in.borrow() {
-                    tracing::info!(%server, "replica is read");
+                    tracing::info!(%server, "read replica in use");
                 }
             }
             Err(why) => {
                 if seen.why.as_ref() != Some(&why) {
-                    tracing::warn!(%server, %why, "replica is not read");
+                    tracing::warn!(%server, %why, "read replica not in use");
                 }
                 seen.why = Some(why);
             }
@@ -395,6 +401,7 @@ fn position(row: Option<&Row>) -> Option<Position> {
 }
 
 fn unknown() -> LoadError {
-    let message = "PostgreSQL does not say how far its log goes: is it what the setting says?";
+    let message = "PostgreSQL did not report a WAL position (LSN): check that origin.url points to the \
+        primary and origin.replicas to standbys";
     LoadError::new(LoadErrorKind::Unavailable, message)
 }

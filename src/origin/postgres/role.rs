@@ -69,7 +69,7 @@ pub async fn make_reader(
             Some(said) => said.message().to_owned(),
             None => error.to_string(),
         }),
-        Err(_) => Err(format!("the database did not answer within {PATIENCE:?}")),
+        Err(_) => Err(format!("the database did not respond within {PATIENCE:?}")),
     }
 }
 

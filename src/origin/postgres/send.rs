@@ -84,7 +84,7 @@ impl Shared {
                     && failure.is_sent
                     && matches!(on, On::Primary) =>
             {
-                tracing::debug!(error = %failure.error, "statement sent again");
+                tracing::debug!(error = %failure.error, "retrying statement");
                 let left = asked.left(landing, keys);
                 let again = self.send(group, plan, (asked, landing), (&left, max_row, on));
                 again.await
@@ -172,7 +172,7 @@ impl Shared {
 }
 
 fn out() -> LoadError {
-    let message = "the replica may not be read any more";
+    let message = "the read replica is no longer in use";
     LoadError::new(LoadErrorKind::Unavailable, message)
 }
 

@@ -167,11 +167,11 @@ impl Server {
     fn take_in(&self, another: Option<Instant>, is_back: bool) {
         let server = &self.name;
         if let Some(began) = another {
-            tracing::warn!(%server, "another server is the primary, connections to the last one are given up");
+            tracing::warn!(%server, "database primary changed, closing connections to the previous primary");
             self.leave_older(began);
         }
         if is_back {
-            tracing::info!(%server, "server is back");
+            tracing::info!(%server, "database server is reachable again");
             self.lanes.begin_anew();
         }
     }
@@ -208,7 +208,7 @@ impl Server {
                 // The server has no more for us: the statement waits for a seat on what is open.
                 Err(refusal) if refusal.is_full && self.lanes.refused() => {
                     let (server, allowed) = (&self.name, self.lanes.allowed());
-                    tracing::warn!(%server, why = %refusal.error, allowed, "going on with fewer connections");
+                    tracing::warn!(%server, why = %refusal.error, allowed, "continuing with fewer database connections");
                 }
                 // Others that are being opened may be let in.
                 Err(refusal)
@@ -278,7 +278,7 @@ impl Server {
     /// Gives up all connections on which the server was not heard after `since`.
     pub(super) fn distrust(&self, since: Instant) {
         let server = &self.name;
-        tracing::warn!(%server, "silent server, its connections of that time are given up");
+        tracing::warn!(%server, "database server is not responding, closing the unresponsive connections");
         self.connections.distrust(since);
         self.lanes.condemn_all(|other| {
             let is_meant = other.silent_since() <= since;
@@ -297,7 +297,7 @@ impl Server {
     pub(super) async fn tend(&self) -> Result<(), LoadError> {
         if self.connections.has_moved().await {
             let server = &self.name;
-            tracing::warn!(%server, "the name leads to another address, connections to the old one are given up");
+            tracing::warn!(%server, "database host name resolves to a new address, closing connections to the old one");
             self.leave_older(Instant::now());
         }
         if self.connections.is_refused() {

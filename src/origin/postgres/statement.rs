@@ -87,7 +87,7 @@ pub(super) async fn run(
     let shown = shown.take_output().expect("it is over and taken once");
     shown.map_err(Failure::of_server)?;
     if !connection.meets(needs) {
-        let message = "the replica is not as far as it was";
+        let message = "the read replica has not replayed the WAL up to the required position";
         let error = LoadError::new(LoadErrorKind::Unavailable, message);
         return Err(Failure::of_server(error));
     }
@@ -198,8 +198,8 @@ impl<'a> Reading<'a> {
         let Some(place) = place else {
             self.surplus += 1;
             return Err(Failure::of_row(bad_statement(
-                "the statement returns a row whose key was not asked for: keys are compared byte by byte, and PostgreSQL \
-                 may find others equal",
+                "the statement returned a row for a key that was not requested: gcache compares keys byte by \
+                 byte, but PostgreSQL may treat different keys as equal",
             )));
         };
         let is_first = !std::mem::replace(&mut self.has_row[place], true);
@@ -207,7 +207,7 @@ impl<'a> Reading<'a> {
             self.surplus += 1;
             // Of a table that has one row for each key, a second one is a mistake: the table has changed.
             if self.plan.is_unique {
-                let message = "the table returns two rows for one key";
+                let message = "the table returned two rows for one key";
                 return Err(Failure::of_statement(bad_statement(message)));
             }
             let untold = match &mut self.last {
@@ -227,7 +227,7 @@ impl<'a> Reading<'a> {
 }
 
 fn several() -> LoadError {
-    let message = "the statement returns more than one row for this key";
+    let message = "the statement returned more than one row for this key";
     LoadError::new(LoadErrorKind::BadValue, message)
 }
 
@@ -243,7 +243,7 @@ fn told_of(tuple: &Tuple) -> Result<Told, Failure> {
 
 fn cell<'a, T: FromSql<'a>>(tuple: &'a Tuple, column: usize) -> Result<Option<T>, Failure> {
     tuple.try_get(column).map_err(|_| {
-        let message = "PostgreSQL returned another type than it had announced";
+        let message = "PostgreSQL returned a column of an unexpected type";
         Failure::of_statement(LoadError::new(LoadErrorKind::Internal, message))
     })
 }

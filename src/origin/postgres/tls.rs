@@ -35,7 +35,7 @@ pub(super) enum TlsError {
         source: io::Error,
     },
     /// `sslrootcert` has other things in it, or is in another format.
-    #[error("sslrootcert {} has no certificate in PEM form", path.display())]
+    #[error("sslrootcert {} contains no PEM certificate", path.display())]
     NoCertificate {
         /// The file.
         path: PathBuf,
@@ -52,7 +52,7 @@ pub(super) enum TlsError {
         reason: String,
     },
     /// The machine has no certificate authorities, as is common in a small container image.
-    #[error("this machine has no certificate authorities, name a file as sslrootcert: {reason}")]
+    #[error("no system CA certificates found, set sslrootcert to a CA file: {reason}")]
     NoSystemRoots {
         /// Where was looked, as far as that failed.
         reason: String,
@@ -125,7 +125,7 @@ fn system_roots(found: CertificateResult) -> Result<RootCertStore, TlsError> {
     if roots.is_empty() {
         let errors: Vec<_> = found.errors.iter().map(ToString::to_string).collect();
         let reason = match errors.as_slice() {
-            [] => format!("{unusable} certificates found that are of no use"),
+            [] => format!("found {unusable} unusable certificates"),
             _ => errors.join(", "),
         };
         return Err(TlsError::NoSystemRoots { reason });

@@ -304,7 +304,7 @@ fn places(parts: &mut Parts, tls: &Tls) -> Result<Vec<Place>, UrlError> {
     };
     let wrong = UrlError::Value {
         name: "hostaddr",
-        expects: "a list of IP addresses, for hosts that are not unix sockets",
+        expects: "a list of IP addresses, for hosts that are not Unix sockets",
     };
     if sockets {
         return Err(wrong);
@@ -329,7 +329,7 @@ fn set(config: &mut Config, name: &'static str, value: &str) -> Result<(), UrlEr
     let wrong = |expects| UrlError::Value { name, expects };
     let seconds = || match value.parse::<u32>() {
         Ok(seconds) if seconds > 0 => Ok(Duration::from_secs(seconds.into())),
-        _ => Err(wrong("a whole number of seconds above 0")),
+        _ => Err(wrong("a positive integer number of seconds")),
     };
     match name {
         // Empty is absent, as in libpq.
@@ -348,12 +348,16 @@ fn set(config: &mut Config, name: &'static str, value: &str) -> Result<(), UrlEr
         "keepalives_interval" => config.keepalives_interval(seconds()?),
         "keepalives_count" => config.keepalives_retries(match value.parse() {
             Ok(count) if count > 0 => count,
-            _ => return Err(wrong("a whole number above 0")),
+            _ => return Err(wrong("a positive integer")),
         }),
         // Milliseconds as in libpq, where the driver's own parser takes seconds.
         "tcp_user_timeout" => config.tcp_user_timeout(match value.parse::<u32>() {
             Ok(wait_ms) => Duration::from_millis(wait_ms.into()),
-            Err(_) => return Err(wrong("a whole number of milliseconds, 0 for the system's")),
+            Err(_) => {
+                return Err(wrong(
+                    "an integer number of milliseconds, or 0 for the system default",
+                ));
+            }
         }),
         "channel_binding" => config.channel_binding(match value {
             "disable" => ChannelBinding::Disable,

@@ -27,25 +27,25 @@ pub(super) const PARAMETERS: [&str; 19] = [
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(in crate::origin::postgres) enum UrlError {
     /// Another scheme, or none.
-    #[error("the url does not begin with postgres:// or postgresql://")]
+    #[error("the URL must start with postgres:// or postgresql://")]
     Scheme,
     /// An `@` that does not end the user's part, so a character before it was not escaped.
     #[error(
-        "the only @ of the url stands before the host: in the user, the password and the parameters \
-         write %40 for @, %2F for /, %3F for ? and %3A for :"
+        "the URL may contain @ only before the host: in the user, password and parameters, use %40 for @, %2F \
+         for /, %3F for ? and %3A for :"
     )]
     StrayAt,
     /// `%` without two hexadecimal digits, a zero byte, or text that is not UTF-8.
-    #[error("{part} is not percent-encoded text: write %25 for %")]
+    #[error("{part} is not valid percent-encoded text: use %25 for %")]
     Encoding {
         /// Which part of the URL.
         part: &'static str,
     },
     /// No host, or an empty one in the list.
-    #[error("a host is missing: the url needs one before the / of the database, or as host=")]
+    #[error("the URL is missing a host: specify one before /DATABASE, or with host=")]
     NoHost,
     /// Brackets that do not enclose an address.
-    #[error("host {number} of the url is not a name, an address or an [IPv6 address]")]
+    #[error("host {number} in the URL is not a host name, an IP address or an [IPv6 address]")]
     BadHost {
         /// Which one, counted from 1.
         number: usize,
@@ -67,16 +67,16 @@ pub(in crate::origin::postgres) enum UrlError {
         hosts: usize,
     },
     /// A parameter without a value.
-    #[error("a parameter of the url has no =")]
+    #[error("a URL parameter is missing its =")]
     NotPair,
     /// A parameter that we do not know or cannot honour.
-    #[error("the url has the parameter {name:?}, which is none of {}", PARAMETERS.join(", "))]
+    #[error("unsupported URL parameter {name:?}; supported parameters: {}", PARAMETERS.join(", "))]
     Unknown {
         /// Its name, or `***` if it may be a part of the password.
         name: String,
     },
     /// A parameter that is there twice, or as a part of the URL and as a parameter.
-    #[error("the url gives {name} twice")]
+    #[error("the URL specifies {name} twice")]
     Twice {
         /// Its name.
         name: &'static str,
@@ -91,17 +91,19 @@ pub(in crate::origin::postgres) enum UrlError {
     },
     /// `sslmode=allow`.
     #[error(
-        "sslmode=allow, which encrypts only where it must, is not supported: use prefer to encrypt \
-         where possible, or require, verify-ca or verify-full to encrypt always"
+        "sslmode=allow, which encrypts only if the server requires it, is not supported: use prefer to \
+         encrypt when possible, or require, verify-ca or verify-full to always encrypt"
     )]
     Allow,
     /// `sslrootcert` with a mode that believes everybody.
-    #[error("sslrootcert needs sslmode=require, verify-ca or verify-full: nothing else verifies")]
+    #[error(
+        "sslrootcert requires sslmode=require, verify-ca or verify-full: other modes do not verify the certificate"
+    )]
     RootUnused,
     /// The system's authorities certify anybody's server, so only its name distinguishes it.
-    #[error("sslrootcert=system needs sslmode=verify-full")]
+    #[error("sslrootcert=system requires sslmode=verify-full")]
     SystemNeedsName,
     /// A mode that demands TLS on a Unix socket, where PostgreSQL has none.
-    #[error("a unix socket has no tls: use sslmode=prefer or disable")]
+    #[error("TLS is not available on a Unix socket: use sslmode=prefer or disable")]
     TlsOnSocket,
 }

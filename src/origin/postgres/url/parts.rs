@@ -121,7 +121,7 @@ impl Parts {
         let mut after_password = false;
         for pair in query.split('&') {
             let (name, value) = pair.split_once('=').ok_or(UrlError::NotPair)?;
-            let name = text(decode(name, "a parameter's name")?, "a parameter's name")?;
+            let name = text(decode(name, "a parameter name")?, "a parameter name")?;
             let Some(known) = PARAMETERS.iter().find(|known| **known == name) else {
                 // What follows an unescaped & in a password looks like a parameter.
                 let shown = if after_password { "***" } else { &name };
