@@ -44,7 +44,7 @@ impl Bundle {
     pub(super) fn read(text: &str) -> Result<Self, SecurityError> {
         if text.len() > MAX_BUNDLE_BYTES {
             return Err(malformed(format!(
-                "it is longer than {MAX_BUNDLE_BYTES} bytes"
+                "the bundle is larger than {MAX_BUNDLE_BYTES} bytes"
             )));
         }
         let mut bundle = Self {
@@ -55,27 +55,33 @@ impl Bundle {
             match section.map_err(|error| malformed(error.to_string()))? {
                 (SectionKind::Certificate, der) => bundle.others.push(der.into()),
                 (SectionKind::PrivateKey, der) => {
-                    let alone = || malformed("a key stands before the certificate that it is of");
+                    let alone = || malformed("a private key precedes its certificate");
                     let certificate = bundle.others.pop().ok_or_else(alone)?;
-                    let scope = scope_of(&certificate)
-                        .ok_or_else(|| malformed("a key is of no authority of a role"))?;
+                    let scope = scope_of(&certificate).ok_or_else(|| {
+                        malformed("a private key does not belong to the CA of a gcache role")
+                    })?;
                     let key = PrivateKeyDer::Pkcs8(der.into());
-                    let key = KeyPair::try_from(&key)
-                        .map_err(|error| malformed(format!("a key cannot be read: {error}")))?;
+                    let key = KeyPair::try_from(&key).map_err(|error| {
+                        malformed(format!("failed to parse a private key: {error}"))
+                    })?;
                     bundle.own.push(Authority {
                         scope,
                         certificate,
                         key,
                     });
                 }
-                _ => return Err(malformed("it has more than certificates and PKCS#8 keys")),
+                _ => {
+                    return Err(malformed(
+                        "found a PEM section that is not a certificate or a PKCS#8 key",
+                    ));
+                }
             }
         }
         let first = bundle.own.first().map(|own| &own.scope);
         match first {
-            None => Err(malformed("it has no authority with its key")),
+            None => Err(malformed("found no CA certificate with a private key")),
             Some(first) if bundle.own.iter().any(|own| own.scope != *first) => {
-                Err(malformed("it has keys of authorities of several roles"))
+                Err(malformed("found CA keys for several roles"))
             }
             Some(_) => Ok(bundle),
         }
@@ -90,7 +96,7 @@ impl Bundle {
     fn write(&self) -> String {
         let scope = &self.own[0].scope;
         let mut text = format!(
-            "The authorities of cluster {}, for processes of the role \"{}\". A secret of theirs.\n",
+            "CA bundle for cluster {}, role \"{}\". Contains private keys: keep it secret.\n",
             scope.cluster,
             scope.role.word()
         );
@@ -177,9 +183,7 @@ pub fn issue(
     let authority = &bundle.own[0];
     let ends = validity(&authority.certificate).map_or(now, |(_, ends)| ends);
     if ends <= now {
-        return Err(malformed(
-            "its authority has expired: use gcache certs rotate",
-        ));
+        return Err(malformed("the CA has expired: run gcache certs rotate"));
     }
     let identity = Identity::new(&authority.scope.cluster, authority.scope.role, name);
     let issued = authority.issue(&identity, now, ends.min(now + valid))?;
@@ -210,7 +214,7 @@ pub fn rotate(
     let step = steps[0];
     if !is_one || steps.iter().any(|other| *other != step) {
         return Err(malformed(
-            "the bundles are of different clusters, or in different steps of a rotation",
+            "the bundles belong to different clusters, or are at different steps of a rotation",
         ));
     }
     for own in &mut own {
@@ -230,7 +234,7 @@ fn step_of(own: &[Authority]) -> Result<Step, SecurityError> {
         [_] => Ok(Step::Introduce),
         [first, second] if begins(first) <= begins(second) => Ok(Step::Switch),
         [_, _] => Ok(Step::Retire),
-        _ => Err(malformed("it has more than two authorities of its role")),
+        _ => Err(malformed("found more than two CAs for the bundle's role")),
     }
 }
 
@@ -279,9 +283,9 @@ mod tests {
         let text = &bundles[0].1;
         let key = text.find("-----BEGIN PRIVATE").unwrap();
         for (text, why) in [
-            ("", "no authority with its key"),
-            (&text[key..], "before the certificate"),
-            (&text.replace("PRIVATE", "PUBLIC"), "more than certificates"),
+            ("", "no CA certificate with a private key"),
+            (&text[key..], "precedes its certificate"),
+            (&text.replace("PRIVATE", "PUBLIC"), "not a certificate or"),
             (&format!("{text}{}", bundles[1].1), "several roles"),
         ] {
             let error = Bundle::read(text).unwrap_err().to_string();

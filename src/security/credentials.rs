@@ -136,7 +136,7 @@ fn of_files(
         match read {
             Ok(read) if !read.is_empty() => Ok(read),
             Ok(_) => Err(SecurityError::Own(format!(
-                "{setting} has no certificate in PEM form"
+                "{setting} contains no PEM certificate"
             ))),
             Err(error) => Err(SecurityError::Own(format!("{setting}: {error}"))),
         }
@@ -169,7 +169,7 @@ fn check(
     let named = named.map_err(|refusal| fail(refusal.to_string()))?;
     if named.role != identity.role || !named.speaks_for(&identity.name) {
         return Err(fail(format!(
-            "its certificate is that of {named}, and it is {identity}"
+            "the certificate was issued to {named}, but this process is {identity}"
         )));
     }
     // Nodes are connected to.
@@ -179,9 +179,12 @@ fn check(
             unix_now(),
             KeyUsage::server_auth(),
         );
-        served.map_err(|_| fail("its certificate is not for servers".to_owned()))?;
+        served.map_err(|_| {
+            fail("the certificate is not valid for server authentication".to_owned())
+        })?;
     }
-    validity(certificate).ok_or_else(|| fail("when its certificate ends cannot be read".to_owned()))
+    validity(certificate)
+        .ok_or_else(|| fail("failed to read the certificate's validity period".to_owned()))
 }
 
 /// The ciphers of TLS 1.3, the cheapest first.

@@ -53,7 +53,8 @@ impl Current {
         let chain: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(texts.0.as_bytes()).collect();
         let chain = chain.map_err(|error| fail(error.to_string()))?;
         let key = PrivateKeyDer::from_pem_slice(texts.1.as_bytes());
-        let key = key.map_err(|error| fail(format!("its key cannot be read: {error}")))?;
+        let key =
+            key.map_err(|error| fail(format!("failed to parse frontend.tls_key: {error}")))?;
         let provider = Arc::new(ring::default_provider());
         let config = ServerConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()
@@ -84,7 +85,7 @@ impl Front {
     /// Reads the files again when they change, until `shutdown`.
     pub fn keep(&self, shutdown: &Shutdown) {
         let (front, stop) = (self.clone(), shutdown.clone());
-        shutdown.spawn_critical("keeper of the HTTP port's certificate", async move {
+        shutdown.spawn_critical("HTTPS certificate reloader", async move {
             tokio::select! {
                 () = front.look() => {}
                 () = stop.begun() => {}
@@ -99,11 +100,11 @@ impl Front {
             let read = tokio::task::spawn_blocking(move || Current::read(&certificate, &key));
             match read.await {
                 Ok(Ok(next)) if next.texts != self.current.borrow().texts => {
-                    tracing::info!("the certificate of the HTTP port has changed and is in use");
+                    tracing::info!("HTTPS certificate reloaded");
                     self.current.send_replace(next);
                 }
                 Ok(Err(error)) => {
-                    tracing::error!(%error, "the old certificate of the HTTP port stays in use");
+                    tracing::error!(%error, "failed to reload the HTTPS certificate, keeping the previous one");
                 }
                 _ => {}
             }

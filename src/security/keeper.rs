@@ -43,7 +43,7 @@ impl Security {
             true
         });
         let stop = shutdown.clone();
-        shutdown.spawn_critical("keeper of the certificate", async move {
+        shutdown.spawn_critical("mTLS certificate renewal", async move {
             tokio::select! {
                 () = keep(&shared) => {}
                 () = stop.begun() => {}
@@ -70,7 +70,7 @@ async fn keep(shared: &Arc<Shared>) {
             }
             tracing::error!(
                 error,
-                "the certificate's source cannot be used; the last one stays"
+                "failed to reload mTLS certificates, keeping the previous ones"
             );
         }
     }
@@ -92,7 +92,7 @@ pub(super) fn look(shared: &Shared) -> Result<(), SecurityError> {
     };
     let (next, outcome) = match changed {
         Ok(Some(next)) => {
-            tracing::info!("the certificate's source has changed and is in use");
+            tracing::info!("mTLS certificates reloaded");
             (Some(next), Ok(()))
         }
         same_or_bad => {

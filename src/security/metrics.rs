@@ -59,7 +59,7 @@ impl Metrics {
         if told.is_none_or(|told| told.elapsed() >= TOLD_EVERY) {
             *told = Some(Instant::now());
             let from = from.map(|from| from.ip().to_string()).unwrap_or_default();
-            tracing::warn!(from, port = port.label(), reason = %refusal, "connection refused");
+            tracing::warn!(from, port = port.label(), reason = %refusal, "incoming connection rejected");
         }
     }
 }

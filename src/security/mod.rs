@@ -62,8 +62,8 @@ const SPREAD: u32 = 20;
 pub enum SecurityError {
     /// Plain text would leave the machine, and nobody has said that it may.
     #[error(
-        "this process would speak plain text at {0}, beyond this machine: give tls.bundle (`gcache certs new` makes them), \
-         or say tls.mode=off"
+        "refusing to use plaintext on non-loopback address {0}: set tls.bundle (create bundles with `gcache \
+         certs new`), or set tls.mode=off"
     )]
     Plain(IpAddr),
     /// A file or a variable cannot be read.
@@ -77,10 +77,10 @@ pub enum SecurityError {
         reason: String,
     },
     /// A bundle has something else in it.
-    #[error("tls.bundle is no bundle of `gcache certs new`: {0}")]
+    #[error("tls.bundle is not a valid bundle from `gcache certs new`: {0}")]
     Bundle(String),
     /// The bundle is of another role.
-    #[error("tls.bundle is for processes of the role {theirs:?}, and this one is a {own}")]
+    #[error("tls.bundle is for role {theirs:?}, but this process has role {own:?}")]
     OtherRole {
         /// The role of this process.
         own: &'static str,
@@ -88,7 +88,7 @@ pub enum SecurityError {
         theirs: &'static str,
     },
     /// An authority is of another cluster.
-    #[error("tls: an authority is of cluster {theirs:?}, and cluster.name is {own:?}")]
+    #[error("tls: a CA belongs to cluster {theirs:?}, but cluster.name is {own:?}")]
     OtherCluster {
         /// The name of this cluster.
         own: String,
@@ -96,19 +96,19 @@ pub enum SecurityError {
         theirs: String,
     },
     /// An authority cannot be used.
-    #[error("tls: the certificate of an authority cannot be used: {0}")]
+    #[error("tls: invalid CA certificate: {0}")]
     Authority(String),
     /// The process's own certificate would be believed by nobody.
-    #[error("tls: no other process would believe this one: {0}")]
+    #[error("tls: peers would reject this process: {0}")]
     Own(String),
     /// A token with characters that no header has.
-    #[error("the token has characters that no header may have")]
+    #[error("the token contains characters that are not allowed in a header")]
     Token,
     /// What clients of the HTTP port would be shown.
-    #[error("frontend.tls_certificate cannot be used: {0}")]
+    #[error("failed to load frontend.tls_certificate: {0}")]
     Front(String),
     /// A certificate could not be made.
-    #[error("tls: a certificate cannot be made: {0}")]
+    #[error("tls: failed to generate a certificate: {0}")]
     Making(#[from] rcgen::Error),
 }
 

@@ -50,7 +50,7 @@ impl Source {
             Self::Bundle(TextSource::Variable(name)) => {
                 let text = std::env::var(name).map_err(|error| SecurityError::Unreadable {
                     setting: "tls.bundle",
-                    place: format!("the environment's {name}"),
+                    place: format!("environment variable {name}"),
                     reason: error.to_string(),
                 })?;
                 Texts::Bundle(text)
@@ -79,7 +79,9 @@ pub(super) fn file(setting: &'static str, path: &Path) -> Result<String, Securit
         .map_err(|error| fail(error.to_string()))?
         .len();
     if size > MAX_FILE_BYTES {
-        return Err(fail(format!("it is longer than {MAX_FILE_BYTES} bytes")));
+        return Err(fail(format!(
+            "the file is larger than {MAX_FILE_BYTES} bytes"
+        )));
     }
     std::fs::read_to_string(path).map_err(|error| fail(error.to_string()))
 }

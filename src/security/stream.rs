@@ -194,7 +194,7 @@ async fn end(
             // Both ends have time to go on with another connection.
             sleep(left.min(FAREWELL)).await;
             if !is_believed(&latest(&mut current)) {
-                return "the peer's authority is believed no longer";
+                return "the peer's CA is no longer trusted";
             }
         }
     }

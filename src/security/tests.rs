@@ -202,7 +202,7 @@ async fn a_connection_ends_with_the_trust_in_its_peer_and_outlives_a_rotation() 
         renew(&client);
     }
     let ended = peer.read_u8().await.unwrap_err();
-    assert!(ended.to_string().contains("believed no longer"), "{ended}");
+    assert!(ended.to_string().contains("no longer trusted"), "{ended}");
 }
 
 #[tokio::test]

@@ -20,31 +20,31 @@ use crate::clock::calendar;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Refusal {
     /// It is none, or has no name of ours.
-    #[error("its certificate names no process of a gcache cluster")]
+    #[error("the certificate does not identify a gcache process")]
     Nameless,
     /// It is of another cluster.
-    #[error("its certificate is of another cluster")]
+    #[error("the certificate belongs to another cluster")]
     OtherCluster,
     /// Its role has no business here.
-    #[error("its role is not admitted here")]
+    #[error("the certificate's role is not allowed on this connection")]
     WrongRole,
     /// No authority vouches for it in the role that it claims.
-    #[error("no authority that is believed has issued its certificate for its role")]
+    #[error("the certificate was not issued by a trusted CA for its role")]
     UnknownAuthority,
     /// It was valid.
-    #[error("its certificate has expired")]
+    #[error("the certificate has expired")]
     Expired,
     /// It will be valid.
-    #[error("its certificate is not valid yet")]
+    #[error("the certificate is not valid yet")]
     NotYetValid,
     /// It shows none.
-    #[error("it has no certificate")]
+    #[error("the peer presented no certificate")]
     NoCertificate,
     /// It speaks plain text where TLS is required.
-    #[error("it speaks plain text")]
+    #[error("the peer used plaintext where TLS is required")]
     PlainText,
     /// Anything else, such as a connection that broke.
-    #[error("the handshake failed")]
+    #[error("the TLS handshake failed")]
     Failed,
 }
 

@@ -116,7 +116,7 @@ fn roots(ca: Option<&Path>) -> Result<RootCertStore, SecurityError> {
     }
     match roots.is_empty() {
         true => Err(SecurityError::Authority(
-            "--ca has no certificate in PEM form".into(),
+            "--ca contains no PEM certificate".into(),
         )),
         false => Ok(roots),
     }
