@@ -172,7 +172,7 @@ fn digests(source: &TokenSource) -> Result<Vec<Digest>, Lack> {
     let text = match source {
         TokenSource::Digest(digest) => return Ok(vec![*digest]),
         TokenSource::Variable(name) => std::env::var(name)
-            .map_err(|error| Lack::None(format!("the environment's {name}: {error}")))?,
+            .map_err(|error| Lack::None(format!("environment variable {name}: {error}")))?,
         TokenSource::File(path) => file(path).map_err(|error| {
             let text = format!("{}: {error}", path.display());
             match error.kind() {
@@ -184,7 +184,7 @@ fn digests(source: &TokenSource) -> Result<Vec<Digest>, Lack> {
     let lines = text.lines().map(str::trim).filter(|line| !line.is_empty());
     let digests = lines.map(|token| match token.len() < MIN_TOKEN_CHARS {
         true => {
-            let why = format!("a token has at least {MIN_TOKEN_CHARS} characters");
+            let why = format!("a token must be at least {MIN_TOKEN_CHARS} characters long");
             Err(Lack::Unread(why))
         }
         false => {
@@ -194,7 +194,7 @@ fn digests(source: &TokenSource) -> Result<Vec<Digest>, Lack> {
     });
     let digests: Vec<Digest> = digests.collect::<Result<_, _>>()?;
     match digests.is_empty() {
-        true => Err(Lack::None("there is no token".to_owned())),
+        true => Err(Lack::None("no token found".to_owned())),
         false => Ok(digests),
     }
 }
@@ -206,7 +206,11 @@ fn read_again(tokens: &[Token], known: &[Vec<Digest>]) -> Vec<Vec<Digest>> {
         Ok(digests) => digests,
         Err(Lack::None(_)) => Vec::new(),
         Err(Lack::Unread(error)) => {
-            tracing::error!(token = token.name, error, "the old tokens stay in use");
+            tracing::error!(
+                token = token.name,
+                error,
+                "failed to reload tokens, keeping the previous ones"
+            );
             known.clone()
         }
     });
@@ -237,7 +241,7 @@ impl Guard {
         let access = Arc::new(access);
         if access.has_files() {
             let (access, stop) = (Arc::clone(&access), shutdown.clone());
-            shutdown.spawn_critical("reader of tokens", async move {
+            shutdown.spawn_critical("token reloader", async move {
                 tokio::select! {
                     () = look(access) => {}
                     () = stop.begun() => {}
@@ -282,11 +286,11 @@ async fn look(access: Arc<Access>) {
         let read = tokio::task::spawn_blocking(move || read_again(&tokens, &known));
         match read.await {
             Ok(known) if known != *before => {
-                tracing::info!("tokens have changed and are in use");
+                tracing::info!("tokens reloaded");
                 *access.known.write() = Arc::new(known);
             }
             Ok(_) => {}
-            Err(error) => tracing::error!(%error, "tokens are not read again"),
+            Err(error) => tracing::error!(%error, "token reload task failed"),
         }
     }
 }

@@ -144,7 +144,7 @@ impl Follower {
                 Ok((target, first, topologies)) => {
                     silence = Silence::default();
                     if let Err(error) = self.stream(&target, first, topologies).await {
-                        tracing::debug!(%error, "topology not followed");
+                        tracing::debug!(%error, "topology stream failed");
                     }
                     tracing::info!(%target, "topology stream ended");
                     self.left = Some(target);
@@ -155,7 +155,7 @@ impl Follower {
                         asked = listed(&asked),
                         reason = reasons(&unanswered),
                         has_topology = self.cluster.is_some(),
-                        "no node shows the topology"
+                        "failed to get the topology from any node"
                     );
                 }
                 Err(_) => {}
@@ -210,7 +210,7 @@ impl Follower {
             let first = match first(&target, request, LEADER_PATIENCE).await {
                 Ok(first) => first,
                 Err(error) => {
-                    tracing::debug!(%error, "topology not pulled");
+                    tracing::debug!(%error, "failed to fetch the topology");
                     continue;
                 }
             };
@@ -282,7 +282,7 @@ impl Follower {
         let state = match State::decode(&topology.state) {
             Ok(state) => state,
             Err(error) => {
-                tracing::error!(%target, %error, "topology not understood");
+                tracing::error!(%target, %error, "failed to decode the topology");
                 return false;
             }
         };
@@ -293,19 +293,19 @@ impl Follower {
                 return true;
             }
             if other != cluster && !state.supersedes().contains(&cluster) {
-                tracing::error!(%target, %cluster, %other, "node of another cluster ignored");
+                tracing::error!(%target, %cluster, %other, "ignoring a node that belongs to another cluster");
                 return false;
             }
         }
         match state.view() {
             Ok(view) => {
-                tracing::info!(cluster = %state.cluster(), epoch = %state.epoch(), "topology taken over");
+                tracing::info!(cluster = %state.cluster(), epoch = %state.epoch(), "topology updated");
                 self.cluster = Some(state.cluster());
                 self.views.send_replace(Arc::new(view));
                 true
             }
             Err(error) => {
-                tracing::error!(%target, %error, "topology makes no view");
+                tracing::error!(%target, %error, "failed to build a routing view from the topology");
                 false
             }
         }
@@ -340,9 +340,9 @@ async fn next(
     patience: Duration,
 ) -> Result<Topology, Unanswered> {
     let next = timeout(patience, topologies.message()).await;
-    let next = next.map_err(|_| Unanswered::new(target, "it sends nothing"))?;
+    let next = next.map_err(|_| Unanswered::new(target, "timed out waiting for the topology"))?;
     let next = next.map_err(|status| Unanswered::new(target, status.message()))?;
-    next.ok_or_else(|| Unanswered::new(target, "it ends the stream"))
+    next.ok_or_else(|| Unanswered::new(target, "the node closed the topology stream"))
 }
 
 /// Whom to ask in one round: some members, then seeds that are none, then the other members, since many of either kind

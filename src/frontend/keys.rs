@@ -89,7 +89,7 @@ impl Name {
 }
 
 const EXPECTED: &str =
-    "expected {\"keys\": [\"…\"]}, with text or whole numbers, or {\"keys_base64\": [\"…\"]}";
+    "expected {\"keys\": [\"…\"]} with strings or integers, or {\"keys_base64\": [\"…\"]}";
 
 /// Reads a body: its keys in their order, those in base64 last.
 pub(super) async fn read(body: Incoming, limits: Limits) -> Result<Vec<Name>, Problem> {
@@ -99,7 +99,7 @@ pub(super) async fn read(body: Incoming, limits: Limits) -> Result<Vec<Name>, Pr
     let names = names(&whole).map_err(Problem::bad_body)?;
     if names.len() > limits.max_keys {
         return Err(Problem::bad_body(format!(
-            "{} keys; at most {} are allowed (frontend.multi_get_max_keys)",
+            "the request has {} keys; at most {} are allowed (frontend.multi_get_max_keys)",
             names.len(),
             limits.max_keys
         )));
@@ -112,7 +112,8 @@ async fn whole(mut body: Incoming, max: u64) -> Result<Vec<u8>, Problem> {
     let mut whole = Vec::new();
     let mut is_too_large = body.size_hint().lower() > max;
     while !is_too_large && let Some(frame) = body.frame().await {
-        let frame = frame.map_err(|_| Problem::bad_body("the body ended early".into()))?;
+        let frame =
+            frame.map_err(|_| Problem::bad_body("the request body is incomplete".into()))?;
         if let Ok(data) = frame.into_data() {
             whole.extend_from_slice(&data);
             is_too_large = whole.len() as u64 > max;
@@ -142,7 +143,7 @@ fn names(body: &[u8]) -> Result<Vec<Name>, String> {
         serde_json::from_slice(body).map_err(|error| format!("{error}; {EXPECTED}"))?;
     let (keys, encoded) = (asked.keys, asked.keys_base64);
     if keys.is_none() && encoded.is_none() {
-        return Err(format!("there are no keys; {EXPECTED}"));
+        return Err(format!("the request body has no keys; {EXPECTED}"));
     }
     let (keys, encoded) = (keys.unwrap_or_default(), encoded.unwrap_or_default());
     let is_key = |value: &Value| {
@@ -150,7 +151,7 @@ fn names(body: &[u8]) -> Result<Vec<Name>, String> {
     };
     if let Some(place) = keys.iter().position(|value| !is_key(value)) {
         return Err(format!(
-            "keys[{place}] is neither text nor a whole number; {EXPECTED}"
+            "keys[{place}] is not a string or an integer; {EXPECTED}"
         ));
     }
     let plain = keys.into_iter().map(Name::Plain);

@@ -96,7 +96,10 @@ impl Drainer {
             return;
         }
         self.0.store(true, Ordering::Relaxed);
-        tracing::info!(?delay, "unready, and serving on until load balancers know");
+        tracing::info!(
+            ?delay,
+            "draining: reporting not ready and serving until load balancers notice"
+        );
         tokio::time::sleep(delay).await;
     }
 }
@@ -179,7 +182,7 @@ pub(crate) fn start_with(config: &Config, parts: Parts, dev_manifest: Option<Byt
     let (discovery, lacks_origin) = outlook(follower.as_ref());
     if let Some(follower) = follower {
         let following = follower.run(routings.last(), shutdown.clone());
-        shutdown.spawn_critical("follower of the topology", following);
+        shutdown.spawn_critical("topology watcher", following);
     }
     let tracer = Tracer::start(config, "gcache-frontend", &registry);
     let drainer = Drainer::default();
@@ -216,7 +219,7 @@ pub(crate) fn start_with(config: &Config, parts: Parts, dev_manifest: Option<Byt
     let serving = http::serve(port, stages.connections.clone(), service);
     stages.connections.spawn_critical("HTTP port", serving);
     let ending = stages.end(tracer, shutdown.clone(), config.process.shutdown_grace);
-    shutdown.spawn_critical("end of the frontend", ending);
+    shutdown.spawn_critical("frontend shutdown", ending);
     Frontend { ready, drainer }
 }
 
@@ -374,7 +377,7 @@ fn probe(
         readiness.check(
             "topology",
             match view.epoch() {
-                Epoch(0) => Err("none yet".into()),
+                Epoch(0) => Err("not received yet".into()),
                 epoch => Ok(Some(format!("epoch {epoch}"))),
             },
         );
@@ -403,9 +406,9 @@ fn reaches(
     match reachable {
         // Else the first requests after a start would go to standbys without need.
         _ if !is_judged => Err(format!("connecting, {reachable} of {all} reachable")),
-        0 => Err(format!("none of {all} is reachable")),
+        0 => Err(format!("0 of {all} reachable")),
         some if lacks_origin && 2 * some < present => Err(format!(
-            "{some} of {all} reachable, and no origin from there: probably cut off"
+            "{some} of {all} reachable, and the origin is unreachable from there: probable network partition"
         )),
         some => Ok(format!("{some} of {all} reachable")),
     }

@@ -124,7 +124,7 @@ pub(super) fn follow(
     let first = opener.routings(&Arc::clone(&views.borrow_and_update()));
     let (senders, routings): (Vec<_>, Vec<_>) = first.into_iter().map(watch::channel).unzip();
     let spawner = shutdown.clone();
-    spawner.spawn_critical("follower of views", async move {
+    spawner.spawn_critical("topology view watcher", async move {
         loop {
             tokio::select! {
                 changed = views.changed() => if changed.is_err() {

@@ -21,11 +21,11 @@ pub(super) enum Path<'a> {
 /// Why the rest of a path is not a key.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum BadKey {
-    #[error("the key is empty; write /v1/{{group}}/{{key}}")]
+    #[error("the key is empty; use /v1/{{group}}/{{key}}")]
     Empty,
-    #[error("the key has {0} bytes; at most {MAX_KEY_BYTES} are allowed")]
+    #[error("the key is {0} bytes long; at most {MAX_KEY_BYTES} are allowed")]
     TooLong(usize),
-    #[error("malformed percent-encoding at byte {0} of the key; write % as %25")]
+    #[error("malformed percent-encoding at byte {0} of the key; encode % as %25")]
     Malformed(usize),
 }
 

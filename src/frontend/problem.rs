@@ -102,7 +102,7 @@ impl Problem {
             StatusCode::NOT_FOUND,
             "no-such-group",
             "no such group",
-            format!("there is no group {shown:?}"),
+            format!("group {shown:?} does not exist"),
         )
     }
 
@@ -111,7 +111,7 @@ impl Problem {
             StatusCode::SERVICE_UNAVAILABLE,
             "no-topology",
             "no topology yet",
-            "this frontend does not know the groups and nodes yet",
+            "this frontend has not received the cluster topology yet",
         )
         .retry_after(Duration::from_secs(1))
     }
@@ -121,7 +121,7 @@ impl Problem {
             StatusCode::SERVICE_UNAVAILABLE,
             "no-groups",
             "no groups",
-            "the cluster has no groups: gcache group apply FILE gives it some",
+            "the cluster has no groups; create them with gcache group apply FILE",
         )
     }
 
@@ -130,7 +130,7 @@ impl Problem {
             StatusCode::NOT_FOUND,
             "no-such-key",
             "no such key",
-            "the origin has no such key",
+            "the key does not exist in the origin",
         )
     }
 
@@ -139,7 +139,8 @@ impl Problem {
             StatusCode::NOT_FOUND,
             "no-such-path",
             "no such path",
-            "the paths are /v1/{group}/{key}, /v1/{group}, /livez, /readyz, /health and /openapi.json",
+            "available paths: /v1/{group}/{key}, /v1/{group}, /v1/{group}/delete, /livez, /readyz, /health, \
+             /openapi.json",
         )
     }
 
@@ -148,7 +149,7 @@ impl Problem {
             StatusCode::METHOD_NOT_ALLOWED,
             "method-not-allowed",
             "method not allowed",
-            format!("allowed here: {allow}"),
+            format!("allowed methods: {allow}"),
         );
         let mut reply = problem.reply();
         reply
@@ -161,7 +162,7 @@ impl Problem {
         Self::new(
             StatusCode::BAD_REQUEST,
             "bad-key",
-            "bad key",
+            "invalid key",
             error.to_string(),
         )
     }
@@ -173,36 +174,36 @@ impl Problem {
             Refusal::Missing => (
                 unauthorized,
                 "no-token",
-                "a token is needed",
-                "send Authorization: Bearer TOKEN",
+                "token required",
+                "send the header Authorization: Bearer TOKEN",
                 "Bearer realm=\"gcache\"",
             ),
             Refusal::Scheme => (
                 unauthorized,
                 "no-token",
-                "a token is needed",
-                "Authorization has another scheme than Bearer",
+                "token required",
+                "the Authorization header must use the Bearer scheme",
                 "Bearer realm=\"gcache\"",
             ),
             Refusal::Unknown => (
                 unauthorized,
                 "bad-token",
                 "unknown token",
-                "the token is not, or no longer, one of this frontend's",
+                "the token is not configured on this frontend, or has been removed",
                 "Bearer realm=\"gcache\", error=\"invalid_token\"",
             ),
             Refusal::Scope => (
                 StatusCode::FORBIDDEN,
                 "not-allowed",
                 "not allowed",
-                "the token does not allow this",
+                "the token lacks the scope for this operation",
                 "Bearer realm=\"gcache\", error=\"insufficient_scope\"",
             ),
             Refusal::Group => (
                 StatusCode::FORBIDDEN,
                 "not-allowed",
                 "not allowed",
-                "the token is for other groups",
+                "the token is not valid for this group",
                 "Bearer realm=\"gcache\", error=\"insufficient_scope\"",
             ),
         };
@@ -217,18 +218,23 @@ impl Problem {
     /// The HTTP library could not read the request.
     pub(super) fn unreadable(status: StatusCode) -> Self {
         let why = why_refused(status);
-        Self::new(status, "unreadable", "unreadable request", why)
+        Self::new(status, "unreadable", "invalid request", why)
     }
 
     pub(super) fn bad_host() -> Self {
-        let detail = "a request has one Host header with one host";
-        Self::new(StatusCode::BAD_REQUEST, "bad-host", "bad Host", detail)
+        let detail = "the request must have exactly one Host header with a single host";
+        Self::new(
+            StatusCode::BAD_REQUEST,
+            "bad-host",
+            "invalid Host header",
+            detail,
+        )
     }
 
     /// No place for the connection has become free in time.
     pub(super) fn no_connection() -> Self {
         Self::overloaded(
-            "too many connections are open: frontend.max_connections is reached",
+            "too many open connections: frontend.max_connections reached",
             SOON,
         )
     }
@@ -237,47 +243,59 @@ impl Problem {
         Self::new(
             StatusCode::NOT_IMPLEMENTED,
             "bad-coding",
-            "unknown transfer coding",
-            "the only one is chunked",
+            "unsupported transfer coding",
+            "only the chunked transfer coding is supported",
         )
         .leaving_body()
     }
 
     pub(super) fn bad_base64(why: &str) -> Self {
         let status = StatusCode::BAD_REQUEST;
-        Self::new(status, "bad-key", "bad key", format!("no base64: {why}"))
+        Self::new(
+            status,
+            "bad-key",
+            "invalid key",
+            format!("invalid base64: {why}"),
+        )
     }
 
     /// A query that may belong to the key.
     pub(super) fn no_query(shown: &str) -> Self {
         Self::bad_query(format!(
-            "{shown:?} is no part of the key; a ? in a key is written %3F"
+            "unexpected query {shown:?}; encode a ? in a key as %3F"
         ))
     }
 
     /// Another query than a delete may have.
     pub(super) fn not_expire(shown: &str) -> Self {
         Self::bad_query(format!(
-            "{shown:?}; a delete knows only ?expire, which lets stale values be served; a ? in a key is written %3F"
+            "unexpected query {shown:?}; a delete accepts only ?expire, which allows stale values to be \
+             served; encode a ? in a key as %3F"
         ))
     }
 
     /// A query that multi-get does not accept.
     pub(super) fn bad_format(shown: &str) -> Self {
         Self::bad_query(format!(
-            "{shown:?}; multi-get accepts only ?format=json, ?format=text or ?format=both; a ? in a path is written %3F"
+            "unexpected query {shown:?}; multi-get accepts only ?format=json, ?format=text or ?format=both; \
+             encode a ? in a path as %3F"
         ))
     }
 
     pub(super) fn bad_query(detail: String) -> Self {
-        Self::new(StatusCode::BAD_REQUEST, "bad-query", "bad query", detail)
+        Self::new(
+            StatusCode::BAD_REQUEST,
+            "bad-query",
+            "invalid query",
+            detail,
+        )
     }
 
     pub(super) fn bad_body(detail: String) -> Self {
         Self::new(
             StatusCode::BAD_REQUEST,
             "bad-body",
-            "bad request body",
+            "invalid request body",
             detail,
         )
     }
@@ -296,8 +314,8 @@ impl Problem {
         Self::new(
             StatusCode::PAYLOAD_TOO_LARGE,
             "values-too-large",
-            "values too large together",
-            "ask for fewer keys at once; the bound is frontend.multi_get_max_bytes",
+            "combined values too large",
+            "the response would exceed frontend.multi_get_max_bytes; request fewer keys at once",
         )
     }
 
@@ -305,7 +323,7 @@ impl Problem {
         Self::new(
             StatusCode::REQUEST_TIMEOUT,
             "body-too-slow",
-            "request body too slow",
+            "request body timeout",
             "",
         )
         .leaving_body()
@@ -319,18 +337,18 @@ impl Problem {
                 unavailable,
                 "owner-unreachable",
                 "owner unreachable",
-                "no node that may answer for this key can be reached",
+                "no node that can serve this key is reachable",
             ),
             NoAnswer::Overloaded(setting) => Self::overloaded(
-                format!("too much waits already: {setting} is reached"),
+                format!("too many pending requests: {setting} reached"),
                 busy(),
             ),
-            NoAnswer::Deadline => Self::deadline("no node answered within the deadline"),
+            NoAnswer::Deadline => Self::deadline("no node responded before the deadline"),
             NoAnswer::Unknown => Self::new(
                 StatusCode::GATEWAY_TIMEOUT,
                 "outcome-unknown",
                 "outcome unknown",
-                "the owner stopped answering; whether it carried the request out is not known",
+                "the owner stopped responding; the request may or may not have been applied",
             ),
             NoAnswer::Unsettled => Self::unsettled(),
         }
@@ -341,7 +359,7 @@ impl Problem {
             StatusCode::SERVICE_UNAVAILABLE,
             "ownership-unsettled",
             "ownership unsettled",
-            "the nodes do not agree yet on which of them answers for this key",
+            "the nodes do not yet agree on the owner of this key",
         )
     }
 
@@ -354,7 +372,7 @@ impl Problem {
         Self::new(
             StatusCode::GATEWAY_TIMEOUT,
             "deadline",
-            "deadline passed",
+            "deadline exceeded",
             detail,
         )
     }
@@ -372,7 +390,7 @@ impl Problem {
             Status::Ok => return None,
             Status::Absent => Self::no_such_key(),
             Status::NoSuchGroup => Self::no_such_group(group),
-            Status::BadKey => Self::new(StatusCode::BAD_REQUEST, "bad-key", "bad key", detail),
+            Status::BadKey => Self::new(StatusCode::BAD_REQUEST, "bad-key", "invalid key", detail),
             Status::TooLarge => Self::new(
                 StatusCode::PAYLOAD_TOO_LARGE,
                 "value-too-large",
@@ -392,26 +410,26 @@ impl Problem {
             Status::OriginTimeout => Self::new(
                 StatusCode::GATEWAY_TIMEOUT,
                 "origin-timeout",
-                "origin did not answer in time",
+                "origin timeout",
                 detail,
             ),
             Status::BadStatement => Self::new(
                 StatusCode::BAD_GATEWAY,
                 "bad-statement",
-                "origin refuses the group's statement",
+                "origin rejected the group's statement",
                 detail,
             ),
             Status::BadValue => Self::new(
                 StatusCode::BAD_GATEWAY,
                 "bad-value",
-                "origin's value cannot be served",
+                "origin value cannot be served",
                 detail,
             ),
             Status::NotCached => Self::new(
                 StatusCode::GATEWAY_TIMEOUT,
                 "not-cached",
                 "not cached",
-                "and only-if-cached was asked for",
+                "the key is not cached and the request specified only-if-cached",
             ),
             Status::Isolated => {
                 Self::new(unavailable, "isolated", "owner isolated", detail).until_taken_over()

@@ -440,7 +440,7 @@ impl Attempt {
         match answer {
             Ok(Ok(_)) => {}
             Ok(Err(error)) => self.0.fail(error.to_string()),
-            Err(_) => self.0.fail("no answer before the request's deadline"),
+            Err(_) => self.0.fail("no response before the request deadline"),
         }
         self.0 = Span::default();
     }

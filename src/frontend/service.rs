@@ -391,7 +391,8 @@ impl Service {
             ("/readyz" | "/health", Ok(is_verbose)) => (self.ready)().reply(is_verbose),
             ("/openapi.json", Ok(false)) => with_type(StatusCode::OK, "application/json", OPENAPI),
             ("/livez" | "/readyz" | "/health" | "/openapi.json", _) => {
-                Problem::bad_query("only ?verbose is known, of health".into()).reply()
+                Problem::bad_query("only ?verbose is accepted, and only by health checks".into())
+                    .reply()
             }
             _ => match &self.dev_manifest {
                 Some(manifest) if path == DEV_PATH && method == Method::GET => {

@@ -117,7 +117,9 @@ impl<T> Patient<T> {
         let after = self.patience.write;
         let waiting = self.write.get_or_insert_with(|| timer(after));
         if waiting.as_mut().poll(cx).is_ready() {
-            return Poll::Ready(Err(too_slow("the client reads too slowly")));
+            return Poll::Ready(Err(too_slow(
+                "the client is reading the response too slowly",
+            )));
         }
         Poll::Pending
     }
@@ -147,9 +149,9 @@ impl<T: AsyncRead + Unpin> AsyncRead for Patient<T> {
             && Instant::now() >= self.seen.1 + self.patience.head;
         if is_late || (read.is_pending() && self.is_out_of_time(cx)) {
             let what = if self.seen.2 {
-                "the request's head took too long"
+                "timed out reading the request headers"
             } else {
-                "the connection was idle for too long"
+                "idle connection timed out"
             };
             return Poll::Ready(Err(too_slow(what)));
         }

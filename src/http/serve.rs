@@ -42,12 +42,12 @@ const PARKED_CONNECTIONS: usize = 1024;
 #[must_use]
 pub fn why_refused(status: StatusCode) -> &'static str {
     match status {
-        StatusCode::URI_TOO_LONG => "the request's path is too long",
+        StatusCode::URI_TOO_LONG => "the request path is too long",
         StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE => {
-            "the request's head is too large, or has more than 100 headers"
+            "the request headers are too large, or there are more than 100 of them"
         }
-        StatusCode::HTTP_VERSION_NOT_SUPPORTED => "only HTTP/1.1 is spoken here",
-        _ => "this is no request of HTTP/1.1",
+        StatusCode::HTTP_VERSION_NOT_SUPPORTED => "only HTTP/1.1 is supported",
+        _ => "not a valid HTTP/1.1 request",
     }
 }
 
@@ -76,7 +76,7 @@ pub trait Service: Clone + Send + Sync + 'static {
     fn full(&self) -> Reply {
         text(
             StatusCode::SERVICE_UNAVAILABLE,
-            "too many connections are open\n",
+            "too many open connections\n",
         )
     }
 
@@ -166,11 +166,11 @@ pub async fn serve<S: Service>(port: Port, shutdown: Shutdown, service: impl Fn(
                         let conversation = converse(passed, place, common, shutdown.clone());
                         core.of(&shutdown).spawn(conversation);
                     }
-                    Err(error) => tracing::debug!(%error, "connection not passed on"),
+                    Err(error) => tracing::debug!(%error, "failed to dispatch a connection"),
                 }
             }
             Err(error) => {
-                tracing::warn!(%error, "connection not accepted");
+                tracing::warn!(%error, "failed to accept a connection");
                 tokio::time::sleep(ACCEPT_PAUSE).await;
             }
         }
@@ -284,7 +284,7 @@ async fn converse<S: Service>(
 ) {
     let (stream, _seat) = match begin(passed, common.front.as_ref()).await {
         Ok(begun) => begun,
-        Err(error) => return tracing::debug!(%error, "connection not begun"),
+        Err(error) => return tracing::debug!(%error, "failed to set up the connection"),
     };
     let limits = &common.limits;
     let client = Client {
