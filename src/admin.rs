@@ -190,7 +190,10 @@ async fn answer(
     has_started: &AtomicBool,
 ) -> Reply {
     if !matches!(*request.method(), Method::GET | Method::HEAD) {
-        return text(StatusCode::METHOD_NOT_ALLOWED, "only GET and HEAD here\n");
+        return text(
+            StatusCode::METHOD_NOT_ALLOWED,
+            "method not allowed; use GET or HEAD\n",
+        );
     }
     match request.uri().path() {
         "/metrics" => with_type(
@@ -213,11 +216,14 @@ async fn answer(
                 "application/json",
                 targets().await.to_string(),
             ),
-            None => text(StatusCode::NOT_FOUND, "only nodes know: ask one of them\n"),
+            None => text(
+                StatusCode::NOT_FOUND,
+                "/targets is only served by nodes; use a node's admin port\n",
+            ),
         },
         _ => text(
             StatusCode::NOT_FOUND,
-            "here are /, /metrics, /livez, /startedz, /readyz[?verbose] and, of nodes, /targets\n",
+            "not found; available paths: /, /metrics, /livez, /startedz, /readyz[?verbose], /targets (nodes only)\n",
         ),
     }
 }

@@ -32,7 +32,7 @@ pub const OF_COMMANDS: Bounds = Bounds {
 #[derive(Debug, thiserror::Error)]
 pub enum ClientError {
     /// The URL cannot be used.
-    #[error("{url:?} is not a usable URL: {reason}; give for example http://127.0.0.1:9999")]
+    #[error("invalid URL {url:?}: {reason}; example: http://127.0.0.1:9999")]
     Url {
         /// As it was given.
         url: String,
@@ -40,7 +40,7 @@ pub enum ClientError {
         reason: String,
     },
     /// Nobody answered.
-    #[error("no answer from {url}: {reason}")]
+    #[error("no response from {url}: {reason}")]
     NoAnswer {
         /// What was asked.
         url: String,
@@ -157,7 +157,7 @@ async fn send(
         .filter(|_| is_tls || uri.scheme_str() == Some("http"));
     let Some(authority) = authority else {
         return Err(bad_url(
-            "it must begin with http:// or https:// and name a host".into(),
+            "expected http:// or https:// followed by a host".into(),
         ));
     };
     let mut request = Request::builder()
@@ -182,7 +182,7 @@ async fn send(
     };
     let answer = match tokio::time::timeout(bounds.deadline, exchange).await {
         Ok(answer) => answer.map_err(|error| explain(&*error)),
-        Err(_) => Err(format!("nothing within {:?}", bounds.deadline)),
+        Err(_) => Err(format!("timed out after {:?}", bounds.deadline)),
     };
     answer.map_err(|reason| ClientError::NoAnswer {
         url: url.to_owned(),

@@ -48,7 +48,7 @@ pub struct Failed {
 
 impl fmt::Display for Failed {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "the {} {}", self.task, self.reason)
+        write!(f, "critical task {:?} {}", self.task, self.reason)
     }
 }
 
@@ -160,8 +160,8 @@ impl Shutdown {
             let task = drill::Drill::apply(&process.drill, name, task);
             let reason = match AssertUnwindSafe(task).catch_unwind().await {
                 Ok(()) if token.is_cancelled() => return,
-                Ok(()) => "has ended".to_owned(),
-                Err(panic) => format!("has panicked: {}", text(&*panic)),
+                Ok(()) => "exited unexpectedly".to_owned(),
+                Err(panic) => format!("panicked: {}", text(&*panic)),
             };
             process.fail(Failed { task: name, reason });
         }
@@ -198,7 +198,7 @@ impl Process {
 fn text(panic: &(dyn Any + Send)) -> &str {
     let owned = panic.downcast_ref::<String>().map(String::as_str);
     let text = owned.or_else(|| panic.downcast_ref::<&str>().copied());
-    text.unwrap_or("without a word")
+    text.unwrap_or("no panic message")
 }
 
 /// Signals that come so soon after the first one are the same request: some supervisors send two at once.

@@ -45,9 +45,9 @@ pub(super) fn page(asked: &Asked, readiness: &Readiness) -> String {
 
 fn row(check: &Check) -> String {
     let (class, mark) = match (&check.lacks, check.is_wrong) {
-        (Some(_), _) => ("lacks", "lacks"),
-        (None, true) => ("wrong", "wrong"),
-        (None, false) => ("well", "well"),
+        (Some(_), _) => ("lacks", "failed"),
+        (None, true) => ("wrong", "warning"),
+        (None, false) => ("well", "ok"),
     };
     let text = check.lacks.as_ref().or(check.note.as_ref());
     let text = text.map(|text| escape(text)).unwrap_or_default();

@@ -57,12 +57,12 @@ pub struct Request<'a> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Refused {
     /// [`Limits::max_waiters_per_key`] is reached.
-    #[error("too many callers wait for this key")]
+    #[error("too many requests are waiting for this key")]
     PerKey,
     /// [`Limits::max_waiters_per_group`] is reached.
-    #[error("too many callers wait for keys of this group")]
+    #[error("too many requests are waiting for keys of this group")]
     PerGroup,
     /// [`Limits::max_waiters`] is reached, or nearly, and this group has the most of it.
-    #[error("too many callers wait for keys of all groups")]
+    #[error("too many requests are waiting across all groups")]
     InAll,
 }

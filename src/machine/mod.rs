@@ -28,7 +28,7 @@ pub fn watch(registry: &Registry, runtimes: &[Shutdown]) {
     register(registry);
     for runtime in runtimes {
         let timers = watch_timers(registry.clone(), runtime.clone());
-        runtime.spawn_critical("watch of timers", timers);
+        runtime.spawn_critical("timer lag monitor", timers);
     }
 }
 

@@ -44,7 +44,7 @@ pub fn incoming(
                     .set_nodelay(true)
                     .map(|()| Accepted::new(stream, slot, open.clone())),
                 Err(error) => {
-                    tracing::warn!(%error, "connection not accepted");
+                    tracing::warn!(%error, "failed to accept a connection");
                     sleep(ACCEPT_PAUSE).await;
                     Err(error)
                 }

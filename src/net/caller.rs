@@ -139,7 +139,7 @@ impl Whom {
         match identity {
             Some(identity) if !self.admits(identity.role) => {
                 Err(Status::permission_denied(format!(
-                    "{identity} may not ask for this: its role is {}",
+                    "{identity} is not authorized for this request: its role is {}",
                     identity.role.word()
                 )))
             }
@@ -212,12 +212,12 @@ impl Gate {
             _ => {}
         }
         let theirs = match theirs.map(|theirs| theirs.to_str()) {
-            Some(Ok(theirs)) => format!("the caller of {theirs:?}"),
-            Some(Err(_)) => "the caller of one whose name cannot be read".to_owned(),
-            None => "the caller names none, as older executables do".to_owned(),
+            Some(Ok(theirs)) => format!("the caller belongs to {theirs:?}"),
+            Some(Err(_)) => "the caller sent an unreadable cluster name".to_owned(),
+            None => "the caller sent no cluster name (older versions send none)".to_owned(),
         };
         let mut refused = Status::failed_precondition(format!(
-            "this node is of cluster {own:?}, {theirs}: cluster.name must be the same in both"
+            "this node belongs to cluster {own:?}, but {theirs}: cluster.name must be the same on both"
         ));
         if let Some(own) = ascii(&self.own) {
             refused.metadata_mut().insert(NAME_HEADER, own);
@@ -291,18 +291,18 @@ mod tests {
             (
                 false,
                 Some("west"),
-                Some("is of cluster \"east\", the caller of \"west\""),
+                Some("belongs to cluster \"east\", but the caller belongs to \"west\""),
             ),
             (true, Some("east"), None),
             (
                 true,
                 None,
-                Some("the caller names none, as older executables do: cluster.name must be"),
+                Some("sent no cluster name (older versions send none): cluster.name must be"),
             ),
             (
                 true,
                 Some("west"),
-                Some("cluster.name must be the same in both"),
+                Some("cluster.name must be the same on both"),
             ),
         ] {
             gate.set_named(is_named);

@@ -46,7 +46,10 @@ fn speaks_plain(error: &io::Error) -> bool {
 /// # Errors
 /// The host has no address, or why the last one could not be connected to.
 pub async fn open(host: &str, port: u16, from: IpAddr) -> io::Result<TcpStream> {
-    let mut failure = io::Error::new(io::ErrorKind::NotFound, "the host has no address");
+    let mut failure = io::Error::new(
+        io::ErrorKind::NotFound,
+        "the host name resolved to no addresses",
+    );
     for address in lookup_host((host, port)).await? {
         match open_one(address, from).await {
             Ok(stream) => return Ok(stream),

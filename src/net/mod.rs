@@ -79,8 +79,8 @@ pub fn listen(
 /// Failing is no reason not to start: then the limit is what it was.
 pub fn raise_open_files() {
     match rlimit::increase_nofile_limit(u64::MAX) {
-        Ok(limit) => tracing::debug!(limit, "open files raised"),
-        Err(error) => tracing::warn!(%error, "open files not raised"),
+        Ok(limit) => tracing::debug!(limit, "raised the open file limit"),
+        Err(error) => tracing::warn!(%error, "failed to raise the open file limit"),
     }
 }
 
@@ -93,13 +93,13 @@ pub fn jittered(pause: Duration) -> Duration {
 fn explain(error: &io::Error) -> String {
     match error.kind() {
         io::ErrorKind::AddrInUse => {
-            "the port is in use by another process; stop that one or choose another port".into()
+            "the port is in use by another process; stop that process or choose another port".into()
         }
         io::ErrorKind::AddrNotAvailable => {
-            "this machine has no such address; choose another --host".into()
+            "the address is not available on this machine; choose another --host".into()
         }
         io::ErrorKind::PermissionDenied => {
-            "permission denied; ports below 1024 need privileges".into()
+            "permission denied; ports below 1024 require privileges".into()
         }
         _ => error.to_string(),
     }

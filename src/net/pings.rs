@@ -39,7 +39,7 @@ pub fn answering_pings(
     let (pinged, taken) = mpsc::channel(QUEUE);
     let thread = std::thread::Builder::new().name("pings".into());
     if let Err(error) = thread.spawn(move || answer(taken, max)) {
-        tracing::warn!(%error, "pings are answered with everything else");
+        tracing::warn!(%error, "failed to start the ping thread, ping connections will be closed");
     }
     incoming
         .map(move |accepted| sort(accepted, pinged.clone()))
@@ -76,7 +76,9 @@ fn answer(mut taken: mpsc::Receiver<Accepted>, max: usize) {
         .build();
     let runtime = match runtime {
         Ok(runtime) => runtime,
-        Err(error) => return tracing::warn!(%error, "no pings are answered"),
+        Err(error) => {
+            return tracing::warn!(%error, "failed to start the ping runtime, ping connections will be closed");
+        }
     };
     runtime.block_on(async {
         let mut open = JoinSet::new();

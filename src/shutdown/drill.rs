@@ -59,8 +59,8 @@ impl Shutdown {
 #[tokio::test]
 async fn a_critical_task_that_ends_before_its_time_stops_the_process_with_the_reason() {
     for (end, reason) in [
-        (End::Return, "has ended"),
-        (End::Panic, "has panicked: a drill"),
+        (End::Return, "exited unexpectedly"),
+        (End::Panic, "panicked: a drill"),
     ] {
         let process = Shutdown::drilled(Some(("clock", end)));
         let later = process.apart().child();

@@ -48,7 +48,7 @@ impl Queue {
         let exporter = match exporter(&endpoint) {
             Ok(exporter) => exporter,
             Err(error) => {
-                tracing::error!(endpoint, %error, "no traces: the collector's address cannot be used");
+                tracing::error!(endpoint, %error, "tracing disabled: invalid collector endpoint");
                 return None;
             }
         };
@@ -94,7 +94,7 @@ impl Queue {
     /// Sends what waits. Blocks for up to `patience`.
     pub(super) fn finish(&self, patience: Duration) {
         if let Err(error) = self.processor.shutdown_with_timeout(patience) {
-            tracing::warn!(%error, "the last traces are lost");
+            tracing::warn!(%error, "failed to flush traces at shutdown");
         }
     }
 }
@@ -134,13 +134,13 @@ impl SpanExporter for Counted {
             Ok(()) => {
                 self.sent.increment(spans as u64);
                 if was_failing {
-                    tracing::info!("collector accepts traces again");
+                    tracing::info!("trace export recovered");
                 }
             }
             Err(error) => {
                 self.lost.increment(spans as u64);
                 if !was_failing {
-                    tracing::warn!(%error, "collector does not accept traces");
+                    tracing::warn!(%error, "failed to export traces to the collector");
                 }
             }
         }

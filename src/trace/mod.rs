@@ -130,7 +130,7 @@ impl Tracing {
         );
         let mut span = Span::begin(tracing, parent, "request", SpanKind::Server);
         // Until it is done: if the client leaves, nobody will say so.
-        span.fail("given up");
+        span.fail("request canceled");
         span
     }
 
