@@ -59,7 +59,7 @@ fn conflicts(config: &Config) -> Vec<Conflict> {
                 show_duration(pipeline.ping_timeout),
                 show_duration(pipeline.ping_interval)
             ),
-            right: "expected a timeout of at least two intervals, so that one late ping is no outage",
+            right: "expected ping_timeout to be at least twice ping_interval, to tolerate one late ping",
         });
     }
     if pipeline.reconnect_max < pipeline.reconnect_min {
@@ -82,7 +82,7 @@ fn conflicts(config: &Config) -> Vec<Conflict> {
                 "node.max_waiters_per_group is {} and node.max_waiters_per_key is {}",
                 node.max_waiters_per_group, node.max_waiters_per_key
             ),
-            right: "expected a group to allow at least as many waiters as one of its keys",
+            right: "expected max_waiters_per_group to be at least max_waiters_per_key",
         });
     }
     found
@@ -96,14 +96,14 @@ fn of_frontend(frontend: &Frontend) -> Vec<Conflict> {
             first: ("frontend", "tls_certificate"),
             second: ("frontend", "tls_key"),
             what: "only one of frontend.tls_certificate and frontend.tls_key is set".to_owned(),
-            right: "expected both or none",
+            right: "expected both or neither",
         });
     }
     if matches!(frontend.access, Access::Delete | Access::All) && frontend.tokens.is_empty() {
         found.push(Conflict {
             first: ("frontend", "access"),
             second: ("frontend", "tokens"),
-            what: "frontend.access demands a token, and frontend.tokens has none".to_owned(),
+            what: "frontend.access requires a token, but frontend.tokens is empty".to_owned(),
             right: "expected at least one token, or frontend.access=open",
         });
     }
@@ -124,13 +124,13 @@ fn of_tls(tls: &Tls) -> Option<Conflict> {
             first: ("tls", given),
             second: ("tls", "bundle"),
             what: format!("tls.bundle and tls.{given} are both set"),
-            right: "expected a bundle, or certificate, key and ca",
+            right: "expected either tls.bundle, or tls.certificate, tls.key and tls.ca",
         }),
         (Some((given, _)), Some((lacking, _))) => Some(Conflict {
             first: ("tls", given),
             second: ("tls", lacking),
-            what: format!("tls.{given} is set and tls.{lacking} is not"),
-            right: "expected certificate, key and ca together",
+            what: format!("tls.{given} is set, but tls.{lacking} is not"),
+            right: "expected all of tls.certificate, tls.key and tls.ca",
         }),
         (None, _)
             if tls.bundle.is_none() && matches!(tls.mode, TlsMode::Migrate | TlsMode::Required) =>
@@ -139,10 +139,10 @@ fn of_tls(tls: &Tls) -> Option<Conflict> {
                 first: ("tls", "mode"),
                 second: ("tls", "bundle"),
                 what: format!(
-                    "tls.mode is {:?}, and the process has no certificate",
+                    "tls.mode is {:?}, but no certificate is configured",
                     tls.mode.word()
                 ),
-                right: "expected tls.bundle, or tls.certificate with key and ca",
+                right: "expected either tls.bundle, or tls.certificate, tls.key and tls.ca",
             })
         }
         _ => None,
@@ -157,7 +157,7 @@ fn of_origin(origin: &Origin) -> Vec<Conflict> {
             first: ("origin", "password_file"),
             second: ("origin", "password"),
             what: "origin.password and origin.password_file are both set".to_owned(),
-            right: "expected one of them",
+            right: "expected only one of them",
         });
     }
     if origin.password_command.is_some()
@@ -171,15 +171,15 @@ fn of_origin(origin: &Origin) -> Vec<Conflict> {
             first: ("origin", "password_command"),
             second: ("origin", other),
             what: format!("origin.password_command and origin.{other} are both set"),
-            right: "expected one of them",
+            right: "expected only one of them",
         });
     }
     if !origin.replicas.is_empty() && origin.pooler != Pooler::None {
         found.push(Conflict {
             first: ("origin", "replicas"),
             second: ("origin", "pooler"),
-            what: "origin.replicas are named, and origin.pooler is \"transaction\"".to_owned(),
-            right: "expected no pooler: only a connection of its own shows how far a replica is",
+            what: "origin.replicas is set and origin.pooler is \"transaction\"".to_owned(),
+            right: "expected no pooler: tracking a replica's WAL position requires a direct connection",
         });
     }
     if origin.memory_failure_ratio + origin.memory_hang_ratio > 1.0 {

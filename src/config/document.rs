@@ -9,7 +9,7 @@ use toml::de::{DeTable, DeValue};
 
 use super::place::{Lines, Place, SourceFile};
 use super::report::{Mistakes, quote};
-use super::rule::Rule;
+use super::rule::{Rule, expected};
 use super::suggest::instead_of;
 use super::value::Given;
 
@@ -36,11 +36,11 @@ impl<'a> Document<'a> {
     pub(super) fn parse(file: SourceFile<'a>, mistakes: &mut Mistakes) -> Option<Self> {
         let lines = Lines::of(file);
         if file.text.len() > MAX_TEXT_BYTES {
-            let what = format!("{} bytes of text", file.text.len());
+            let what = format!("the file is too large ({} bytes)", file.text.len());
             mistakes.push(
                 lines.whole(),
                 what,
-                format!("expected at most {MAX_TEXT_BYTES}"),
+                format!("expected at most {MAX_TEXT_BYTES} bytes"),
             );
             return None;
         }
@@ -61,7 +61,7 @@ impl<'a> Document<'a> {
                 let (what, right) = explain(error.message());
                 (
                     lines.place(offset(&error)),
-                    format!("not TOML: {what}"),
+                    format!("invalid TOML: {what}"),
                     right.to_owned(),
                 )
             });
@@ -107,13 +107,13 @@ fn explain(message: &str) -> (String, &'static str) {
     if message == DUPLICATE {
         (
             message.to_owned(),
-            "expected each setting and each [section] once",
+            "expected each setting and each [section] to appear only once",
         )
     } else if message.starts_with(UNQUOTED) {
-        let what = "a value that is neither a number nor in quotes".to_owned();
+        let what = "missing or unquoted value".to_owned();
         (
             what,
-            "expected text, durations and sizes in quotes, such as \"10s\"",
+            "expected strings, durations and sizes in quotes, such as \"10s\"",
         )
     } else {
         let what = message.replace('\n', ", ");
@@ -165,7 +165,7 @@ impl<'d, 'a> Fields<'d, 'a> {
             return self.read(key, rule, mistakes);
         }
         let what = format!("{} has no {key}", self.name);
-        let right = format!("expected {key} = {}", rule.expects());
+        let right = format!("expected {}", rule.expects());
         mistakes.push(self.document.place(self.start), what, right);
         None
     }
@@ -215,7 +215,7 @@ impl<'d, 'a> Fields<'d, 'a> {
     pub(super) fn refuse(&mut self, key: &'static str, right: &str, mistakes: &mut Mistakes) {
         self.known.push(key);
         if let Some(value) = self.table.get(key) {
-            let what = format!("{}.{key} is one field too many", self.name);
+            let what = format!("{}.{key} conflicts with another field", self.name);
             let place = self.document.place(value.span().start);
             mistakes.push(place, what, right.to_owned());
         }
@@ -235,7 +235,7 @@ impl<'d, 'a> Fields<'d, 'a> {
         let offset = value.span().start;
         if out.is_none() && !self.document.is_broken_at(offset) {
             let what = format!("{}.{key} is {}", self.name, given.describe());
-            let right = format!("expected {}", rule.expects());
+            let right = expected(&rule.expects(), rule.syntax_hint(&given));
             mistakes.push(self.document.place(offset), what, right);
         }
         out

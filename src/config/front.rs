@@ -25,6 +25,10 @@ impl Rule for AutoSpan {
         format!("{}, or \"{AUTO}\"", self.0.expects())
     }
 
+    fn syntax_hint(&self, given: &Given) -> Option<&'static str> {
+        self.0.syntax_hint(given)
+    }
+
     fn show(&self, value: &Option<Duration>) -> String {
         match value {
             None => format!("{AUTO:?}"),

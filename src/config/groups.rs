@@ -29,7 +29,7 @@ use crate::topology::model::rules::{
     is_content_type, is_group_name, is_identifier, is_statement, is_table,
 };
 
-const GROUP_NAME: &str = "1 to 64 of a-z 0-9 _ - beginning with a letter";
+const GROUP_NAME: &str = "1 to 64 characters (a-z, 0-9, \"_\" and \"-\"), starting with a letter";
 
 const TTL: Span = Span {
     min: MIN_TTL,
@@ -53,7 +53,7 @@ const MAX_VALUE: Size = Size {
 };
 
 const IDENTIFIER: Text<String> = Text {
-    expects: "an identifier of 1 to 63 of a-z A-Z 0-9 _ that does not begin with a digit",
+    expects: "an identifier of 1 to 63 characters (a-z, A-Z, 0-9 and \"_\") that does not start with a digit",
     read: |text| is_identifier(text).then(|| text.to_owned()),
     write: String::clone,
 };
@@ -75,7 +75,7 @@ impl Rule for KeyColumns {
     }
 
     fn expects(&self) -> String {
-        format!("an array of 1 to {MAX_KEY_COLUMNS} different identifiers")
+        format!("an array of 1 to {MAX_KEY_COLUMNS} distinct identifiers")
     }
 
     fn show(&self, value: &Vec<String>) -> String {
@@ -84,20 +84,20 @@ impl Rule for KeyColumns {
 }
 
 const VALUE: Text<TableValue> = Text {
-    expects: "\"row\", which is the whole row as JSON; or value_column",
+    expects: "\"row\" for the whole row as JSON (use value_column for a single column)",
     read: |text| (text == "row").then_some(TableValue::Row),
     write: |_| "row".to_owned(),
 };
 
 const TABLE: Text<String> = Text {
-    expects: "a table or schema.table, each 1 to 63 of a-z A-Z 0-9 _ not beginning with a digit; for other names use \
-              a query",
+    expects: "TABLE or SCHEMA.TABLE, each an identifier of 1 to 63 characters (a-z, A-Z, 0-9 and \"_\") that does \
+              not start with a digit; for other names, use a query",
     read: |text| is_table(text).then(|| text.to_owned()),
     write: String::clone,
 };
 
 const STATEMENT: Text<String> = Text {
-    expects: "a SELECT of key and value for the keys in the array $1, and no other parameter",
+    expects: "a SELECT that returns key and value, with the array of keys $1 as its only parameter",
     read: statement,
     write: String::clone,
 };
@@ -165,7 +165,7 @@ pub fn read_groups(file: SourceFile<'_>) -> Result<Vec<(String, GroupSpec)>, Con
 fn read_document(document: &Document<'_>, mistakes: &mut Mistakes) -> Vec<(String, GroupSpec)> {
     document.only("groups", "expected [groups.NAME]", mistakes);
     let Some(value) = document.root.get("groups") else {
-        let what = "no groups".to_owned();
+        let what = "no groups are defined".to_owned();
         mistakes.push(
             document.whole(),
             what,
@@ -180,7 +180,7 @@ fn read_document(document: &Document<'_>, mistakes: &mut Mistakes) -> Vec<(Strin
         return Vec::new();
     };
     if table.len() > MAX_GROUPS {
-        let what = format!("{} groups", table.len());
+        let what = format!("{} groups are defined", table.len());
         mistakes.push(
             document.whole(),
             what,
@@ -273,7 +273,7 @@ fn read_source(fields: &mut Fields<'_, '_>, mistakes: &mut Mistakes) -> Option<S
     if fields.has("query") {
         let statement = fields.required("query", &STATEMENT, mistakes);
         for field in TABLE_FIELDS {
-            fields.refuse(field, "a group has a query or a table, not both", mistakes);
+            fields.refuse(field, "expected a query or a table, not both", mistakes);
         }
         return Some(Source::Query {
             statement: statement?,
@@ -282,7 +282,7 @@ fn read_source(fields: &mut Fields<'_, '_>, mistakes: &mut Mistakes) -> Option<S
     }
     if !TABLE_FIELDS.iter().any(|field| fields.has(field)) {
         let right = "expected table, key_column and value_column, or a query";
-        fields.lacks("rows", right, mistakes);
+        fields.lacks("table or query", right, mistakes);
         TABLE_FIELDS
             .into_iter()
             .for_each(|field| fields.know(field));
@@ -291,11 +291,11 @@ fn read_source(fields: &mut Fields<'_, '_>, mistakes: &mut Mistakes) -> Option<S
     }
     let table = fields.required("table", &TABLE, mistakes);
     let key_columns = if fields.has("key_columns") {
-        let right = "a table has key_column or key_columns, not both";
+        let right = "expected key_column or key_columns, not both";
         fields.refuse("key_column", right, mistakes);
         let columns = fields.required("key_columns", &KeyColumns, mistakes);
         if columns.as_ref().is_some_and(|columns| columns.len() > 1) {
-            let right = "of several columns each has its own type";
+            let right = "each column of a composite key has its own type";
             fields.refuse("key_type", right, mistakes);
         }
         columns
@@ -305,7 +305,7 @@ fn read_source(fields: &mut Fields<'_, '_>, mistakes: &mut Mistakes) -> Option<S
         column.map(|column| vec![column])
     };
     let value = if fields.has("value") {
-        let right = "a table has value_column or value, not both";
+        let right = "expected value_column or value, not both";
         fields.refuse("value_column", right, mistakes);
         fields.required("value", &VALUE, mistakes)
     } else {
@@ -459,7 +459,7 @@ mod tests {
             ("key_columns=[]\nvalue=\"row\"", "an empty array"),
             (
                 "key_columns=[\"a\", \"a\"]\nvalue=\"row\"",
-                "different identifiers",
+                "distinct identifiers",
             ),
             ("key_columns=\"a, b\"\nvalue=\"row\"", "an array of 1 to 8"),
             (

@@ -139,7 +139,7 @@ fn no_section(name: &str, value: &DeValue<'_>) -> (String, String) {
         .sections
         .iter()
         .find(|section| section.keys.iter().any(|key| key.name == name));
-    let what = format!("{} stands outside of any section", quote(name));
+    let what = format!("{} is outside any section", quote(name));
     match owner {
         Some(section) => (what, format!("did you mean {}.{name}?", section.name)),
         None => (
@@ -179,7 +179,7 @@ fn lay_environment(
             .strip_prefix(PREFIX)
             .and_then(|rest| rest.split_once(SEPARATOR));
         let Some((section, key)) = spelled else {
-            let what = "no setting has this name".to_owned();
+            let what = "invalid variable name".to_owned();
             mistakes.push(
                 place,
                 what,
@@ -190,7 +190,7 @@ fn lay_environment(
         let Some(value) = value.to_str() else {
             mistakes.push(
                 place,
-                "not UTF-8".to_owned(),
+                "the value is not UTF-8".to_owned(),
                 "expected UTF-8 text".to_owned(),
             );
             continue;
@@ -198,7 +198,11 @@ fn lay_environment(
         // One spelling per setting, or two variables could stand for one.
         if name.chars().any(char::is_lowercase) {
             let right = format!("expected {}", name.to_uppercase());
-            mistakes.push(place, "written in lower case".to_owned(), right);
+            mistakes.push(
+                place,
+                "the variable name contains lowercase letters".to_owned(),
+                right,
+            );
             continue;
         }
         let (section, key) = (section.to_lowercase(), key.to_lowercase());
@@ -220,7 +224,7 @@ fn lay_set(set: &str, settings: &mut Settings, mistakes: &mut Mistakes) {
     let Some((section, key, value)) = parts else {
         mistakes.push(
             Place::Set(String::new()),
-            quote(set),
+            format!("invalid argument {}", quote(set)),
             "expected section.key=value".to_owned(),
         );
         return;

@@ -61,6 +61,10 @@ impl Rule for Memory {
         format!("{}, or \"{AUTO}\"", self.0.expects())
     }
 
+    fn syntax_hint(&self, given: &Given) -> Option<&'static str> {
+        self.0.syntax_hint(given)
+    }
+
     fn show(&self, value: &CacheMemory) -> String {
         match value {
             CacheMemory::Auto { .. } => format!("{AUTO:?}"),

@@ -123,8 +123,8 @@ impl fmt::Debug for PostgresUrl {
 
 /// A process's name or where to take it from.
 pub(super) const PROCESS_ID: Text<ProcessId> = Text {
-    expects: "\"from-hostname\", \"from-task-metadata\", or a name of 1 to 63 of a-z 0-9 . - with a \
-              letter or digit at both ends that does not begin with \"from-\"",
+    expects: "\"from-hostname\", \"from-task-metadata\", or a name of 1 to 63 characters (a-z, 0-9, \".\" and \
+              \"-\") that starts and ends with a letter or digit and does not start with \"from-\"",
     read: |text| match text {
         "from-hostname" => Some(ProcessId::FromHostname),
         FROM_TASK => Some(ProcessId::FromTaskMetadata),
@@ -140,7 +140,7 @@ pub(super) const PROCESS_ID: Text<ProcessId> = Text {
 
 /// The name of a cluster.
 pub(super) const CLUSTER_NAME: Text<String> = Text {
-    expects: "a name of 1 to 63 of a-z 0-9 . - with a letter or digit at both ends",
+    expects: "a name of 1 to 63 characters (a-z, 0-9, \".\" and \"-\") that starts and ends with a letter or digit",
     read: |text| is_name(text).then(|| text.to_owned()),
     write: String::clone,
 };
@@ -155,7 +155,7 @@ pub fn read_cluster_name(text: &str) -> Result<String, &'static str> {
 
 /// An IP address to bind to, or where to take it from.
 pub(super) const HOST: Text<Host> = Text {
-    expects: "an IP address such as \"127.0.0.1\" or \"::1\", \"from-task-metadata\" or \"auto\"",
+    expects: "\"auto\", \"from-task-metadata\", or an IP address such as \"127.0.0.1\" or \"::1\"",
     read: |text| match text {
         AUTO => Some(Host::Auto),
         FROM_TASK => Some(Host::FromTaskMetadata),
@@ -178,8 +178,8 @@ pub fn read_host(text: &str) -> Result<Host, &'static str> {
 
 /// A process's zone or where to take it from.
 pub(super) const PROCESS_ZONE: Text<ProcessZone> = Text {
-    expects: "\"from-task-metadata\", a name of 1 to 63 of a-z 0-9 . - with a letter or digit at both \
-              ends that does not begin with \"from-\", or \"\" for none",
+    expects: "\"from-task-metadata\", \"\" for none, or a name of 1 to 63 characters (a-z, 0-9, \".\" and \"-\") \
+              that starts and ends with a letter or digit and does not start with \"from-\"",
     read: |text| match text {
         "" => Some(ProcessZone::Unset),
         FROM_TASK => Some(ProcessZone::FromTaskMetadata),
@@ -267,7 +267,7 @@ impl Rule for Vote {
 
 /// The name of a database user, or none.
 pub(super) const OPTIONAL_USER: Text<Option<String>> = Text {
-    expects: "the name of a user, or \"\" for none",
+    expects: "a user name, or \"\" for none",
     read: |text| (!text.contains('\0')).then(|| (!text.is_empty()).then(|| text.to_owned())),
     write: |user| user.clone().unwrap_or_default(),
 };
@@ -311,20 +311,20 @@ pub(super) const OPTIONAL_ADDRESS: Text<Option<IpAddr>> = Text {
 
 /// A file, or none.
 pub(super) const OPTIONAL_FILE: Text<Option<PathBuf>> = Text {
-    expects: "the path of a file, or \"\" for none",
+    expects: "a file path, or \"\" for none",
     read: |text| (!text.contains('\0')).then(|| (!text.is_empty()).then(|| PathBuf::from(text))),
     write: |path| path.as_deref().map(path_text).unwrap_or_default(),
 };
 
 /// A directory, or none.
 pub(super) const OPTIONAL_DIRECTORY: Text<Option<PathBuf>> = Text {
-    expects: "the path of a directory, or \"\" for none",
+    expects: "a directory path, or \"\" for none",
     ..OPTIONAL_FILE
 };
 
 /// An OpenTelemetry collector, or none. Without TLS: it is beside the process, or in its network.
 pub(super) const OPTIONAL_COLLECTOR: Text<Option<String>> = Text {
-    expects: "a URL such as \"http://127.0.0.1:4317\", or \"\" for none",
+    expects: "an http:// URL with a port, such as \"http://127.0.0.1:4317\", or \"\" for none",
     read: |text| {
         if text.is_empty() {
             return Some(None);
@@ -340,7 +340,7 @@ pub(super) const OPTIONAL_COLLECTOR: Text<Option<String>> = Text {
 
 /// A command of the shell, or none.
 pub(super) const OPTIONAL_COMMAND: Text<Option<String>> = Text {
-    expects: "a command of the shell, or \"\" for none",
+    expects: "a shell command, or \"\" for none",
     read: |text| Some((!text.is_empty()).then(|| text.to_owned())),
     write: |command| command.clone().unwrap_or_default(),
 };

@@ -90,7 +90,7 @@ impl Prices {
                 spot,
                 million_loads,
             }),
-            false => Err(format!("no price of {}", missing.join(", "))),
+            false => Err(format!("missing prices: {}", missing.join(", "))),
         }
     }
 
@@ -139,7 +139,7 @@ mod tests {
         let line = "groups:\n  - rules:\n      - { record: a_price_usd, expr: vector(1), labels: { item: vcpu_hour, capacity: spot } }\n";
         let reason = Prices::read(line).unwrap_err();
         let expected =
-            "no price of vcpu_hour on-demand, gib_hour on-demand, gib_hour spot, million_loads";
+            "missing prices: vcpu_hour on-demand, gib_hour on-demand, gib_hour spot, million_loads";
         assert_eq!(reason, expected);
         let wrong = Prices::read(&line.replace("vector(1)", "1")).unwrap_err();
         assert!(wrong.contains("expected vector(PRICE), not"), "{wrong}");

@@ -89,8 +89,8 @@ impl Rule for Replicas {
 
     fn expects(&self) -> String {
         format!(
-            "at most {MAX_REPLICAS} different postgres:// URLs with spaces between them or as \
-             [[origin.replicas]] with url, user and password_file, or \"\" for none"
+            "up to {MAX_REPLICAS} distinct postgres:// URLs, separated by spaces or as [[origin.replicas]] tables \
+             (url, optional user and password_file), or \"\" for none"
         )
     }
 

@@ -53,8 +53,8 @@ impl std::error::Error for ConfigError {}
 impl fmt::Display for ConfigError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.mistakes.len() + self.unlisted {
-            1 => f.write_str("1 mistake in the configuration:")?,
-            many => write!(f, "{many} mistakes in the configuration:")?,
+            1 => f.write_str("1 configuration error:")?,
+            many => write!(f, "{many} configuration errors:")?,
         }
         for mistake in &self.mistakes {
             write!(f, "\n  {mistake}")?;
@@ -130,7 +130,7 @@ mod tests {
         let error = mistakes.or(()).unwrap_err();
         assert_eq!(error.mistakes().len(), MAX_LISTED);
         let text = error.to_string();
-        assert!(text.starts_with("250 mistakes"), "{text}");
+        assert!(text.starts_with("250 configuration errors"), "{text}");
         assert!(text.ends_with("and 150 more"), "{text}");
     }
 

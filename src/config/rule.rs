@@ -9,6 +9,22 @@ use std::time::Duration;
 use super::redact::redact;
 use super::value::{ByteSize, Given, parse_duration, show_duration};
 
+/// The syntax of a duration, for a value such as `1m30s` that is in range but does not parse.
+const DURATION_SYNTAX: &str =
+    "write a duration as an integer followed by one of ms, s, m, h or d, such as \"90s\"";
+
+/// The syntax of a size, for a value such as `1.5GiB` or `1GB`.
+const SIZE_SYNTAX: &str =
+    "write a size as an integer followed by one of B, KiB, MiB or GiB, such as \"1536MiB\"";
+
+/// Returns the second half of the error for a rejected value: the valid values, and the syntax if that is the cause.
+pub(super) fn expected(values: &str, syntax_hint: Option<&str>) -> String {
+    match syntax_hint {
+        Some(hint) => format!("expected {values} ({hint})"),
+        None => format!("expected {values}"),
+    }
+}
+
 /// What one setting accepts.
 pub(super) trait Rule {
     /// What the program works with.
@@ -20,6 +36,11 @@ pub(super) trait Rule {
     /// Returns what would be right, for "expected {}". The comment in `default.toml` says the same.
     fn expects(&self) -> String;
 
+    /// Describes the accepted syntax if `given` does not parse. `None` if it parses, or if `expects` says enough.
+    fn syntax_hint(&self, _given: &Given) -> Option<&'static str> {
+        None
+    }
+
     /// The value as TOML, without credentials.
     fn show(&self, value: &Self::Out) -> String;
 }
@@ -29,6 +50,9 @@ pub(super) trait AnyRule: Sync {
     /// Returns what would be right.
     fn expects(&self) -> String;
 
+    /// See [`Rule::syntax_hint`].
+    fn syntax_hint(&self, given: &Given) -> Option<&'static str>;
+
     /// The value as TOML, without credentials; `None` if the rule does not accept it.
     fn show_given(&self, given: &Given) -> Option<String>;
 }
@@ -36,6 +60,10 @@ pub(super) trait AnyRule: Sync {
 impl<R: Rule + Sync> AnyRule for R {
     fn expects(&self) -> String {
         Rule::expects(self)
+    }
+
+    fn syntax_hint(&self, given: &Given) -> Option<&'static str> {
+        Rule::syntax_hint(self, given)
     }
 
     fn show_given(&self, given: &Given) -> Option<String> {
@@ -62,7 +90,7 @@ impl<T: Copy + TryFrom<i128> + PartialOrd + fmt::Display> Rule for Count<T> {
     }
 
     fn expects(&self) -> String {
-        format!("a whole number from {} to {}", self.min, self.max)
+        format!("an integer from {} to {}", self.min, self.max)
     }
 
     fn show(&self, value: &T) -> String {
@@ -165,6 +193,13 @@ impl Rule for Span {
         format!("a duration from \"{min}\" to \"{max}\"")
     }
 
+    fn syntax_hint(&self, given: &Given) -> Option<&'static str> {
+        match given.scalar() {
+            Given::Text(text) if parse_duration(&text).is_some() => None,
+            _ => Some(DURATION_SYNTAX),
+        }
+    }
+
     fn show(&self, value: &Duration) -> String {
         format!("{:?}", show_duration(*value))
     }
@@ -190,6 +225,14 @@ impl Rule for Size {
 
     fn expects(&self) -> String {
         format!("a size from \"{}\" to \"{}\"", self.min, self.max)
+    }
+
+    fn syntax_hint(&self, given: &Given) -> Option<&'static str> {
+        match given.scalar() {
+            Given::Text(text) if ByteSize::parse(&text).is_some() => None,
+            Given::Integer(_) => None,
+            _ => Some(SIZE_SYNTAX),
+        }
     }
 
     fn show(&self, value: &ByteSize) -> String {
@@ -226,6 +269,7 @@ impl<T> Rule for Text<T> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::config::{Layers, load};
 
     fn word(text: &str) -> Given {
         Given::Word(text.to_owned())
@@ -259,6 +303,29 @@ mod tests {
         let share = Share { min: 0.0, max: 1.0 };
         for (text, accepted) in [("-0.1", false), ("0", true), ("1", true), ("1.1", false)] {
             assert_eq!(share.read(&word(text)).is_some(), accepted, "{text}");
+        }
+    }
+
+    #[test]
+    fn an_error_explains_the_syntax_only_if_the_value_does_not_parse() {
+        for (set, hint) in [
+            ("node.memory=1.5GiB", Some(SIZE_SYNTAX)),
+            ("node.memory=1GB", Some(SIZE_SYNTAX)),
+            ("node.memory=1KiB", None),
+            ("node.memory=5", None),
+            ("hot.memory=1GB", Some(SIZE_SYNTAX)),
+            ("origin.timeout=1m30s", Some(DURATION_SYNTAX)),
+            ("origin.timeout=5", Some(DURATION_SYNTAX)),
+            ("origin.timeout=1h", None),
+            ("frontend.drain_delay=1.5s", Some(DURATION_SYNTAX)),
+        ] {
+            let layers = Layers {
+                sets: vec![set.to_owned()],
+                ..Layers::default()
+            };
+            let error = load(&layers).unwrap_err().to_string();
+            let mut hints = [SIZE_SYNTAX, DURATION_SYNTAX].into_iter();
+            assert_eq!(hints.find(|it| error.contains(*it)), hint, "{error}");
         }
     }
 

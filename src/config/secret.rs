@@ -44,7 +44,7 @@ impl Rule for OptionalSecret {
     }
 
     fn expects(&self) -> String {
-        "text in quotes, or \"\" for none".to_owned()
+        "a string, or \"\" for none".to_owned()
     }
 
     fn show(&self, value: &Option<Secret>) -> String {

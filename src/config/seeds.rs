@@ -47,7 +47,8 @@ const MAX_NAME: usize = 1024;
 
 /// Where nodes may be found, or nowhere.
 pub(super) const SEEDS: Text<Vec<Seed>> = Text {
-    expects: "at most 64 of HOST, HOST:PORT or cloudmap:NAMESPACE/SERVICE between commas, or \"\" for none",
+    expects: "a comma-separated list of up to 64 seeds (HOST, HOST:PORT or cloudmap:NAMESPACE/SERVICE), or \"\" \
+              for none",
     read: |text| {
         let seeds: Option<Vec<_>> = match text {
             "" => Some(Vec::new()),
@@ -70,7 +71,7 @@ pub(super) const SEEDS: Text<Vec<Seed>> = Text {
 /// What would be right.
 pub fn read_seeds(text: &str) -> Result<Vec<Seed>, &'static str> {
     let seeds = (SEEDS.read)(text).filter(|seeds| !seeds.is_empty());
-    seeds.ok_or("HOST, HOST:PORT or cloudmap:NAMESPACE/SERVICE of a few nodes, between commas")
+    seeds.ok_or("a comma-separated list of seeds (HOST, HOST:PORT or cloudmap:NAMESPACE/SERVICE)")
 }
 
 impl Seed {

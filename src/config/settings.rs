@@ -5,7 +5,7 @@
 
 use super::place::Place;
 use super::report::Mistakes;
-use super::rule::Rule;
+use super::rule::{Rule, expected};
 use super::schema::{Key, Schema};
 use super::value::Given;
 
@@ -84,13 +84,17 @@ impl Settings {
         } else {
             row.doubtful = true;
             let what = if key.ends_with("password") {
-                format!("{section}.{key} is no text")
+                format!("{section}.{key} is not a valid string")
             } else if HIDDEN.contains(&(section, key)) {
-                format!("{section}.{key} is something else")
+                format!(
+                    "{section}.{key} has an invalid value (not shown, because it may contain credentials)"
+                )
             } else {
                 format!("{section}.{key} is {}", given.describe())
             };
-            mistakes.push(place, what, format!("expected {}", row.key.rule.expects()));
+            let rule = row.key.rule;
+            let right = expected(&rule.expects(), rule.syntax_hint(&given));
+            mistakes.push(place, what, right);
         }
     }
 

@@ -11,6 +11,7 @@ use super::sections::SCHEMA;
 use super::*;
 
 mod golden;
+mod reference;
 
 fn file(text: &str) -> Option<SourceFile<'_>> {
     Some(SourceFile {
@@ -94,10 +95,10 @@ fn the_defaults_and_the_schema_list_the_same_settings_in_the_same_order() {
 fn every_default_is_explained_with_its_bounds() {
     let rules = SCHEMA.sections.iter().flat_map(|section| section.keys);
     for ((section, key, comment), known) in documented().into_iter().zip(rules) {
-        let bounds = known.rule.expects();
+        let bounds = format!(" Valid values: {}.", known.rule.expects());
         assert!(
-            comment.contains(&bounds),
-            "{section}.{key} is not said to be {bounds}:{comment}"
+            comment.ends_with(&bounds),
+            "the comment of {section}.{key} must end with{bounds} It is:{comment}"
         );
         assert!(
             comment.len() > bounds.len() + 15,
@@ -202,19 +203,21 @@ fn every_layer_reports_its_mistakes_in_one_go() {
     };
     assert_eq!(
         report(&layers),
-        "10 mistakes in the configuration:\n  \
+        "10 configuration errors:\n  \
          gcache.toml:2:1: unknown setting \"node.memroy\"; did you mean memory?\n  \
-         gcache.toml:3:13: node.grpc_port is 70000; expected a whole number from 0 to 65535\n  \
-         environment GCACHE__MEMORY: no setting has this name; expected GCACHE__SECTION__KEY\n  \
+         gcache.toml:3:13: node.grpc_port is 70000; expected an integer from 0 to 65535\n  \
+         environment GCACHE__MEMORY: invalid variable name; expected GCACHE__SECTION__KEY\n  \
          environment GCACHE__NODES__MEMORY: unknown section \"nodes\"; did you mean node?\n  \
          environment GCACHE__NODE__MEMORY: node.memory is \"64 parsecs\"; \
-         expected a size from \"1MiB\" to \"1024GiB\", or \"auto\"\n  \
-         environment GCACHE__NODE__memory: written in lower case; expected GCACHE__NODE__MEMORY\n  \
+         expected a size from \"1MiB\" to \"1024GiB\", or \"auto\" (write a size as an integer \
+         followed by one of B, KiB, MiB or GiB, such as \"1536MiB\")\n  \
+         environment GCACHE__NODE__memory: the variable name contains lowercase letters; \
+         expected GCACHE__NODE__MEMORY\n  \
          --set node.port: unknown setting \"node.port\"; did you mean frontend.port?\n  \
-         --set: \"whatever\"; expected section.key=value\n  \
+         --set: invalid argument \"whatever\"; expected section.key=value\n  \
          --set \"a\\nb.c\": unknown section \"a\\nb\"; \
          expected one of process, cluster, tls, node, raft, transfer, origin, frontend, pipeline, hot, trace\n  \
-         --port: frontend.port is \"http\"; expected a whole number from 0 to 65535"
+         --port: frontend.port is \"http\"; expected an integer from 0 to 65535"
     );
 }
 
@@ -252,10 +255,7 @@ fn settings_that_do_not_fit_are_reported_where_one_was_changed() {
         ),
     ] {
         let report = report(&set(text));
-        assert!(
-            report.starts_with("1 mistake in the configuration:\n  "),
-            "{report}"
-        );
+        assert!(report.starts_with("1 configuration error:\n  "), "{report}");
         assert!(report.contains(expected), "{report}");
     }
     let sets = [
@@ -276,7 +276,7 @@ fn a_setting_with_a_mistake_is_not_blamed_for_a_conflict_too() {
         sets: sets.to_vec(),
         ..Layers::default()
     });
-    assert!(report.starts_with("1 mistake"), "{report}");
+    assert!(report.starts_with("1 configuration error"), "{report}");
 }
 
 #[test]
@@ -365,7 +365,7 @@ fn a_variable_that_is_not_utf8_is_a_mistake() {
         ..Layers::default()
     });
     assert!(
-        report.contains("environment GCACHE__PROCESS__ZONE: not UTF-8"),
+        report.contains("environment GCACHE__PROCESS__ZONE: the value is not UTF-8"),
         "{report}"
     );
 }
@@ -378,7 +378,7 @@ fn a_file_of_another_kind_is_refused_before_it_is_parsed() {
         ..Layers::default()
     });
     assert!(
-        report.contains("gcache.toml: 262145 bytes of text; expected at most"),
+        report.contains("gcache.toml: the file is too large (262145 bytes); expected at most"),
         "{report}"
     );
 }

@@ -87,7 +87,7 @@ impl TextSource {
 
 /// Such a place, or none.
 pub(super) const OPTIONAL_SOURCE: Text<Option<TextSource>> = Text {
-    expects: "the path of a file, \"env:NAME\" for a variable of the environment, the bundle itself, or \"\" for none",
+    expects: "a file path, \"env:NAME\" for an environment variable, the PEM text of the bundle, or \"\" for none",
     read: |text| match text {
         "" => Some(None),
         text => TextSource::read(text).map(Some),

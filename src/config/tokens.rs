@@ -204,8 +204,9 @@ impl Rule for Tokens {
 
     fn expects(&self) -> String {
         format!(
-            "at most {MAX_TOKENS} of [[frontend.tokens]] with a name of its own, one of sha256, file and env, and perhaps \
-             scopes and groups; in the environment \"name=app;env=TOKEN;scopes=read\" with spaces between them"
+            "up to {MAX_TOKENS} tokens, as [[frontend.tokens]] tables (a unique name; one of sha256, file and \
+             env; optional scopes and groups) or as space-separated items such as \
+             \"name=app;env=TOKEN;scopes=read\", or \"\" for none"
         )
     }
 

@@ -142,7 +142,7 @@ impl Given {
         match value {
             DeValue::String(text) => Self::Text(text.to_string()),
             DeValue::Integer(integer) => i128::from_str_radix(integer.as_str(), integer.radix())
-                .map_or(Self::Other("an integer that does not fit"), Self::Integer),
+                .map_or(Self::Other("an out-of-range integer"), Self::Integer),
             DeValue::Float(float) => float
                 .as_str()
                 .parse()
