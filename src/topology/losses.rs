@@ -33,19 +33,19 @@ pub fn losses(state: &State, answers: impl Fn(NodeId) -> bool) -> Losses {
     };
     let voters = halves.clone().map(spare).min().flatten();
     let mut lines = vec![match voters {
-        None => "the quorum is lost: nothing can be changed".to_owned(),
+        None => "quorum lost: no changes can be committed".to_owned(),
         Some(0) => "bears the loss of no voter".to_owned(),
         Some(1) => "bears the loss of one voter".to_owned(),
         Some(more) => format!("bears the loss of {} voters", number(more)),
     }];
     if quorum.is_joint() {
-        lines.push("the voters are changing".to_owned());
+        lines.push("a voter change is in progress".to_owned());
     }
     let up: Vec<&MemberRecord> = state.members().filter(|member| is_up(member.id)).collect();
     let count = quorum.voters.len();
     if count < 3 && up.len() > count {
         lines.push(format!(
-            "{} members have {} voter{}",
+            "{} members are up, but the cluster has only {} voter{}",
             number(up.len()),
             number(count),
             if count == 1 { "" } else { "s" }
@@ -56,7 +56,7 @@ pub fn losses(state: &State, answers: impl Fn(NodeId) -> bool) -> Losses {
     if last > 0 {
         let (last, all) = (number(last), number(count));
         lines.push(format!(
-            "{last} of {all} voters vote only until others can (raft.may_vote)"
+            "{last} of {all} voters will be replaced once preferred nodes can vote (raft.may_vote)"
         ));
     }
     // If no voter may be lost, no zone with one may be.
@@ -101,7 +101,7 @@ fn copies(state: &State) -> Vec<String> {
         match without.count() {
             0 => {}
             without => lines.push(format!(
-                "{without} partitions have one copy of their values"
+                "{without} partitions have only one copy of their values"
             )),
         }
     }
@@ -161,7 +161,7 @@ mod tests {
     #[test]
     fn what_may_be_lost_is_said_in_words() {
         let (one, no) = ("bears the loss of one voter", "bears the loss of no voter");
-        let lost = "the quorum is lost: nothing can be changed";
+        let lost = "quorum lost: no changes can be committed";
         let alone = "4096 partitions have no standby";
         let nobody: &[u64] = &[];
         for (zones, voters, silent, spare, lines) in [
@@ -171,7 +171,7 @@ mod tests {
                 1,
                 &[],
                 Some(0),
-                &[no, "two members have one voter"],
+                &[no, "two members are up, but the cluster has only one voter"],
             ),
             (&["a", "b", "c"], 3, &[], Some(1), &[one]),
             (
@@ -202,7 +202,7 @@ mod tests {
                 Some(1),
                 &[
                     one,
-                    "one of three voters vote only until others can (raft.may_vote)",
+                    "one of three voters will be replaced once preferred nodes can vote (raft.may_vote)",
                 ],
             ),
             (&["a", "b", "c"], 3, &[3], Some(0), &[no]),

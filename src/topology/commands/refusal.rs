@@ -15,16 +15,16 @@ use crate::topology::model::rules::MAX_GROUPS;
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum Refusal {
     /// Raft itself cannot make this change of the quorum.
-    #[error("raft cannot make this change of the quorum: {0}")]
+    #[error("raft rejected the voter change: {0}")]
     Quorum(String),
     /// No member has this id, and none ever had.
-    #[error("there is no member {0}")]
+    #[error("member {0} does not exist")]
     UnknownMember(NodeId),
     /// The member of this id was removed.
-    #[error("member {0} was removed, and its id is never given again")]
+    #[error("member {0} was removed, and member ids are never reused")]
     Removed(NodeId),
     /// A member that is not down has the name.
-    #[error("the name {name:?} is held by member {holder}, which is not down")]
+    #[error("the name {name:?} is in use by member {holder}, which is not down")]
     NameTaken {
         /// The name asked for.
         name: Arc<str>,
@@ -32,7 +32,7 @@ pub enum Refusal {
         holder: NodeId,
     },
     /// Another member took the name while this one was down.
-    #[error("member {by} took the name of member {id}, which was down")]
+    #[error("member {by} took over the name of member {id} while it was down")]
     Replaced {
         /// The member that was down.
         id: NodeId,
@@ -40,7 +40,7 @@ pub enum Refusal {
         by: NodeId,
     },
     /// A node resumed under another name.
-    #[error("member {id} is called {known:?} and cannot resume as {found:?}")]
+    #[error("member {id} is named {known:?} and cannot resume as {found:?}")]
     Renamed {
         /// The member.
         id: NodeId,
@@ -50,10 +50,10 @@ pub enum Refusal {
         found: Arc<str>,
     },
     /// There are as many members as are allowed.
-    #[error("there are {MAX_MEMBERS} members, and no more may join")]
+    #[error("the cluster has reached the limit of {MAX_MEMBERS} members")]
     TooManyMembers,
     /// A setting that all processes must share differs.
-    #[error("{setting} is {theirs} there and {ours} in this cluster")]
+    #[error("{setting} is {theirs} on the joining node but {ours} in this cluster")]
     SettingDiffers {
         /// The setting.
         setting: &'static str,
@@ -64,7 +64,7 @@ pub enum Refusal {
     },
     /// The node is configured for a cluster of another name, or for none.
     #[error(
-        "the name of this cluster is {ours:?}, and cluster.name is {} there",
+        "this cluster is named {ours:?}, but the caller's cluster.name is {}",
         theirs.as_ref().map_or("not set".to_owned(), |name| format!("{name:?}"))
     )]
     OtherName {
@@ -74,7 +74,9 @@ pub enum Refusal {
         theirs: Option<Arc<str>>,
     },
     /// The executable is older than a command version that is in use.
-    #[error("the executable knows commands up to version {theirs}, and version {ours} is in use")]
+    #[error(
+        "the joining node supports command versions up to {theirs}, but version {ours} is in use"
+    )]
     TooOld {
         /// The version in use.
         ours: u32,
@@ -83,7 +85,8 @@ pub enum Refusal {
     },
     /// A member does not know the command.
     #[error(
-        "the command needs version {needs}, and a member knows versions up to {known}: upgrade all nodes first"
+        "the command requires version {needs}, but a member supports only versions up to {known}: upgrade all \
+         nodes first"
     )]
     NotKnown {
         /// The version of the command.
@@ -93,7 +96,8 @@ pub enum Refusal {
     },
     /// The operator has not taken the version of the command into use.
     #[error(
-        "the command needs version {needs}, and the cluster is at version {in_use}: run gcache cluster finalize first"
+        "the command requires version {needs}, but the cluster is at version {in_use}: run gcache cluster \
+         finalize first"
     )]
     NotFinalized {
         /// The version of the command.
@@ -102,7 +106,7 @@ pub enum Refusal {
         in_use: u32,
     },
     /// The version is in use without that.
-    #[error("version {0} needs no finalizing")]
+    #[error("version {0} does not need to be finalized")]
     NeedsNoFinalizing(u32),
     /// A field of a joiner is not valid.
     #[error("{field} {found:?} is not {expects}")]
@@ -115,10 +119,10 @@ pub enum Refusal {
         expects: &'static str,
     },
     /// A weight out of range.
-    #[error("a weight is 1 to {MAX_WEIGHT}, not {0}")]
+    #[error("weight must be 1 to {MAX_WEIGHT}, got {0}")]
     BadWeight(u32),
     /// The member has started again since the command was made.
-    #[error("member {id} is at start {known}, not {found}")]
+    #[error("member {id} is at incarnation {known}, not {found}")]
     OtherIncarnation {
         /// The member.
         id: NodeId,
@@ -128,7 +132,7 @@ pub enum Refusal {
         found: Incarnation,
     },
     /// The plan was made for another epoch.
-    #[error("the plan is for epoch {expected}, and the topology is at {found}")]
+    #[error("the plan is for epoch {expected}, but the topology is at epoch {found}")]
     StaleEpoch {
         /// What the plan was made for.
         expected: Epoch,
@@ -136,7 +140,7 @@ pub enum Refusal {
         found: Epoch,
     },
     /// A run contains partitions that do not exist, or none at all.
-    #[error("a run of {count} partitions from {first} on is none or ends beyond the last")]
+    #[error("the range of {count} partitions starting at {first} is empty or out of bounds")]
     OutOfRange {
         /// Where the run begins.
         first: Partition,
@@ -144,10 +148,10 @@ pub enum Refusal {
         count: u16,
     },
     /// A command names a partition twice.
-    #[error("partition {0} is named twice")]
+    #[error("partition {0} is listed twice")]
     NamedTwice(Partition),
     /// A partition's owner would be its own standby.
-    #[error("member {id} cannot own partition {partition} and stand by for it")]
+    #[error("member {id} cannot be both owner and standby of partition {partition}")]
     OwnStandby {
         /// The partition.
         partition: Partition,
@@ -155,10 +159,10 @@ pub enum Refusal {
         id: NodeId,
     },
     /// A partition would have a standby and no owner.
-    #[error("partition {0} would have a standby and no owner")]
+    #[error("partition {0} would have a standby but no owner")]
     NoOwner(Partition),
     /// A member that may not get partitions would get one.
-    #[error("member {id} is {status} and cannot be given partition {partition}")]
+    #[error("member {id} is {status} and cannot be assigned partition {partition}")]
     NotUp {
         /// The partition.
         partition: Partition,
@@ -168,7 +172,9 @@ pub enum Refusal {
         status: MemberStatus,
     },
     /// A new owner would inherit entries that it cannot have copies of.
-    #[error("member {id} did not stand by for partition {partition} and has nothing to inherit")]
+    #[error(
+        "member {id} was not the standby of partition {partition} and has no entries to inherit"
+    )]
     NothingToInherit {
         /// The partition.
         partition: Partition,
@@ -176,7 +182,7 @@ pub enum Refusal {
         id: NodeId,
     },
     /// The copies that the command is for are not the present ones.
-    #[error("the copies of partition {partition} are of epoch {found}, not {expected}")]
+    #[error("the copies of partition {partition} are from epoch {found}, not {expected}")]
     OtherCopies {
         /// The partition.
         partition: Partition,
@@ -186,7 +192,7 @@ pub enum Refusal {
         found: Epoch,
     },
     /// A partition would have copies, but has no standby, or there is no group of two copies.
-    #[error("partition {0} has no standby, or no group of two copies")]
+    #[error("partition {0} cannot be replicated: it has no standby, or no group has copies = 2")]
     NobodyCopies(Partition),
     /// The partition is moving.
     #[error("partition {partition} is moving to member {to}")]
@@ -197,7 +203,7 @@ pub enum Refusal {
         to: NodeId,
     },
     /// The move that the command is for does not exist.
-    #[error("partition {partition} has no move of tenure {tenure}")]
+    #[error("partition {partition} has no move with tenure {tenure}")]
     NoSuchMove {
         /// The partition.
         partition: Partition,
@@ -205,7 +211,7 @@ pub enum Refusal {
         tenure: Tenure,
     },
     /// A partition would move to its owner.
-    #[error("member {id} owns partition {partition} already")]
+    #[error("member {id} already owns partition {partition}")]
     OwnsAlready {
         /// The partition.
         partition: Partition,
@@ -213,7 +219,7 @@ pub enum Refusal {
         id: NodeId,
     },
     /// A partition would be given to the member that fails over.
-    #[error("member {id} is failing over and cannot be given partition {partition}")]
+    #[error("member {id} is being failed over and cannot be assigned partition {partition}")]
     FailedOver {
         /// The partition.
         partition: Partition,
@@ -221,14 +227,14 @@ pub enum Refusal {
         id: NodeId,
     },
     /// The status cannot be set by a command.
-    #[error("a member becomes joining by joining or resuming, and in no other way")]
+    #[error("the status joining can only be set by a join or resume")]
     CannotBeJoining,
     /// The member is still in the quorum.
-    #[error("member {0} is in the quorum")]
+    #[error("member {0} is still a voter or learner")]
     InQuorum(NodeId),
     /// The member has partitions.
     #[error(
-        "member {id} still owns {owned} partitions, stands by for {stood_by} and is to get {moving}"
+        "member {id} still owns {owned} partitions, is the standby of {stood_by} and is receiving {moving}"
     )]
     HasPartitions {
         /// The member.
@@ -241,7 +247,9 @@ pub enum Refusal {
         moving: usize,
     },
     /// The groups have changed since the command was made.
-    #[error("the change is for revision {expected} of the groups, and they are at {found}")]
+    #[error(
+        "the change is based on revision {expected} of the groups, but the current revision is {found}"
+    )]
     StaleRevision {
         /// What the change was made for.
         expected: u64,
@@ -249,19 +257,21 @@ pub enum Refusal {
         found: u64,
     },
     /// No group has this name.
-    #[error("there is no group {0:?}")]
+    #[error("group {0:?} does not exist")]
     UnknownGroup(Arc<str>),
     /// No group has this id.
-    #[error("there is no group of id {0}")]
+    #[error("no group has id {0}")]
     UnknownGroupId(GroupId),
     /// A command names a group twice.
-    #[error("the group {0:?} is named twice")]
+    #[error("group {0:?} is listed twice")]
     GroupNamedTwice(Arc<str>),
     /// The name is not valid for a group.
-    #[error("{0:?} cannot be the name of a group: 1 to 64 of a-z 0-9 _ - beginning with a letter")]
+    #[error(
+        "{0:?} is not a valid group name: use 1 to 64 characters from a-z 0-9 _ -, starting with a letter"
+    )]
     BadGroupName(Arc<str>),
     /// A field of a group is not valid.
-    #[error("{field} of the group {group:?} is not valid")]
+    #[error("{field} of group {group:?} is not valid")]
     BadGroup {
         /// The group.
         group: Arc<str>,
@@ -269,10 +279,10 @@ pub enum Refusal {
         field: &'static str,
     },
     /// There would be more groups than are allowed.
-    #[error("there would be {0} groups, more than {MAX_GROUPS}")]
+    #[error("{0} groups would exceed the limit of {MAX_GROUPS}")]
     TooManyGroups(usize),
     /// The groups would have more text than is allowed.
-    #[error("the groups would have {found} bytes of text, more than {most}")]
+    #[error("the group definitions would total {found} bytes, exceeding the limit of {most}")]
     GroupsTooLarge {
         /// How many they would have.
         found: usize,
@@ -280,7 +290,7 @@ pub enum Refusal {
         most: usize,
     },
     /// A note that is too long.
-    #[error("the note has {found} bytes, more than {most}")]
+    #[error("the note is {found} bytes, exceeding the limit of {most}")]
     NoteTooLong {
         /// How many it has.
         found: usize,
@@ -289,7 +299,8 @@ pub enum Refusal {
     },
     /// The times of leases were set again since the command was made.
     #[error(
-        "the change is for the settings of epoch {expected}, and they are of epoch {found}: look at them again"
+        "the change is based on the settings of epoch {expected}, but the current settings are from epoch \
+         {found}: review them and try again"
     )]
     StaleTiming {
         /// The epoch that the change was made for.
@@ -304,7 +315,7 @@ pub enum Refusal {
     #[error("{0}")]
     BadConnections(String),
     /// Members would have more connections together than they may.
-    #[error("the members would have {found} connections, more than {most}")]
+    #[error("the members would hold {found} origin connections, exceeding the limit of {most}")]
     TooManyConnections {
         /// How many they would have.
         found: u64,
@@ -312,21 +323,21 @@ pub enum Refusal {
         most: u32,
     },
     /// A record of a change that is too long, or of a record.
-    #[error("the record of the change is too long")]
+    #[error("the audit record of the change is too long")]
     LongNote,
     /// Ids or generations ran out.
-    #[error("there are no more {0} to give")]
+    #[error("no more {0} are available")]
     Exhausted(&'static str),
     /// A member occurs twice in a change of the quorum.
-    #[error("member {0} is named twice")]
+    #[error("member {0} is listed twice")]
     MemberNamedTwice(NodeId),
     /// A change of the quorum is under way.
-    #[error("the quorum is changing already")]
+    #[error("a voter change is already in progress")]
     QuorumIsChanging,
     /// There is no change of the quorum to end.
-    #[error("the quorum is not changing")]
+    #[error("no voter change is in progress")]
     QuorumIsNotChanging,
     /// No voter would be left.
-    #[error("no voter would be left")]
+    #[error("no voters would remain")]
     NoVoter,
 }

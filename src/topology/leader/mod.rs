@@ -79,7 +79,7 @@ impl Leader {
                     let term = term.number;
                     effects.push(Effect::Ask(Question { term, about }));
                 } else {
-                    let why = "too many removals are under way";
+                    let why = "too many member removals are in progress";
                     let end = Removal::Unfinished(why.into());
                     effects.push(Effect::Removal(caller, end));
                 }

@@ -45,12 +45,12 @@ pub(super) fn next(facts: &Facts<'_>, id: NodeId) -> Step {
     let Some(record) = state.member(id) else {
         return match state.is_tombstone(id) {
             true => Step::Gone,
-            false => Step::Refuse(format!("there is no member {id}")),
+            false => Step::Refuse(format!("member {id} does not exist")),
         };
     };
     if state.is_paused() {
         return Step::Refuse(
-            "the ring is paused, and no member is removed meanwhile: use gcache ring resume first"
+            "members cannot be removed while the ring is paused: run gcache ring resume first"
                 .into(),
         );
     }
@@ -73,7 +73,7 @@ pub(super) fn next(facts: &Facts<'_>, id: NodeId) -> Step {
     let name = &record.name;
     if state.quorum().contains(id) {
         let change = change([(id, QuorumRole::Removed)]);
-        return Step::ChangeQuorum(change, format!("{name} no longer gets the log"));
+        return Step::ChangeQuorum(change, format!("{name} no longer receives the Raft log"));
     }
     Step::Remove(Command::RemoveMember(id))
 }
@@ -83,7 +83,7 @@ fn obstacle(facts: &Facts<'_>, record: &MemberRecord) -> Option<Step> {
     let (id, name) = (record.id, &record.name);
     if id == facts.me {
         return Some(Step::Refuse(format!(
-            "{name} leads: use gcache cluster transfer OTHER first"
+            "{name} is the leader: run gcache cluster transfer OTHER first"
         )));
     }
     let peer = facts.progress.iter().find(|peer| peer.node == id);
@@ -96,7 +96,7 @@ fn obstacle(facts: &Facts<'_>, record: &MemberRecord) -> Option<Step> {
     let is_heard = silent_ticks.is_some_and(|ticks| ticks <= alive_ticks);
     if is_heard && record.replaced_by.is_none() {
         return Some(Step::Refuse(format!(
-            "{name} is alive: stop it first; it is down {} ms after it was last heard of",
+            "{name} is alive: stop it first; it is marked down {} ms after its last contact",
             facts.state.timing().down_ms
         )));
     }
@@ -107,7 +107,7 @@ fn obstacle(facts: &Facts<'_>, record: &MemberRecord) -> Option<Step> {
         ),
         MemberStatus::Joining => None,
         MemberStatus::Up | MemberStatus::Leaving => Some(Step::Wait(format!(
-            "{name} is silent and still {}: it can be removed once it is down",
+            "{name} is unresponsive but still {}: it can be removed once it is marked down",
             record.status
         ))),
     }
@@ -118,18 +118,18 @@ fn give_vote(facts: &Facts<'_>, record: &MemberRecord) -> Step {
     let (id, name) = (record.id, &record.name);
     let quorum = facts.state.quorum();
     if quorum.is_joint() {
-        return Step::Wait("another change of the voters is under way".into());
+        return Step::Wait("another voter change is in progress".into());
     }
     let stay: Vec<_> = quorum.voters.iter().copied().filter(|v| *v != id).collect();
     if stay.len() >= LEAST_VOTERS {
         let change = change([(id, QuorumRole::Removed)]);
-        return Step::ChangeQuorum(change, format!("{name} no longer votes"));
+        return Step::ChangeQuorum(change, format!("{name} is no longer a voter"));
     }
     if let Some(heir) = candidate(facts, &stay) {
         let heir_name = facts.state.member(heir).map(|heir| heir.name.to_string());
         let change = change([(heir, QuorumRole::Voter), (id, QuorumRole::Removed)]);
         let done = format!(
-            "{} votes in the place of {name}",
+            "{} replaced {name} as a voter",
             heir_name.unwrap_or_default()
         );
         return Step::ChangeQuorum(change, done);
@@ -142,12 +142,12 @@ fn give_vote(facts: &Facts<'_>, record: &MemberRecord) -> Step {
     });
     if is_coming {
         return Step::Wait(format!(
-            "the member that is to vote in the place of {name} has not caught up yet"
+            "the member that will replace {name} as a voter has not caught up yet"
         ));
     }
     Step::Refuse(format!(
-        "{name} votes, and {LEAST_VOTERS} voters are the least: start a node in its place first; it takes the \
-         vote within a few seconds, then ask again"
+        "{name} is a voter, and at least {LEAST_VOTERS} voters are required: start a replacement node, wait a few \
+         seconds for it to become a voter, then try again"
     ))
 }
 
@@ -162,7 +162,7 @@ fn give_partitions(state: &State, record: &MemberRecord) -> Option<Step> {
     if let Some(command) = state.plan_fail_over(id) {
         let done = match left {
             0 => format!("{name} is down"),
-            left => format!("{name} is down, its {left} partitions were given to others"),
+            left => format!("{name} is down, its {left} partitions were reassigned"),
         };
         return Some(Step::Propose(command, done));
     }
@@ -172,10 +172,10 @@ fn give_partitions(state: &State, record: &MemberRecord) -> Option<Step> {
     match (left, is_any_member_up) {
         (0, _) => None,
         (_, true) => Some(Step::Wait(format!(
-            "{left} partitions of {name} are moving between others"
+            "{left} partitions of {name} are being moved between other members"
         ))),
         (_, false) => Some(Step::Refuse(format!(
-            "no member is up to take the {left} partitions of {name}: start a node first"
+            "no member is up to take over the {left} partitions of {name}: start a node first"
         ))),
     }
 }
@@ -289,7 +289,7 @@ mod tests {
         let mut four = state(4, 3);
         down(&mut four, 4);
         let (done, last) = steps(&mut four, 4);
-        assert_eq!(done, ["n4 no longer gets the log"]);
+        assert_eq!(done, ["n4 no longer receives the Raft log"]);
         assert_eq!(last, Step::Gone);
         assert!(four.is_tombstone(NodeId(4)));
         // A second request has the same outcome.
@@ -301,7 +301,7 @@ mod tests {
         let mut four = state(4, 3);
         down(&mut four, 2);
         let (done, last) = steps(&mut four, 2);
-        assert_eq!(done, ["n4 votes in the place of n2"]);
+        assert_eq!(done, ["n4 replaced n2 as a voter"]);
         assert_eq!(last, Step::Gone);
         assert_eq!(four.quorum().voters.len(), 3);
     }
@@ -310,11 +310,11 @@ mod tests {
     fn a_voter_that_is_needed_stays_and_nothing_is_done() {
         let mut three = state(3, 3);
         down(&mut three, 2);
-        refused(step(&three, &[2], 2), "start a node in its place first");
+        refused(step(&three, &[2], 2), "start a replacement node");
         // A silent learner does not count.
         let mut four = state(4, 3);
         down(&mut four, 2);
-        refused(step(&four, &[2, 4], 2), "3 voters are the least");
+        refused(step(&four, &[2, 4], 2), "at least 3 voters are required");
         // A member that is about to catch up is waited for.
         let mut joining = state(3, 3);
         down(&mut joining, 2);
@@ -323,7 +323,7 @@ mod tests {
         // Of four voters one may go without a replacement, and of five too.
         let mut more = state(4, 4);
         down(&mut more, 2);
-        assert_eq!(steps(&mut more, 2).0, ["n2 no longer votes"]);
+        assert_eq!(steps(&mut more, 2).0, ["n2 is no longer a voter"]);
     }
 
     #[test]
@@ -331,7 +331,7 @@ mod tests {
         let mut four = state(4, 3);
         down(&mut four, 4);
         four.apply(&Command::SetPaused(true)).unwrap();
-        refused(step(&four, &[4], 4), "use gcache ring resume first");
+        refused(step(&four, &[4], 4), "run gcache ring resume first");
         four.apply(&Command::SetPaused(false)).unwrap();
         assert_eq!(steps(&mut four, 4).1, Step::Gone);
     }
@@ -344,7 +344,7 @@ mod tests {
         assert!(matches!(step(&four, &[4], 4), Step::Wait(_)));
         down(&mut four, 4);
         refused(step(&four, &[], 4), "is alive: stop it first");
-        refused(step(&four, &[], 9), "there is no member 9");
+        refused(step(&four, &[], 9), "member 9 does not exist");
         // A member that lost its name while it was down is shut out, alive or not.
         four.apply(&Command::Join(named("n4"))).unwrap();
         assert!(matches!(step(&four, &[], 4), Step::ChangeQuorum(..)));

@@ -58,7 +58,7 @@ impl Removals {
             confirmed: None,
             gives_way: false,
             done: Vec::new(),
-            waits: "it is not known yet whether this node leads".into(),
+            waits: "this node's leadership is not confirmed yet".into(),
         });
         true
     }
@@ -77,7 +77,7 @@ impl Removals {
             Outcome::NotLeader(leader) => removing.elsewhere(*leader),
             Outcome::Refused(why) => removing.unfinished(why),
             Outcome::Applied | Outcome::Void(_) | Outcome::Unknown => {
-                removing.unfinished("no quorum has confirmed that this node leads")
+                removing.unfinished("no quorum has confirmed that this node is the leader")
             }
         })
     }
@@ -186,7 +186,9 @@ impl Removals {
                 return None;
             }
             (Outcome::NotLeader(leader), _) => removing.elsewhere(*leader),
-            (Outcome::Unknown, _) => removing.unfinished("a step was not committed in time"),
+            (Outcome::Unknown, _) => {
+                removing.unfinished("a removal step was not committed in time")
+            }
         };
         self.end(taken.caller);
         Some(end)
@@ -224,17 +226,17 @@ impl Removing {
     fn elsewhere(&self, leader: Option<NodeId>) -> Effect {
         match self.done.is_empty() {
             true => Effect::Removal(self.caller, Removal::Elsewhere(leader)),
-            false => self.unfinished("this node leads no more"),
+            false => self.unfinished("this node is no longer the leader"),
         }
     }
 
     /// The end with the steps that were taken, and the reason why the rest was not.
     fn unfinished(&self, why: &str) -> Effect {
         let done = match &self.done[..] {
-            [] => "nothing was done yet".to_owned(),
-            done => format!("done so far: {}", done.join("; ")),
+            [] => "no steps completed yet".to_owned(),
+            done => format!("completed so far: {}", done.join("; ")),
         };
-        let text = format!("{why}; {done}; asking again goes on from there");
+        let text = format!("{why}; {done}; run the command again to resume");
         Effect::Removal(self.caller, Removal::Unfinished(text))
     }
 }

@@ -289,7 +289,7 @@ fn a_removal_takes_its_steps_once_a_quorum_has_confirmed_it() {
         rest.len() <= 1 && steps == 2,
         "{rest:?} after {steps} steps"
     );
-    assert_eq!(done[..], ["node-5 no longer votes"]);
+    assert_eq!(done[..], ["node-5 is no longer a voter"]);
     assert_eq!(*epoch, desk.state.epoch());
     assert!(desk.state.is_tombstone(NodeId(5)));
 }
@@ -307,9 +307,9 @@ fn a_removal_that_cannot_be_says_why() {
         desk.confirm(question)
     };
     for (id, why) in [
-        (1, "node-1 leads"),
+        (1, "node-1 is the leader"),
         (2, "node-2 is alive"),
-        (9, "there is no member 9"),
+        (9, "member 9 does not exist"),
     ] {
         let ended = end(&mut desk, id);
         let [Effect::Removal(_, Removal::Refused(text))] = &ended[..] else {
@@ -326,8 +326,8 @@ fn a_removal_that_cannot_be_says_why() {
     let [Effect::Removal(_, Removal::Unfinished(text)), ..] = &given_up[..] else {
         panic!("{given_up:?}")
     };
-    let expected = "node-3 is silent and still up: it can be removed once it is down; nothing was done yet; \
-                    asking again goes on from there";
+    let expected = "node-3 is unresponsive but still up: it can be removed once it is marked down; \
+                    no steps completed yet; run the command again to resume";
     assert_eq!(text, expected);
 }
 
@@ -368,7 +368,7 @@ fn a_removal_ends_when_its_operator_leaves_and_gives_way_when_its_step_is_refuse
     let [Effect::Removal(_, Removal::Unfinished(text)), ..] = &ended[..] else {
         panic!("{ended:?}")
     };
-    assert!(text.starts_with("full; nothing was done yet"), "{text}");
+    assert!(text.starts_with("full; no steps completed yet"), "{text}");
     // Another node leads.
     desk.standing.progress = Desk::of(5).standing.progress;
     let (caller, question) = begin(&mut desk);

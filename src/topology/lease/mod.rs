@@ -100,20 +100,20 @@ pub struct Grant {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 pub enum LeaseRefusal {
     /// There is no such member, or no more.
-    #[error("it is no member")]
+    #[error("the node is not a member")]
     NoMember,
     /// The member is down: it has to come up again first.
-    #[error("it is down")]
+    #[error("the member is down")]
     Down,
     /// The log has another start of the member: this start has to resume first, or is over.
-    #[error("the log knows it as start {0}")]
+    #[error("the Raft log records incarnation {0} for the member")]
     OtherIncarnation(Incarnation),
     /// The leader has proposed to fail the member over, and does not know the outcome yet.
-    #[error("it is being failed over")]
+    #[error("the member is being failed over")]
     Failing,
     /// The member has not applied what was committed one down time ago. A lease would not count, and a member
     /// that renewed without ever holding a lease would never be replaced.
-    #[error("it is behind: it has not applied epoch {0}")]
+    #[error("the member is lagging: it has not applied epoch {0}")]
     Behind(Epoch),
 }
 

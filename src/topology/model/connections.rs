@@ -59,12 +59,12 @@ pub fn mistake(connections: u32, members: usize) -> Option<String> {
     let least = least(members);
     if connections < least {
         return Some(format!(
-            "{NAME} {connections} is less than {least}: each member needs one ({members} now), and {SPARE} are kept for \
-             members to come"
+            "{NAME} {connections} is less than {least}: each member needs one (currently {members}), and {SPARE} \
+             are reserved for new members"
         ));
     }
     let is_too_many = connections > CONNECTIONS_MAX;
-    is_too_many.then(|| format!("{NAME} {connections} is more than {CONNECTIONS_MAX}"))
+    is_too_many.then(|| format!("{NAME} {connections} exceeds the maximum of {CONNECTIONS_MAX}"))
 }
 
 #[cfg(test)]
@@ -88,7 +88,8 @@ mod tests {
         assert_eq!((mistake(5, 3), mistake(CONNECTIONS_MAX, 256)), (None, None));
         assert_eq!(
             mistake(4, 3).unwrap(),
-            "origin.connections 4 is less than 5: each member needs one (3 now), and 2 are kept for members to come"
+            "origin.connections 4 is less than 5: each member needs one (currently 3), and 2 are reserved for \
+             new members"
         );
         assert!(mistake(CONNECTIONS_MAX + 1, 1).is_some());
     }

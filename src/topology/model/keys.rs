@@ -23,7 +23,7 @@ pub enum KeyType {
 
 /// A key that no row can have. The text says what a key must look like.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("a key of this group is {expects}")]
+#[error("a key of this group must be {expects}")]
 pub struct NotAKey {
     expects: Cow<'static, str>,
 }
@@ -82,20 +82,14 @@ impl KeyType {
 
     fn expects(self) -> &'static str {
         match self {
-            Self::Text => "UTF-8 text without a zero byte",
-            Self::Smallint => {
-                "a whole number of 16 bits, written without spaces, leading zeros or a plus sign"
-            }
-            Self::Integer => {
-                "a whole number of 32 bits, written without spaces, leading zeros or a plus sign"
-            }
-            Self::Bigint => {
-                "a whole number of 64 bits, written without spaces, leading zeros or a plus sign"
-            }
+            Self::Text => "UTF-8 text without NUL bytes",
+            Self::Smallint => "a 16-bit integer without spaces, leading zeros or a plus sign",
+            Self::Integer => "a 32-bit integer without spaces, leading zeros or a plus sign",
+            Self::Bigint => "a 64-bit integer without spaces, leading zeros or a plus sign",
             Self::Uuid => {
-                "a UUID in lower case with hyphens, such as 01890a5d-ac96-774b-bcce-b302099a8057"
+                "a lowercase UUID with hyphens, such as 01890a5d-ac96-774b-bcce-b302099a8057"
             }
-            Self::Date => "a day, such as 2026-02-28",
+            Self::Date => "a date, such as 2026-02-28",
         }
     }
 }
@@ -117,7 +111,7 @@ pub fn check_parts(types: &[KeyType], key: &[u8]) -> Result<(), NotAKey> {
     }
     let names: Vec<_> = types.iter().map(|of| of.name()).collect();
     let expects = format!(
-        "{} parts with / between them ({}); in a part, ~1 stands for / and ~0 for ~",
+        "{} parts separated by / ({}); within a part, write ~1 for / and ~0 for ~",
         types.len(),
         names.join("/")
     );
@@ -250,7 +244,7 @@ mod tests {
         ] {
             assert!(of.check(largest.as_bytes()).is_ok(), "{largest}");
             let refused = of.check(too_large.as_bytes()).unwrap_err();
-            assert!(refused.to_string().contains("bits"), "{refused}");
+            assert!(refused.to_string().contains("-bit integer"), "{refused}");
         }
     }
 

@@ -93,7 +93,7 @@ pub struct PartitionTable(Box<[Assignment]>);
 
 /// A partition table with other than [`PARTITIONS`] entries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
-#[error("a partition table has {PARTITIONS} assignments, not {0}")]
+#[error("a partition table must have {PARTITIONS} assignments, got {0}")]
 pub struct WrongLength(pub usize);
 
 impl PartitionTable {

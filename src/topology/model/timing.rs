@@ -155,8 +155,8 @@ pub fn mistakes(lease_ms: u64, down_ms: u64) -> Vec<String> {
 #[must_use]
 pub fn rule() -> String {
     format!(
-        "a lease must be over before its member is down, so down_after is at least lease + {SKEW_PERCENT} % of it + \
-         {MARGIN_MS}ms"
+        "a lease must expire before its member is marked down, so down_after must be at least lease + \
+         {SKEW_PERCENT}% of lease + {MARGIN_MS}ms"
     )
 }
 
@@ -196,8 +196,8 @@ mod tests {
         assert_eq!(
             mistakes(5_000, 3_500),
             [
-                "down_after 3500ms is less than 5650ms: a lease must be over before its member is down, so \
-                 down_after is at least lease + 3 % of it + 500ms"
+                "down_after 3500ms is less than 5650ms: a lease must expire before its member is marked down, so \
+                 down_after must be at least lease + 3% of lease + 500ms"
             ]
         );
     }

@@ -33,7 +33,7 @@ pub enum Change {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Impossible {
     /// No member has the name.
-    #[error("there is no member {name:?}: there are {known}")]
+    #[error("member {name:?} does not exist: the members are {known}")]
     Unknown {
         /// The name.
         name: String,
@@ -41,13 +41,13 @@ pub enum Impossible {
         known: String,
     },
     /// The name of a joiner belongs to a member already.
-    #[error("{0:?} is a member already")]
+    #[error("{0:?} is already a member")]
     Taken(String),
     /// The weight is out of range.
-    #[error("a weight is a whole number from 1 to {MAX_WEIGHT}, not {0}")]
+    #[error("weight must be an integer from 1 to {MAX_WEIGHT}, got {0}")]
     Weight(u32),
     /// No member that may own would be left.
-    #[error("no member that is up would be left")]
+    #[error("no member would remain up")]
     Nobody,
 }
 
@@ -283,11 +283,11 @@ mod tests {
     fn impossible_changes_are_reported() {
         let state = state();
         let of = |changes: &[Change]| Forecast::of(&state, changes).unwrap_err().to_string();
-        assert_eq!(of(&[join("n1")]), "\"n1\" is a member already");
-        let unknown = "there is no member \"n9\": there are n1, n2, n3";
+        assert_eq!(of(&[join("n1")]), "\"n1\" is already a member");
+        let unknown = "member \"n9\" does not exist: the members are n1, n2, n3";
         assert_eq!(of(&[Change::Leave("n9".into())]), unknown);
         assert!(of(&[Change::Weight("n1".into(), 0)]).contains("from 1 to 1000000"));
         let all = ["n1", "n2", "n3"].map(|name| Change::Leave(name.into()));
-        assert_eq!(of(&all), "no member that is up would be left");
+        assert_eq!(of(&all), "no member would remain up");
     }
 }

@@ -25,18 +25,16 @@ const HEADER_BYTES: usize = 28;
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BadFile {
     /// It does not begin like a snapshot file.
-    #[error(
-        "it is no snapshot file of gcache: those are written by `gcache cluster snapshot FILE`"
-    )]
+    #[error("not a gcache snapshot file: create one with `gcache cluster snapshot FILE`")]
     Foreign,
     /// Written by another version of gcache.
-    #[error("it has format {found}, and this version of gcache reads {FORMAT}")]
+    #[error("the file has format {found}, but this version of gcache supports format {FORMAT}")]
     Format {
         /// The format of the file.
         found: u32,
     },
     /// The file has fewer or more bytes than were written.
-    #[error("it holds {found} bytes of a state of {wanted}: it was not copied whole")]
+    #[error("the file contains {found} bytes of state instead of {wanted}: the copy is incomplete")]
     Length {
         /// The length in the header.
         wanted: u64,
@@ -44,7 +42,7 @@ pub enum BadFile {
         found: u64,
     },
     /// The bytes are not those that were written.
-    #[error("its checksum is wrong: it is damaged, take another copy")]
+    #[error("checksum mismatch: the file is corrupt, use another copy")]
     Checksum,
     /// The state cannot be read.
     #[error(transparent)]

@@ -22,7 +22,7 @@ pub struct ViewError {
 
 impl fmt::Display for ViewError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("not a topology: ")?;
+        f.write_str("invalid topology: ")?;
         for (index, mistake) in self.mistakes.iter().enumerate() {
             let separator = if index == 0 { "" } else { "; " };
             write!(f, "{separator}{mistake}")?;
@@ -35,7 +35,7 @@ impl fmt::Display for ViewError {
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum ViewMistake {
     /// More than [`MAX_MEMBERS`].
-    #[error("{0} members, more than {MAX_MEMBERS}")]
+    #[error("{0} members exceed the limit of {MAX_MEMBERS}")]
     TooManyMembers(usize),
     /// Two members share an id.
     #[error("member id {0} occurs twice")]
@@ -44,7 +44,7 @@ pub enum ViewMistake {
     #[error("member name {0:?} occurs twice")]
     DuplicateMemberName(Arc<str>),
     /// A weight of 0 or above [`MAX_WEIGHT`].
-    #[error("member {id} has weight {weight}, not 1 to {MAX_WEIGHT}")]
+    #[error("member {id} has weight {weight}, outside the range 1 to {MAX_WEIGHT}")]
     WeightOutOfRange {
         /// The member.
         id: NodeId,
@@ -58,7 +58,7 @@ pub enum ViewMistake {
     #[error("group name {0:?} occurs twice")]
     DuplicateGroupName(Arc<str>),
     /// An owner or a standby is no member.
-    #[error("partition {first} and {others} others name member {id}, which does not exist")]
+    #[error("partition {first} and {others} others refer to member {id}, which does not exist")]
     UnknownMember {
         /// The id that no member has.
         id: NodeId,
@@ -86,22 +86,22 @@ pub enum PartitionRule {
     #[error("the standby is the owner")]
     StandbyIsNotOwner,
     /// Where there is a standby, there is an owner.
-    #[error("there is a standby and no owner")]
+    #[error("the partition has a standby but no owner")]
     StandbyHasOwner,
     /// A tenure is the epoch of a command that was committed, and no ownership is older than its tenure.
-    #[error("the tenure is newer than the ownership, or that than the epoch")]
+    #[error("the tenure is newer than the ownership, or the ownership is newer than the epoch")]
     TenureWithinEpoch,
     /// An inherited tenure is older than the tenure.
     #[error("the inherited tenure is not older than the tenure")]
     InheritsOlder,
     /// A move goes from an owner to another member.
-    #[error("it moves to its owner, or has no owner")]
+    #[error("the partition is moving to its current owner, or is moving without an owner")]
     MovesElsewhere,
     /// The tenure of a move is newer than the tenure, and is the epoch of a command that was committed.
-    #[error("the tenure of its move is not newer than the tenure, or newer than the epoch")]
+    #[error("the move's tenure is not newer than the current tenure, or is newer than the epoch")]
     MoveTenureNewer,
     /// Where there are copies, there is a standby; they count from a command that was committed.
-    #[error("it has copies and no standby, or copies of a later epoch")]
+    #[error("the partition has copies but no standby, or copies from a later epoch")]
     CopiesWithStandby,
 }
 

@@ -272,7 +272,7 @@ fn all_mistakes_are_reported_at_once() {
     assert_eq!(error.mistakes, expected);
     let text = error.to_string();
     assert!(
-        text.starts_with("not a topology: member id 2 occurs twice; member name"),
+        text.starts_with("invalid topology: member id 2 occurs twice; member name"),
         "{text}"
     );
 }

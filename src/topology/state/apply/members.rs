@@ -15,7 +15,8 @@ use crate::topology::model::rules::{is_host, is_name};
 use crate::topology::state::{KEPT_TOMBSTONES, State};
 
 /// What a name is.
-const NAME: &str = "a name of 1 to 63 of a-z 0-9 . - with a letter or digit at both ends";
+const NAME: &str =
+    "a name of 1 to 63 characters from a-z 0-9 . - that starts and ends with a letter or digit";
 
 /// Checks whether a node's description of itself is valid.
 pub(in crate::topology) fn check_joiner(joiner: &Joiner) -> Result<(), Refusal> {

@@ -28,7 +28,7 @@ fn audited(wire: pb::Audited) -> Result<Command, DecodeError> {
     let command = command.transpose()?;
     // One in another has no end.
     if matches!(command, Some(Command::Audited(_))) {
-        return Err(bad("a record"));
+        return Err(bad("the command of an audit record"));
     }
     Ok(Command::Audited(Audited {
         who: wire.who.into(),
@@ -112,7 +112,7 @@ pub(super) fn from_wire(envelope: pb::CommandEnvelope) -> Result<Command, Decode
     let version = envelope.version;
     let wire = envelope
         .command
-        .ok_or_else(|| malformed("no command that this executable knows"))?;
+        .ok_or_else(|| malformed("the command is unknown to this executable"))?;
     Ok(match wire {
         Wire::Join(node) => Command::Join(joiner(node)?),
         Wire::Resume(resume) => Command::Resume(Resume {

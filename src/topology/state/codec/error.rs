@@ -9,10 +9,10 @@ use thiserror::Error;
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum DecodeError {
     /// No executable writes such bytes, or they are damaged.
-    #[error("malformed: {0}")]
+    #[error("malformed data: {0}")]
     Malformed(String),
     /// A later executable wrote the bytes. This one must be upgraded.
-    #[error("version {found} is in use, and this executable knows versions up to {known}")]
+    #[error("version {found} is in use, but this executable supports versions up to {known}")]
     UnknownVersion {
         /// The version of the bytes.
         found: u32,

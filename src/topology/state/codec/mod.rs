@@ -30,7 +30,7 @@ fn check_canonical(found: &[u8], written: &[u8]) -> Result<(), DecodeError> {
         Ok(())
     } else {
         Err(malformed(
-            "it has something that this executable does not know",
+            "the encoding contains fields unknown to this executable",
         ))
     }
 }

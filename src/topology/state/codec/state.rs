@@ -217,11 +217,11 @@ pub(super) fn check(state: &State) -> Result<(), DecodeError> {
 fn check_version(state: &State) -> Result<(), DecodeError> {
     let name = state.cluster_name.as_deref();
     if name.is_some_and(|name| !is_name(name)) {
-        return Err(bad("a cluster's name"));
+        return Err(bad("the cluster name"));
     }
     let is_newer = name.is_some() || state.members().any(|member| member.votes_last);
     match is_newer && state.version < 3 {
-        true => Err(bad("a field of version 3")),
+        true => Err(bad("a version 3 field")),
         false => Ok(()),
     }
 }
@@ -236,7 +236,7 @@ fn check_audit(state: &State) -> Result<(), DecodeError> {
     let is_possible = state.audit.len() <= KEPT_CHANGES && state.audit.iter().all(is_right);
     match is_possible && (state.version >= AUDIT_VERSION || state.audit.is_empty()) {
         true => Ok(()),
-        false => Err(bad("a record of a change")),
+        false => Err(bad("an audit record")),
     }
 }
 
@@ -248,7 +248,7 @@ fn check_shares(state: &State) -> Result<(), DecodeError> {
     let is_possible = state.connections <= CONNECTIONS_MAX && shares.all(is_right);
     match is_possible && (state.shares_connections() || !is_used) {
         true => Ok(()),
-        false => Err(bad("a share of the connections")),
+        false => Err(bad("a share of the origin connections")),
     }
 }
 

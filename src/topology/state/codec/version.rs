@@ -8,7 +8,7 @@ use crate::topology::commands::COMMAND_VERSION;
 pub(super) fn check(found: u32) -> Result<(), DecodeError> {
     let known = known();
     if found == 0 {
-        return Err(malformed("it has no version"));
+        return Err(malformed("the version is missing"));
     }
     if found > known {
         return Err(DecodeError::UnknownVersion { found, known });

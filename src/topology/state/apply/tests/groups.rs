@@ -88,7 +88,7 @@ fn a_reset_is_the_next_generation() {
     let unknown = Command::ResetGroup(GroupRef::Name("b".into()));
     assert_eq!(
         refused(&mut state, &unknown).to_string(),
-        "there is no group \"b\""
+        "group \"b\" does not exist"
     );
     state.groups.get_mut(&GroupId(1)).unwrap().generation = Generation(u32::MAX);
     assert_eq!(state.apply(&by_id), Err(Refusal::Exhausted("generations")));

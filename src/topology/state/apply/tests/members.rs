@@ -182,7 +182,7 @@ fn a_joiner_with_another_setting_is_refused_with_its_name() {
     let refusal = refused(&mut state, &join(other.clone()));
     assert_eq!(
         refusal.to_string(),
-        "partitions is 1024 there and 4096 in this cluster"
+        "partitions is 1024 on the joining node but 4096 in this cluster"
     );
     other.settings.hash = "crc32".into();
     let refusal = refused(
@@ -326,7 +326,7 @@ fn a_member_resumes_with_a_later_start_only() {
     assert_eq!((record.host.as_ref(), record.nonce), ("10.0.0.9", 0x1002));
     assert_eq!(record.status, MemberStatus::Up, "it keeps what it owns");
     let stale = refused(&mut state, &status(2, MemberStatus::Down));
-    assert_eq!(stale.to_string(), "member 2 is at start 3, not 1");
+    assert_eq!(stale.to_string(), "member 2 is at incarnation 3, not 1");
     let set = |status| {
         Command::SetStatus(SetStatus {
             id: NodeId(2),

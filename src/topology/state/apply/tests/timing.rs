@@ -88,7 +88,7 @@ fn times_that_cannot_hold_are_refused_with_the_rule() {
     for part in [
         "lease 70s is not between 1s and 60s",
         "down_after 1s is not between 2s and 120s",
-        "at least lease + 3 % of it + 500ms",
+        "at least lease + 3% of lease + 500ms",
     ] {
         assert!(refusal.contains(part), "{refusal}");
     }

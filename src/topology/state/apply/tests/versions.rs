@@ -91,8 +91,8 @@ fn finalizing_names_the_cluster_and_only_nodes_of_that_name_join_then() {
     state.apply(&finalize(3, "east")).unwrap();
     assert_eq!(state.cluster_name().map(|name| &**name), Some("east"));
     for (theirs, text) in [
-        (Some("west"), "is \"west\" there"),
-        (None, "is not set there"),
+        (Some("west"), "the caller's cluster.name is \"west\""),
+        (None, "the caller's cluster.name is not set"),
     ] {
         let refused = state.apply(&asks_for(theirs)).unwrap_err();
         assert!(refused.to_string().ends_with(text), "{refused}");
