@@ -234,7 +234,7 @@ impl Discovery {
             let (answer, is_late) = match timeout(ANSWER_PATIENCE, &mut answer).await {
                 Ok(answer) => (answer, false),
                 Err(_) => {
-                    self.fail(name, format!("no answer within {ANSWER_PATIENCE:?}"));
+                    self.fail(name, format!("no response within {ANSWER_PATIENCE:?}"));
                     asked();
                     (answer.await, true)
                 }
@@ -283,7 +283,7 @@ impl Discovery {
         self.shared.metrics.failed.increment(1);
         let mut name = self.shared.names[name].lock();
         if name.fail(why.clone()) {
-            tracing::warn!(name = %name.seed, why, "seed not resolved");
+            tracing::warn!(name = %name.seed, why, "failed to resolve seed");
         }
     }
 
@@ -336,7 +336,7 @@ pub async fn find(seeds: &[Seed]) -> Result<Vec<NodeAddress>, String> {
                 let answer = asked.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()));
                 match answer {
                     Ok(all) if all.is_empty() => {
-                        lacking.push(format!("{seed}: nothing is registered there"));
+                        lacking.push(format!("{seed}: no instances are registered"));
                     }
                     Ok(all) => found.extend(all.into_iter().rev().map(|ip| place(ip, seed.port()))),
                     Err(error) => lacking.push(format!("{seed}: {error}")),

@@ -78,7 +78,7 @@ impl Name {
         let mut seen = BTreeSet::new();
         named.retain(|address| seen.insert(*address));
         if named.is_empty() {
-            return self.fail("it has no address".into());
+            return self.fail("no addresses found".into());
         }
         let before: BTreeSet<IpAddr> = self.addresses().collect();
         for kept in &mut self.kept {
@@ -109,8 +109,8 @@ impl Name {
     pub(super) fn heard(&self, now: Instant) -> Result<String, String> {
         let (seed, known) = (&self.seed, self.kept.len());
         let age = self.answered.map(|at| now.duration_since(at).as_secs());
-        let last = age.map_or("never answered".into(), |age| {
-            format!("answered {age} s ago")
+        let last = age.map_or("never resolved".into(), |age| {
+            format!("resolved {age} s ago")
         });
         let told = format!("{seed} {last}, {known} known");
         match &self.trouble {

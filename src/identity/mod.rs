@@ -40,7 +40,7 @@ pub enum IdentityError {
     #[error("{VARIABLE}: {0}")]
     Variable(ClientError),
     /// The endpoint does not answer, or with an error.
-    #[error("the task metadata cannot be read, tried {ATTEMPTS} times: {0}")]
+    #[error("failed to read the task metadata after {ATTEMPTS} attempts: {0}")]
     Unreachable(String),
     /// It answers, and what is needed is not there.
     #[error("the task metadata at {url} has no {lacks}")]
@@ -114,14 +114,14 @@ async fn get<T: for<'a> Deserialize<'a>>(url: &str) -> Result<T, IdentityError> 
             Ok(answer) if answer.status == StatusCode::OK => {
                 match serde_json::from_slice(&answer.body) {
                     Ok(read) => return Ok(read),
-                    Err(error) => format!("{url} answers what cannot be read: {error}"),
+                    Err(error) => format!("{url} returned an invalid response: {error}"),
                 }
             }
-            Ok(answer) => format!("{url} answers {}", answer.status),
+            Ok(answer) => format!("{url} returned {}", answer.status),
             Err(error @ ClientError::Url { .. }) => return Err(IdentityError::Variable(error)),
             Err(error) => error.to_string(),
         };
-        tracing::debug!(attempt, failure, "task metadata not read");
+        tracing::debug!(attempt, failure, "failed to read task metadata");
     }
     Err(IdentityError::Unreachable(failure))
 }
@@ -194,8 +194,7 @@ impl ContainerAnswer {
         let any = v4.or_else(|| own.iter().find_map(|network| first(&network.v6)));
         any.ok_or_else(|| {
             format!(
-                "address of this container in a network of mode awsvpc (its modes: {}): \
-                 give --host IP",
+                "address for this container in an awsvpc network (network modes: {}): specify --host IP",
                 modes.join(", ")
             )
         })

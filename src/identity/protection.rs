@@ -53,7 +53,11 @@ impl Agent {
         let code = body["error"]["Code"]
             .as_str()
             .or(body["failure"]["Reason"].as_str());
-        let code: String = code.unwrap_or("no reason").chars().take(100).collect();
-        Err(format!("ECS answers {}: {code}", answer.status))
+        let code: String = code
+            .unwrap_or("no reason given")
+            .chars()
+            .take(100)
+            .collect();
+        Err(format!("ECS returned {}: {code}", answer.status))
     }
 }

@@ -40,7 +40,7 @@ pub fn may_found(own: &Candidate<'_>, seeds: &[SeedStatus]) -> Result<(), Reason
         return Ok(());
     }
     if !own.is_seed {
-        let mut why = "no seed belongs to a cluster yet, and this node is no seed".to_owned();
+        let mut why = "no seed belongs to a cluster yet, and this node is not a seed".to_owned();
         if let Some(name) = own.unresolved.first() {
             why = format!("{why}: {name} has no address yet");
         }
@@ -52,8 +52,8 @@ pub fn may_found(own: &Candidate<'_>, seeds: &[SeedStatus]) -> Result<(), Reason
     let sharing = others.clone().count() + 1;
     if sharing * 2 <= all {
         return Err(format!(
-            "{sharing} of {all} seeds are known to share this data directory: more than half must be \
-             to found a cluster, or one node must be started with --bootstrap"
+            "{sharing} of {all} seeds are known to share this data directory: bootstrapping a cluster requires \
+             more than half, or one node started with --bootstrap"
         ));
     }
     // One node may have several addresses.
@@ -62,8 +62,8 @@ pub fn may_found(own: &Candidate<'_>, seeds: &[SeedStatus]) -> Result<(), Reason
         return Ok(());
     }
     Err(
-        "no name among the seeds shows another node so far that shares this data directory: one must be to found a \
-         cluster, or one node must be started with --bootstrap"
+        "the seed names do not yet resolve to another node that shares this data directory: bootstrapping a \
+         cluster requires such a node, or one node started with --bootstrap"
             .into(),
     )
 }
@@ -157,18 +157,18 @@ mod tests {
             (
                 &stranger,
                 vec![shares("b"), shares("c")],
-                Some("this node is no seed"),
+                Some("this node is not a seed"),
             ),
             (&early, vec![], Some("cache:8001 has no address yet")),
             (
                 &by_name,
                 vec![],
-                Some("no name among the seeds shows another node"),
+                Some("the seed names do not yet resolve to another node"),
             ),
             (
                 &by_name,
                 vec![shares("a")],
-                Some("no name among the seeds shows another node"),
+                Some("the seed names do not yet resolve to another node"),
             ),
             (&by_name, vec![shares("b")], None),
         ] {

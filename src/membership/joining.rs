@@ -45,7 +45,7 @@ pub fn may_begin_in(cluster: ClusterId, latched: ClusterId) -> Result<(), Reason
         return Ok(());
     }
     Err(format!(
-        "the data directory belongs to cluster {latched}, the seeds to {cluster}"
+        "the data directory belongs to cluster {latched}, but the seeds belong to cluster {cluster}"
     ))
 }
 
@@ -102,6 +102,6 @@ mod tests {
     fn a_node_begins_no_log_of_another_cluster_than_its_directorys() {
         assert_eq!(may_begin_in(ClusterId(1), ClusterId(1)), Ok(()));
         let refused = may_begin_in(ClusterId(1), ClusterId(2)).unwrap_err();
-        assert!(refused.contains("the seeds to"), "{refused}");
+        assert!(refused.contains("the seeds belong to"), "{refused}");
     }
 }

@@ -109,7 +109,7 @@ impl From<&Fate> for Obstacle {
         };
         Self::new(
             kind,
-            format!("{fate}: its log is set aside, and it joins anew"),
+            format!("{fate}: this node quarantines its Raft log and rejoins as a new member"),
         )
     }
 }
@@ -145,7 +145,10 @@ impl Obstacle {
             return Self::new(Kind::NotFounded, why);
         }
         let seeds = listed(asked);
-        Self::new(Kind::SilentSeeds, format!("{why}; no answer from {seeds}"))
+        Self::new(
+            Kind::SilentSeeds,
+            format!("{why}; no response from {seeds}"),
+        )
     }
 
     /// No node had `cluster` let this node in, though none refused it either: it has asked the seeds `asked`, and
@@ -157,12 +160,12 @@ impl Obstacle {
             0 => Self::new(
                 Kind::SilentSeeds,
                 format!(
-                    "the data directory belongs to cluster {cluster}, and no seed answers: {seeds}"
+                    "the data directory belongs to cluster {cluster}, and no seed responds: {seeds}"
                 ),
             ),
             _ => Self::new(
                 Kind::NoLeader,
-                format!("no leader of cluster {cluster} is reached through {seeds}"),
+                format!("no leader of cluster {cluster} is reachable through {seeds}"),
             ),
         }
     }
@@ -177,10 +180,15 @@ impl Obstacle {
     #[must_use]
     pub fn of_silent_log(place: &str, knows_leader: bool) -> Self {
         match knows_leader {
-            true => Self::new(Kind::NoLeader, "its start is not committed yet"),
+            true => Self::new(
+                Kind::NoLeader,
+                "this node's incarnation is not committed yet",
+            ),
             false => Self::new(
                 Kind::NoRoute,
-                format!("no leader is heard: the other members must reach {place}"),
+                format!(
+                    "no contact with a leader: the other members must be able to reach {place}"
+                ),
             ),
         }
     }
@@ -191,8 +199,8 @@ impl Obstacle {
         Self::new(
             Kind::Full,
             format!(
-                "the other members have all {connections} connections to the origin: allow more by gcache settings set \
-                 {}",
+                "the other members hold all {connections} origin connections: raise the limit with gcache \
+                 settings set {}",
                 crate::topology::model::connections::NAME
             ),
         )
@@ -273,7 +281,7 @@ mod tests {
         };
         assert_eq!(before(&[], no), (Kind::NotFounded, "alone".into()));
         assert_eq!(before(one, yes), (Kind::NotFounded, "alone".into()));
-        let silent = "alone; no answer from n1:8001".into();
+        let silent = "alone; no response from n1:8001".into();
         assert_eq!(before(one, no), (Kind::SilentSeeds, silent));
         let entering = |answered| Obstacle::before_entering(ClusterId(1), &seeds, answered);
         assert_eq!(entering(yes).kind, Kind::NoLeader);

@@ -67,7 +67,7 @@ pub fn open<L>(found: Found<L>, own: &Joiner, directory: &Path) -> Opening<L> {
         Found::Corrupt(reason) => Opening::SetAside(reason),
         Found::Unusable(reason) => refuse(Kind::Directory, reason),
         Found::Log(found) if found.cluster != found.latched => Opening::SetAside(format!(
-            "the log is of cluster {}, the directory of another",
+            "the Raft log belongs to cluster {}, but the data directory belongs to another cluster",
             found.cluster
         )),
         // Of two nodes whose directories were swapped, each would act as the other, and peers would look for
@@ -79,7 +79,8 @@ pub fn open<L>(found: Found<L>, own: &Joiner, directory: &Path) -> Opening<L> {
         }) if other != own.name => refuse(
             Kind::Directory,
             format!(
-                "{} is the directory of member {node}, \"{other}\", and not of \"{}\": put back what was moved",
+                "{} belongs to member {node}, \"{other}\", not to \"{}\": move the directories back to their \
+                 original locations",
                 directory.display(),
                 own.name,
             ),
@@ -91,8 +92,8 @@ pub fn open<L>(found: Found<L>, own: &Joiner, directory: &Path) -> Opening<L> {
         }) if Some(&theirs) != own.cluster_name.as_ref() => refuse(
             Kind::OtherName,
             format!(
-                "{} has a log of cluster \"{theirs}\", and cluster.name is \"{}\": set it to \"{theirs}\", or use \
-                 another data directory",
+                "{} contains a Raft log of cluster \"{theirs}\", but cluster.name is \"{}\": set it to \
+                 \"{theirs}\", or use another data directory",
                 directory.display(),
                 own.cluster_name.as_deref().unwrap_or_default(),
             ),
@@ -152,14 +153,14 @@ mod tests {
             (
                 renamed,
                 "refuse",
-                "has a log of cluster \"west\", and cluster.name is \"east\"",
+                "contains a Raft log of cluster \"west\", but cluster.name is \"east\"",
             ),
-            (foreign, "set aside", "the directory of another"),
-            (both, "set aside", "the directory of another"),
+            (foreign, "set aside", "belongs to another cluster"),
+            (both, "set aside", "belongs to another cluster"),
             (
                 swapped,
                 "refuse",
-                "/data/nodes/a is the directory of member 4, \"b\"",
+                "/data/nodes/a belongs to member 4, \"b\"",
             ),
         ] {
             let text = format!("{found:?}");

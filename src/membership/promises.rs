@@ -121,18 +121,25 @@ pub enum Staleness {
 impl fmt::Display for Staleness {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Agreed(start) => write!(f, "the members know its start {start} already"),
+            Self::Agreed(start) => write!(
+                f,
+                "the cluster has already committed its incarnation {start}"
+            ),
             Self::Runs(start) => {
-                write!(f, "another process runs as this member, with start {start}")
+                write!(
+                    f,
+                    "another process is running as this member, with incarnation {start}"
+                )
             }
-            Self::Started(start) => write!(f, "a member has heard of its start {start} already"),
+            Self::Started(start) => write!(f, "a peer has already seen its incarnation {start}"),
             Self::Forgotten { term, index } => write!(
                 f,
-                "a member has heard its promises of term {term}, up to entry {index}, which are not in the log"
+                "a peer has received votes or acknowledgments from it (term {term}, up to entry {index}) that the \
+                 log does not contain"
             ),
             Self::Outvoted { term, commit } => write!(
                 f,
-                "nobody else votes by it, and yet a member is at term {term} with entry {commit} committed"
+                "the log lists no other voter, but a peer is at term {term} with entry {commit} committed"
             ),
         }
     }

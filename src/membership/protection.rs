@@ -22,13 +22,13 @@ pub fn hold(state: &State, own: NodeId) -> Option<&'static str> {
         .any(|&id| id != own && !state.is_up(id));
     let is_needed = quorum.is_voter(own) && !quorum.is_quorum(|id| id != own && state.is_up(id));
     if is_another_missed && is_needed {
-        return Some("another voter is not up, and two of them would be missed");
+        return Some("another voter is not up, and stopping this one would lose the quorum");
     }
     // Who receives may go: the owner still has all of it. And in a deployment the newcomers would take up the
     // protection that ECS grants, which is for no more tasks than are wanted.
     let mut table = state.table().iter();
     let gives = table.any(|(_, it)| it.owner == Some(own) && it.move_to.is_some());
-    gives.then_some("partitions are on their way from it")
+    gives.then_some("partitions are being moved from this node")
 }
 
 /// How many voters come before `own`, so that not all of them may be stopped at the same moment.

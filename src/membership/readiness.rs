@@ -79,7 +79,7 @@ pub fn checks(membership: Membership, stage: Stage, is_isolated: bool) -> [Check
     };
     let lease = match is_isolated {
         true => Verdict::Wrong("none: isolated".into()),
-        false => Verdict::Well(Some("runs".into())),
+        false => Verdict::Well(Some("valid".into())),
     };
     [("raft", raft(membership)), ("ring", ring), ("lease", lease)]
 }
@@ -167,7 +167,7 @@ mod tests {
         ] {
             for (is_isolated, lease) in [
                 (true, wrong("none: isolated")),
-                (false, Verdict::Well(Some("runs".into()))),
+                (false, Verdict::Well(Some("valid".into()))),
             ] {
                 for (stage, ring) in [
                     (Stage::Stays, Verdict::Well(None)),

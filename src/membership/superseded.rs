@@ -40,7 +40,10 @@ impl fmt::Display for Fate {
             }
             Self::Removed(node) => write!(f, "member {node} was removed from the cluster"),
             Self::Stale { node, why } => {
-                write!(f, "the log of member {node} is an old copy: {why}")
+                write!(
+                    f,
+                    "the Raft log of member {node} is an outdated copy: {why}"
+                )
             }
         }
     }

@@ -26,7 +26,7 @@ pub(super) fn done(id: u64) -> AnswerItem {
 
 /// The answer of a node that, by its view of `epoch`, does not answer for the key.
 pub(super) fn not_owner(id: u64, epoch: Epoch) -> AnswerItem {
-    let mut item = refusal(id, Status::NotOwner, "another member answers for this key");
+    let mut item = refusal(id, Status::NotOwner, "another member owns this key");
     item.answer.epoch = epoch.0;
     item
 }
@@ -56,7 +56,10 @@ impl Provenance {
 pub(super) fn of_entry(id: u64, entry: Entry, provenance: Provenance, now: Millis) -> AnswerItem {
     let (status, message) = match entry.kind() {
         Kind::Value => (Status::Ok, String::new()),
-        Kind::Negative => (Status::Absent, "the origin has no such key".into()),
+        Kind::Negative => (
+            Status::Absent,
+            "the key does not exist in the origin".into(),
+        ),
         Kind::Error(kind) => {
             let message = entry.error().map(|error| error.message).unwrap_or_default();
             (status::of_load(kind), message)

@@ -21,8 +21,8 @@ pub(super) async fn care(origin: Arc<dyn Origin>, shutdown: Shutdown) {
             sleep(EVERY).await;
             match timeout(PATIENCE, origin.tend()).await {
                 Ok(Ok(())) => {}
-                Ok(Err(error)) => tracing::debug!(%error, "origin not tended"),
-                Err(_) => tracing::debug!("origin not tended in time"),
+                Ok(Err(error)) => tracing::debug!(%error, "origin connection maintenance failed"),
+                Err(_) => tracing::debug!("origin connection maintenance timed out"),
             }
         }
     };

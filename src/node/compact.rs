@@ -99,7 +99,7 @@ pub(super) async fn run(
         tracing::info!(
             wasted_before = before.wasted(),
             wasted = after.wasted(),
-            "entries were moved closer together, since much memory between them was free"
+            "compacted cache entries to reduce heap fragmentation"
         );
     }
 }

@@ -54,7 +54,7 @@ impl Explainer {
         let key = &request.key[..];
         if key.is_empty() || key.len() > MAX_KEY_BYTES {
             return Err(format!(
-                "a key has 1 to {MAX_KEY_BYTES} bytes, this one has {}",
+                "a key must be 1 to {MAX_KEY_BYTES} bytes, got {}",
                 key.len()
             ));
         }

@@ -105,9 +105,9 @@ impl Fencing {
         });
         let asked = (Arc::clone(&shared), owned);
         let asking = ask(asked, Arc::clone(origin), shutdown.clone());
-        shutdown.spawn_critical("questions for the primary's position", asking);
+        shutdown.spawn_critical("primary WAL position poller", asking);
         let watching = watch(Arc::clone(origin), shutdown.clone());
-        shutdown.spawn_critical("watch of replicas", watching);
+        shutdown.spawn_critical("read replica monitor", watching);
         Self(Some(shared))
     }
 

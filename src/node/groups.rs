@@ -182,7 +182,7 @@ impl Checker {
     async fn check(&self, group: &Group) -> Result<(), LoadError> {
         let asked = tokio::time::timeout(self.patience, self.origin.check(group)).await;
         asked.unwrap_or_else(|_| {
-            let message = format!("the origin did not answer within {:?}", self.patience);
+            let message = format!("the origin did not respond within {:?}", self.patience);
             Err(LoadError::new(LoadErrorKind::Timeout, message))
         })
     }

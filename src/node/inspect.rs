@@ -71,7 +71,7 @@ impl Inspector {
     /// The bytes are no `SetGroups`, its groups break the rules, or too many requests are made at once.
     pub(super) async fn check(&self, command: &[u8]) -> Result<CheckGroupsReply, Status> {
         let groups = groups_of(command)?;
-        let busy = || Status::resource_exhausted("too many group checks at once, try again");
+        let busy = || Status::resource_exhausted("too many concurrent group checks, try again");
         let _place = self.queue.try_acquire().map_err(|_| busy())?;
         let deadline = Instant::now() + self.deadline;
         let turn = timeout_at(deadline, self.turn.lock()).await;
@@ -93,7 +93,7 @@ impl Inspector {
         let replicas = self.origin.replicas().into_iter();
         let unread = replicas.filter_map(|(name, state)| {
             let why = state.err()?;
-            Some(format!("replica {name} is not read: {why}"))
+            Some(format!("read replica {name} is not in use: {why}"))
         });
         self.origin.warnings().into_iter().chain(unread).collect()
     }
@@ -104,13 +104,16 @@ impl Inspector {
             ..CheckedGroup::default()
         };
         if until <= Instant::now() {
-            checked.unchecked = format!("no time was left of {:?} for all groups", self.deadline);
+            checked.unchecked = format!(
+                "the {:?} timeout for checking all groups expired",
+                self.deadline
+            );
             return checked;
         }
         match timeout_at(until, self.inspect(group)).await {
             Ok(Ok(findings)) => checked.findings = findings.into_iter().map(to_wire).collect(),
             Ok(Err(error)) => checked.unchecked = error.message,
-            Err(_) => checked.unchecked = "the origin did not answer in time".into(),
+            Err(_) => checked.unchecked = "the origin did not respond in time".into(),
         }
         checked
     }
@@ -125,7 +128,7 @@ impl Inspector {
             Some(Ok(inspected)) => inspected,
             _ => Err(LoadError::new(
                 LoadErrorKind::Internal,
-                "the check was abandoned",
+                "the group check was aborted",
             )),
         }
     }
@@ -148,7 +151,7 @@ fn groups_of(command: &[u8]) -> Result<Vec<Group>, Status> {
     };
     if set.upserts.len() > MAX_GROUPS {
         let message = format!(
-            "{} groups; {MAX_GROUPS} are the most a cluster has",
+            "{} groups exceed the limit of {MAX_GROUPS} per cluster",
             set.upserts.len()
         );
         return Err(Status::invalid_argument(message));
@@ -159,7 +162,7 @@ fn groups_of(command: &[u8]) -> Result<Vec<Group>, Status> {
 fn group_of((name, spec): (Arc<str>, GroupSpec)) -> Result<Group, Status> {
     if !is_group_name(&name) {
         return Err(Status::invalid_argument(format!(
-            "{name:?} cannot name a group"
+            "{name:?} is not a valid group name"
         )));
     }
     if let Some(field) = wrong_field(&spec) {

@@ -134,9 +134,9 @@ impl Bound {
 
     fn error(self) -> LoadError {
         let message = match self {
-            Self::Queue => "too many misses queue on this node",
-            Self::Timeout => "queued too long for a place among the loads of its group",
-            Self::Deadline => "no caller waits for this miss any more",
+            Self::Queue => "too many misses are queued on this node",
+            Self::Timeout => "the miss timed out in the group's load queue",
+            Self::Deadline => "no request is waiting for this miss any longer",
         };
         LoadError::new(LoadErrorKind::Overloaded, message)
     }
@@ -245,7 +245,7 @@ async fn work(shared: Arc<Shared>, queue: QueueId) {
             .spawn(run(Arc::clone(&shared), queue, batch));
         tokio::select! {
             ended = &mut call => if let Err(error) = ended && error.is_panic() {
-                tracing::error!(group = %queue.0, "the origin's code panicked during a load");
+                tracing::error!(group = %queue.0, "the origin driver panicked during a load");
             },
             () = shared.shutdown.begun() => {
                 call.abort();
@@ -273,7 +273,10 @@ async fn run(shared: Arc<Shared>, (group, class): QueueId, batch: Vec<Waiting>) 
     let began = Instant::now();
     let view = Arc::clone(&shared.view.borrow());
     let Some(group) = view.group(group).cloned() else {
-        let gone = Err(LoadError::new(LoadErrorKind::Internal, "the group is gone"));
+        let gone = Err(LoadError::new(
+            LoadErrorKind::Internal,
+            "the group no longer exists",
+        ));
         return batch
             .into_iter()
             .for_each(|waiting| shared.finish(waiting.lead, &gone, started));
@@ -310,7 +313,7 @@ async fn run(shared: Arc<Shared>, (group, class): QueueId, batch: Vec<Waiting>) 
         Err(_) => LoadError::new(
             LoadErrorKind::Timeout,
             format!(
-                "the origin did not answer within {:?}",
+                "the origin did not respond within {:?}",
                 shared.settings.timeout
             ),
         ),

@@ -157,7 +157,7 @@ pub fn start(config: &Config, parts: Parts) -> Node {
     let server = tokio::spawn(stages.pipelines.supervise("gRPC port", serving));
     let unusable = check_groups(me, &origin, view, config, ends);
     let ending = stages.end(server, shutdown.clone(), config.process.shutdown_grace);
-    shutdown.spawn_critical("end of the node", ending);
+    shutdown.spawn_critical("node shutdown", ending);
     let leaver = control.as_ref().map(control::Service::leaver);
     Node {
         leaver: leaver.unwrap_or_else(member::Leaver::of_no_cluster),
@@ -202,7 +202,7 @@ fn sweep(
 ) {
     let apart = (cores.everywhere(shutdown), counted.0.clone());
     let compacting = compact::run(cache.clone(), Heap::read, apart, shutdown.clone());
-    shutdown.spawn_critical("compactor of the cache", compacting);
+    shutdown.spawn_critical("cache compactor", compacting);
     let sweeper = sweep::Sweeper::new(known, cache, clock, config, counted);
     let sweeping = sweeper.run(config.node.sweep_interval, shutdown.clone());
     shutdown.spawn_critical("sweeper", sweeping);
@@ -217,7 +217,7 @@ fn follow(
 ) {
     let felt = cores.everywhere(shutdown);
     let follow = follow::follow(known, moves, values, (felt, shutdown.clone()));
-    shutdown.spawn_critical("follower of views", follow);
+    shutdown.spawn_critical("topology view watcher", follow);
 }
 
 /// Looks after the origin, and checks the groups of the view, from now on. Returns those that the origin cannot load.
@@ -229,11 +229,11 @@ fn check_groups(
     (registry, shutdown): (&Registry, &Shutdown),
 ) -> groups::Unusable {
     let caring = care::care(Arc::clone(origin), shutdown.clone());
-    shutdown.spawn_critical("care of the origin", caring);
+    shutdown.spawn_critical("origin connection maintenance", caring);
     let patience = config.origin.timeout;
     let checker = groups::Checker::new(me, Arc::clone(origin), view, patience, registry);
     let unusable = Arc::clone(&checker.unusable);
-    shutdown.spawn_critical("checker of groups", checker.run(shutdown.clone()));
+    shutdown.spawn_critical("group checker", checker.run(shutdown.clone()));
     unusable
 }
 

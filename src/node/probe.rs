@@ -32,7 +32,7 @@ pub(super) fn probe(
         for (name, state) in origin.replicas() {
             match state {
                 Ok(()) => readiness.check("replica", Ok(Some(name))),
-                Err(why) => readiness.warn("replica", format!("{name} is not read: {why}")),
+                Err(why) => readiness.warn("replica", format!("{name} is not in use: {why}")),
             }
         }
         let bad = unusable.lock();

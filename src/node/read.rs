@@ -346,7 +346,7 @@ impl ReadPath {
     fn serve(&self, call: &Call, entry: Entry, provenance: Provenance, now: Millis) -> AnswerItem {
         if entry.value().len() > self.shared.settings.max_value_bytes {
             let message = format!(
-                "the value has {} bytes; pipeline.max_message lets {} through",
+                "the value is {} bytes; pipeline.max_message allows at most {}",
                 entry.value().len(),
                 self.shared.settings.max_value_bytes
             );
@@ -466,7 +466,7 @@ impl ReadPath {
             None => refusal(
                 call.id,
                 Status::Deadline,
-                "the load did not end within the deadline",
+                "the load did not finish before the deadline",
             ),
         }
     }

@@ -119,7 +119,9 @@ impl Cache for Service {
     ) -> Result<Response<Done>, Status> {
         self.gate.admit(&request, Whom::Nodes)?;
         let Some(moves) = &self.moves else {
-            return Err(Status::unimplemented("nothing moves to this node"));
+            return Err(Status::unimplemented(
+                "this node does not accept partition transfers",
+            ));
         };
         let done = moves.receive(request.into_inner()).await?;
         Ok(Response::new(Box::pin(done)))
@@ -171,7 +173,7 @@ impl Cache for Service {
         let group = view.group_by_name(&group).ok_or_else(|| {
             // A name longer than any group's is not worth repeating.
             let shown: String = group.chars().take(64).collect();
-            Status::not_found(format!("no group {shown:?}"))
+            Status::not_found(format!("unknown group {shown:?}"))
         })?;
         let call = Call {
             group: group.id.0,
@@ -186,7 +188,7 @@ impl Cache for Service {
                 .shutdown
                 .spawn(later.answer())
                 .await
-                .map_err(|_| Status::internal("the call was abandoned"))?,
+                .map_err(|_| Status::internal("the request was aborted"))?,
         };
         if let Some(mut status) = to_grpc(&answer) {
             if status.code() == Code::FailedPrecondition
@@ -399,7 +401,7 @@ impl Conversation {
             let item = later.answer().await;
             // Loads end even if the frontend does not read: their values are bounded here.
             if outbox.push_in_turn(item).await.is_err() {
-                let why = "the frontend does not read its answers (node.max_unsent)";
+                let why = "the frontend is not reading its responses (node.max_unsent)";
                 outbox.push(path.limited(call, &path.view(), "max_unsent", why));
             }
             drop(place);
@@ -413,11 +415,11 @@ fn limit_of(full: Full) -> (&'static str, &'static str) {
     match full {
         Full::InAll => (
             "max_in_flight",
-            "too many calls of this pipeline wait for loads",
+            "too many requests on this pipeline are waiting for loads",
         ),
         Full::PerGroup => (
             "max_in_flight_per_group",
-            "too many calls of this pipeline wait for loads of this group",
+            "too many requests on this pipeline are waiting for loads of this group",
         ),
     }
 }

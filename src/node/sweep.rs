@@ -120,7 +120,7 @@ impl Sweeper {
             tracing::info!(
                 before,
                 bytes,
-                "the process may use another amount of memory: the cache follows"
+                "process memory limit changed, resizing the cache"
             );
             self.cache.resize(bytes);
         }

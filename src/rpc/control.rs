@@ -296,7 +296,7 @@ impl KeptClient {
         };
         let answer = tokio::time::timeout(patience, asked).await;
         let answer = answer
-            .map_err(|_| Unanswered::new(target, format!("no answer within {patience:?}")))
+            .map_err(|_| Unanswered::new(target, format!("no response within {patience:?}")))
             .flatten();
         if answer.is_err() {
             self.open.lock().take_if(|(known, _)| known == target);
@@ -313,9 +313,14 @@ pub async fn shown(target: &Target, patience: Duration) -> Result<State, Unanswe
     let request = WatchRequest::default();
     let mut topologies = watch(target, request, patience).await?;
     let first = tokio::time::timeout(patience, topologies.message()).await;
-    let first = first.map_err(|_| Unanswered::new(target, "it sends nothing"))?;
+    let first = first.map_err(|_| Unanswered::new(target, "timed out waiting for the topology"))?;
     let first = first.map_err(|status| Unanswered::new(target, status.message()))?;
-    let first = first.ok_or_else(|| Unanswered::new(target, "it ends the stream"))?;
+    let first = first.ok_or_else(|| {
+        Unanswered::new(
+            target,
+            "the node closed the stream before sending the topology",
+        )
+    })?;
     State::decode(&first.state).map_err(|error| Unanswered::new(target, error.to_string()))
 }
 
@@ -326,7 +331,7 @@ fn check_size(target: &Target, bytes: usize) -> Result<(), Unanswered> {
     const OVERHEAD_BYTES: usize = 1 << 10;
     let most = MAX_CONTROL_BYTES - OVERHEAD_BYTES;
     if bytes > most {
-        let reason = format!("a command of {bytes} bytes is too large, {most} are the most");
+        let reason = format!("a command of {bytes} bytes is too large, the limit is {most}");
         return Err(Unanswered::unsent(target, reason));
     }
     Ok(())
@@ -348,7 +353,9 @@ pub(crate) async fn channel(target: &Target, patience: Duration) -> Result<Conne
     let connected = connect(target, patience, &life);
     tokio::time::timeout(patience, connected)
         .await
-        .map_err(|_| Unanswered::unsent(target, format!("no connection within {patience:?}")))?
+        .map_err(|_| {
+            Unanswered::unsent(target, format!("connection timed out after {patience:?}"))
+        })?
         .map_err(|error| Unanswered::unsent(target, chain(&error)))
 }
 
@@ -374,7 +381,7 @@ pub(super) async fn over<T>(
     };
     let answer = tokio::time::timeout(patience, asked).await;
     Ok(answer
-        .map_err(|_| unanswered(format!("no answer within {patience:?}")))??
+        .map_err(|_| unanswered(format!("no response within {patience:?}")))??
         .into_inner())
 }
 

@@ -50,7 +50,7 @@ impl Lane {
                 Ok(never) => match never {},
                 Err(error) => error,
             };
-            tracing::debug!(peer = %target, %error, "no pings beside the pipeline");
+            tracing::debug!(peer = %target, %error, "liveness ping connection failed");
             // One that was lost on its way is opened again at once.
             if error.kind() != ErrorKind::TimedOut {
                 sleep(PAUSE).await;

@@ -28,7 +28,7 @@ pub fn meant(headers: &MetadataMap) -> Option<&str> {
 #[must_use]
 pub fn other(own: &str, meant: &str) -> Status {
     Status::failed_precondition(format!(
-        "this node belongs to cluster {own}, and the pipeline is meant for {meant}"
+        "this node belongs to cluster {own}, but the pipeline is for cluster {meant}"
     ))
 }
 

@@ -27,7 +27,8 @@ pub fn takes_parts(headers: &MetadataMap) -> bool {
 /// A part that does not follow what came before it, or belongs to a value that is too long.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "malformed message: {part} bytes of value {id} with {rest} to follow, and {expected} were expected"
+    "malformed message: a part of value {id} has {part} bytes with {rest} to follow, but {expected} in total were \
+     expected"
 )]
 pub(super) struct BadPart {
     id: u64,

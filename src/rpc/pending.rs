@@ -17,14 +17,14 @@ use crate::overload::shares::{Bounds, Full, NumberHasher, Shares};
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CallError {
     /// The node cannot be reached. Nothing was sent.
-    #[error("the node cannot be reached")]
+    #[error("the node is unreachable")]
     Unreachable,
     /// The node stopped answering while the call waited. It may or may not have been carried out.
-    #[error("the node stopped answering")]
+    #[error("the node stopped responding")]
     Lost,
     /// Too many calls wait already, by `pipeline.max_in_flight` or `max_in_flight_per_group`. Nothing was
     /// sent.
-    #[error("too many calls wait for the node")]
+    #[error("too many requests are waiting for the node")]
     Overloaded(Full),
 }
 

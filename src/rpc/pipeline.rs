@@ -57,7 +57,7 @@ impl Pipeline {
             hurry: Notify::new(),
         });
         let keeping = stream::keep(Arc::clone(&shared), shutdown.clone());
-        shutdown.spawn_critical("keeper of a pipeline", keeping);
+        shutdown.spawn_critical("pipeline connection", keeping);
         Self { shared }
     }
 

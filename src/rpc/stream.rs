@@ -209,7 +209,9 @@ async fn next(shared: &Shared, until: Option<SystemTime>) -> Stream {
     loop {
         match begin(shared).await {
             Ok(stream) => return stream,
-            Err(reason) => tracing::debug!(peer = %shared.target, reason, "pipeline not replaced"),
+            Err(reason) => {
+                tracing::debug!(peer = %shared.target, reason, "failed to replace pipeline")
+            }
         }
         tokio::time::sleep(jittered(shared.settings.reconnect_max)).await;
     }
@@ -254,7 +256,9 @@ async fn start(shared: &Shared) -> Result<Opened, String> {
     let wait = shared.settings.connect_timeout;
     let one = async || {
         let started = timeout(wait * 2, start_one(shared)).await;
-        started.map_err(|_| format!("no stream within {wait:?} twice"))?
+        started.map_err(|_| {
+            format!("timed out opening a stream after twice the connect timeout of {wait:?}")
+        })?
     };
     let (mut stream, mut is_crowded) = one().await?;
     for _ in 0..MOVES_MAX {
@@ -331,7 +335,7 @@ impl<'a> Listener<'a> {
                 biased;
                 message = inbound.message() => match message {
                     Ok(Some(message)) => self.hear(message),
-                    Ok(None) => Err("the node ended the stream".into()),
+                    Ok(None) => Err("the node closed the stream".into()),
                     Err(status) => Err(format!("{:?}: {}", status.code(), status.message())),
                 },
                 _ = ticks.tick() => self.tick(),
@@ -413,9 +417,9 @@ impl<'a> Listener<'a> {
             Verdict::Alive => {}
             Verdict::Silent => {
                 let silent = &self.shared.metrics.silent;
-                fail(self.shared, "ping unanswered", silent);
+                fail(self.shared, "ping timed out", silent);
             }
-            Verdict::Dead => return Err("pings unanswered".into()),
+            Verdict::Dead => return Err("repeated pings timed out".into()),
         }
         if self.watch.wants_ping(waiting > 0) {
             self.outbox.ping(self.watch.asked());

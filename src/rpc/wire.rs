@@ -76,7 +76,7 @@ pub struct Reply {
 
 /// A message whose records do not add up to its bytes.
 #[derive(Debug, thiserror::Error)]
-#[error("malformed message: its records claim {claimed} bytes, it has {present}")]
+#[error("malformed message: its records declare {claimed} bytes, but it contains {present}")]
 pub struct Malformed {
     claimed: usize,
     present: usize,

@@ -53,22 +53,26 @@ async fn provide() -> Result {
     let url = of_task.or_else(|| variable("AWS_CONTAINER_CREDENTIALS_FULL_URI"));
     let url = url.ok_or_else(|| {
         CredentialsError::not_loaded(
-            "there are no credentials: give the task a role, or set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY",
+            "no AWS credentials found: assign a task role, or set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY",
         )
     })?;
     let visitor = Visitor::signed(token()?.as_deref()).map_err(CredentialsError::provider_error)?;
     // The URL may be a secret: on EC2 whoever knows it has the credentials.
-    let failed =
-        |why: &str| CredentialsError::provider_error(format!("the task's credentials {why}"));
+    let failed = |why: &str| {
+        CredentialsError::provider_error(format!("failed to fetch the task's credentials: {why}"))
+    };
     let asked = ask_as(&visitor, Method::GET, &url, BOUNDS).await;
-    let answer = asked.map_err(|_| failed("cannot be asked for"))?;
+    let answer = asked.map_err(|_| failed("the request failed"))?;
     if answer.status != StatusCode::OK {
-        return Err(failed(&format!("are answered with {}", answer.status)));
+        return Err(failed(&format!("the endpoint returned {}", answer.status)));
     }
     // What is wrong with it is not said: it may hold a part of the secret.
     let read = serde_json::from_slice::<Answer>(&answer.body);
-    let read = read
-        .map_err(|_| CredentialsError::provider_error(format!("{url} answers no credentials")))?;
+    let read = read.map_err(|_| {
+        CredentialsError::provider_error(format!(
+            "the response from {url} contains no valid credentials"
+        ))
+    })?;
     let expires = read.expires();
     Ok(Credentials::new(
         read.key,
@@ -86,7 +90,7 @@ fn token() -> std::result::Result<Option<String>, CredentialsError> {
         Some(file) => match std::fs::read_to_string(&file) {
             Ok(token) => Ok(Some(token.trim().to_owned())),
             Err(error) => {
-                let reason = format!("cannot read {file}: {error}");
+                let reason = format!("failed to read {file}: {error}");
                 Err(CredentialsError::invalid_configuration(reason))
             }
         },

@@ -149,7 +149,8 @@ fn of_environment(names: &[&str]) -> Option<String> {
 /// The client that this process has by its environment.
 fn of_process() -> Result<Client, &'static str> {
     let region = of_environment(&REGIONS);
-    let region = region.ok_or("the region is not known: set AWS_REGION, as ECS does in a task")?;
+    let region =
+        region.ok_or("the AWS region is unknown: set AWS_REGION (ECS sets it for its tasks)")?;
     Ok(client(region, FromTask, of_environment(&ENDPOINTS)))
 }
 
@@ -253,18 +254,18 @@ impl Outcomes {
             (None, _) => (
                 &self.unreachable,
                 io::ErrorKind::NotConnected,
-                "Cloud Map cannot be asked: is there a way to it, and does the task have a role?",
+                "failed to query Cloud Map: check that it is reachable and that the task has a role",
             ),
             (_, "NamespaceNotFound" | "ServiceNotFound") => (
                 &self.missing,
                 io::ErrorKind::NotFound,
-                "Cloud Map has no such service",
+                "the Cloud Map namespace or service does not exist",
             ),
             (Some(429), _) | (_, "RequestLimitExceeded" | "ThrottlingException" | "Throttling") => {
                 (
                     &self.throttled,
                     io::ErrorKind::QuotaExceeded,
-                    "Cloud Map is asked too often",
+                    "Cloud Map is throttling requests",
                 )
             }
             (Some(401 | 403), _)
@@ -274,17 +275,21 @@ impl Outcomes {
             ) => (
                 &self.denied,
                 io::ErrorKind::PermissionDenied,
-                "Cloud Map refuses; the task's role needs servicediscovery:DiscoverInstances and \
+                "Cloud Map denied access; the task role needs servicediscovery:DiscoverInstances and \
                  servicediscovery:DiscoverInstancesRevision",
             ),
-            _ => (&self.failed, io::ErrorKind::Other, "Cloud Map failed"),
+            _ => (
+                &self.failed,
+                io::ErrorKind::Other,
+                "Cloud Map returned an error",
+            ),
         };
         counter.increment(1);
         // It may name the task's role and account: for the log, and not for whoever asks whether the process is ready.
         let why = error
             .message()
             .map_or_else(|| innermost(&error), str::to_owned);
-        tracing::debug!(code, why, "call of Cloud Map failed");
+        tracing::debug!(code, why, "Cloud Map request failed");
         Err(io::Error::new(kind, words))
     }
 }

@@ -83,7 +83,11 @@ async fn what_goes_wrong_is_said_in_words_and_by_its_kind() {
     let service = service();
     asking.look_up(&service).await.unwrap();
     for (mood, kind, words) in [
-        (Mood::Throttles, io::ErrorKind::QuotaExceeded, "too often"),
+        (
+            Mood::Throttles,
+            io::ErrorKind::QuotaExceeded,
+            "throttling requests",
+        ),
         (
             Mood::Denies,
             io::ErrorKind::PermissionDenied,

@@ -43,7 +43,7 @@ pub(super) async fn renew(running: &Running, request: RenewRequest) -> RenewRepl
             Answer::Removed => {
                 let id = renewal.member;
                 Outcome::Removed(format!(
-                    "member {id} was removed, and ids are not used again"
+                    "member {id} was removed, and member ids are never reused"
                 ))
             }
             Answer::NotLeader => Outcome::Redirect(running.redirect(None)),

@@ -32,7 +32,8 @@ pub(super) async fn commit(running: &Running, command: &Command, who: &str) -> C
         let older = state.members().find(|member| member.version < needed);
         let name = older.map_or("a member", |member| &member.name);
         return CommitOutcome::Refused(format!(
-            "this needs version {needed} of the commands, and {name} knows up to {known}: upgrade all nodes first"
+            "this operation requires command version {needed}, but {name} supports only up to {known}: upgrade \
+             all nodes first"
         ));
     }
     if let (true, Err(refusal)) = (leads, state.may_use(command)) {
@@ -54,7 +55,7 @@ pub(super) async fn commit(running: &Running, command: &Command, who: &str) -> C
         // This node has proposed nothing: another node may, or this one in a moment.
         Outcome::Refused(_) => CommitOutcome::Redirect(redirect(None)),
         Outcome::Unknown | Outcome::Done | Outcome::Readable(_) => {
-            CommitOutcome::Unknown(format!("not committed within {PATIENCE:?}"))
+            CommitOutcome::Unknown(format!("the change was not committed within {PATIENCE:?}"))
         }
     }
 }
@@ -67,13 +68,13 @@ pub(super) async fn transfer(running: &Running, to: NodeId) -> TransferReply {
             let mut standing = running.raft.standing();
             let arrived = standing.wait_for(|standing| standing.role.leader == Some(to));
             if tokio::time::timeout(PATIENCE, arrived).await.is_err() {
-                reply.refused = format!("member {to} did not take over within {PATIENCE:?}");
+                reply.refused = format!("member {to} did not become leader within {PATIENCE:?}");
             }
         }
         Outcome::NotLeader(leader) => reply.redirect = Some(running.redirect(leader)),
         Outcome::Refused(why) => reply.refused = why.into(),
         Outcome::Unknown | Outcome::Applied { .. } | Outcome::Readable(_) => {
-            reply.refused = format!("no answer within {PATIENCE:?}");
+            reply.refused = format!("no response to the leadership transfer within {PATIENCE:?}");
         }
     }
     reply

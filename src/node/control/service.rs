@@ -175,7 +175,7 @@ impl Service {
 
     fn running(&self) -> Result<Arc<Running>, Status> {
         let running = self.shared.running();
-        running.ok_or_else(|| Status::unavailable("this node belongs to no cluster yet"))
+        running.ok_or_else(|| Status::unavailable("this node has not joined a cluster yet"))
     }
 
     async fn enter(
@@ -188,7 +188,7 @@ impl Service {
         };
         let meant = from_wire(&request.cluster).map(ClusterId);
         if meant.is_none() && !request.cluster.is_empty() {
-            return Err(Status::invalid_argument("a cluster's id has 16 bytes"));
+            return Err(Status::invalid_argument("a cluster id must be 16 bytes"));
         }
         if let Err(why) = is_meant(running.ident.cluster, meant) {
             return Ok(Err(Obstacle::new(Kind::OtherCluster, why)));
@@ -202,7 +202,7 @@ impl Service {
         }
         let Some(own) = member_of(&command) else {
             return Err(Status::invalid_argument(
-                "neither a join nor a resume, nor a leave",
+                "the command must be a join, resume or leave",
             ));
         };
         if let Some(joiner) = command.joiner_mut() {
@@ -218,7 +218,7 @@ impl Service {
 fn check_name(name: Option<&str>, connection: &Extensions) -> Result<(), Status> {
     match name {
         Some(name) if !speaks_for(connection, name) => Err(Status::permission_denied(format!(
-            "the caller speaks for {name}, and its certificate is that of another process"
+            "the caller claims to be {name}, but its certificate belongs to another process"
         ))),
         _ => Ok(()),
     }
@@ -246,8 +246,10 @@ impl Control for Service {
         let from = from.and_then(|peer| peer.address);
         let mut requests = request.into_inner();
         let first = tokio::time::timeout(PATIENCE, requests.message()).await;
-        let first = first.map_err(|_| Status::deadline_exceeded("nothing was asked for"))??;
-        let mut first = first.ok_or_else(|| Status::invalid_argument("nothing was asked for"))?;
+        let first = first
+            .map_err(|_| Status::deadline_exceeded("timed out waiting for the watch request"))??;
+        let mut first = first
+            .ok_or_else(|| Status::invalid_argument("the stream ended without a watch request"))?;
         if let (Some(process), Some(from)) = (&mut first.follower, from)
             && process.host.is_empty()
         {
@@ -331,7 +333,7 @@ impl Control for Service {
         let command = Command::decode(&request.into_inner().command)
             .map_err(|error| Status::invalid_argument(error.to_string()))?;
         if !operate::is_for_operators(&command) {
-            return Err(Status::invalid_argument("not a command of operators"));
+            return Err(Status::invalid_argument("not an operator command"));
         }
         // An error instead would leave it unknown whether this node has done anything.
         let outcome = match self.shared.running() {

@@ -50,10 +50,15 @@ impl LeaderHandle {
     pub(in crate::node) async fn remove(&self, member: NodeId) -> Removal {
         let (answer, answered) = oneshot::channel();
         if self.asks.try_send(Asked::Remove(member, answer)).is_err() {
-            return Removal::Unfinished("this node stops, or too many requests wait".into());
+            return Removal::Unfinished(
+                "this node is shutting down, or too many requests are queued".into(),
+            );
         }
-        let stops =
-            || Removal::Unfinished("this node stops; asking again goes on from there".into());
+        let stops = || {
+            Removal::Unfinished(
+                "this node is shutting down; run the command again to resume".into(),
+            )
+        };
         answered.await.unwrap_or_else(|_| stops())
     }
 

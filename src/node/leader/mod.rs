@@ -217,17 +217,21 @@ fn take(raft: Handle, term: u64, step: Step) -> UnderWay {
 fn log(report: &Report, state: &State) {
     match report {
         Report::Down(member) => {
-            tracing::warn!(%member, "member is down, its partitions went to others");
+            tracing::warn!(%member, "member is down, its partitions failed over");
         }
         Report::MovesGivenUp {
             is_unreachable: true,
-        } => tracing::warn!("moves given up: their members do not reach each other"),
+        } => tracing::warn!(
+            "partition moves aborted: the source and target members cannot reach each other"
+        ),
         Report::MovesGivenUp {
             is_unreachable: false,
-        } => tracing::info!("moves given up: their new owners leave"),
+        } => tracing::info!("partition moves aborted: the target members are leaving"),
         Report::Ended(step, Outcome::Applied) => {
-            tracing::debug!(?step, epoch = %state.epoch(), "members changed");
+            tracing::debug!(?step, epoch = %state.epoch(), "membership change applied");
         }
-        Report::Ended(step, outcome) => tracing::debug!(?step, ?outcome, "members not changed"),
+        Report::Ended(step, outcome) => {
+            tracing::debug!(?step, ?outcome, "membership change not applied")
+        }
     }
 }

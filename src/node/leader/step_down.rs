@@ -29,7 +29,7 @@ pub(super) async fn hand_over(raft: &Handle, heir: NodeId) {
         lost.is_ok()
     };
     match tokio::time::timeout(HAND_OVER_PATIENCE, handed_over).await {
-        Ok(true) => tracing::info!(to = %heir, "leadership handed over"),
-        Ok(false) | Err(_) => tracing::warn!(to = %heir, "leadership not handed over"),
+        Ok(true) => tracing::info!(to = %heir, "leadership transferred"),
+        Ok(false) | Err(_) => tracing::warn!(to = %heir, "failed to transfer leadership"),
     }
 }

@@ -129,9 +129,11 @@ impl Admission<'_> {
             let obstacle = match joining::begin(latched, &seeds, &candidate(self.shared, self.root))
             {
                 // Seeds of another name show that something is wrong with one of them: no time for another cluster.
-                Beginning::Found if other_name.is_some() => {
-                    Obstacle::before_founding("not founded".into(), &asked, seeds.len())
-                }
+                Beginning::Found if other_name.is_some() => Obstacle::before_founding(
+                    "cluster not bootstrapped".into(),
+                    &asked,
+                    seeds.len(),
+                ),
                 Beginning::Found => return found(self.root, &mut disk, own),
                 Beginning::Wait(why) => Obstacle::before_founding(why, &asked, seeds.len()),
                 Beginning::Enter(cluster) => {
@@ -174,7 +176,7 @@ impl Admission<'_> {
         };
         // Only a hint: nodes that have it among their seeds need none.
         if let Err(error) = self.root.name_founder(&own.to_string()) {
-            tracing::warn!(%error, "cannot note where the only voter is");
+            tracing::warn!(%error, "failed to record the address of the only voter");
         }
     }
 }
@@ -195,8 +197,8 @@ fn found(root: &Root, disk: &mut RocksDisk, own: Joiner) -> Result<bool, Reason>
     let latched = publish(root, cluster)?;
     let keeps = founding::keeps(cluster, latched);
     match keeps {
-        true => tracing::info!(%cluster, "cluster founded"),
-        false => tracing::info!(cluster = %latched, "cluster founded by another"),
+        true => tracing::info!(%cluster, "cluster bootstrapped"),
+        false => tracing::info!(cluster = %latched, "cluster already bootstrapped by another node"),
     }
     Ok(keeps)
 }
@@ -204,7 +206,7 @@ fn found(root: &Root, disk: &mut RocksDisk, own: Joiner) -> Result<bool, Reason>
 /// Begins the log of a node that was let into a cluster.
 fn begin_log(root: &Root, disk: &mut RocksDisk, entered: &Entered) -> Result<(), Reason> {
     let cluster = from_wire(&entered.cluster).map(ClusterId);
-    let cluster = cluster.ok_or("the leader names no cluster")?;
+    let cluster = cluster.ok_or("the leader's response contains no cluster id")?;
     joining::may_begin_in(cluster, publish(root, cluster)?)?;
     Driver::join(disk, cluster, NodeId(entered.node)).map_err(reason_of)
 }

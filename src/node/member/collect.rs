@@ -39,8 +39,8 @@ pub(super) async fn collect(shared: Arc<Shared>, running: Arc<Running>, shutdown
         let swept = tokio::task::spawn_blocking(move || sweep(&graveyard, &state));
         match swept.await {
             Ok(Ok(collected)) => shared.collected.increment(collected),
-            Ok(Err(error)) => tracing::warn!(%error, "cannot collect old directories"),
-            Err(error) => tracing::warn!(%error, "cannot collect old directories"),
+            Ok(Err(error)) => tracing::warn!(%error, "failed to clean up unused node directories"),
+            Err(error) => tracing::warn!(%error, "failed to clean up unused node directories"),
         }
     }
 }
@@ -55,7 +55,7 @@ fn sweep(graveyard: &Graveyard, state: &State) -> io::Result<u64> {
             Step::Check(directory) => {
                 let is_gone = |ident: &Ident| is_removed(state, ident.cluster, ident.node);
                 if graveyard.collect(&directory, is_gone)? {
-                    tracing::info!(directory, "directory of a removed member deleted");
+                    tracing::info!(directory, "deleted the directory of a removed member");
                     collected += 1;
                 } else {
                     graveyard.mark(&directory)?;

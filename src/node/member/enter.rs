@@ -48,21 +48,23 @@ pub(super) async fn enter(
         let reply = match ask(&target, request.clone(), ASK_PATIENCE).await {
             Ok(reply) => reply,
             Err(error) => {
-                tracing::debug!(%error, "node not asked");
+                tracing::debug!(%error, "membership request failed");
                 continue;
             }
         };
         match reply.outcome {
             Some(Reply::Entered(entered)) => return Ok(Some(entered)),
             Some(Reply::Refused(why)) => {
-                let why = format!("refused by {target}: {why}");
+                let why = format!("rejected by {target}: {why}");
                 refused = Some(Obstacle::new(Kind::of_label(&reply.kind), why));
             }
             Some(Reply::Redirect(redirect)) => {
                 search.follow(&redirect);
             }
-            Some(Reply::Unknown(why)) => tracing::debug!(%target, why, "outcome unknown"),
-            None => tracing::debug!(%target, "answer not understood"),
+            Some(Reply::Unknown(why)) => {
+                tracing::debug!(%target, why, "outcome of membership request unknown")
+            }
+            None => tracing::debug!(%target, "unrecognized response to membership request"),
         }
     }
     refused.map_or(Ok(None), Err)

@@ -66,7 +66,8 @@ impl Leaver {
                 },
                 StopNext::StopsSoon => {
                     tracing::warn!(
-                        "time is up before all entries were sent: the others are loaded anew"
+                        "not enough time to transfer all entries before shutdown, the rest will be reloaded from \
+                         the origin"
                     );
                     shared.renewer.stops_soon();
                 }
@@ -75,12 +76,12 @@ impl Leaver {
                     return tracing::info!(?took, "left the ring");
                 }
                 StopNext::GaveUp => {
-                    return tracing::info!("stopping without having left the ring");
+                    return tracing::info!("stopping without leaving the ring");
                 }
                 StopNext::TimeIsUp => {
                     return tracing::warn!(
                         ?patience,
-                        "stopping with partitions that no member took yet"
+                        "stopping before all partitions were moved to other members"
                     );
                 }
             }
@@ -120,7 +121,7 @@ async fn leave(shared: &Shared, running: &Running) -> Stage {
                 let targets = shared.seeds_and_members(&state);
                 let command = leaving.command();
                 if let Err(why) = enter(shared, ident.cluster, &command, targets).await {
-                    tracing::warn!(%why, "leaving not announced");
+                    tracing::warn!(%why, "failed to announce that this node is leaving");
                 }
             }
             Next::Wait => {}
@@ -139,11 +140,14 @@ async fn leave(shared: &Shared, running: &Running) -> Stage {
 
 fn report(obstacle: Obstacle) {
     match obstacle {
-        Obstacle::NobodyElse => tracing::info!("no other member is up to leave the ring to"),
+        Obstacle::NobodyElse => {
+            tracing::info!("no other member is up to take over this node's partitions")
+        }
         Obstacle::Paused(partitions) => tracing::warn!(
             partitions,
-            "the ring is paused: not handing over, the standbys take over (gcache ring resume lets moves go on)"
+            "the ring is paused: skipping partition moves, the standbys will take over (run gcache ring resume to \
+             allow moves)"
         ),
-        Obstacle::Leaderless => tracing::warn!("no leader: stopping without leaving"),
+        Obstacle::Leaderless => tracing::warn!("no leader: stopping without leaving the ring"),
     }
 }

@@ -147,28 +147,28 @@ impl Life {
         let tasks = self.shutdown.child();
         let (running, leader, transport) = self.run(driver, listener, &network)?;
         let (ident, raft) = (&running.ident, &running.raft);
-        tracing::info!(node = %ident.node, cluster = %ident.cluster, "member of a cluster");
+        tracing::info!(node = %ident.node, cluster = %ident.cluster, "running as a cluster member");
         shared.me.set(ident.node);
         *shared.running.write() = Some(Arc::clone(&running));
         observe(&self.registry, &running);
         let addresses = follow(raft.clone(), transport.clone(), tasks.clone());
-        tasks.spawn_critical("follower of addresses", addresses);
+        tasks.spawn_critical("peer address watcher", addresses);
         let shown = show(
             raft.clone(),
             ident.clone(),
             Arc::clone(shared),
             tasks.clone(),
         );
-        tasks.spawn_critical("follower of the state", shown);
+        tasks.spawn_critical("cluster state watcher", shown);
         tasks.spawn_critical("leader", leader.run(tasks.clone()));
         let keeping = share::keep(Arc::clone(shared), Arc::clone(&running), tasks.clone());
-        tasks.spawn_critical("keeper of the share of connections", keeping);
+        tasks.spawn_critical("origin connection share manager", keeping);
         let collecting = collect(Arc::clone(shared), Arc::clone(&running), tasks.clone());
-        tasks.spawn_critical("collector of directories", collecting);
+        tasks.spawn_critical("node directory cleanup", collecting);
         if let Some(agent) = self.agent.clone() {
             let registry = self.registry.clone();
             let protecting = protect(agent, Arc::clone(&running), registry, tasks.clone());
-            tasks.spawn_critical("protection of the task", protecting);
+            tasks.spawn_critical("ECS task protection", protecting);
         }
         if let Ok(own) = Directory::new(&self.path, &shared.own.name) {
             tasks.spawn(measure(self.registry.clone(), own.path(), tasks.clone()));
@@ -181,7 +181,7 @@ impl Life {
             }
             end = async { end.wait_for(Option::is_some).await.map(|end| end.clone()) } => {
                 let end = end.ok().flatten();
-                Ended::Failed(end.map_or("the raft thread is gone".into(), |end| end.to_string()))
+                Ended::Failed(end.map_or("the raft thread exited".into(), |end| end.to_string()))
             }
             fate = self.announce(&running, &transport) => fate.into(),
             () = Box::pin(leave_when_asked(&self.shared, &running)) => Ended::Stopped,

@@ -73,11 +73,13 @@ pub(super) async fn outlive(shared: &Shared, running: &Running, path: &Path) -> 
     };
     match ended {
         Outlived::Stops => {
-            tracing::error!("stopping after a failed log: other members own what this node owned");
+            tracing::error!(
+                "stopping after a raft log failure: other members have taken over this node's partitions"
+            );
             shared.shutdown.begin();
         }
         Outlived::Reopens => {
-            tracing::warn!("nobody took over and the disk is well: opening the log again")
+            tracing::warn!("no member took over and the disk is healthy: reopening the raft log")
         }
     }
     ended
@@ -98,7 +100,7 @@ async fn is_well(path: PathBuf) -> bool {
     let probe = move || {
         let written = probe(&path.join(PROBE_FILE));
         if let Err(error) = &written {
-            tracing::debug!(%error, "disk probed");
+            tracing::debug!(%error, "disk probe failed");
         }
         // The asker may have left.
         let _left = answer.send(written.is_ok());

@@ -52,9 +52,9 @@ impl Running {
             },
             Outcome::NotLeader(leader) => Reply::Redirect(self.redirect(leader)),
             Outcome::Refused(why) => Reply::Unknown(why.into()),
-            Outcome::Unknown | Outcome::Done | Outcome::Readable(_) => {
-                Reply::Unknown(format!("not committed within {PATIENCE:?}"))
-            }
+            Outcome::Unknown | Outcome::Done | Outcome::Readable(_) => Reply::Unknown(format!(
+                "the membership change was not committed within {PATIENCE:?}"
+            )),
         })
     }
 
@@ -69,7 +69,7 @@ impl Running {
         let refusal = (name.to_string(), why.clone());
         let mut refused = self.refused.lock();
         if !refused.contains(&refusal) {
-            tracing::warn!(%name, %host, why, "node refused");
+            tracing::warn!(%name, %host, why, "rejected a join or resume request");
             if refused.len() == REFUSALS_MAX {
                 refused.pop_front();
             }

@@ -108,10 +108,7 @@ impl Protection {
                     let _due = timeout_at(due.unwrap_or_else(Instant::now), states.changed()).await;
                 }
                 Some(why) => {
-                    tracing::warn!(
-                        why,
-                        "the task is protected no longer: that has taken too long"
-                    );
+                    tracing::warn!(why, "releasing ECS task protection: held for too long");
                     self.ask(None).await;
                     // It counts as one hold until all has been well.
                     let well = states.wait_for(|state| hold(state, own).is_none());
@@ -154,8 +151,8 @@ impl Protection {
                 self.failed = None;
                 if was_held != why.is_some() {
                     tracing::info!(
-                        why = why.unwrap_or("all is well"),
-                        "protection of the task changed"
+                        why = why.unwrap_or("no longer needed"),
+                        "ECS task protection changed"
                     );
                 }
             }
@@ -164,7 +161,7 @@ impl Protection {
                 if self.failed.as_ref() != Some(&reason) {
                     tracing::warn!(
                         reason,
-                        "the task cannot be protected; a deployment does not wait for the cluster"
+                        "failed to update ECS task protection; deployments will not wait for the cluster"
                     );
                     self.failed = Some(reason);
                 }

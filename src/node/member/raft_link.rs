@@ -72,7 +72,7 @@ pub(super) fn reporter(inbox: Inbox) -> transport::Reporter {
             });
         }
         Report::Refused { by, refusal } => {
-            tracing::warn!(peer = %by, refusal = refusal.name(), "peer refuses this node's messages");
+            tracing::warn!(peer = %by, refusal = refusal.name(), "peer rejects this node's raft messages");
         }
     })
 }
@@ -88,7 +88,7 @@ pub(super) async fn show(raft: Handle, ident: Ident, shared: Arc<Shared>, shutdo
         shared.paused.set(f64::from(u8::from(state.is_paused())));
         if is_up(&state, ident.node, ident.incarnation) && !shared.has_been_up.send_replace(true) {
             shared.obstacles.overcome();
-            tracing::info!("up in the cluster");
+            tracing::info!("this node is up in the cluster");
         }
         if state.epoch() > shown {
             match state.view() {
@@ -96,7 +96,7 @@ pub(super) async fn show(raft: Handle, ident: Ident, shared: Arc<Shared>, shutdo
                     shown = state.epoch();
                     shared.views.send_replace(Arc::new(view));
                 }
-                Err(error) => tracing::error!(%error, "topology makes no view"),
+                Err(error) => tracing::error!(%error, "failed to build a view of the topology"),
             }
         }
         tokio::select! {

@@ -308,7 +308,7 @@ impl Asking {
                 self.shared.renewer.granted(&grant);
                 return Some(true);
             }
-            Answer::Refused(refusal) => tracing::debug!(%refusal, "lease not renewed"),
+            Answer::Refused(refusal) => tracing::debug!(%refusal, "failed to renew lease"),
             Answer::Removed => self.removed.notify_one(),
             Answer::NotLeader => {
                 self.shared.renewer.hurry();
@@ -337,7 +337,7 @@ impl Asking {
         let reply = match self.client.renew(&target, request, patience).await {
             Ok(reply) => reply,
             Err(error) => {
-                tracing::debug!(%error, "lease not renewed");
+                tracing::debug!(%error, "failed to renew lease");
                 *self.hint.lock() = None;
                 return None;
             }
@@ -370,8 +370,8 @@ impl Asking {
                 tracing::warn!(why, "this node was removed from the cluster");
                 self.removed.notify_one();
             }
-            Some(Outcome::Refused(why)) => tracing::debug!(why, "lease not renewed"),
-            None => tracing::debug!(%target, "answer not understood"),
+            Some(Outcome::Refused(why)) => tracing::debug!(why, "failed to renew lease"),
+            None => tracing::debug!(%target, "unrecognized response to lease renewal"),
         }
         Some(false)
     }

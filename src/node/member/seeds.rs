@@ -24,7 +24,7 @@ pub(super) async fn ask_seeds(shared: &Shared) -> (Vec<SeedStatus>, Option<Obsta
         let status = match status(&target, STATUS_PATIENCE).await {
             Ok(status) => status,
             Err(error) => {
-                tracing::debug!(%error, "seed not asked");
+                tracing::debug!(%error, "failed to query seed");
                 return Err(error.is_other_name.then(|| Obstacle::of_other_name(error)));
             }
         };

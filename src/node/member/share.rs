@@ -106,7 +106,9 @@ impl Now {
 async fn prepare(origin: &dyn Origin) {
     match timeout(PREPARE_PATIENCE, origin.prepare()).await {
         Ok(Ok(())) => {}
-        Ok(Err(error)) => tracing::warn!(%error, "origin is not ready"),
-        Err(_) => tracing::warn!(patience = ?PREPARE_PATIENCE, "origin is not ready in time"),
+        Ok(Err(error)) => tracing::warn!(%error, "failed to prepare origin connections"),
+        Err(_) => {
+            tracing::warn!(patience = ?PREPARE_PATIENCE, "timed out preparing origin connections")
+        }
     }
 }

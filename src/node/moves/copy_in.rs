@@ -54,7 +54,7 @@ impl Moves {
                     self.rest(&mut bulk, items).await;
                     kept
                 }
-                Ok(_) => Err("a message is not understood".into()),
+                Ok(_) => Err("unexpected message in the replication stream".into()),
                 Err(status) => Err(status.message().to_owned()),
             };
             if kept.is_err() {
@@ -78,7 +78,7 @@ impl Moves {
         let parts = &self.0.parts;
         let now = parts.clock.now();
         let items = transfer::items(batch.items, batch.bytes);
-        let items = items.ok_or("a message does not add up")?;
+        let items = items.ok_or("malformed batch in the replication stream")?;
         let mut receipts: Vec<Receipt> = Vec::new();
         let (mut kept, mut passed) = (0, 0);
         for item in items {
@@ -132,5 +132,5 @@ impl Moves {
 async fn say(back: &Back, what: Reply) -> Result<(), String> {
     let reply = HandOverReply { what: Some(what) };
     let sent = back.send(Ok(reply)).await;
-    sent.map_err(|_| "the owner has gone".to_owned())
+    sent.map_err(|_| "the owner disconnected".to_owned())
 }

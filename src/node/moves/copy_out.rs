@@ -133,7 +133,7 @@ impl Copier {
             }
         };
         let Err(why) = ended else { return };
-        tracing::warn!(standby = %self.0.to, why, "standby does not acknowledge its copies");
+        tracing::warn!(standby = %self.0.to, why, "replication to standby failed");
         self.breaks();
         moves.0.metrics.copies_broken.increment(1);
         moves.report_unheard();
@@ -159,7 +159,7 @@ impl Copier {
             match feed.end() {
                 Some(End::Over) => return Ok(()),
                 Some(End::Broken) => {
-                    return Err("too many deletes and expiries are unacknowledged".into());
+                    return Err("too many unacknowledged invalidations".into());
                 }
                 None => {}
             }
@@ -180,10 +180,10 @@ impl Copier {
                         undone.done(mark);
                     }
                     Reply::Missing(missing) => self.give(moves, &missing.hashes),
-                    Reply::Ask(_) => return Err("a standby asks for no single key".into()),
+                    Reply::Ask(_) => return Err("unexpected key lookup from a standby".into()),
                 },
                 () = undone.is_late() => {
-                    return Err(format!("{target} has not acknowledged in time"));
+                    return Err(format!("timed out waiting for an acknowledgment from {target}"));
                 }
                 filled = feed.filled() => is_filled = filled,
                 () = std::future::ready(()), if reports_used => is_filled = true,

@@ -283,7 +283,7 @@ impl Moves {
             }
             let target = Target::of(member, &self.0.parts.from);
             let set: PartitionSet = partitions.into_iter().collect();
-            tracing::debug!(%to, %tenure, partitions = set.len(), "transfer begins");
+            tracing::debug!(%to, %tenure, partitions = set.len(), "partition transfer started");
             let source = Source::new(to, tenure, set);
             let cache = &shared.parts.cache;
             cache.tap(to, source.partitions().clone(), source.feed().clone());

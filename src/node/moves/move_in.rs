@@ -86,15 +86,19 @@ impl Moves {
         mut messages: Streaming<HandOverMessage>,
     ) -> Result<impl Stream<Item = Result<HandOverReply, Status>> + use<>, Status> {
         let first = timeout(BEGIN_PATIENCE, messages.message()).await;
-        let first = first.map_err(|_| Status::deadline_exceeded("nothing was sent"))??;
+        let first = first.map_err(|_| {
+            Status::deadline_exceeded("timed out waiting for the first message of the transfer")
+        })??;
         let Some(What::Begin(begin)) = first.and_then(|message| message.what) else {
             return Err(Status::invalid_argument(
-                "a transfer begins with its partitions",
+                "the first message of a transfer must list its partitions",
             ));
         };
         let place = self.0.transfers.clone().try_acquire_owned();
         let place = place.map_err(|_| {
-            Status::resource_exhausted(format!("{TRANSFERS_MAX} transfers come in already"))
+            Status::resource_exhausted(format!(
+                "the limit of {TRANSFERS_MAX} incoming transfers is reached"
+            ))
         })?;
         let (sender, replies) = mpsc::channel(UNSENT_MAX);
         let line = StreamId {
@@ -107,7 +111,7 @@ impl Moves {
             self.0.parts.shutdown.spawn(async move {
                 tokio::select! {
                     ended = moves.keep_copies((NodeId(begin.from), line), &sender, messages) => if let Err(why) = ended {
-                        tracing::debug!(from = begin.from, why, "no more copies are kept");
+                        tracing::debug!(from = begin.from, why, "replication from owner ended");
                         let _gone = sender.try_send(Err(Status::aborted(why)));
                     },
                     () = shutdown.begun() => {}
@@ -134,7 +138,7 @@ impl Moves {
             let from = NodeId(begin.from);
             tokio::select! {
                 ended = moves.take_in(from, &link, messages) => if let Err(why) = ended {
-                    tracing::debug!(%from, why, "transfer ended");
+                    tracing::debug!(%from, why, "incoming partition transfer ended");
                     let _gone = link.0.sender.try_send(Err(Status::aborted(why)));
                 },
                 () = shutdown.begun() => {}
@@ -170,11 +174,12 @@ impl Moves {
         let cluster = view.borrow().cluster().to_owned();
         if begin.cluster != cluster || begin.to != me.0 {
             return Err(Status::failed_precondition(format!(
-                "this is member {me} of cluster {cluster}"
+                "wrong transfer target: this node is member {me} of cluster {cluster}"
             )));
         }
         let all: Option<Vec<Partition>> = begin.partitions.iter().copied().map(known).collect();
-        let all = all.ok_or_else(|| Status::invalid_argument("there is no such partition"))?;
+        let all =
+            all.ok_or_else(|| Status::invalid_argument("the transfer names an unknown partition"))?;
         // Judged by the latest view, under the cache's lock, so that no delete can have come to this node as
         // the owner before.
         let tenure = Tenure(begin.tenure);
@@ -205,7 +210,9 @@ impl Moves {
                         let _late = asked.send(transfer::came(found));
                     }
                 }
-                Some(What::Begin(_)) | None => return Err("a message is not understood".into()),
+                Some(What::Begin(_)) | None => {
+                    return Err("unexpected message in the partition transfer".into());
+                }
             }
         }
         Ok(())
@@ -229,7 +236,7 @@ impl Moves {
         let parts = &self.0.parts;
         let (mark, is_warm) = (batch.mark, batch.is_warm);
         let items = transfer::items(batch.items, batch.bytes);
-        let items = items.ok_or("a message does not add up")?;
+        let items = items.ok_or("malformed batch in the partition transfer")?;
         let now = parts.clock.now();
         let mut receipts: Vec<Receipt> = Vec::new();
         let (mut kept, mut passed) = (0, 0);
@@ -239,7 +246,9 @@ impl Moves {
                     parts.fencing.key(void.hash);
                     receipts.extend(parts.cache.apply_void(&void, from, now));
                 }
-                Came::Keep(..) => return Err("a transfer carries no copies".into()),
+                Came::Keep(..) => {
+                    return Err("unexpected replicated entry in the partition transfer".into());
+                }
                 Came::Entry(entry) => {
                     let (tenure, line) = (link.0.tenure, link.0.line);
                     let is_kept = {
@@ -259,7 +268,7 @@ impl Moves {
                 what: Some(Reply::Done(mark)),
             };
             let sent = link.0.sender.send(Ok(done)).await;
-            sent.map_err(|_| "the giver has gone")?;
+            sent.map_err(|_| "the sending member disconnected")?;
         }
         if is_warm {
             self.warmed(from, link.0.tenure);
@@ -289,7 +298,9 @@ pub(super) async fn all_heard(receipts: Vec<Receipt>) -> Result<(), String> {
     for mut receipt in receipts {
         match timeout(HEARD_PATIENCE, receipt.wait()).await {
             Ok(Heard::Applied) => {}
-            Ok(_) | Err(_) => return Err("the next member does not acknowledge".into()),
+            Ok(_) | Err(_) => {
+                return Err("the downstream member did not acknowledge an invalidation".into());
+            }
         }
     }
     Ok(())

@@ -75,7 +75,7 @@ impl Source {
         let shutdown = moves.0.parts.shutdown.clone();
         let ended = tokio::select! {
             ended = self.send(&moves, &target, &sent) => ended,
-            () = shutdown.begun() => Err("this node stops".into()),
+            () = shutdown.begun() => Err("this node is shutting down".into()),
         };
         let (to, tenure) = (self.0.to, self.0.tenure);
         match ended {
@@ -83,7 +83,7 @@ impl Source {
             // After the end of the move nothing waits for this stream.
             Err(_) if self.0.gone.lock().is_some() => moves.0.metrics.over.increment(1),
             Err(why) => {
-                tracing::warn!(%to, %tenure, why, "transfer broken");
+                tracing::warn!(%to, %tenure, why, "partition transfer failed");
                 self.0.feed.finish(End::Broken);
                 moves.0.metrics.broken.increment(1);
                 moves.broken(tenure);
@@ -111,7 +111,7 @@ impl Source {
                 () = sleep_until(walk.next), if !walk.walk.is_over() => {}
                 () = std::future::ready(()), if has_sent_all => {}
                 () = undone.is_late() => {
-                    return Err(format!("{target} has not acknowledged in time"));
+                    return Err(format!("timed out waiting for an acknowledgment from {target}"));
                 }
             }
             match asked {
@@ -129,7 +129,7 @@ impl Source {
                 undone.sent(mark);
             }
             if self.0.feed.end() == Some(End::Broken) {
-                return Err("too many deletes and expiries are unacknowledged".into());
+                return Err("too many unacknowledged invalidations".into());
             }
         }
         if is_warm && self.0.feed.left_out() == 0 {
@@ -196,7 +196,9 @@ impl Source {
             Ok(()) => Ok(()),
             // The asker waits only a moment, and then loads from the origin.
             Err(mpsc::error::TrySendError::Full(_)) => Ok(()),
-            Err(mpsc::error::TrySendError::Closed(_)) => Err("the receiver has gone".into()),
+            Err(mpsc::error::TrySendError::Closed(_)) => {
+                Err("the receiving member disconnected".into())
+            }
         }
     }
 

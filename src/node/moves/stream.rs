@@ -74,7 +74,7 @@ pub(super) async fn begin(
     };
     timeout(BEGIN_PATIENCE, connect)
         .await
-        .map_err(|_| format!("{target} has not answered within {BEGIN_PATIENCE:?}"))?
+        .map_err(|_| format!("{target} did not respond within {BEGIN_PATIENCE:?}"))?
 }
 
 /// The content of a receiver's reply; an error if the stream has ended or the reply is unknown.
@@ -83,9 +83,9 @@ pub(super) fn understood(
 ) -> Result<Reply, Why> {
     match reply {
         Some(Ok(HandOverReply { what: Some(what) })) => Ok(what),
-        Some(Ok(_)) => Err("an answer is not understood".into()),
+        Some(Ok(_)) => Err("unrecognized response from the receiving member".into()),
         Some(Err(status)) => Err(status.message().to_owned()),
-        None => Err("the receiver has ended it".into()),
+        None => Err("the receiving member closed the stream".into()),
     }
 }
 
@@ -140,8 +140,10 @@ async fn pass(sender: &Sender, message: HandOverMessage) -> Result<(), Why> {
     let passed = timeout(DONE_PATIENCE, sender.send(message)).await;
     match passed {
         Ok(Ok(())) => Ok(()),
-        Ok(Err(_)) => Err("the receiver has gone".into()),
-        Err(_) => Err(format!("it has taken nothing for {DONE_PATIENCE:?}")),
+        Ok(Err(_)) => Err("the receiving member disconnected".into()),
+        Err(_) => Err(format!(
+            "the receiving member accepted no data for {DONE_PATIENCE:?}"
+        )),
     }
 }
 

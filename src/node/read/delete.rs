@@ -21,10 +21,12 @@ use crate::rpc::proto::{Call, Op, Status};
 use crate::rpc::wire::AnswerItem;
 
 /// The reason of an owner when the other member of a move, or the standby with copies, does not answer.
-const UNHEARD: &str = "the member that also has the key, or is about to get it, does not answer";
+const UNHEARD: &str =
+    "the key's standby or the target of its partition move did not acknowledge the invalidation";
 
 /// The reason of an owner that not all members know yet.
-const ARRIVING: &str = "the owner is new, and not all members know it yet";
+const ARRIVING: &str =
+    "the partition has a new owner, and not all members have applied the change yet";
 
 impl Parts {
     /// Drops the cached value and closes the flight, and recalls what frontends have of it. Then it answers "done" once this

@@ -25,8 +25,7 @@ use crate::topology::model::group::Group;
 use crate::topology::view::{Standing, View};
 
 /// The reason of a node without a lease.
-pub(super) const ISOLATED: &str =
-    "the owner is cut off from the members that decide which member owns what";
+pub(super) const ISOLATED: &str = "the owner is isolated from the Raft quorum and holds no lease";
 
 /// What a node judges a call by.
 pub(super) struct Parts {
@@ -87,7 +86,7 @@ impl Parts {
             return Err(refusal(call.id, Status::NoSuchGroup, "no such group"));
         };
         if key.is_empty() || key.len() > MAX_KEY_BYTES {
-            return Err(self.refuse(call, group, Status::BadKey, "a key has 1 to 512 bytes"));
+            return Err(self.refuse(call, group, Status::BadKey, "a key must be 1 to 512 bytes"));
         }
         let hash = KeyHash::of(group.id, key);
         let standing = view.standing(self.me.get(), hash.partition());

@@ -102,13 +102,13 @@ async fn a_silent_origin_costs_no_more_than_the_deadline() {
     assert!(
         reasons[..3]
             .iter()
-            .all(|reasons| reasons.contains("did not answer in time")),
+            .all(|reasons| reasons.contains("did not respond in time")),
         "{reasons:?}"
     );
     assert!(
         reasons[3..]
             .iter()
-            .all(|reasons| reasons.contains("no time was left of 10s")),
+            .all(|reasons| reasons.contains("the 10s timeout for checking all groups")),
         "{reasons:?}"
     );
 }
@@ -142,9 +142,9 @@ async fn a_group_that_the_log_would_refuse_becomes_no_part_of_a_statement() {
         (command(vec![("g".into(), injected)]), "table"),
         (
             command(vec![("No Name".into(), spec())]),
-            "cannot name a group",
+            "is not a valid group name",
         ),
-        (many(MAX_GROUPS + 1), "256 are the most"),
+        (many(MAX_GROUPS + 1), "exceed the limit of 256"),
         (
             Command::ResetGroup(GroupRef::Name("g".into())).encode(),
             "only groups",
