@@ -1,5 +1,5 @@
-# The image of gcache: the executable, the libraries that it loads, and what those read. `just image` makes the same of an
-# executable that is built already, without Docker: it reads the last stage.
+# The gcache container image: the executable, its shared libraries and the files they read.
+# `./justw image` builds the same image from an existing executable, without Docker, using only the last stage.
 
 FROM rust:1.95-bookworm AS build
 RUN apt-get update \
@@ -12,7 +12,7 @@ RUN cargo build --locked --release \
 
 FROM scratch
 COPY --from=build /image/ /
-# Where volumes belong to that user.
+# These directories are writable by the unprivileged user below.
 VOLUME ["/data", "/monitoring"]
 USER 65532:65532
 EXPOSE 9999 8001 7000 2112

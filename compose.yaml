@@ -1,21 +1,22 @@
-# A whole gcache on one machine, for who has Docker: `docker compose up --build`, then http://localhost:9999/v1/scores/Tom
-# and Grafana at http://localhost:3000. Plain text and passwords in this file: it is for trying, not for production.
+# A gcache cluster with PostgreSQL, Prometheus and Grafana on one machine. Run `docker compose up --build`, then open
+# http://localhost:9999/v1/scores/Tom, and Grafana at http://localhost:3000.
+# For evaluation only: TLS is off and the passwords are in this file.
 
 x-gcache: &gcache
   image: gcache
-  # node-1 builds it, for all.
+  # The node-1 service builds this image for all gcache services.
   pull_policy: never
   read_only: true
   restart: unless-stopped
 
-# In ECS a process finds its address by itself; here each is told.
+# Addresses are static here. On ECS, each process reads its address from the task metadata.
 x-environment: &environment
   GCACHE_SEEDS: 172.30.9.11,172.30.9.12,172.30.9.13
   GCACHE__TLS__MODE: "off"
 
 x-node: &node
   <<: *gcache
-  # A container that is stopped hands over what it owns, and keeps.
+  # Gives a stopping node time to move its partitions and cached entries to other nodes.
   stop_grace_period: 120s
   volumes: [data:/data]
   healthcheck: &health
@@ -67,7 +68,7 @@ services:
     networks: { gcache: { ipv4_address: 172.30.9.22 } }
     ports: ["9998:9999"]
 
-  # Ends once the cluster has the groups.
+  # Applies the cache groups, then exits.
   groups:
     <<: *gcache
     restart: on-failure
@@ -94,7 +95,7 @@ services:
       - ./config/compose/replica.sh:/replica.sh:ro
     networks: { gcache: { ipv4_address: 172.30.9.32 } }
 
-  # Writes what the two below read, and ends.
+  # Writes the Prometheus and Grafana configuration, then exits.
   monitoring:
     <<: *gcache
     restart: "no"

@@ -1,5 +1,5 @@
 #!/bin/sh
-# What the PostgreSQL of compose.yaml has when it is new: a table, who may read it, and who may copy the whole server.
+# Initializes the PostgreSQL primary in compose.yaml: a sample table, a read-only role and a replication role.
 set -eu
 
 psql --set ON_ERROR_STOP=1 --username postgres --dbname app <<'SQL'

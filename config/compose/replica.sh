@@ -1,5 +1,5 @@
 #!/bin/sh
-# Copies the primary of compose.yaml once it can be asked, and follows it from then on.
+# Takes a base backup of the primary in compose.yaml once it is available, then runs as a streaming replica.
 set -eu
 
 if [ ! -s "$PGDATA/PG_VERSION" ]; then
