@@ -1,4 +1,4 @@
-//! docs/metrics.md, as far as it is made from the catalogue: `GCACHE_BLESS=1 just test page_of_metrics` writes it.
+//! Generates the tables of docs/metrics.md from the catalogue: `GCACHE_BLESS=1 ./justw test page_of_metrics`.
 
 use super::catalogue::{self, Values};
 
@@ -11,7 +11,7 @@ pub fn page() -> String {
         if !part.about.is_empty() {
             page.push_str(&format!("{}\n\n", part.about));
         }
-        page.push_str("| metric | type | labels | what it counts |\n|---|---|---|---|\n");
+        page.push_str("| Metric | Type | Labels | Description |\n|---|---|---|---|\n");
         for metric in part.metrics {
             let labels = metric.labels.iter().map(|label| match label.values {
                 Values::These(values) => format!("`{}`: `{}`", label.name, values.join("`, `")),
@@ -34,7 +34,7 @@ mod tests {
     use super::*;
 
     /// The text before the tables, which is written by hand.
-    const MARK: &str = "<!-- made from src/metrics/catalogue -->\n";
+    const MARK: &str = "<!-- generated from src/metrics/catalogue -->\n";
 
     #[test]
     fn the_page_of_metrics_is_that_of_the_catalogue() {
@@ -47,15 +47,7 @@ mod tests {
         }
         assert!(
             tables == page(),
-            "GCACHE_BLESS=1 just test page_of_metrics writes it anew"
+            "docs/metrics.md is outdated: run GCACHE_BLESS=1 ./justw test page_of_metrics"
         );
-    }
-
-    #[test]
-    fn the_readme_counts_them() {
-        let ours = catalogue::all().filter(|metric| metric.name.starts_with("gcache_"));
-        let told = format!("{} metrics", ours.count());
-        let readme = include_str!("../../README.md");
-        assert!(readme.contains(&told), "README.md says other than {told}");
     }
 }

@@ -12,55 +12,64 @@ pub(super) const PART: Part = Part {
         gauge(
             "gcache_cache_memory_bytes",
             &[],
-            "charged to entries, overhead included",
+            "Memory used by cache entries, including per-entry overhead",
         ),
         gauge(
             "gcache_cache_budget_bytes",
             &[],
-            "the bound of `gcache_cache_memory_bytes`",
+            "Memory budget for cache entries, set by `node.memory`",
         ),
         gauge(
             "gcache_cache_entries",
             &[],
-            "entries, void ones that were not reclaimed yet included",
+            "Entries in the cache, including invalidated ones that have not yet been reclaimed",
         ),
         gauge(
             "gcache_cache_group_memory_bytes",
             &[GROUP],
-            "a group's share of the memory",
+            "Memory used by the group's cache entries",
         ),
-        gauge("gcache_cache_group_entries", &[GROUP], "a group's entries"),
+        gauge(
+            "gcache_cache_group_entries",
+            &[GROUP],
+            "Cache entries of the group",
+        ),
         gauge(
             "gcache_cache_group_copied_bytes",
             &[GROUP],
-            "memory of entries that came as copies of what other nodes own, for groups with `copies = 2`",
+            "Memory used by the group's entries that were replicated from other nodes (`copies = 2`)",
         ),
         gauge(
             "gcache_cache_group_copied_entries",
             &[GROUP],
-            "entries that came as copies",
+            "Entries of the group that were replicated from other nodes (`copies = 2`)",
         ),
         gauge(
             "gcache_cache_group_waiters",
             &[GROUP],
-            "callers that wait for a group's loads, which `node.max_waiters_per_group` bounds",
+            "Requests waiting for the group's loads, limited by `node.max_waiters_per_group`",
         ),
         gauge(
             "gcache_cache_flights",
             &[],
-            "loads that callers wait for or that refresh an entry",
+            "Key loads in progress, for misses and background refreshes",
         ),
-        gauge("gcache_cache_waiters", &[], "callers that wait for loads"),
+        gauge(
+            "gcache_cache_waiters",
+            &[],
+            "Requests waiting for loads, across all groups",
+        ),
         counter(
             "gcache_cache_stored_entries_total",
             &[],
-            "entries stored, over an older one or not",
+            "Entries inserted into the cache, including replacements",
         ),
         counter(
             "gcache_cache_unstored_fills_total",
             &[],
-            "loaded, served and not kept: above `max_value_bytes`, no room could be made, or larger than a shard's part \
-             of the memory and worth less than what would go",
+            "Values loaded and served but not cached, because they exceeded `max_value_bytes`, eviction could not \
+             free enough memory, or they exceeded a shard's share of memory and scored below the entries they would \
+             evict",
         ),
         counter(
             "gcache_cache_removed_entries_total",
@@ -68,8 +77,9 @@ pub(super) const PART: Part = Part {
                 "cause",
                 &["evicted", "expired", "displaced", "voided", "deleted"],
             )],
-            "entries that went: to make room, past every window, for a newer answer, with a reset or a lost partition, \
-             or by a delete",
+            "Entries removed from the cache: `evicted` to free memory, `expired` after the TTL and stale windows, \
+             replaced by a newer result (`displaced`), invalidated by a group reset or loss of the partition \
+             (`voided`), or `deleted` on request",
         ),
         counter(
             "gcache_cache_evicted_entries_total",
@@ -84,29 +94,30 @@ pub(super) const PART: Part = Part {
         counter(
             "gcache_cache_compacted_bytes_total",
             &[],
-            "bytes of entries that were moved closer together, after the sizes of values had changed",
+            "Bytes of cache entries relocated by memory defragmentation after value sizes changed",
         ),
         metric(
             Kind::Ages,
             "gcache_cache_evicted_age_seconds",
             &[],
-            "how long entries had been kept that went to make room",
+            "Age of cache entries at eviction",
         ),
         gauge(
             "gcache_cache_estimated_hit_ratio",
             &[GROUP, SIZE],
-            "the share of a group's look-ups that would wait for no load if the node had so many times its memory, over the \
-             last minutes",
+            "Estimated hit ratio of the group over the last few minutes if the node's memory budget were multiplied \
+             by `size`. A hit is a lookup that waits for no load",
         ),
         gauge(
             "gcache_cache_estimated_load_ratio",
             &[GROUP, SIZE],
-            "keys that the origin would be asked for then, for each look-up",
+            "Estimated keys loaded from the origin per lookup of the group if the node's memory budget were \
+             multiplied by `size`",
         ),
         gauge(
             "gcache_topology_epoch",
             &[],
-            "the number of the topology by which the process goes",
+            "Epoch (version) of the topology that the process is using",
         ),
     ],
 };

@@ -6,113 +6,123 @@ const LANE: Label = these("lane", &["heartbeat", "append", "snapshot"]);
 
 pub(super) const PART: Part = Part {
     title: "Raft",
-    about: "A lane is a stream of its own to a peer, so that heartbeats wait for nothing.",
+    about: "A lane is a separate stream to a peer for one message type, so that other messages cannot delay heartbeats.",
     metrics: &[
-        gauge("gcache_raft_current_term", &[], "the term"),
-        gauge("gcache_raft_leader_info", &[], "1 on the leader, else 0"),
+        gauge("gcache_raft_current_term", &[], "Current Raft term"),
+        gauge(
+            "gcache_raft_leader_info",
+            &[],
+            "1 if this node is the Raft leader, otherwise 0",
+        ),
         counter(
             "gcache_raft_elections_total",
             &[],
-            "times that this node was elected, or given the leadership",
+            "Times that this node became Raft leader, by election or leadership transfer",
         ),
-        gauge(
-            "gcache_raft_voters",
-            &[],
-            "members that vote, as the node knows them",
-        ),
+        gauge("gcache_raft_voters", &[], "Raft voters known to this node"),
         gauge(
             "gcache_raft_learners",
             &[],
-            "members that have the log and do not vote",
+            "Raft learners (non-voting members) known to this node",
         ),
         gauge(
             "gcache_raft_active_voters",
             &[],
-            "voters that the leader heard of within a second, itself included; 0 on others",
+            "Raft voters that contacted the leader within the last second, including the leader. 0 on other nodes",
         ),
         gauge(
             "gcache_raft_peer_lag_entries",
-            &[any("peer", "the name of a member")],
-            "committed entries that a peer lacks, as the leader counts; 0 on others",
+            &[any("peer", "member name")],
+            "Committed Raft log entries that the peer is missing, as seen by the leader. 0 on other nodes",
         ),
         gauge(
             "gcache_raft_commit_index",
             &[],
-            "the last entry that is known to be committed",
+            "Index of the last Raft log entry known to be committed",
         ),
         gauge(
             "gcache_raft_applied_index",
             &[],
-            "the last entry that was applied",
+            "Index of the last applied Raft log entry",
         ),
-        gauge("gcache_raft_log_entries", &[], "entries in the log"),
+        gauge("gcache_raft_log_entries", &[], "Entries in the Raft log"),
         gauge(
             "gcache_raft_disk_bytes",
             &[these("kind", &["log", "tables", "other"])],
-            "files of the node's own directory: RocksDB's write-ahead logs, its tables, and the rest",
+            "Disk space used by the node's data directory: RocksDB write-ahead logs (`log`), RocksDB `tables` and \
+             `other` files",
         ),
         latency(
             "gcache_raft_turn_seconds",
             &[],
-            "turns of the driver, writes to its disk included",
+            "Duration of one iteration of the Raft event loop, including disk writes",
         ),
         latency(
             "gcache_raft_sync_seconds",
             &[],
-            "writes to the log that were synced: the floor of a commit",
+            "Duration of synced (fsync) writes to the Raft log, the lower bound of commit latency",
         ),
         latency(
             "gcache_raft_commit_seconds",
             &[],
-            "from a proposal to its being applied on the leader",
+            "Raft commit latency, from a proposal until the leader applies it",
         ),
         counter(
             "gcache_raft_write_batches_total",
             &[],
-            "batches written to the log",
+            "Batches written to the Raft log",
         ),
         counter(
             "gcache_raft_synced_batches_total",
             &[],
-            "those of them that were synced",
+            "Batches written to the Raft log and synced to disk (fsync)",
         ),
         counter(
             "gcache_raft_requests_total",
             &[these("outcome", &["done", "refused", "unknown"])],
-            "requests to this node's Raft",
+            "Raft requests on this node that succeeded (`done`), were rejected (`refused`), or may or may not have \
+             been committed (`unknown`)",
         ),
         counter(
             "gcache_raft_refused_messages_total",
-            &[any("reason", "why, from a closed set")],
-            "Raft messages of others that were refused",
+            &[any("reason", "rejection reason, from a fixed set")],
+            "Raft messages from peers that this node rejected, by reason",
         ),
         counter(
             "gcache_raft_diverged_peers_total",
             &[],
-            "times that a peer had another state at the same index: anything but 0 is a bug",
+            "Times that a peer had a different state at the same Raft log index. Any value above 0 indicates a bug",
         ),
         gauge(
             "gcache_raft_connected_peers",
             &[LANE],
-            "peers to which a stream is open",
+            "Peers with an open Raft stream, by lane (message type)",
         ),
         counter(
             "gcache_raft_connects_total",
             &[LANE],
-            "streams opened to peers",
+            "Raft streams opened to peers, by lane (message type)",
         ),
         counter(
             "gcache_raft_sent_messages_total",
             &[LANE],
-            "messages given to a connection; snapshots that the peer acknowledged",
+            "Raft messages sent to peers. Snapshots are counted when the peer acknowledges them",
         ),
-        counter("gcache_raft_sent_bytes_total", &[LANE], "bytes of them"),
+        counter(
+            "gcache_raft_sent_bytes_total",
+            &[LANE],
+            "Bytes of Raft messages sent to peers",
+        ),
         counter(
             "gcache_raft_received_messages_total",
             &[LANE],
-            "messages taken from peers",
+            "Raft messages received from peers",
         ),
-        counter("gcache_raft_received_bytes_total", &[LANE], "bytes of them"),
+        counter(
+            "gcache_raft_received_bytes_total",
+            &[LANE],
+            "Bytes of Raft messages received from peers",
+        ),
         counter(
             "gcache_raft_dropped_messages_total",
             &[
@@ -130,15 +140,16 @@ pub(super) const PART: Part = Part {
                     ],
                 ),
             ],
-            "messages known to be lost; Raft sends them again",
+            "Raft messages known to be lost, which Raft retransmits. `queue-full` refers to the send queue, \
+             `inbox-full` to the receiver's queue, and `interrupted` to an incomplete snapshot",
         ),
         counter(
             "gcache_raft_refusals_total",
             &[
                 these("side", &["told", "heard"]),
-                any("reason", "why, from a closed set"),
+                any("reason", "rejection reason, from a fixed set"),
             ],
-            "refusals of messages: sent to a sender, or heard from an addressee",
+            "Rejections of Raft messages that this node sent to peers (`told`) or received from them (`heard`)",
         ),
     ],
 };

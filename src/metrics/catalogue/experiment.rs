@@ -2,50 +2,51 @@
 
 use super::{Label, Part, any, gauge, these};
 
-const EXPERIMENT: Label = any("experiment", "its name");
+const EXPERIMENT: Label = any("experiment", "experiment name");
 
-const VARIANT: Label = any("variant", "what was done, in the scenario's words");
+const VARIANT: Label = any("variant", "variant name from the scenario");
 
-const RUN: Label = any("run", "when it began");
+const RUN: Label = any("run", "start time of the run");
 
 const PHASE: Label = these("phase", &["before", "during", "after"]);
 
 pub(super) const PART: Part = Part {
     title: "Experiments",
-    about: "`gcache loadgen --experiment` shows them on a port of its own while it runs. Nodes list it among their targets.",
+    about: "`gcache loadgen --experiment` exports these on its own port while it runs. Nodes list it as a scrape target.",
     metrics: &[
         gauge(
             "gcache_fault_active_info",
             &[
-                any("fault", "what was done on purpose"),
-                any("target", "the nodes to which it was done"),
+                any("fault", "injected fault"),
+                any("target", "affected nodes"),
             ],
-            "1 while what was done on purpose is not over",
+            "1 while a fault injected by an experiment is active",
         ),
         gauge(
             "gcache_experiment_failed_requests",
             &[EXPERIMENT, VARIANT, RUN],
-            "requests that failed since it was done",
+            "Requests that failed since the experiment's fault or scaling action",
         ),
         gauge(
             "gcache_experiment_disruption_seconds",
             &[EXPERIMENT, VARIANT, RUN],
-            "from the first request that failed to the last",
+            "Time from the first to the last failed request of the experiment",
         ),
         gauge(
             "gcache_experiment_recovery_seconds",
             &[EXPERIMENT, VARIANT, RUN],
-            "until every partition had an owner that lives, each node its share, and nothing moved",
+            "Time that the cluster took to recover in the experiment: until every partition had a live owner and \
+             rebalancing had finished",
         ),
         gauge(
             "gcache_experiment_hit_ratio",
             &[EXPERIMENT, VARIANT, RUN, PHASE],
-            "answers that did not wait for the origin, of all answers",
+            "Fraction of responses in the experiment phase that did not wait for the origin",
         ),
         gauge(
             "gcache_experiment_p99_seconds",
             &[EXPERIMENT, VARIANT, RUN, PHASE],
-            "99 % of the answers took no longer",
+            "99th percentile of request latency in the experiment phase",
         ),
     ],
 };

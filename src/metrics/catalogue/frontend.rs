@@ -2,17 +2,21 @@
 
 use super::{GROUP, Kind, Label, Part, ZONE, any, batch, counter, gauge, latency, metric, these};
 
-const PEER: Label = any("peer", "the name of a node");
+const PEER: Label = any("peer", "node name");
 
 pub(super) const PART: Part = Part {
     title: "Frontend",
-    about: "The pipeline is what a frontend sends look-ups to a node on.",
+    about: "A pipeline is the long-lived gRPC stream on which a frontend sends calls to a node. `peer` is the name of that node.",
     metrics: &[
-        gauge("gcache_frontend_connections", &[], "open HTTP connections"),
+        gauge(
+            "gcache_frontend_connections",
+            &[],
+            "Open client HTTP connections",
+        ),
         counter(
             "gcache_frontend_requests_total",
             &[these("class", &["1xx", "2xx", "3xx", "4xx", "5xx"])],
-            "HTTP requests by status class",
+            "HTTP requests, by response status class",
         ),
         latency(
             "gcache_frontend_request_seconds",
@@ -33,14 +37,15 @@ pub(super) const PART: Part = Part {
                     &["hit", "stale", "miss", "ok", "failed", "refused"],
                 ),
             ],
-            "from a request's head to its answer. `hit`, `stale` and `miss` are values or \"no such key\" (of `get`), `ok` is \
-             what else was done, `failed` was answered with 5xx, and `refused` was wrong (4xx) or not cached where only that was asked for. `other` is health and the like",
+            "HTTP request latency, from request headers to response. Outcomes `hit`, `stale` and `miss` apply to \
+             `get` and include missing keys; `ok` is any other success, `failed` is 5xx, and `refused` is an invalid \
+             request (4xx) or an only-if-cached miss. Operation `other` covers health checks and similar endpoints",
         ),
         metric(
             Kind::Coarse,
             "gcache_frontend_group_request_seconds",
             &[GROUP],
-            "the same of the gets of one group, in coarse buckets",
+            "Latency of single-key HTTP reads per group, in coarse buckets",
         ),
         counter(
             "gcache_frontend_degraded_answers_total",
@@ -54,32 +59,35 @@ pub(super) const PART: Part = Part {
                     "stale-if-error",
                 ],
             )],
-            "answers to gets that say in `Cache-Status` that something stood in the way of the usual one",
+            "Degraded responses to single-key reads, by `Cache-Status` detail: served by a node without a lease \
+             (`isolated`), by the standby, by another node because owner and standby were unreachable \
+             (`last-resort`), from the previous owner during a partition move (`peek`), or stale because the load \
+             failed or was shed (`stale-if-error`)",
         ),
         counter(
             "gcache_frontend_hot_answers_total",
             &[],
-            "look-ups that the frontend answered by itself, with values that their owners had lent: nodes do not count them",
+            "Lookups served from the frontend's near cache. Node metrics do not count them",
         ),
         gauge(
             "gcache_frontend_hot_bytes",
             &[],
-            "what such values take, which `hot.memory` bounds",
+            "Memory used by the frontend's near cache, limited by `hot.memory`",
         ),
         gauge(
             "gcache_frontend_waiting_keys",
             &[],
-            "look-ups under way, which `frontend.max_waiting` bounds",
+            "Lookups in progress on the frontend, limited by `frontend.max_waiting`",
         ),
         gauge(
             "gcache_frontend_unread_bytes",
             &[],
-            "long answers that wait for clients to read them, which `frontend.max_unread` bounds",
+            "Bytes of large responses that clients have not yet read, limited by `frontend.max_unread`",
         ),
         counter(
             "gcache_frontend_token_requests_total",
-            &[any("token", "the name of a client's token")],
-            "requests that a token has let in",
+            &[any("token", "token name")],
+            "Requests authorized by a bearer token, by token name",
         ),
         counter(
             "gcache_frontend_refused_token_requests_total",
@@ -87,23 +95,24 @@ pub(super) const PART: Part = Part {
                 "reason",
                 &["missing", "scheme", "unknown", "scope", "group"],
             )],
-            "requests without the token that they need: none, another scheme than `Bearer`, an unknown one, or one that \
-             does not allow this or not in this group",
+            "Requests rejected by token authentication: no token (`missing`), a scheme other than Bearer (`scheme`), \
+             an `unknown` token, or a token without the required `scope` or `group`",
         ),
         counter(
             "gcache_frontend_sent_bytes_total",
             &[],
-            "bytes of the answers' bodies",
+            "Bytes of HTTP response bodies",
         ),
         counter(
             "gcache_frontend_failovers_total",
             &[these("to", &["standby", "last-resort"])],
-            "calls sent elsewhere because the owner was unreachable or behind",
+            "Calls failed over because the owner was unreachable or had an outdated topology: to the `standby`, or to \
+             another reachable node (`last-resort`)",
         ),
         counter(
             "gcache_frontend_retries_total",
             &[these("outcome", &["made", "refused"])],
-            "attempts after the one at the standby: made, or refused by the retry budget",
+            "Call retries, excluding failover to the standby: sent (`made`) or denied by the retry budget (`refused`)",
         ),
         counter(
             "gcache_frontend_refused_calls_total",
@@ -120,57 +129,58 @@ pub(super) const PART: Part = Part {
                     ],
                 ),
             ],
-            "look-ups that a bound of the frontend or of a pipeline left no place for, by the setting that bounds",
+            "Lookups rejected by frontend or pipeline load shedding, by the setting whose limit was reached",
         ),
         counter(
             "gcache_frontend_refreshes_total",
             &[],
-            "calls repeated because the member asked was not the owner",
+            "Calls repeated because the contacted node did not own the key",
         ),
         gauge(
             "gcache_pipeline_reachable_peers",
             &[PEER],
-            "1 while the peer answers pings, else 0",
+            "1 if the peer node responds to pings, otherwise 0",
         ),
         counter(
             "gcache_pipeline_connects_total",
             &[PEER],
-            "streams opened to the peer",
+            "Pipeline streams opened to the peer node",
         ),
         gauge(
             "gcache_pipeline_in_flight_calls",
             &[PEER],
-            "calls that wait for the peer",
+            "Calls awaiting a response from the peer node",
         ),
         batch(
             "gcache_pipeline_sent_batch_calls",
             &[PEER],
-            "calls in one message to the peer",
+            "Calls per message sent to the peer node",
         ),
         latency(
             "gcache_pipeline_call_seconds",
             &[PEER],
-            "from a call to its answer, loads included; one call in 16 is timed",
+            "Round-trip latency of calls to the peer node, including origin loads. One call in 16 is sampled",
         ),
         latency(
             "gcache_pipeline_ping_seconds",
             &[PEER],
-            "from a ping to the next that was heard of the peer",
+            "Time from sending a ping to the next message received from the peer node",
         ),
         counter(
             "gcache_pipeline_failed_calls_total",
             &[PEER, these("reason", &["closed", "silent"])],
-            "calls that came back without an answer, because the stream ended or pings went unanswered",
+            "Calls that got no response because the stream ended (`closed`) or pings timed out (`silent`)",
         ),
         counter(
             "gcache_pipeline_sent_bytes_total",
             &[ZONE],
-            "bytes of calls, roughly, by whether the node is in the frontend's zone",
+            "Approximate bytes of calls sent to nodes, by whether the node is in the frontend's zone",
         ),
         counter(
             "gcache_pipeline_received_bytes_total",
             &[ZONE],
-            "bytes of answers, roughly; what crosses zones is paid for",
+            "Approximate bytes of responses received from nodes, by whether the node is in the frontend's zone. \
+             Cross-zone traffic is billed",
         ),
     ],
 };

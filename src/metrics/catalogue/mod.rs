@@ -109,7 +109,7 @@ pub const METHODS: [&str; 17] = [
 ];
 
 /// The label of what there is for each cache group.
-const GROUP: Label = any("group", "the name of a cache group");
+const GROUP: Label = any("group", "cache group name");
 
 /// The label of what crosses zones, or does not.
 const ZONE: Label = these("zone", &["same", "other"]);
@@ -276,7 +276,10 @@ mod tests {
     #[test]
     fn the_help_is_a_sentence() {
         let metric = find("gcache_pipeline_reachable_peers").unwrap();
-        assert_eq!(metric.help(), "1 while the peer answers pings, else 0.");
+        assert_eq!(
+            metric.help(),
+            "1 if the peer node responds to pings, otherwise 0."
+        );
         assert_eq!(metric.unit(), "peers");
     }
 }

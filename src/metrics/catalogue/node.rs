@@ -11,7 +11,7 @@ const METHOD: Label = these("method", &METHODS);
 
 pub(super) const PART: Part = Part {
     title: "Node",
-    about: "A call is what a frontend or a gRPC client asks of a node for one key.",
+    about: "A call is a request for one key, from a frontend or a gRPC client.",
     metrics: &[
         counter(
             "gcache_node_calls_total",
@@ -34,7 +34,9 @@ pub(super) const PART: Part = Part {
                     ],
                 ),
             ],
-            "calls; each counts once. `miss` began a load, `collapsed` joined one",
+            "Single-key calls handled by the node, each counted once. `miss` started a load and `collapsed` joined \
+             one; `negative-hit` is a cached missing key and `error-hit` a cached load failure; `deleted` and \
+             `expired` are invalidation requests; `refused` reached a limit or had an invalid key",
         ),
         counter(
             "gcache_node_refused_calls_total",
@@ -52,72 +54,74 @@ pub(super) const PART: Part = Part {
                     ],
                 ),
             ],
-            "calls that a bound kept from waiting, by the setting that bounds; `max_unsent`: the frontend reads nothing",
+            "Calls rejected by node load shedding, by the setting whose limit was reached. `max_unsent` means that \
+             the frontend stopped reading responses",
         ),
         latency(
             "gcache_node_batch_seconds",
             &[],
-            "what the calls of one message took that needed no load",
+            "Time to process the calls of one pipeline message, excluding origin loads",
         ),
         gauge(
             "gcache_node_unsent_bytes",
             &[],
-            "answers that wait for frontends to read them, which `node.max_unsent` bounds",
+            "Bytes of responses that frontends have not yet read, limited by `node.max_unsent`",
         ),
         batch(
             "gcache_node_sent_batch_calls",
             &[],
-            "answers in one message to a frontend",
+            "Responses per message sent to a frontend",
         ),
         latency(
             "gcache_node_flight_seconds",
             &[LOAD_KIND],
-            "from the first miss of a key to its value: queue, connection and statement",
+            "Time from the start of a key's load to its result, including queueing, connection wait and statement \
+             execution",
         ),
         batch(
             "gcache_node_flight_waiters",
             &[],
-            "callers that waited for one key when its load ended",
+            "Requests waiting for a key when its load finished (singleflight fan-in)",
         ),
         latency(
             "gcache_node_waiter_seconds",
             &[],
-            "how long callers waited that joined a load",
+            "Wait time of requests that joined a load already in progress",
         ),
         gauge(
             "gcache_node_owned_partitions",
             &[],
-            "partitions that the node owns, of 4096",
+            "Partitions that the node owns, out of 4096",
         ),
         gauge(
             "gcache_node_standby_partitions",
             &[],
-            "partitions that the node is the standby of",
+            "Partitions for which the node is the standby",
         ),
         gauge(
             "gcache_node_moving_partitions",
             &[these("direction", &["in", "out"])],
-            "partitions that are moving to the node or from it",
+            "Partitions currently moving to (`in`) or from (`out`) the node",
         ),
         gauge(
             "gcache_node_weight_bytes",
             &[],
-            "the memory by which the node's share of the partitions is counted",
+            "Rebalancing weight of the node, in bytes of memory. It determines the node's share of partitions",
         ),
         counter(
             "gcache_node_lease_renewals_total",
             &[these("outcome", &["granted", "refused", "unanswered"])],
-            "renewals of the node's lease",
+            "Ownership lease renewal requests, by outcome",
         ),
         gauge(
             "gcache_node_lease_left_seconds",
             &[],
-            "time left of the node's lease; at 0 it may not act as an owner",
+            "Time remaining on the node's ownership lease. At 0, the node may not act as an owner",
         ),
         gauge(
             "gcache_node_isolated_info",
             &[],
-            "1 while the node holds no lease, else 0",
+            "1 if the node is isolated (holds no ownership lease), otherwise 0",
         ),
         gauge(
             "gcache_node_obstacle_info",
@@ -140,94 +144,104 @@ pub(super) const PART: Part = Part {
                     "refused",
                 ],
             )],
-            "1 for what keeps the node from being up in a cluster, else 0",
+            "1 for the reason that prevents the node from joining a cluster, otherwise 0. `not_founded`: no cluster \
+             is bootstrapped; `silent_seeds`: no seed responds; `no_route`: members cannot reach the node's Raft \
+             port; `too_old`: outdated executable; `other_name`, `other_cluster`, `other_settings`: mismatched \
+             cluster name, cluster ID or shared setting; `full`: member or database connection limit reached; \
+             `stale_copy`: the data directory is an outdated copy; `directory`: the data directory is unusable; \
+             `refused`: any other rejection",
         ),
         counter(
             "gcache_node_collected_directories_total",
             &[],
-            "directories of removed members that the node has deleted while it led",
+            "Data directories of removed members that this node deleted as leader",
         ),
         gauge(
             "gcache_node_task_protection_info",
             &[],
-            "1 while ECS is asked not to end the task for a deployment or to scale in, else 0",
+            "1 while the node requests ECS task protection against deployments and scale-in, otherwise 0",
         ),
         counter(
             "gcache_node_task_protection_requests_total",
             &[these("outcome", &["done", "failed"])],
-            "requests to ECS to protect the task, or to do so no longer",
+            "Requests to enable or disable ECS task protection",
         ),
         gauge(
             "gcache_node_ring_paused_info",
             &[],
-            "1 while an operator has paused the ring, as far as the node knows, else 0",
+            "1 if the node's topology shows that an operator has paused rebalancing, otherwise 0",
         ),
         gauge(
             "gcache_node_hot_calls_ratio",
             &[these("top", &["1", "10", "100"])],
-            "the share of the node's look-ups that its hottest keys have, over the last minutes; `gcache hotkeys` names them",
+            "Fraction of the node's lookups over the last few minutes that went to its `top` 1, 10 or 100 keys. \
+             `gcache hotkeys` lists the keys",
         ),
         counter(
             "gcache_node_recalled_keys_total",
             &[these("outcome", &["returned", "over"])],
-            "loans of values to frontends that a delete or another topology has ended: `over` are those whose frontend did not \
-             answer, so that their time had to pass",
+            "Near-cache leases revoked by an invalidation or a topology change: acknowledged by the frontend \
+             (`returned`), or timed out because it did not respond (`over`)",
         ),
         counter(
             "gcache_node_moves_total",
             &[these("outcome", &["over", "broken"])],
-            "partitions handed to other members, one for each transfer",
+            "Outgoing partition transfers that completed (`over`) or failed (`broken`). One transfer can carry many \
+             partitions",
         ),
         counter(
             "gcache_node_transfer_entries_total",
             &[DIRECTION],
-            "entries of partitions that move: sent, received and kept, or received in vain (taken back, older or ended)",
+            "Entries transferred in partition moves: `sent`, received and stored (`kept`), or received and discarded \
+             as invalidated, outdated or expired (`passed`)",
         ),
         counter(
             "gcache_node_transfer_sent_bytes_total",
             &[ZONE],
-            "bytes of keys and values sent of partitions that move, by whether they stay in the node's zone",
+            "Bytes of keys and values sent in partition moves, by whether the receiver is in the node's zone",
         ),
         counter(
             "gcache_node_copied_entries_total",
             &[DIRECTION],
-            "entries of which standbys keep copies: sent, received and kept, or received in vain",
+            "Entries replicated to standbys: `sent`, received and stored (`kept`), or received and discarded \
+             (`passed`)",
         ),
         counter(
             "gcache_node_copied_bytes_total",
             &[ZONE],
-            "bytes of keys and values sent to standbys that keep copies",
+            "Bytes of keys and values replicated to standbys, by whether the standby is in the node's zone",
         ),
         counter(
             "gcache_node_unheard_copies_events_total",
             &[],
-            "standbys that did not hear of what they had copies of, so that these were taken from them",
+            "Times that a standby failed to acknowledge replication, which invalidates its copies",
         ),
         counter(
             "gcache_node_peeked_keys_total",
             &[these("outcome", &["found", "missing", "late"])],
-            "misses for which the owner before was asked, by what it had",
+            "Misses looked up on the previous owner during a partition move: `found`, `missing`, or no response in \
+             time (`late`)",
         ),
         counter(
             "gcache_grpc_requests_total",
             &[METHOD, these("result", &["ok", "error"])],
-            "requests to the gRPC port, a stream as one",
+            "Requests to the gRPC port, by method and result. A stream counts as one request",
         ),
         metric(
             Kind::Coarse,
             "gcache_grpc_request_seconds",
             &[METHOD],
-            "how long they took until their answer began",
+            "Time from receiving a gRPC request to the start of its response",
         ),
         gauge(
             "gcache_grpc_open_streams",
             &[METHOD],
-            "answers on the gRPC port that have not ended",
+            "Unfinished response streams on the gRPC port",
         ),
         gauge(
             "gcache_grpc_connections",
             &[],
-            "open connections on the gRPC port, which `node.max_connections` bounds",
+            "Open connections on the gRPC port, limited by `node.max_connections`",
         ),
     ],
 };

@@ -9,7 +9,7 @@ const SERVER: Label = any("server", "host and port");
 
 pub(super) const PART: Part = Part {
     title: "Origin and discovery",
-    about: "A load asks for the keys of one group that wait together, by one statement where all is well.",
+    about: "A load fetches a batch of keys of one group, normally with one SQL statement.",
     metrics: &[
         counter(
             "gcache_origin_loaded_keys_total",
@@ -31,34 +31,40 @@ pub(super) const PART: Part = Part {
                     ],
                 ),
             ],
-            "keys asked of the origin",
+            "Keys requested from the origin, by outcome. `absent`: no such row; `bad-statement`: the origin rejected \
+             the group's statement; `bad-value`: unusable result; `bad-key`: invalid key for the group; `overloaded`: \
+             shed by the node; `internal`: abandoned because of a shutdown or bug",
         ),
         counter(
             "gcache_origin_oversize_keys_total",
             &[GROUP],
-            "loaded values that exceed the group's `max_value_bytes` and are served uncached",
+            "Loaded values that exceed the group's `max_value_bytes` and are served uncached",
         ),
         latency(
             "gcache_origin_load_seconds",
             &[LOAD_KIND, these("outcome", &["ok", "failed"])],
-            "one load",
+            "Duration of batched origin loads",
         ),
         metric(
             Kind::Coarse,
             "gcache_origin_group_load_seconds",
             &[GROUP],
-            "one load of the group, in coarse buckets",
+            "Duration of batched origin loads per group, in coarse buckets",
         ),
-        batch("gcache_origin_load_batch_keys", &[], "keys in one load"),
+        batch(
+            "gcache_origin_load_batch_keys",
+            &[],
+            "Keys per batched origin load",
+        ),
         latency(
             "gcache_origin_queue_seconds",
             &[LOAD_KIND],
-            "how long a key waited for a place among the loads of its group",
+            "Time that keys spent queued for one of their group's load slots",
         ),
         gauge(
             "gcache_origin_queued_keys",
             &[],
-            "misses that wait for such a place, which `node.miss_queue` bounds",
+            "Misses queued for a load slot, limited by `node.miss_queue`",
         ),
         counter(
             "gcache_origin_refused_keys_total",
@@ -74,7 +80,9 @@ pub(super) const PART: Part = Part {
                     ],
                 ),
             ],
-            "misses and refreshes that were not asked: the queue was full, they queued too long, or nobody waited any more",
+            "Misses and refreshes dropped before reaching the origin, because the queue was full (`miss_queue`, \
+             `refresh_queue`), they queued too long (`miss_queue_timeout`), or no request was still waiting \
+             (`deadline`)",
         ),
         counter(
             "gcache_origin_failed_calls_total",
@@ -85,57 +93,58 @@ pub(super) const PART: Part = Part {
                     &["timeout", "connection", "statement", "row", "other"],
                 ),
             ],
-            "loads in which something failed, by what did",
+            "Batched origin loads with at least one failure, by cause",
         ),
         counter(
             "gcache_origin_received_bytes_total",
             &[],
-            "bytes of the values that were loaded",
+            "Bytes of values loaded from the origin",
         ),
         gauge(
             "gcache_origin_unusable_groups",
             &[],
-            "groups that the origin cannot load, as of the last check",
+            "Groups that could not be loaded from the origin at the last check",
         ),
         counter(
             "gcache_origin_statements_total",
             &[],
-            "statements sent to PostgreSQL to load keys",
+            "Statements sent to PostgreSQL to load keys",
         ),
         latency(
             "gcache_origin_statement_seconds",
             &[],
-            "one of these statements, execution and rows",
+            "Duration of PostgreSQL load statements, including execution and reading the rows",
         ),
         latency(
             "gcache_origin_connection_wait_seconds",
             &[],
-            "how long a statement waited for its connection, logging in included",
+            "Time that statements waited for a database connection, including login",
         ),
         gauge(
             "gcache_origin_open_connections",
             &[SERVER],
-            "connections to PostgreSQL, those included that are idle, being opened or being closed",
+            "Connections to the PostgreSQL server, including idle, opening and closing ones",
         ),
         gauge(
             "gcache_origin_busy_connections",
             &[SERVER],
-            "connections on which a load runs or that are being opened for one",
+            "Connections to the PostgreSQL server that are running a load or being opened for one",
         ),
         gauge(
             "gcache_origin_max_connections",
             &[SERVER],
-            "the bound of these: the node's share, `origin.max_connections`, or what the server allows",
+            "Effective connection limit for the PostgreSQL server: the lowest of the node's share of \
+             `origin.connections`, `origin.max_connections` and what the server allows",
         ),
         counter(
             "gcache_origin_opened_connections_total",
             &[SERVER, these("outcome", &["ok", "failed"])],
-            "log-ins at PostgreSQL",
+            "Connection attempts to the PostgreSQL server, by outcome",
         ),
         counter(
             "gcache_origin_slow_statements_total",
             &[GROUP],
-            "statements that took longer than `origin.slow_statement`",
+            "Load statements that took longer than `origin.slow_statement`",
         ),
         counter(
             "gcache_origin_asked_keys_total",
@@ -143,37 +152,39 @@ pub(super) const PART: Part = Part {
                 "server",
                 &["primary", "replica", "fenced", "fallback"],
             )],
-            "keys by the server that was asked: the primary also for what a replica may not answer yet (`fenced`), or could not (`fallback`)",
+            "Keys read from the `primary` or a read `replica`. `fenced` and `fallback` also went to the primary, \
+             because no replica had replayed the WAL past the key's invalidation, or because a replica could not \
+             serve the read",
         ),
         gauge(
             "gcache_origin_readable_replicas",
             &[SERVER],
-            "1 if the replica is read, 0 if not: the log says why",
+            "1 if the read replica is used for loads, otherwise 0. The node logs the reason",
         ),
         gauge(
             "gcache_origin_replica_lag_seconds",
             &[SERVER],
-            "for how long the replica has missed something of the primary's log",
+            "Replication lag: how long the read replica has been behind the primary's WAL",
         ),
         gauge(
             "gcache_origin_fenced_keys",
             &[],
-            "keys that were deleted and are read only where that was replayed",
+            "Invalidated keys that may be read only from servers that have replayed the WAL past the invalidation",
         ),
         gauge(
             "gcache_origin_fence_wait_seconds",
             &[],
-            "for how long the primary has not said how far its log goes, which fences wait for",
+            "Time that invalidation fences have been waiting for the primary to report its WAL position (LSN)",
         ),
         gauge(
             "gcache_discovery_known_peers",
             &[],
-            "addresses at which nodes may be found, this process's own included",
+            "Node addresses known to discovery, including this process's own",
         ),
         counter(
             "gcache_discovery_requests_total",
             &[these("outcome", &["answered", "failed"])],
-            "questions for the names among the seeds, of DNS and of Cloud Map",
+            "Seed name resolutions through DNS and AWS Cloud Map, by outcome",
         ),
         counter(
             "gcache_discovery_cloud_map_calls_total",
@@ -191,7 +202,8 @@ pub(super) const PART: Part = Part {
                     ],
                 ),
             ],
-            "calls of AWS Cloud Map's API",
+            "AWS Cloud Map API calls to `DiscoverInstancesRevision` (`revision`) and `DiscoverInstances` \
+             (`instances`), by outcome",
         ),
     ],
 };

@@ -4,94 +4,97 @@ use super::{Kind, Part, any, counter, gauge, latency, metric, these};
 
 pub(super) const PART: Part = Part {
     title: "Process",
-    about: "Those of the cgroup, a task's or a container's, are there where the kernel has one, and a limit where there is one.",
+    about: "The cgroup metrics describe the container or ECS task, and are exported only if the kernel provides them.",
     metrics: &[
         gauge(
             "gcache_process_info",
             &[
                 these("role", &["node", "frontend"]),
-                any("zone", "the availability zone"),
-                any("version", "that of gcache"),
+                any("zone", "availability zone"),
+                any("version", "gcache version"),
                 these("capacity", &["on-demand", "spot"]),
                 these("tls", &["off", "migrate", "required"]),
             ],
-            "1; `capacity` is `process.capacity`, by which the cost is estimated, and `tls` the mode of connections between \
-             processes that is in force",
+            "Process metadata in labels; always 1. `capacity` is `process.capacity`, used for cost estimates, and \
+             `tls` is the effective `tls.mode`",
         ),
         counter(
             "gcache_process_lost_lines_total",
             &[],
-            "lines of the log that could not be written",
+            "Log lines that could not be written",
         ),
         counter(
             "gcache_process_spans_total",
             &[these("outcome", &["sent", "lost"])],
-            "spans of traced requests, by whether the collector has them",
+            "Trace spans delivered to the collector (`sent`) or dropped (`lost`)",
         ),
         gauge(
             "gcache_admin_connections",
             &[],
-            "open connections on the admin port",
+            "Open connections on the admin port",
         ),
         latency(
             "gcache_process_late_wake_seconds",
             &[],
-            "how late a timer fired that is set every 100 ms: above some milliseconds the process starves",
+            "Scheduling delay of a timer that fires every 100 ms. More than a few milliseconds indicates CPU \
+             starvation",
         ),
         metric(
             Kind::Seconds,
             "process_cpu_seconds_total",
             &[],
-            "processor time, of the user and of the kernel",
+            "Total user and system CPU time",
         ),
         gauge(
             "process_resident_memory_bytes",
             &[],
-            "memory that is resident",
+            "Resident memory size (RSS)",
         ),
         gauge(
             "gcache_process_heap_bytes",
             &[these("kind", &["used", "wasted"])],
-            "what the allocator has given out, and what is free between that",
+            "Heap memory that is allocated (`used`) or lost to fragmentation (`wasted`)",
         ),
-        gauge("process_open_fds", &[], "open file descriptors"),
-        gauge("process_max_fds", &[], "the bound of them"),
+        gauge("process_open_fds", &[], "Open file descriptors"),
+        gauge("process_max_fds", &[], "Open file descriptor limit"),
         gauge(
             "process_start_time_seconds",
             &[],
-            "when the process started, in seconds since 1970",
+            "Start time of the process, in seconds since the Unix epoch",
         ),
         gauge(
             "gcache_process_cgroup_memory_bytes",
             &[these("kind", &["anon", "file", "kernel"])],
-            "memory of the cgroup; `file` is given back under pressure",
+            "Memory used by the process's cgroup. `file` is page cache, which the kernel reclaims under memory \
+             pressure",
         ),
         gauge(
             "gcache_process_memory_limit_bytes",
             &[],
-            "the memory at which the kernel kills: the cgroup's limit, or all of the machine's",
+            "Memory limit at which OOM kills occur: the cgroup limit, or the machine's total memory",
         ),
         gauge(
             "gcache_process_cpu_limit_cores",
             &[],
-            "cores that the process may use: the cgroup's quota, or all of the machine's",
+            "CPU cores available to the process: the cgroup quota, or all cores of the machine",
         ),
         metric(
             Kind::Seconds,
             "gcache_process_throttled_seconds_total",
             &[],
-            "time for which its quota held the cgroup still",
+            "Time that the cgroup was throttled by its CPU quota",
         ),
         metric(
             Kind::Seconds,
             "gcache_process_pressure_seconds_total",
             &[these("resource", &["cpu", "memory", "io"])],
-            "time for which some task of the cgroup waited for the resource; of the machine, with cgroups of version 1",
+            "Pressure stall time (PSI): time that at least one task of the cgroup waited for the resource. With \
+             cgroup v1, it covers the whole machine",
         ),
         counter(
             "gcache_process_oom_kills_total",
             &[],
-            "processes of the cgroup that the kernel has killed for want of memory",
+            "OOM kills in the process's cgroup",
         ),
     ],
 };

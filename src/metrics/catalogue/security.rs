@@ -6,12 +6,13 @@ const PORT: Label = these("port", &["raft", "grpc"]);
 
 pub(super) const PART: Part = Part {
     title: "Security",
-    about: "They are there where `tls.mode` is not off.",
+    about: "These metrics are exported only when mTLS is enabled (see `tls.mode`).",
     metrics: &[
         counter(
             "gcache_tls_accepted_connections_total",
             &[PORT, these("encryption", &["none", "tls"])],
-            "connections from other processes; those without encryption are accepted where `tls.mode` is `migrate`",
+            "Connections accepted from other gcache processes. Plaintext connections (`none`) are accepted when \
+             `tls.mode` is `migrate`",
         ),
         counter(
             "gcache_tls_refused_connections_total",
@@ -32,23 +33,25 @@ pub(super) const PART: Part = Part {
                     ],
                 ),
             ],
-            "connections that were refused, by why the other end was not believed. `failed` is a handshake that broke off, \
-             also because the other end did not believe this process",
+            "Connections rejected by mTLS authentication, by reason. `nameless`: the certificate has no gcache \
+             identity; `unknown_authority`: no trusted CA issued it for its role; `failed`: the handshake was \
+             aborted, possibly because the peer rejected this process's certificate",
         ),
         gauge(
             "gcache_tls_certificate_valid_seconds",
             &[],
-            "for how long the process's own certificate is still valid",
+            "Time until the process's mTLS certificate expires",
         ),
         gauge(
             "gcache_tls_certificate_left_ratio",
             &[],
-            "the same as a part of its whole life: one that the process makes itself is renewed after a third of it",
+            "Remaining fraction of the mTLS certificate's lifetime. A certificate issued from a bundle is renewed \
+             when two thirds remain",
         ),
         counter(
             "gcache_tls_failed_renewals_total",
             &[],
-            "attempts to renew the certificate, or to read it again, that failed",
+            "Failed attempts to renew or reload the mTLS certificate",
         ),
     ],
 };
