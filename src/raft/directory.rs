@@ -28,20 +28,24 @@ pub(super) const DRAFT_PREFIX: &str = ".recovery~";
 pub enum DirectoryError {
     /// The name cannot be a directory's.
     #[error(
-        "{name:?} cannot name a node: 1 to {MAX_NAME_BYTES} letters, digits, `.`, `-` and `_` of ASCII can, the first no `.`"
+        "{name:?} is not a valid node name: use 1 to {MAX_NAME_BYTES} ASCII letters, digits, `.`, `-` or `_`, not \
+         starting with `.`"
     )]
     Name {
         /// What was given.
         name: String,
     },
     /// Too many logs were set aside already.
-    #[error("{MAX_SET_ASIDE} directories like {} are set aside already: look at them, then delete them", .path.display())]
+    #[error(
+        "{MAX_SET_ASIDE} quarantined directories already exist for {}: inspect them, then delete them",
+        .path.display()
+    )]
     TooMany {
         /// The directory that is to be set aside.
         path: PathBuf,
     },
     /// The file system refuses.
-    #[error("cannot {action} {}: {error}", .path.display())]
+    #[error("failed to {action} {}: {error}", .path.display())]
     Failed {
         /// What was tried.
         action: &'static str,
@@ -171,7 +175,7 @@ impl Directory {
         let path = self.path();
         std::fs::rename(draft.path(), &path)
             .and_then(|()| sync(&self.nodes))
-            .map_err(failed("put a recovered log at", &path))
+            .map_err(failed("move the recovered Raft log to", &path))
     }
 
     /// Renames it to `NAME~N`, the first that is free, and writes the reason into it. The log
@@ -187,13 +191,13 @@ impl Directory {
             .ok_or_else(|| DirectoryError::TooMany { path: path.clone() })?;
         std::fs::rename(&path, &aside)
             .and_then(|()| sync(&self.nodes))
-            .map_err(failed("set aside", &path))?;
+            .map_err(failed("quarantine", &path))?;
         // The rename is what counts; the note is for people who find the directory. It stands there
         // when the log says so.
         if let Err(error) = note(&aside, reason) {
-            tracing::warn!(aside = %aside.display(), %error, "cannot note why a log was set aside");
+            tracing::warn!(aside = %aside.display(), %error, "failed to record why a raft log was quarantined");
         }
-        tracing::error!(path = %path.display(), aside = %aside.display(), reason, "set a log aside");
+        tracing::error!(path = %path.display(), aside = %aside.display(), reason, "quarantined a raft log");
         Ok(aside)
     }
 }

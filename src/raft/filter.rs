@@ -19,7 +19,7 @@ pub const MAX_MESSAGE_BYTES: usize = 16 << 20;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, thiserror::Error)]
 pub enum MessageRefusal {
     /// It belongs to another cluster.
-    #[error("the message is of another cluster")]
+    #[error("the message belongs to another cluster")]
     Cluster,
     /// It is for another node: an address is now somebody else's.
     #[error("the message is for another node")]
@@ -28,7 +28,7 @@ pub enum MessageRefusal {
     #[error("the sender was removed from the cluster")]
     Tombstoned,
     /// Its sender has started again since, or a copy of its directory has.
-    #[error("the sender has started again since")]
+    #[error("the message is from an earlier incarnation of the sender")]
     Incarnation,
     /// It is larger than [`MAX_MESSAGE_BYTES`].
     #[error("the message is too large")]
@@ -37,7 +37,7 @@ pub enum MessageRefusal {
     #[error("the message is malformed")]
     Malformed,
     /// No node sends this to another.
-    #[error("the message is of a kind that nodes do not send")]
+    #[error("the message type is not valid between nodes")]
     Kind,
 }
 

@@ -35,7 +35,7 @@ pub struct Root {
 #[derive(Debug, thiserror::Error)]
 pub enum RootError {
     /// The file system refuses.
-    #[error("cannot {action} {}: {error}", .path.display())]
+    #[error("failed to {action} {}: {error}", .path.display())]
     Failed {
         /// What was tried.
         action: &'static str,
@@ -45,7 +45,10 @@ pub enum RootError {
         error: io::Error,
     },
     /// A file holds something else.
-    #[error("{} holds no id: it is not a data directory of gcache, or it is damaged", .path.display())]
+    #[error(
+        "{} does not contain a valid id: the directory is not a gcache data directory, or it is corrupt",
+        .path.display()
+    )]
     Foreign {
         /// The file.
         path: PathBuf,

@@ -17,10 +17,10 @@ impl Drain for OurLog {
     fn log(&self, record: &Record<'_>, _: &OwnedKVList) -> Result<(), Never> {
         let message = record.msg();
         match record.level() {
-            Level::Critical | Level::Error => tracing::error!(%message, "raft failed"),
-            Level::Warning => tracing::info!(%message, "raft warned"),
-            Level::Info => tracing::debug!(%message, "raft reported"),
-            Level::Debug | Level::Trace => tracing::trace!(%message, "raft reported"),
+            Level::Critical | Level::Error => tracing::error!(%message, "raft library error"),
+            Level::Warning => tracing::info!(%message, "raft library warning"),
+            Level::Info => tracing::debug!(%message, "raft library message"),
+            Level::Debug | Level::Trace => tracing::trace!(%message, "raft library message"),
         }
         Ok(())
     }

@@ -52,7 +52,7 @@ const MANIFEST_BYTES: usize = 1 << 20;
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RocksError {
     /// Another process has it open.
-    #[error("another process has {} open, and had after {waited:?} of waiting: {reason}", .path.display())]
+    #[error("{} is still locked by another process after {waited:?}: {reason}", .path.display())]
     Held {
         /// The directory.
         path: PathBuf,
@@ -71,8 +71,8 @@ pub enum RocksError {
     },
     /// It has a column that this executable does not know: a later version made it, or it is no log of gcache.
     #[error(
-        "{} has a column family that this executable does not know: a later version of gcache made it, or it is \
-         no log of gcache. Nothing is changed: start the later version again ({reason})", .path.display()
+        "{} has a column family unknown to this executable: it was created by a newer version of gcache, or it is \
+         not a gcache Raft log. Nothing was changed: start the newer version again ({reason})", .path.display()
     )]
     Unknown {
         /// The directory.
@@ -81,13 +81,13 @@ pub enum RocksError {
         reason: String,
     },
     /// The process was asked to stop before it had the disk.
-    #[error("asked to stop while waiting for {}", .path.display())]
+    #[error("shutdown requested while waiting for the lock on {}", .path.display())]
     Stopped {
         /// The directory.
         path: PathBuf,
     },
     /// Anything else: permissions, space, the file system.
-    #[error("cannot open {}: {reason}", .path.display())]
+    #[error("failed to open {}: {reason}", .path.display())]
     Failed {
         /// The directory.
         path: PathBuf,
@@ -175,7 +175,7 @@ impl RocksDisk {
                 });
             }
             if wait == LOCK_FIRST_WAIT {
-                tracing::warn!(path = %path.display(), reason, "another process has the log open");
+                tracing::warn!(path = %path.display(), reason, "raft log is locked by another process");
             }
             tokio::select! {
                 biased;
@@ -347,10 +347,10 @@ fn column_options() -> Options {
 fn log(level: LogLevel, message: &str) {
     let message = message.trim_end();
     match level {
-        LogLevel::Warn => tracing::warn!(message, "rocksdb warned"),
-        LogLevel::Error | LogLevel::Fatal => tracing::error!(message, "rocksdb failed"),
+        LogLevel::Warn => tracing::warn!(message, "rocksdb warning"),
+        LogLevel::Error | LogLevel::Fatal => tracing::error!(message, "rocksdb error"),
         // Its options, a thousand lines of them at each start, come whatever the level is.
-        _ => tracing::trace!(message, "rocksdb reported"),
+        _ => tracing::trace!(message, "rocksdb message"),
     }
 }
 

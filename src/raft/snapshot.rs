@@ -13,10 +13,10 @@ const HASH_BYTES: usize = 8;
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum BadSnapshot {
     /// No executable writes such bytes, or they are damaged.
-    #[error("the snapshot cannot be used: {0}")]
+    #[error("unusable Raft snapshot: {0}")]
     Malformed(String),
     /// A later executable wrote it.
-    #[error("the snapshot cannot be used: {}", DecodeError::UnknownVersion { found: *found, known: *known })]
+    #[error("unusable Raft snapshot: {}", DecodeError::UnknownVersion { found: *found, known: *known })]
     Newer {
         /// The version of its state.
         found: u32,
@@ -64,17 +64,19 @@ pub(super) fn of(state: &State, index: u64, term: u64) -> Snapshot {
 pub(super) fn read(meta: &SnapshotMetadata, data: &[u8]) -> Result<State, BadSnapshot> {
     let bad = |reason: &str| BadSnapshot::Malformed(reason.to_owned());
     if meta.index == 0 || meta.term == 0 {
-        return Err(bad("it has no index"));
+        return Err(bad("missing index or term"));
     }
     let Some((hash, encoded)) = data.split_first_chunk::<HASH_BYTES>() else {
-        return Err(bad("it is empty"));
+        return Err(bad("missing data"));
     };
     if xxhash_rust::xxh3::xxh3_64(encoded) != u64::from_le_bytes(*hash) {
-        return Err(bad("its hash is another"));
+        return Err(bad("hash mismatch"));
     }
     let state = State::decode(encoded)?;
     if quorum(meta.get_conf_state()) != *state.quorum() {
-        return Err(bad("its quorum is another than its state's"));
+        return Err(bad(
+            "the voters and learners in its metadata do not match its state",
+        ));
     }
     Ok(state)
 }

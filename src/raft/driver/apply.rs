@@ -29,7 +29,10 @@ impl<D: Disk> Driver<D> {
         let mut outcomes = Vec::new();
         for entry in &entries {
             if entry.index != self.applied + 1 {
-                let reason = format!("entry {} came after {}", entry.index, self.applied);
+                let reason = format!(
+                    "entry {} is out of order after entry {}",
+                    entry.index, self.applied
+                );
                 return Err(Fatal::Raft(reason));
             }
             let result = self.apply_one(entry)?;
@@ -91,7 +94,7 @@ impl<D: Disk> Driver<D> {
                 Ok(Some(self.apply_quorum(&change)))
             }
             EntryType::EntryConfChange => {
-                Err(unreadable("a change of the quorum in the old form".into()))
+                Err(unreadable("unsupported legacy configuration change".into()))
             }
         }
     }
@@ -147,7 +150,7 @@ impl<D: Disk> Driver<D> {
                 result,
             },
             // `raft` puts an empty entry in the place of a change of the quorum that came too early.
-            None => Outcome::Refused("another change of the quorum was under way"),
+            None => Outcome::Refused("another voter change was in progress"),
         };
         Some((request, outcome))
     }

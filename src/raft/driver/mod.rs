@@ -47,11 +47,11 @@ pub use self::settings::{
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Fatal {
     /// The disk failed: what it holds is unknown.
-    #[error("the disk failed: {0}")]
+    #[error("disk failure: {0}")]
     Disk(#[from] DiskError),
     /// An entry that this executable cannot read was committed. Skipping it would make this node's
     /// state another than the others'.
-    #[error("entry {index} cannot be applied: {error}")]
+    #[error("failed to apply Raft entry {index}: {error}")]
     Entry {
         /// Its index.
         index: u64,
@@ -160,7 +160,7 @@ impl<D: Disk> Driver<D> {
             self.report_role(effects);
         }
         for request in self.requests.expired_reads(self.ticks) {
-            let outcome = Outcome::Refused("no quorum answered in time");
+            let outcome = Outcome::Refused("no quorum responded in time");
             effects(Effect::Resolved(request, outcome));
         }
     }
@@ -189,7 +189,7 @@ impl<D: Disk> Driver<D> {
         }
         if self.has_lost_its_log(&message) {
             let reason = format!(
-                "{from} says that this node has acknowledged entry {}, and its log ends at {}",
+                "member {from} reports that this node acknowledged entry {}, but the local Raft log ends at {}",
                 message.commit,
                 self.last_index()
             );
@@ -219,7 +219,7 @@ impl<D: Disk> Driver<D> {
             if to == self.ident.node {
                 Outcome::Done
             } else if !self.state.quorum().voters.contains(&to) {
-                Outcome::Refused("leadership goes to a voter only")
+                Outcome::Refused("leadership can only be transferred to a voter")
             } else {
                 self.raw.transfer_leader(to.0);
                 Outcome::Done

@@ -13,7 +13,7 @@ use crate::topology::commands::Command;
 use crate::topology::model::quorum::{QuorumChange, QuorumRole};
 
 /// Why `raft` drops a proposal.
-const DROPPED: &str = "leadership is being handed over, or too much waits to be committed";
+const DROPPED: &str = "a leadership transfer is in progress, or too many entries are uncommitted";
 
 impl<D: Disk> Driver<D> {
     pub(super) fn propose(&mut self, request: RequestId, command: Bytes, effects: Sink<'_>) {
@@ -30,13 +30,13 @@ impl<D: Disk> Driver<D> {
     ) -> Result<(), Outcome> {
         self.must_lead()?;
         let decoded = Command::decode(&command).map_err(|error| {
-            tracing::warn!(%error, "command not proposed");
-            Outcome::Refused("the command cannot be read")
+            tracing::warn!(%error, "failed to decode a proposed command");
+            Outcome::Refused("failed to decode the command")
         })?;
         let is_unused = self.state.may_use(&decoded).is_err();
         if is_unused && !self.makes(Mistake::UnknownCommandApplied) {
             return Err(Outcome::Refused(
-                "not every member knows this command yet, or its version is not in use",
+                "not every member supports this command yet, or its version is not finalized",
             ));
         }
         self.raw
@@ -52,7 +52,7 @@ impl<D: Disk> Driver<D> {
             return Err(Outcome::NotLeader(self.leader()));
         }
         if self.requests.is_full() {
-            return Err(Outcome::Refused("too many proposals wait already"));
+            return Err(Outcome::Refused("too many pending proposals"));
         }
         Ok(())
     }
@@ -94,9 +94,7 @@ impl<D: Disk> Driver<D> {
         if self.makes(Mistake::ConfChangeWhilePending) {
             self.raw.raft.pending_conf_index = 0;
         } else if self.raw.raft.has_pending_conf() {
-            return Err(Outcome::Refused(
-                "another change of the quorum is under way",
-            ));
+            return Err(Outcome::Refused("another voter change is in progress"));
         }
         self.check_quorum_change(change).map_err(Outcome::Refused)?;
         self.raw
@@ -110,13 +108,13 @@ impl<D: Disk> Driver<D> {
         let quorum = self.state.quorum();
         if change.changes.is_empty() != quorum.is_joint() {
             return Err(if quorum.is_joint() {
-                "the joint configuration must be left first"
+                "the cluster must leave the joint configuration first"
             } else {
-                "the change is empty"
+                "the voter change is empty"
             });
         }
         if self.state.may_change_quorum(change).is_err() {
-            return Err("the change names who is no member, or leaves nobody to vote");
+            return Err("the voter change names a node that is not a member, or leaves no voters");
         }
         if self.makes(Mistake::LeaderRemovesItself) {
             return Ok(());
@@ -125,12 +123,12 @@ impl<D: Disk> Driver<D> {
             *node == self.ident.node && *role != QuorumRole::Voter
         };
         if change.changes.iter().any(is_own) {
-            return Err("a leader does not remove itself: transfer the leadership first");
+            return Err("the leader cannot remove itself: transfer leadership first");
         }
         let voters = quorum.voters_after(change);
         let heard = voters.iter().filter(|voter| self.is_heard(**voter)).count();
         if heard * 2 <= voters.len() {
-            return Err("too many of the voters that would remain are silent");
+            return Err("too many of the remaining voters are unresponsive");
         }
         Ok(())
     }
@@ -169,11 +167,11 @@ impl<D: Disk> Driver<D> {
             Outcome::NotLeader(self.leader())
         } else if !self.raw.raft.commit_to_current_term() {
             // `raft` would drop the question without a word.
-            Outcome::Refused("the leader has not committed in its term yet")
+            Outcome::Refused("the leader has not committed an entry in its term yet")
         } else if self.requests.ask(request) {
             return;
         } else {
-            Outcome::Refused("too many reads wait already")
+            Outcome::Refused("too many pending reads")
         };
         effects(Effect::Resolved(request, outcome));
     }

@@ -20,13 +20,13 @@ use super::shape::{self, Position, Shape};
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum OpenError {
     /// The disk failed.
-    #[error("the disk failed: {0}")]
+    #[error("disk failure: {0}")]
     Disk(#[from] DiskError),
     /// What is there is not what was written, or contradicts itself. Never to be repaired.
-    #[error("the log is corrupt: {0}")]
+    #[error("the Raft log is corrupt: {0}")]
     Corrupt(String),
     /// Written by another version of gcache.
-    #[error("the log has format {found}, this version of gcache knows {known}")]
+    #[error("the Raft log has format {found}, but this version of gcache supports format {known}")]
     Format {
         /// What the log says.
         found: u32,
@@ -35,8 +35,8 @@ pub enum OpenError {
     },
     /// The state in it was written by a later version of gcache. The log is sound, and of use to that version.
     #[error(
-        "a later version of gcache wrote the log: version {found} is in use there, this executable knows \
-         versions up to {known}. Nothing is changed: start the later version again"
+        "the Raft log was written by a newer version of gcache: version {found} is in use there, but this \
+         executable supports versions up to {known}. Nothing was changed: start the newer version again"
     )]
     Newer {
         /// The version of the state.
@@ -45,13 +45,13 @@ pub enum OpenError {
         known: u32,
     },
     /// Nothing was founded or joined here.
-    #[error("there is no log here")]
+    #[error("no Raft log exists")]
     Empty,
     /// A log cannot begin where one is.
-    #[error("there is a log here already")]
+    #[error("a Raft log already exists")]
     Occupied,
     /// A cluster cannot begin from this snapshot.
-    #[error("no cluster can be founded: {0}")]
+    #[error("failed to bootstrap a cluster: {0}")]
     Unfit(String),
 }
 
@@ -116,7 +116,7 @@ pub(super) fn load(disk: &impl Disk) -> Result<Loaded, OpenError> {
         entries: log.iter().map(entry).collect::<Result<_, _>>()?,
     };
     if let Some(key) = meta.0.keys().next() {
-        return Err(corrupt(format!("nobody knows the row {}", shown(key))));
+        return Err(corrupt(format!("unknown row {}", shown(key))));
     }
     loaded.check().map_err(OpenError::Corrupt)?;
     Ok(loaded)
@@ -144,7 +144,7 @@ impl Loaded {
         let there = there.unwrap_or(self.truncated);
         if there != snapshot {
             return Err(format!(
-                "the snapshot is at {snapshot}, the log has {there} there"
+                "the snapshot is at {snapshot}, but the log has {there} at that position"
             ));
         }
         Ok(())
@@ -161,7 +161,7 @@ impl Meta {
         read: impl FnOnce(&[u8]) -> Result<T, BadRow>,
     ) -> Result<T, OpenError> {
         self.take_if_any(key, read)?
-            .ok_or_else(|| corrupt(format!("the row {} is missing", shown(key))))
+            .ok_or_else(|| corrupt(format!("row {} is missing", shown(key))))
     }
 
     fn take_if_any<T>(
@@ -175,7 +175,7 @@ impl Meta {
         match read(&value) {
             Ok(read) => Ok(Some(read)),
             Err(bad) => Err(corrupt(format!(
-                "the row {} has {}",
+                "row {} has {}",
                 shown(key),
                 bad.describe()
             ))),
@@ -189,7 +189,7 @@ fn entry(row: &Row) -> Result<Entry, OpenError> {
             Ok(bytes) => u64::from_be_bytes(bytes).to_string(),
             Err(_) => shown(&row.0),
         };
-        corrupt(format!("the entry {place} has {}", bad.describe()))
+        corrupt(format!("entry {place} has {}", bad.describe()))
     })
 }
 

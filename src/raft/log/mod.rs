@@ -72,7 +72,7 @@ impl<D: Disk> Log<D> {
         shape::check_snapshot(snapshot).map_err(OpenError::Unfit)?;
         let at = Position::of(snapshot);
         if at.term == 0 {
-            return Err(OpenError::Unfit("the snapshot is of term 0".to_owned()));
+            return Err(OpenError::Unfit("the snapshot has term 0".to_owned()));
         }
         let hard = HardState {
             term: at.term,
@@ -113,7 +113,8 @@ impl<D: Disk> Log<D> {
     /// The disk failed, or there were too many starts.
     pub fn count_start(&mut self) -> Result<(), OpenError> {
         let starts = self.ident.incarnation.0.checked_add(1);
-        let starts = starts.ok_or_else(|| OpenError::Corrupt("no more starts".to_owned()))?;
+        let starts = starts
+            .ok_or_else(|| OpenError::Corrupt("the incarnation counter overflowed".to_owned()))?;
         self.ident.incarnation = Incarnation(starts);
         let mut batch = Batch::new();
         rows::put_ident(&mut batch, &self.ident);

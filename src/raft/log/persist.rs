@@ -131,7 +131,7 @@ impl<D: Disk> Log<D> {
         let at = Position::of(snapshot);
         if at.index < self.hard.commit {
             return Err(refuse(format!(
-                "the snapshot at {} is older than what is committed, {}",
+                "the snapshot at index {} is older than commit index {}",
                 at.index, self.hard.commit
             )));
         }
@@ -158,7 +158,7 @@ impl<D: Disk> Log<D> {
         let first = entries[0].index;
         if first <= after.hard.commit {
             return Err(refuse(format!(
-                "entry {first} is written again, entries up to {} are committed",
+                "entry {first} cannot be overwritten: entries up to {} are committed",
                 after.hard.commit
             )));
         }
@@ -169,7 +169,7 @@ impl<D: Disk> Log<D> {
         };
         let before = before.ok_or_else(|| {
             refuse(format!(
-                "entry {first} would leave a hole after {}",
+                "entry {first} would leave a gap after entry {}",
                 after.last.index
             ))
         })?;
@@ -206,5 +206,5 @@ fn delete_entries(batch: &mut Batch, after: u64, last: u64) {
 }
 
 fn refuse(reason: impl std::fmt::Display) -> DiskError {
-    DiskError::new(format_args!("refused: {reason}"))
+    DiskError::new(format_args!("Raft log write rejected: {reason}"))
 }

@@ -40,8 +40,8 @@ impl BadRow {
     /// Describes what is wrong, for an operator to read.
     pub(super) fn describe(self) -> &'static str {
         match self {
-            Self::Checksum => "a wrong checksum",
-            Self::Content => "no meaning",
+            Self::Checksum => "an invalid checksum",
+            Self::Content => "invalid content",
         }
     }
 }

@@ -67,7 +67,7 @@ impl Shape {
         } = self;
         if truncated.index > snapshot.index || truncated.term > snapshot.term {
             return Err(format!(
-                "entries up to {truncated} are dropped, the snapshot is at {snapshot}"
+                "the log is truncated up to {truncated}, beyond its snapshot at {snapshot}"
             ));
         }
         if snapshot.index > last.index || snapshot.term > last.term {
@@ -77,13 +77,13 @@ impl Shape {
         }
         if hard.commit < snapshot.index || hard.commit > last.index {
             return Err(format!(
-                "entries up to {} are committed, the snapshot is at {} and the log ends at {}",
+                "commit index {} is outside the range from the snapshot at {} to the last entry at {}",
                 hard.commit, snapshot.index, last.index
             ));
         }
         if hard.term < last.term {
             return Err(format!(
-                "the term is {}, before that of the last entry, {}",
+                "the current term {} is lower than the last entry's term {}",
                 hard.term, last.term
             ));
         }
@@ -94,11 +94,14 @@ impl Shape {
 /// Whether a node may go from `before` to `after`: back to no term, and to no other vote within one.
 pub(super) fn check_vote(before: &HardState, after: &HardState) -> Result<(), String> {
     if after.term < before.term {
-        return Err(format!("term {} follows {}", after.term, before.term));
+        return Err(format!(
+            "term {} is lower than the previous term {}",
+            after.term, before.term
+        ));
     }
     if after.term == before.term && before.vote != 0 && after.vote != before.vote {
         return Err(format!(
-            "a vote for {} follows one for {} in term {}",
+            "a vote for member {} conflicts with the earlier vote for member {} in term {}",
             after.vote, before.vote, before.term
         ));
     }
@@ -111,11 +114,14 @@ pub(super) fn check_run(before: Position, entries: &[Entry]) -> Result<(), Strin
     for entry in entries {
         let next = Position::of_entry(entry);
         if last.index.checked_add(1) != Some(next.index) {
-            return Err(format!("entry {} follows {}", next.index, last.index));
+            return Err(format!(
+                "entry {} is out of order after entry {}",
+                next.index, last.index
+            ));
         }
         if next.term < last.term {
             return Err(format!(
-                "entry {} is of term {}, the one before it of {}",
+                "entry {} has term {}, lower than the previous entry's term {}",
                 next.index, next.term, last.term
             ));
         }
@@ -128,10 +134,13 @@ pub(super) fn check_run(before: Position, entries: &[Entry]) -> Result<(), Strin
 pub(super) fn check_snapshot(snapshot: &Snapshot) -> Result<(), String> {
     let metadata = snapshot.get_metadata();
     if metadata.index == 0 || metadata.index > MAX_SNAPSHOT_INDEX {
-        return Err(format!("the snapshot is at index {}", metadata.index));
+        return Err(format!("the snapshot has invalid index {}", metadata.index));
     }
     if metadata.get_conf_state().voters.is_empty() {
-        return Err(format!("the snapshot at {} knows no voter", metadata.index));
+        return Err(format!(
+            "the snapshot at index {} has no voters",
+            metadata.index
+        ));
     }
     Ok(())
 }

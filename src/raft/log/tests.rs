@@ -219,10 +219,10 @@ fn any_flipped_bit_of_any_row_is_refused() {
                 let mut flipped = value.clone();
                 flipped[bit / 8] ^= 1 << (bit % 8);
                 let reason = why(&disk.with(column, &key, Some(flipped)));
-                assert!(reason.ends_with("has a wrong checksum"), "{reason}");
+                assert!(reason.ends_with("has an invalid checksum"), "{reason}");
             }
             let short = disk.with(column, &key, Some(Vec::new()));
-            assert!(why(&short).ends_with("has a wrong checksum"));
+            assert!(why(&short).ends_with("has an invalid checksum"));
         }
     }
 }
@@ -234,7 +234,7 @@ fn a_row_in_anothers_place_is_refused() {
     let moved = disk.with(Column::Log, &4_u64.to_be_bytes(), Some(third));
     assert_eq!(
         why(&moved),
-        "the log is corrupt: the entry 4 has a wrong checksum"
+        "the Raft log is corrupt: entry 4 has an invalid checksum"
     );
 }
 
@@ -243,15 +243,15 @@ fn a_missing_row_is_refused() {
     let (_, disk) = log();
     for (key, _) in disk.rows(Column::Meta).unwrap() {
         let reason = why(&disk.with(Column::Meta, &key, None));
-        assert!(reason.starts_with("the log is corrupt: "), "{reason}");
+        assert!(reason.starts_with("the Raft log is corrupt: "), "{reason}");
     }
     let hole = disk.with(Column::Log, &3_u64.to_be_bytes(), None);
-    assert_eq!(why(&hole), "the log is corrupt: entry 4 follows 2");
-    let unknown = disk.with(Column::Meta, b"novel", Some(Vec::new()));
     assert_eq!(
-        why(&unknown),
-        "the log is corrupt: nobody knows the row novel"
+        why(&hole),
+        "the Raft log is corrupt: entry 4 is out of order after entry 2"
     );
+    let unknown = disk.with(Column::Meta, b"novel", Some(Vec::new()));
+    assert_eq!(why(&unknown), "the Raft log is corrupt: unknown row novel");
 }
 
 #[test]
@@ -271,19 +271,19 @@ fn rows_that_contradict_each_other_are_refused() {
     let at = |index, term| Position { index, term };
     let cases: [(&str, HardState, Position, Snapshot); 7] = [
         (
-            "entries up to 6 are committed",
+            "commit index 6 is outside the range",
             hard(1, 0, 6),
             at(1, 1),
             snapshot(1, 1, &[1]),
         ),
         (
-            "entries up to 1 are committed",
+            "commit index 1 is outside the range",
             hard(1, 0, 1),
             at(1, 1),
             snapshot(3, 1, &[1]),
         ),
         (
-            "the term is 0",
+            "the current term 0 is lower",
             hard(0, 0, 4),
             at(1, 1),
             snapshot(1, 1, &[1]),
@@ -295,19 +295,19 @@ fn rows_that_contradict_each_other_are_refused() {
             snapshot(6, 1, &[1]),
         ),
         (
-            "the snapshot is at",
+            "beyond its snapshot at",
             hard(3, 0, 4),
             at(1, 1),
             snapshot(3, 0, &[1]),
         ),
         (
-            "entry 2 follows 2",
+            "entry 2 is out of order after entry 2",
             hard(1, 0, 4),
             at(2, 1),
             snapshot(3, 1, &[1]),
         ),
         (
-            "knows no voter",
+            "has no voters",
             hard(1, 0, 4),
             at(1, 1),
             snapshot(1, 1, &[]),
@@ -331,7 +331,7 @@ fn entries_of_falling_terms_are_refused() {
     let refused = log.persist(None, &falling, None, true).unwrap_err();
     assert_eq!(
         refused.0,
-        "refused: entry 7 is of term 0, the one before it of 1"
+        "Raft log write rejected: entry 7 has term 0, lower than the previous entry's term 1"
     );
 }
 
@@ -357,7 +357,10 @@ fn what_could_not_be_opened_again_is_refused_and_changes_nothing() {
     ];
     for (case, refused) in refused.into_iter().enumerate() {
         let reason = refused.unwrap_err().0;
-        assert!(reason.starts_with("refused: "), "case {case}: {reason}");
+        assert!(
+            reason.starts_with("Raft log write rejected: "),
+            "case {case}: {reason}"
+        );
     }
     let after = (log.shape().last, log.hard_state().clone(), log.writes());
     assert_eq!(after, before);

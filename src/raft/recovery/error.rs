@@ -17,7 +17,10 @@ use crate::topology::Refusal;
 #[derive(Debug, thiserror::Error)]
 pub enum RecoveryError {
     /// A node has its log open.
-    #[error("{node} runs, its log {} is in use: stop all nodes of this data directory first", .path.display())]
+    #[error(
+        "{node} is running and its Raft log {} is in use: stop all nodes that use this data directory first",
+        .path.display()
+    )]
     Running {
         /// The node's name.
         node: String,
@@ -25,14 +28,17 @@ pub enum RecoveryError {
         path: PathBuf,
     },
     /// There is no such directory, or no node ever wrote to it.
-    #[error("{} is no data directory: it has no folder nodes; give the --data-dir that the nodes have", .path.display())]
+    #[error(
+        "{} is not a data directory: it has no nodes subdirectory; specify the --data-dir that the nodes use",
+        .path.display()
+    )]
     NoDirectory {
         /// What was given.
         path: PathBuf,
     },
     /// No log can be read.
     #[error(
-        "no log here can be used ({reasons}): give --from with a file of `gcache cluster snapshot`"
+        "no usable Raft log found ({reasons}): specify --from with a file written by `gcache cluster snapshot`"
     )]
     NoLog {
         /// What each is unfit for.
@@ -40,19 +46,21 @@ pub enum RecoveryError {
     },
     /// Logs of several clusters, and nothing says which is meant.
     #[error(
-        "there are logs of the clusters {}, and no file CLUSTER says which is meant: move those of the others away",
+        "found Raft logs of several clusters ({}) and no CLUSTER file that selects one: move the other clusters' \
+         logs out of the data directory",
         list(.0)
     )]
     Several(Vec<ClusterId>),
     /// Nobody was named to found the cluster, and there is no log that could.
-    #[error("there is no log whose node would found the cluster: give --id with one of {}, or a new name", list(.known))]
+    #[error("no Raft log identifies a bootstrap node: specify --id with one of {}, or a new name", list(.known))]
     NoFounder {
         /// Members that could.
         known: Vec<Arc<str>>,
     },
     /// An earlier recovery is half done.
     #[error(
-        "a recovery with {founder} as the founder was begun and has to be finished first: give --id {founder} or none"
+        "an unfinished recovery with bootstrap node {founder} must be completed first: specify --id {founder} or \
+         omit --id"
     )]
     Begun {
         /// Its founder.
@@ -60,7 +68,7 @@ pub enum RecoveryError {
     },
     /// Nothing is lost.
     #[error(
-        "{}: just start the nodes. If they never can, give --force",
+        "{}: start the nodes instead. If they can never be started, use --force",
         intact(.voters)
     )]
     Intact {
@@ -69,15 +77,15 @@ pub enum RecoveryError {
     },
     /// A recovery was finished, and its founder has not started since.
     #[error(
-        "the cluster was recovered already, with {founder} as the founder: just start {founder}. If it never can, give \
-         --force"
+        "the cluster was already recovered with bootstrap node {founder}: start {founder} instead. If it can \
+         never be started, use --force"
     )]
     NotStarted {
         /// The founder.
         founder: String,
     },
     /// The founder cannot be a member.
-    #[error("the cluster cannot be recovered: {0}")]
+    #[error("failed to recover the cluster: {0}")]
     Refused(#[from] Refusal),
     /// The data directory cannot be used.
     #[error(transparent)]
@@ -89,10 +97,10 @@ pub enum RecoveryError {
     #[error(transparent)]
     Disk(#[from] RocksError),
     /// The founder's new log cannot be written.
-    #[error("the new log cannot be written: {0}")]
+    #[error("failed to write the new Raft log: {0}")]
     Log(#[from] OpenError),
     /// The file system refuses.
-    #[error("cannot read {}: {error}", .path.display())]
+    #[error("failed to read {}: {error}", .path.display())]
     Failed {
         /// What was tried to be read.
         path: PathBuf,
@@ -108,9 +116,9 @@ fn list<T: std::fmt::Display>(items: &[T]) -> String {
 
 fn intact(voters: &[Arc<str>]) -> String {
     match voters {
-        [voter] => format!("the log of the only voter, {voter}, is intact and in place"),
+        [voter] => format!("the Raft log of the only voter, {voter}, is intact and in place"),
         voters => format!(
-            "all {} logs of the voters {} are intact and in place",
+            "all {} Raft logs of the voters {} are intact and in place",
             voters.len(),
             list(voters)
         ),

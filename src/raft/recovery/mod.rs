@@ -245,12 +245,15 @@ impl Survey {
     /// Says why no log can be used.
     fn unfit(&self) -> String {
         let reasons = self.found.iter().map(|found| match &found.log {
-            Ok(_) => format!("{}: its node had heard nothing yet", found.directory),
+            Ok(_) => format!(
+                "{}: the node had not received any cluster state yet",
+                found.directory
+            ),
             Err(why) => format!("{}: {why}", found.directory),
         });
         let reasons: Vec<_> = reasons.collect();
         if reasons.is_empty() {
-            return "there is none".into();
+            return "no logs exist".into();
         }
         reasons.join("; ")
     }
@@ -289,13 +292,13 @@ fn read(directory: String, nodes: &Path) -> Result<Found, RecoveryError> {
     let path = nodes.join(&directory).join("log");
     let (log, is_waiting) = match path.join("CURRENT").exists() {
         // Opening would make one.
-        false => (Err("there is no log in it".into()), false),
+        false => (Err("the directory contains no Raft log".into()), false),
         true => match RocksDisk::open_now(&path) {
             Ok(disk) => (Orphan::read(disk).map_err(|error| error.to_string()), false),
             // It can begin a log only in a cluster that still has a leader; and not any more, once the latch
             // names another.
             Err(RocksError::Held { path, .. }) if RocksDisk::is_unwritten(&path) => {
-                (Err("its node waits to join".into()), true)
+                (Err("the node is waiting to join".into()), true)
             }
             Err(RocksError::Held { path, .. }) => {
                 let node = directory.trim_start_matches(DRAFT_PREFIX).to_owned();

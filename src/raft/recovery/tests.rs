@@ -235,7 +235,10 @@ fn a_log_in_use_refuses_the_whole() {
     let root = lost();
     let held = disk(&root, "n1");
     let refused = Survey::take(root.path(), true).unwrap_err();
-    assert!(refused.to_string().starts_with("n1 runs"), "{refused}");
+    assert!(
+        refused.to_string().starts_with("n1 is running"),
+        "{refused}"
+    );
     drop(held);
     survey(&root);
     let nowhere = root.path().join("nowhere");
@@ -278,7 +281,7 @@ fn where_every_voters_log_is_in_place_nothing_is_lost() {
     let root = lost();
     let refused = survey(&root).check_loss().unwrap_err().to_string();
     assert!(
-        refused.starts_with("the log of the only voter, n1, is intact"),
+        refused.starts_with("the Raft log of the only voter, n1, is intact"),
         "{refused}"
     );
     // A log that its node would set aside is not in place, and neither is one that was set aside.
@@ -322,7 +325,11 @@ fn a_damaged_log_is_reported() {
     std::fs::remove_dir_all(root.path().join("nodes/n2")).unwrap();
     std::fs::write(root.path().join("nodes/n1/log/CURRENT"), "nonsense").unwrap();
     let refused = survey(&root).plan(None, None).unwrap_err().to_string();
-    for words in ["n1: ", "n3: its node had heard nothing yet", "--from"] {
+    for words in [
+        "n1: ",
+        "n3: the node had not received any cluster state yet",
+        "--from",
+    ] {
         assert!(refused.contains(words), "{words} in {refused}");
     }
     // A file is enough, if the founder is named.
@@ -371,5 +378,8 @@ fn a_node_that_waits_to_join_is_in_nobodys_way_and_founds_nothing_itself() {
     let latched = Root::peek(root.path()).unwrap().unwrap();
     Driver::join(&mut waiting, latched, NodeId(5)).unwrap();
     let refused = Survey::take(root.path(), true).unwrap_err();
-    assert!(refused.to_string().starts_with("task-8 runs"), "{refused}");
+    assert!(
+        refused.to_string().starts_with("task-8 is running"),
+        "{refused}"
+    );
 }

@@ -39,7 +39,10 @@ pub(super) fn damage(directory: &Path) -> io::Result<Option<String>> {
             bytes => bytes?,
         };
         if let Some(at) = damaged_at(&bytes) {
-            let reason = format!("{}: a record at {at} hides later ones", path.display());
+            let reason = format!(
+                "{}: a corrupt record at offset {at} makes later records unreadable",
+                path.display()
+            );
             return Ok(Some(reason));
         }
     }

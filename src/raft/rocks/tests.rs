@@ -216,7 +216,10 @@ fn a_log_with_a_hole_is_refused() {
     batch.delete_range(Column::Log, 2_u64.to_be_bytes(), 3_u64.to_be_bytes());
     disk.write(&batch, true).unwrap();
     let refused = Log::open(disk).unwrap_err();
-    assert_eq!(refused, OpenError::Corrupt("entry 3 follows 1".to_owned()));
+    assert_eq!(
+        refused,
+        OpenError::Corrupt("entry 3 is out of order after entry 1".to_owned())
+    );
 }
 
 #[test]
@@ -253,7 +256,7 @@ async fn a_lock_that_stays_is_an_error_after_the_patience_is_over() {
     let refused = RocksDisk::open(root.path(), &Shutdown::new()).await;
     let reason = refused.unwrap_err().to_string();
     assert!(
-        reason.contains("open, and had after 180s of waiting"),
+        reason.contains("still locked by another process after 180s"),
         "{reason}"
     );
     assert_eq!(began.elapsed().as_secs(), LOCK_PATIENCE.as_secs());

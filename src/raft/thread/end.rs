@@ -11,15 +11,15 @@ pub const STALL_MAX: Duration = Duration::from_secs(30);
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum End {
     /// It was asked to.
-    #[error("it was stopped")]
+    #[error("the raft thread was stopped")]
     Stopped,
     /// Its driver failed.
     #[error(transparent)]
     Fatal(#[from] Fatal),
     /// It panicked.
-    #[error("it panicked: {0}")]
+    #[error("the raft thread panicked: {0}")]
     Panicked(String),
     /// A turn did not return for too long: a disk hangs.
-    #[error("a turn took more than {} seconds", STALL_MAX.as_secs())]
+    #[error("the raft thread stalled for more than {} seconds", STALL_MAX.as_secs())]
     Stalled,
 }

@@ -173,10 +173,10 @@ impl Handle {
         match self.inbox.try_send(Input::Ask(ask, answer)) {
             Ok(()) => {}
             Err(TrySendError::Full(_)) => {
-                return Outcome::Refused("too many requests wait already");
+                return Outcome::Refused("too many pending Raft requests");
             }
             Err(TrySendError::Disconnected(_)) => {
-                return Outcome::Refused("this node's raft has ended");
+                return Outcome::Refused("Raft has stopped on this node");
             }
         }
         let answered = tokio::time::timeout(patience, answered).await;

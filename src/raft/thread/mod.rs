@@ -104,7 +104,7 @@ fn start_watched<D: Disk + 'static>(
             pulse.stop();
             match &end {
                 End::Stopped => tracing::info!("raft thread stopped"),
-                end => tracing::error!(%end, "raft thread ended"),
+                end => tracing::error!(%end, "raft thread failed"),
             }
             ends.send_if_modified(|known| {
                 let is_first = known.is_none();
@@ -217,12 +217,12 @@ impl<D: Disk> Thread<D> {
             }
             Effect::Refused(sender, refusal) => {
                 metrics.refused(refusal);
-                tracing::debug!(peer = %sender.node, %refusal, "raft message refused");
+                tracing::debug!(peer = %sender.node, %refusal, "raft message rejected");
                 post.refuse(sender, refusal);
             }
             Effect::Diverged(peer, index) => {
                 metrics.diverged();
-                tracing::error!(%peer, index, "peer has another state at the same index");
+                tracing::error!(%peer, index, "peer state diverges at the same raft index");
             }
         };
         pulse.begin();

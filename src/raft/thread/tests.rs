@@ -130,7 +130,7 @@ async fn a_lone_node_leads_commits_and_answers_reads() {
     lone.raft.stop(PATIENCE).await;
     assert_eq!(end(&lone.raft).await, End::Stopped);
     let late = lone.raft.read(PATIENCE).await;
-    assert_eq!(late, Outcome::Refused("this node's raft has ended"));
+    assert_eq!(late, Outcome::Refused("Raft has stopped on this node"));
 }
 
 #[tokio::test]
@@ -174,6 +174,6 @@ async fn a_disk_that_hangs_ends_the_thread_for_good_even_if_it_comes_back() {
     // The write has returned, and with it the entry was committed: nobody hears of it.
     assert_eq!(asked.await.unwrap(), Outcome::Unknown);
     let late = lone.raft.read(PATIENCE).await;
-    assert_eq!(late, Outcome::Refused("this node's raft has ended"));
+    assert_eq!(late, Outcome::Refused("Raft has stopped on this node"));
     assert_eq!(end(&lone.raft).await, End::Stalled);
 }

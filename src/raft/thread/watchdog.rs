@@ -60,10 +60,10 @@ impl Pulse {
             let verdict = judge(began, self.now(), self.max);
             if verdict != Verdict::Fine && noticed != began {
                 noticed = began;
-                tracing::warn!("raft thread waits for its disk");
+                tracing::warn!("raft thread is blocked on disk I/O");
             }
             if verdict == Verdict::Over && !self.is_given_up.swap(true, Ordering::AcqRel) {
-                tracing::error!("raft thread given up");
+                tracing::error!("raft thread stalled for too long, treating it as failed");
                 ends.send_if_modified(|known| {
                     known.get_or_insert(End::Stalled);
                     true

@@ -102,7 +102,11 @@ impl Keeper {
         let inbound = match opened {
             Ok(Ok(inbound)) => inbound,
             Ok(Err(reason)) => return Ended::Unopened(reason),
-            Err(_) => return Ended::Unopened(format!("no stream within {OPEN_TIMEOUT:?}")),
+            Err(_) => {
+                return Ended::Unopened(format!(
+                    "timed out opening a stream after {OPEN_TIMEOUT:?}"
+                ));
+            }
         };
         if !std::mem::replace(is_reachable, true) {
             tracing::info!(peer = %self.peer, lane = label(self.lane), "raft peer reachable");
@@ -164,7 +168,7 @@ async fn listen(local: &Local, peer: NodeId, mut inbound: Streaming<proto::Nack>
     loop {
         let refusal = match inbound.message().await {
             Ok(Some(nack)) => Refusal::from(nack),
-            Ok(None) => return "the peer ended the stream".into(),
+            Ok(None) => return "the peer closed the stream".into(),
             Err(status) => return format!("{:?}: {}", status.code(), status.message()),
         };
         local.metrics.heard(refusal);

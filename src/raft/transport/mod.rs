@@ -129,7 +129,7 @@ impl Transport {
         );
         shutdown.spawn_critical("Raft port", serving);
         let ending = Arc::clone(&shared);
-        shutdown.spawn_critical("end of Raft's transport", async move {
+        shutdown.spawn_critical("Raft transport shutdown", async move {
             ending.shutdown.begun().await;
             let _book = ending.book.lock();
             ending.peers.write().clear();

@@ -65,16 +65,16 @@ impl Peer {
             };
             let keeping = keeper.run(peer.shutdown.clone());
             peer.shutdown
-                .spawn_critical("keeper of a Raft lane", keeping);
+                .spawn_critical("Raft peer connection", keeping);
         }
         let (address, shutdown) = (peer.address.subscribe(), peer.shutdown.clone());
         let sending = snapshot::run(Arc::clone(&local), waiting, address, shutdown);
         peer.shutdown
-            .spawn_critical("sender of Raft's snapshots", sending);
+            .spawn_critical("Raft snapshot sender", sending);
         let (loss, shutdown) = (Arc::clone(&peer.loss), peer.shutdown.clone());
         let reporting = report_losses(node, local, loss, shutdown);
         peer.shutdown
-            .spawn_critical("reporter of Raft's losses", reporting);
+            .spawn_critical("Raft message loss reporter", reporting);
         peer
     }
 
@@ -111,7 +111,7 @@ impl Peer {
         };
         let reason = if is_too_large {
             let bytes = envelope.message.len();
-            tracing::error!(peer = %self.node, bytes, "raft message too large to be sent");
+            tracing::error!(peer = %self.node, bytes, "raft message too large to send");
             Lost::TooLarge
         } else if queue.push(envelope) {
             return;

@@ -92,7 +92,7 @@ pub(super) async fn serve(
         served = serving => if let Err(error) = served {
             tracing::error!(%error, "raft server failed");
         },
-        () = patience => tracing::debug!("raft connections left open"),
+        () = patience => tracing::debug!("raft connections still open at shutdown"),
     }
 }
 
@@ -134,9 +134,13 @@ impl Raft for Service {
             received = timeout(SNAPSHOT_DEADLINE, self.take_snapshot(request)) => received,
             () = self.shutdown.begun() => Ok(Err(Status::unavailable("shutdown"))),
         };
-        let outcome = received.unwrap_or_else(|_| Err(Status::deadline_exceeded("too slow")));
+        let outcome = received.unwrap_or_else(|_| {
+            Err(Status::deadline_exceeded(
+                "timed out receiving the snapshot",
+            ))
+        });
         if let Err(status) = &outcome {
-            tracing::debug!(reason = %status, "raft snapshot not taken");
+            tracing::debug!(reason = %status, "failed to receive raft snapshot");
         }
         outcome.map(|()| Response::new(proto::SnapshotReply {}))
     }
@@ -232,7 +236,9 @@ impl Service {
                 incarnation: envelope.incarnation,
                 address,
             }),
-            Err(error) => tracing::debug!(peer = %envelope.from, %error, "raft address ignored"),
+            Err(error) => {
+                tracing::debug!(peer = %envelope.from, %error, "ignoring invalid raft peer address")
+            }
         }
     }
 
@@ -245,7 +251,7 @@ impl Service {
         let lane = Lane::Snapshot;
         let counts = self.shared.local.metrics.lane(lane);
         let Ok(_slot) = self.snapshots.try_acquire() else {
-            return Err(Status::resource_exhausted("too many snapshots at once"));
+            return Err(Status::resource_exhausted("too many concurrent snapshots"));
         };
         let mut head = None;
         let mut total = 0;
@@ -263,13 +269,13 @@ impl Service {
             data.extend_from_slice(&chunk.data);
             if total.max(data.len() as u64) > MAX_SNAPSHOT_BYTES as u64 {
                 counts.lost(Lost::TooLarge, 1);
-                return Err(Status::out_of_range("larger than a snapshot may be"));
+                return Err(Status::out_of_range("the snapshot exceeds the size limit"));
             }
         }
         let head = head.ok_or_else(|| self.malformed(lane, &Malformed::Headless))?;
         if data.len() as u64 != total {
             counts.lost(Lost::Interrupted, 1);
-            return Err(Status::data_loss("the snapshot is not complete"));
+            return Err(Status::data_loss("the snapshot is incomplete"));
         }
         let whole = Envelope {
             message: data.freeze(),
@@ -277,7 +283,9 @@ impl Service {
         };
         match self.hand_over(lane, whole) {
             Ok(()) => Ok(()),
-            Err(_) => Err(Status::resource_exhausted("raft takes nothing more now")),
+            Err(_) => Err(Status::resource_exhausted(
+                "Raft is not accepting messages right now",
+            )),
         }
     }
 

@@ -61,7 +61,7 @@ impl Drop for Owed {
             }
             Err(reason) => {
                 counts.lost(reason, 1);
-                tracing::warn!(peer = %self.to, reason = reason.label(), "raft snapshot lost");
+                tracing::warn!(peer = %self.to, reason = reason.label(), "failed to deliver raft snapshot");
             }
         }
         (self.local.report)(Report::SnapshotSent {
@@ -95,7 +95,7 @@ pub(super) async fn run(
         match sent {
             Ok(Ok(())) => owed.delivered(bytes),
             Ok(Err((reason, text))) => {
-                tracing::debug!(%peer, reason = text, "raft snapshot not taken");
+                tracing::debug!(%peer, reason = text, "raft snapshot request failed");
                 owed.lost(reason);
             }
             Err(_) => owed.lost(Lost::Interrupted),
@@ -122,7 +122,7 @@ async fn send(local: &Local, to: &Address, envelope: Envelope) -> Result<(), (Lo
 }
 
 fn patience(bound: Duration) -> String {
-    format!("no connection within {bound:?}")
+    format!("connection timed out after {bound:?}")
 }
 
 fn reason(code: tonic::Code) -> Lost {

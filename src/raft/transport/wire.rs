@@ -74,15 +74,15 @@ impl From<proto::Nack> for Refusal {
 /// Something on the wire is not what it should be.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum Malformed {
-    #[error("a cluster's id has 16 bytes, not {0}")]
+    #[error("a cluster id must be 16 bytes, got {0}")]
     Cluster(usize),
-    #[error("no node has the id 0")]
+    #[error("node id 0 is not valid")]
     NoNode,
-    #[error("a stream's envelopes have one sender and one addressee")]
+    #[error("all messages in a stream must have the same sender and recipient")]
     Mixed,
-    #[error("a snapshot's first chunk lacks its head")]
+    #[error("the first snapshot chunk has no header")]
     Headless,
-    #[error("the sender has the certificate of another node than it says it is")]
+    #[error("the sender's certificate belongs to a different node than it claims to be")]
     Impostor,
 }
 

@@ -260,7 +260,7 @@ impl World {
             self.set_aside(id);
             return Ok(());
         }
-        if self.is_rolled_back(id) && told.starts_with("entry ") {
+        if self.is_rolled_back(id) && told.starts_with("failed to apply Raft entry ") {
             self.roll_forward(id);
             return Ok(());
         }

@@ -146,7 +146,7 @@ fn an_entry_that_a_member_does_not_know_changes_nothing() {
     cluster
         .turn(1, vec![Event::Propose(request, garbage)])
         .unwrap();
-    assert!(format!("{:?}", cluster.outcomes[&request]).contains("cannot be read"));
+    assert!(format!("{:?}", cluster.outcomes[&request]).contains("failed to decode"));
 }
 
 #[test]
@@ -163,7 +163,7 @@ fn a_node_whose_log_was_lost_ends_when_the_leader_counts_on_it() {
     let Err(Fatal::Raft(reason)) = ended else {
         panic!("{ended:?}");
     };
-    assert!(reason.contains("its log ends at"), "{reason}");
+    assert!(reason.contains("the local Raft log ends at"), "{reason}");
 }
 
 #[test]

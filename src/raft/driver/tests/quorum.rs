@@ -24,7 +24,7 @@ fn one_change_is_under_way_at_a_time() {
     let mut cluster = Cluster::of_three();
     let first = change(&mut cluster, 1, &[(3, Learner)]);
     let second = change(&mut cluster, 1, &[(2, Learner)]);
-    assert!(refusal(&cluster, second).contains("under way"));
+    assert!(refusal(&cluster, second).contains("in progress"));
     cluster.settle();
     assert_eq!(cluster.committed(first), Change::Quorum);
     assert!(
@@ -134,7 +134,7 @@ fn the_quorum_is_not_given_to_the_silent() {
         cluster.tick_all();
     }
     let request = change(&mut cluster, 1, &[(2, Removed)]);
-    assert!(refusal(&cluster, request).contains("silent"));
+    assert!(refusal(&cluster, request).contains("unresponsive"));
     let request = change(&mut cluster, 1, &[(3, Removed)]);
     cluster.settle();
     assert_eq!(cluster.committed(request), Change::Quorum);
@@ -163,7 +163,7 @@ fn a_removed_member_is_refused_by_all() {
 fn nobody_joins_the_quorum_who_is_no_member() {
     let mut cluster = Cluster::of_three();
     let request = change(&mut cluster, 1, &[(9, Learner)]);
-    assert!(refusal(&cluster, request).contains("no member"));
+    assert!(refusal(&cluster, request).contains("not a member"));
     let request = change(&mut cluster, 1, &[]);
     assert!(refusal(&cluster, request).contains("empty"));
 }
