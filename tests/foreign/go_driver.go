@@ -1,4 +1,4 @@
-// Changes a row with database/sql, and expects gcache to know.
+// Changes a row with database/sql, and checks that gcache serves the new value.
 package main
 
 import (
@@ -12,7 +12,7 @@ import (
 )
 
 func score() int {
-	value, err := gcache.Cached("scores", "Tom")
+	value, err := gcache.Get("scores", "Tom")
 	if err != nil {
 		log.Fatal(err)
 	}
@@ -24,8 +24,15 @@ func score() int {
 }
 
 func main() {
-	if value, err := gcache.Cached("scores", "nobody"); value != nil || err != nil {
+	if value, err := gcache.Get("scores", "nobody"); value != nil || err != nil {
 		log.Fatalf("%q %v", value, err)
+	}
+	if _, err := gcache.Get("nowhere", "Tom"); err == nil {
+		log.Fatal("an unknown group was treated as a missing row")
+	}
+	// The empty key fails with 400 inside a 200 response.
+	if err := gcache.Invalidate("scores", "Ada", ""); err == nil {
+		log.Fatal("a failed invalidation was ignored")
 	}
 	db, err := sql.Open("postgres", os.Getenv("DATABASE_URL")+"?sslmode=disable")
 	if err != nil {
@@ -40,7 +47,7 @@ func main() {
 		log.Fatal(err)
 	}
 	if score() != before {
-		log.Fatal("it is changed before the commit")
+		log.Fatal("the value changed before the commit")
 	}
 	if err := gcache.Commit(tx, "scores", "Tom"); err != nil {
 		log.Fatal(err)

@@ -1,8 +1,8 @@
 #!/usr/bin/env python3
-"""Tries gcache with clients that nobody here wrote, against one node, one frontend and a throw-away PostgreSQL.
+"""Tests gcache with third-party clients, against one node, one frontend and a temporary PostgreSQL.
 
-schemathesis goes by /openapi.json; grpcio speaks mutual TLS with health, reflection and Get; h2load sends many streams
-over few connections; the examples of docs/applications.md read through and forget after a commit. `just foreign` runs it.
+schemathesis checks /openapi.json; grpcio calls health, reflection and Get over mTLS; h2load sends many requests over
+few connections; the examples of docs/applications.md read and invalidate keys. Run it with `./justw foreign`.
 """
 
 import json
@@ -40,11 +40,11 @@ def until(claim, look, patience=60):
         try:
             if found := look():
                 return found
-            last = "no"
+            last = "the condition was false"
         except (OSError, urllib.error.URLError, subprocess.CalledProcessError) as error:
             last = error
         if time.monotonic() > end:
-            sys.exit(f"not within {patience} s: {claim}; last: {last}")
+            sys.exit(f"timed out after {patience} s waiting until {claim}; last result: {last}")
         time.sleep(0.1)
 
 
@@ -141,13 +141,13 @@ def grpcio(cluster):
         assert call(request(group="scores", key=b"Ada"), timeout=5).value == b"2"
         try:
             call(request(group="nowhere", key=b"Ada"), timeout=5)
-            raise AssertionError("there is such a group")
+            raise AssertionError("Get succeeded for an unknown group")
         except grpc.RpcError as error:
             assert error.code() == grpc.StatusCode.NOT_FOUND, error
     with grpc.insecure_channel(f"{HOST}:8001") as channel:
         try:
             health_pb2_grpc.HealthStub(channel).Check(health_pb2.HealthCheckRequest(), timeout=5)
-            raise AssertionError("plain text is let in")
+            raise AssertionError("the node accepted a plaintext connection")
         except grpc.RpcError as error:
             assert error.code() == grpc.StatusCode.UNAVAILABLE, error
 
@@ -182,7 +182,7 @@ def examples(cluster, url):
             (folder / "gcache").rename(folder / "go/src/gcache")
         subprocess.run([*run, driver], cwd=folder, env=environment, check=True)
         assert int(get("/v1/scores/Tom")) == before + 1, language
-        print(f"{language}: reads through, and forgets after a commit", flush=True)
+        print(f"{language}: reads and invalidations work", flush=True)
 
 
 def main():
@@ -191,13 +191,13 @@ def main():
     try:
         url = cluster.serve()
         grpcio(cluster)
-        print("grpcio: health, reflection and Get over mutual TLS", flush=True)
+        print("grpcio: health, reflection and Get over mTLS", flush=True)
         h2load(cluster)
         print("h2load: 5000 requests", flush=True)
         examples(cluster, url)
         schemathesis(cluster)
     except BaseException:
-        print((folder / "log").read_text()[-4000:] if (folder / "log").exists() else "nothing was started", file=sys.stderr)
+        print((folder / "log").read_text()[-4000:] if (folder / "log").exists() else "no process was started", file=sys.stderr)
         raise
     finally:
         cluster.end()
