@@ -124,7 +124,7 @@ async fn run_part(
     let threads = start_workers(work);
     let total = collect(collected, workers, &progress, timeline.as_mut()).await;
     for ended in threads.join_all().await {
-        ended.context("cannot start a worker")?;
+        ended.context("failed to start a load generator worker")?;
     }
     let interrupted = shutdown.has_begun();
     let planned_end = if interrupted {
@@ -151,7 +151,7 @@ pub fn save(report: &Report, path: &Path) -> anyhow::Result<()> {
     beside.push(".tmp");
     std::fs::write(&beside, report.json())
         .and_then(|()| std::fs::rename(&beside, path))
-        .with_context(|| format!("cannot write {}", path.display()))
+        .with_context(|| format!("failed to write {}", path.display()))
 }
 
 fn workers(plan: &Plan) -> usize {
@@ -253,7 +253,7 @@ async fn routes(
                 Ok(Ok(_)) => Ok(*address),
                 Ok(Err(error)) => Err(format!("{}: {error}", target.url)),
                 Err(_) => {
-                    let waited = format!("nothing within {FIRST_CONNECT_TIMEOUT:?}");
+                    let waited = format!("connection timed out after {FIRST_CONNECT_TIMEOUT:?}");
                     Err(format!("{}: {waited}", target.url))
                 }
             }
@@ -269,7 +269,8 @@ async fn routes(
             true => format!("[{}]:{port}", target.host),
             false => format!("{}:{port}", target.host),
         };
-        let host = HeaderValue::from_str(&host).context("the host cannot stand in a header")?;
+        let host = HeaderValue::from_str(&host)
+            .context("the --url host is not a valid Host header value")?;
         routes.extend(reached.into_iter().map(|address| Route {
             address,
             visitor: visitor.clone(),
@@ -281,15 +282,19 @@ async fn routes(
         }));
     }
     if refusals.len() == routes.len() {
-        bail!("no frontend can be reached: {}", refusals.join("; "));
+        bail!("failed to connect to any frontend: {}", refusals.join("; "));
     }
     Ok(routes)
 }
 
 async fn resolve(target: &Target) -> anyhow::Result<Vec<SocketAddr>> {
     let addresses = lookup_host((target.host.as_str(), target.port)).await;
-    let addresses = addresses.with_context(|| format!("cannot resolve {}", target.url))?;
+    let addresses = addresses.with_context(|| format!("failed to resolve {}", target.url))?;
     let addresses: Vec<_> = addresses.take(ADDRESSES_MAX).collect();
-    ensure!(!addresses.is_empty(), "{} has no address", target.url);
+    ensure!(
+        !addresses.is_empty(),
+        "{} resolved to no addresses",
+        target.url
+    );
     Ok(addresses)
 }

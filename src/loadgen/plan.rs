@@ -268,7 +268,7 @@ fn targets(urls: &[String], mistakes: &mut Vec<String>) -> Vec<Target> {
         match target(url) {
             Some(target) => targets.push(target),
             None => mistakes.push(format!(
-                "--url: {url:?} is not a usable URL; give for example http://127.0.0.1:9999"
+                "--url: {url:?} is not a usable URL; expected a URL such as http://127.0.0.1:9999"
             )),
         }
     }
@@ -293,7 +293,7 @@ fn target(url: &str) -> Option<Target> {
 
 fn check_keys(options: &Options, mistakes: &mut Vec<String>) {
     if options.group.is_empty() {
-        mistakes.push("--group is empty; give the name of a cache group".into());
+        mistakes.push("--group is empty; expected the name of a cache group".into());
     }
     let (most, why) = if options.verifies {
         (MAX_VERIFIED_KEYS, " with --verify-with")
@@ -315,7 +315,7 @@ fn check_keys(options: &Options, mistakes: &mut Vec<String>) {
     let longest = options.key_format.len() + options.keys.to_string().len() - PLACE.len();
     if options.key_format.len() >= PLACE.len() && longest > MAX_KEY_BYTES {
         mistakes.push(format!(
-            "--key-format makes keys of up to {longest} bytes; expected at most {MAX_KEY_BYTES}"
+            "--key-format produces keys of up to {longest} bytes; expected at most {MAX_KEY_BYTES}"
         ));
     }
     if let Distribution::Hot(hot) = options.distribution
@@ -362,7 +362,7 @@ fn pacing(options: &Options, mistakes: &mut Vec<String>) -> Pacing {
         ];
         for (flag, _) in of_open.iter().filter(|(_, is_given)| *is_given) {
             mistakes.push(format!(
-                "--connections is the closed loop and {flag} the open one; give one of them"
+                "--connections (closed loop) conflicts with {flag} (open loop); use only one"
             ));
         }
         return Pacing::Closed { connections };

@@ -153,12 +153,12 @@ impl Report {
     #[must_use]
     pub fn failure(&self) -> Option<String> {
         if self.answered_requests + self.warmup_requests == 0 {
-            return Some("no request was answered".into());
+            return Some("no request received a response".into());
         }
         let wrong = self.verification.as_ref().and_then(wrong);
         wrong.or_else(|| {
             let reason = self.timeline_failure.as_ref()?;
-            Some(format!("the timeline is not complete: {reason}"))
+            Some(format!("the timeline file is incomplete: {reason}"))
         })
     }
 
@@ -210,7 +210,7 @@ fn wrong(found: &Verification) -> Option<String> {
     }
     Some(if found.keys_different > 0 {
         format!(
-            "{} of {} keys were answered with something else than the origin has",
+            "{} of {} keys had a value that differs from the origin",
             found.keys_different, found.keys_compared
         )
     } else if let Some(failure) = &found.failure {
@@ -330,7 +330,7 @@ pub(super) mod tests {
     fn a_run_fails_if_nothing_was_answered_or_something_wrong_was() {
         let reason = eventful().failure().unwrap();
         assert!(
-            reason.starts_with("1 of 400 keys were answered"),
+            reason.starts_with("1 of 400 keys had a value that differs"),
             "{reason}"
         );
         let plain = Report {
@@ -343,13 +343,13 @@ pub(super) mod tests {
             ..plain
         };
         let reason = cut_short.failure().unwrap();
-        assert_eq!(reason, "the timeline is not complete: no space");
+        assert_eq!(reason, "the timeline file is incomplete: no space");
         let plan = Plan::new(Options {
             connections: Some(1),
             ..options()
         });
         let idle = Report::new(&plan.unwrap(), &Record::new(), Duration::ZERO, true);
-        assert_eq!(idle.failure().unwrap(), "no request was answered");
+        assert_eq!(idle.failure().unwrap(), "no request received a response");
         assert_eq!((idle.latency_from, idle.latency_us), ("send", None));
         let incomplete = Report {
             verification: Some(Verification {

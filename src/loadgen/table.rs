@@ -22,7 +22,7 @@ impl Display for Report {
             f,
             "requests",
             format_args!(
-                "{}: {} answered, {} failed",
+                "{}: {} completed, {} failed",
                 self.requests, self.answered_requests, self.failed_requests
             ),
         )?;
@@ -35,27 +35,27 @@ impl Display for Report {
                 line(f, name, format_args!("{count}"))?;
             }
         }
-        let rate = format!("{:.1} answers/s", self.answered_per_second);
+        let rate = format!("{:.1} responses/s", self.answered_per_second);
         match self.plan.rate_per_second {
-            Some(intended) => line(f, "rate", format_args!("{rate} of {intended}/s intended"))?,
+            Some(intended) => line(f, "rate", format_args!("{rate} (target {intended}/s)"))?,
             None => line(f, "rate", format_args!("{rate}"))?,
         }
         if self.plan.rate_per_second.is_some() {
             let lag = Micros(self.greatest_lag_us);
             let late = self.late_requests;
-            let lag = format_args!("{late} by more than 1 ms, the greatest lag was {lag}");
+            let lag = format_args!("{late} by more than 1 ms, maximum lag {lag}");
             line(f, "sent late", lag)?;
         }
         line(f, "connects", format_args!("{}", self.connects))?;
         line(f, "bodies", Bytes(self.body_bytes))?;
         let from = match self.plan.pacing {
-            "open" => "from the intended send time to the end of the body",
-            _ => "service time: from the send to the end of the body",
+            "open" => "from the scheduled send time to the end of the response",
+            _ => "service time: from sending the request to the end of the response",
         };
         line(f, "latency", from)?;
         match &self.latency_us {
             Some(latency) => latencies(f, latency)?,
-            None => line(f, "", "none: nothing was answered")?,
+            None => line(f, "", "none: no responses")?,
         }
         line(f, "statuses", counts(self.statuses.iter()))?;
         line(f, "failures", counts(self.failures.iter()))?;
@@ -209,13 +209,13 @@ mod tests {
 open loop: 1000 requests/s, even; zipf:0.99 over 1000 keys of scores at http://127.0.0.1:9999; seed 1
 
   measured   10.0 s
-  requests   1010: 1000 answered, 4 failed
+  requests   1010: 1000 completed, 4 failed
   unsent     6
-  rate       100.0 answers/s of 1000/s intended
-  sent late  7 by more than 1 ms, the greatest lag was 2.35 ms
+  rate       100.0 responses/s (target 1000/s)
+  sent late  7 by more than 1 ms, maximum lag 2.35 ms
   connects   12
   bodies     5.0 MiB
-  latency    from the intended send time to the end of the body
+  latency    from the scheduled send time to the end of the response
              min            1 µs
              p50          500 µs
              p90          900 µs

@@ -127,7 +127,7 @@ impl Timeline {
         };
         // In one piece, so that a reader of the file finds no half of a line.
         if let Err(error) = file.write_all((line + "\n").as_bytes()) {
-            let reason = format!("cannot write {}: {error}", path.display());
+            let reason = format!("failed to write {}: {error}", path.display());
             self.failure = Some(reason);
         }
     }
@@ -199,6 +199,9 @@ mod tests {
         timeline.report(1, &Record::new());
         timeline.end(&Record::new());
         let reason = timeline.failure().unwrap();
-        assert!(reason.starts_with("cannot write /dev/full: "), "{reason}");
+        assert!(
+            reason.starts_with("failed to write /dev/full: "),
+            "{reason}"
+        );
     }
 }

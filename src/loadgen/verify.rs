@@ -148,7 +148,7 @@ async fn load(truth: &Truth, names: &[Bytes]) -> Result<Vec<Row>, LoadError> {
     let rows = load_all(&*truth.origin, &truth.group, names);
     let rows = timeout(CALL_TIMEOUT, rows).await;
     rows.unwrap_or_else(|_| {
-        let message = format!("no answer within {CALL_TIMEOUT:?}");
+        let message = format!("origin query timed out after {CALL_TIMEOUT:?}");
         Err(LoadError::new(LoadErrorKind::Timeout, message))
     })
 }

@@ -80,7 +80,7 @@ impl FromStr for Action {
         found.ok_or_else(|| {
             let names: Vec<_> = ACTIONS.iter().map(|(name, _)| *name).collect();
             format!(
-                "{text:?} is nothing to do; expected {NUMBERED}, {}",
+                "unknown action {text:?}; expected {NUMBERED}, {}",
                 names.join(", ")
             )
         })

@@ -50,7 +50,10 @@ pub(super) async fn drive(
     seconds: u64,
 ) -> anyhow::Result<Direct> {
     let (view, from) = cluster.view().await.map_err(anyhow::Error::msg)?;
-    let group = view.group_by_name(group).context("the group is gone")?.id;
+    let group = view
+        .group_by_name(group)
+        .context("the experiment's cache group no longer exists")?
+        .id;
     let shares = shares(&view, group, keys);
     let config: Config = load(&Layers::default())?.config;
     let shutdown = Shutdown::new();
@@ -70,7 +73,7 @@ pub(super) async fn drive(
         }
     });
     opened.await.context(
-        "one cannot be reached; with TLS they answer frontends only: give --frontend-tls-bundle",
+        "failed to connect to a node; with mTLS, direct lookups require --frontend-tls-bundle",
     )?;
     let call = Call {
         group: group.0,
@@ -102,7 +105,10 @@ pub(super) async fn drive(
 fn told(first: &Look, last: &Look, rest_cores: f64) -> anyhow::Result<Direct> {
     let (used, lookups, nodes) = spent(first, last);
     let seconds = (last.unix_ms - first.unix_ms) / 1e3;
-    ensure!(lookups > 0.0 && seconds > 0.0, "nodes count no look-ups");
+    ensure!(
+        lookups > 0.0 && seconds > 0.0,
+        "the nodes reported no lookups"
+    );
     Ok(Direct {
         lookups_per_second: (lookups / seconds).round(),
         cpu_us: 1e6 * (used - rest_cores * nodes * seconds).max(0.0) / lookups,
@@ -133,7 +139,10 @@ async fn ask(line: Pipeline, keys: Arc<[Bytes]>, call: Call) -> String {
         match answer {
             Ok(reply) if !reply.value.is_empty() => {}
             Ok(reply) => {
-                return format!("no value, status {}", reply.answer.status().as_str_name());
+                return format!(
+                    "empty response with status {}",
+                    reply.answer.status().as_str_name()
+                );
             }
             Err(error) => return error.to_string(),
         }

@@ -143,7 +143,8 @@ pub fn save(record: &Record, folder: &Path) -> anyhow::Result<()> {
         .filter_map(|(name, text)| Some((name, text?)));
     for (name, text) in pages {
         let path = folder.join(name);
-        std::fs::write(&path, text).with_context(|| format!("cannot write {}", path.display()))?;
+        std::fs::write(&path, text)
+            .with_context(|| format!("failed to write {}", path.display()))?;
     }
     Ok(())
 }

@@ -249,17 +249,20 @@ impl Scenario {
         let scenario: Self = toml::from_str(text).map_err(|error| error.to_string())?;
         let (phases, waves) = (scenario.phases.len(), scenario.waves.len());
         if phases > 0 && waves > 0 || phases + waves + scenario.stages.len() == 0 {
-            return Err("expected [[phase]] or [[wave]], and not both, or [[stage]]".into());
+            return Err("expected at least one [[phase]], [[wave]] or [[stage]]; phases and waves cannot be combined".into());
         }
         let breaks = |wave: &Wave| wave.action.is_some();
         if !scenario.waves.is_sorted_by_key(breaks) {
-            return Err("expected waves with something to do after all others: nodes lose what they have counted".into());
+            return Err(
+                "waves with an action must come last, because replaced nodes lose their counters"
+                    .into(),
+            );
         }
         if !scenario.phases.is_sorted_by_key(|phase| phase.is_cold) {
-            return Err("expected phases with is_cold after all others".into());
+            return Err("phases with is_cold must come last".into());
         }
         if scenario.load.is_none() && !scenario.phases.is_empty() {
-            return Err("expected a [load] for the phases".into());
+            return Err("phases require a [load] section".into());
         }
         Ok(scenario)
     }

@@ -118,11 +118,13 @@ impl<C: Cluster> Stages<'_, C> {
             Err(Undone::Failed(reason)) => anyhow::bail!("{}: {reason}", stage.what),
         };
         let Some(began) = self.watch.begun(action, &done, &before, asked).await else {
-            return Ok(Some("nobody has done it".into()));
+            return Ok(Some("the action was not observed".into()));
         };
         let settled = self.watch.settle(action, &done, &before, began).await;
         let whole = settled.whole;
-        whole.with_context(|| format!("{action}: it has not come to that"))?;
+        whole.with_context(|| {
+            format!("the cluster did not reach the expected state after {action}")
+        })?;
         Ok(None)
     }
 

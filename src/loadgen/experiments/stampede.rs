@@ -183,7 +183,10 @@ impl<C: Cluster> Waves<'_, C> {
             if is_whole && look.has_settled() && look.is_heard() {
                 return Ok(());
             }
-            anyhow::ensure!(Instant::now() < deadline, "the cluster was not whole again");
+            anyhow::ensure!(
+                Instant::now() < deadline,
+                "timed out waiting for the cluster to recover"
+            );
             sleep(LOOK_EVERY).await;
         }
     }

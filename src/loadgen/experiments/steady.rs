@@ -61,7 +61,10 @@ pub(super) async fn run<C: Cluster>(
     shutdown: &Shutdown,
     record: &mut Record,
 ) -> anyhow::Result<()> {
-    let load = scenario.load.as_ref().context("a load for the phases")?;
+    let load = scenario
+        .load
+        .as_ref()
+        .context("phases require a [load] section")?;
     let group = scenario.first_group();
     let is_cold = |phase: &Phase| phase.is_cold;
     let (cold, warm): (Vec<Phase>, Vec<Phase>) = scenario.phases.iter().cloned().partition(is_cold);
@@ -107,7 +110,7 @@ pub(super) async fn run<C: Cluster>(
 /// The seconds of the load.
 fn read(text: &str, may_lack_keys: bool) -> anyhow::Result<Vec<Second>> {
     let seconds: Result<Vec<Second>, _> = text.lines().map(serde_json::from_str).collect();
-    let mut seconds = seconds.context("the load's seconds")?;
+    let mut seconds = seconds.context("failed to parse the load timeline")?;
     if may_lack_keys {
         // Nobody knows which keys such a group has: that there is none is a right answer.
         for second in &mut seconds {
@@ -120,7 +123,7 @@ fn read(text: &str, may_lack_keys: bool) -> anyhow::Result<Vec<Second>> {
 
 /// Asks for every key once.
 async fn warm_up(place: &Place, group: &str, load: &Load) -> anyhow::Result<()> {
-    tell::note(&format!("asking for each of {} keys once", load.keys));
+    tell::note(&format!("warming the cache with {} keys", load.keys));
     let mut crowd = Crowd::new(place, group).await?;
     crowd.ask_each(WARMERS, load.keys).await;
     Ok(())
@@ -193,9 +196,10 @@ impl<'a, C: Cluster> Run<'a, C> {
         self.watch.settled().await?;
         for (number, phase) in self.phases.iter().enumerate() {
             let count = self.phases.len();
-            tell::note(&format!("{} of {count}: {}", number + 1, phase.what));
+            tell::note(&format!("phase {} of {count}: {}", number + 1, phase.what));
             let left: u64 = self.phases[number..].iter().map(|it| it.seconds).sum();
-            *self.caption.lock() = format!("{} of {count}, {left} s more at least", number + 1);
+            *self.caption.lock() =
+                format!("phase {} of {count}, at least {left} s left", number + 1);
             self.phase(phase).await?;
             self.show()?;
         }
@@ -234,7 +238,7 @@ impl<'a, C: Cluster> Run<'a, C> {
             };
             let begun = self.watch.begun(action, &done, &before, raw.began).await;
             let Some(begun) = begun else {
-                self.leave_out(phase, "nobody has done it");
+                self.leave_out(phase, "the action was not observed");
                 return Ok(());
             };
             raw.began = begun;
@@ -272,7 +276,7 @@ impl<'a, C: Cluster> Run<'a, C> {
         let reason = match self.setting.driver {
             None => "there is no --driver".to_owned(),
             Some(_) if self.is_broken.load(Ordering::Relaxed) && action != Action::Restore => {
-                "the cluster was not whole again".to_owned()
+                "the cluster did not recover from an earlier fault".to_owned()
             }
             Some(driver) => match driver.act(action, before).await {
                 Ok(done) => {
@@ -289,7 +293,7 @@ impl<'a, C: Cluster> Run<'a, C> {
 
     fn leave_out(&self, phase: &Phase, reason: &str) {
         let skipped = format!("{}: {reason}", phase.what);
-        tell::note(&format!("left out: {skipped}"));
+        tell::note(&format!("skipped: {skipped}"));
         self.skipped.lock().push(skipped);
     }
 

@@ -97,7 +97,7 @@ impl<'a, C: Cluster> Watch<'a, C> {
     /// It takes too long.
     pub(super) async fn settled(&self) -> anyhow::Result<()> {
         let settled = self.until(REPLACE_PATIENCE, Look::has_settled).await;
-        settled.context("the cluster has not settled before anything was done")?;
+        settled.context("timed out waiting for the cluster to stabilize before the experiment")?;
         self.keep_members();
         Ok(())
     }
@@ -109,7 +109,9 @@ impl<'a, C: Cluster> Watch<'a, C> {
     pub(super) async fn has(&self, members: usize) -> anyhow::Result<()> {
         let is_so = |look: &Look| look.has_settled() && look.up().count() == members;
         let found = self.until(REPLACE_PATIENCE, is_so).await;
-        found.with_context(|| format!("the cluster has not {members} members again"))?;
+        found.with_context(|| {
+            format!("timed out waiting for the cluster to return to {members} members")
+        })?;
         Ok(())
     }
 

@@ -80,7 +80,7 @@ fn every_mistake_is_reported_at_once() {
         "hot:11, and --keys is 10",
         "--duration is 0ms; expected 100ms to 1d",
         "--connections is 0",
-        "--connections is the closed loop and --rate the open one",
+        "--connections (closed loop) conflicts with --rate (open loop)",
     ];
     assert_eq!(error.0.len(), reasons.len(), "{error}");
     for part in reasons {

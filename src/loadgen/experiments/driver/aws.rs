@@ -29,15 +29,16 @@ impl Driver {
                 let now = look.up().count();
                 let mut before = self.before.lock();
                 if !before.contains_key("nodes") && now != ON_DEMAND as usize {
-                    let reason = format!("it begins with {ON_DEMAND} nodes, and there are {now}");
+                    let reason = format!(
+                        "scaling must start from {ON_DEMAND} nodes, but the cluster has {now}"
+                    );
                     return Err(Undone::Cannot(reason));
                 }
                 before.entry("nodes").or_insert_with(|| want(ON_DEMAND));
                 Ok(vec![want(count)])
             }
             Action::Frontends(_) => {
-                let reason =
-                    "how many there are is their autoscaling's: `just experiment` knows it";
+                let reason = "the ecs driver cannot scale frontends; use `./justw experiment`";
                 Err(Undone::Cannot(reason.into()))
             }
             Action::Spot => {
@@ -51,7 +52,7 @@ impl Driver {
             Action::Roll => Ok(vec![service("nodes", &["--force-new-deployment"])]),
             // ECS ends tasks in order, and by force only those that do not end: nobody is lost by that.
             _ => {
-                let reason = format!("{action} is nothing that ECS's API can do");
+                let reason = format!("the ECS API does not support {action}");
                 Err(Undone::Cannot(reason))
             }
         }
@@ -65,7 +66,7 @@ pub(super) async fn run(words: &[String]) -> Result<(), String> {
     // Ctrl-C is for us: it may be undoing something.
     command.process_group(0);
     let output = command.output().await;
-    let output = output.map_err(|error| format!("aws cannot be run: {error}"))?;
+    let output = output.map_err(|error| format!("failed to run aws: {error}"))?;
     match output.status.success() {
         true => Ok(()),
         false => Err(String::from_utf8_lossy(&output.stderr).trim().to_owned()),

@@ -100,11 +100,11 @@ impl Driver {
     /// Does it, given what the cluster shows.
     pub(super) async fn act(&self, action: Action, look: &Look) -> Result<Done, Undone> {
         if action == Action::Restore && self.undo.lock().is_empty() {
-            return Err(Undone::Cannot("nothing is broken".into()));
+            return Err(Undone::Cannot("no injected fault to undo".into()));
         }
         let (gone, is_replaced) = targets(action, look);
         if action.is_for_nodes() && gone.is_empty() {
-            return Err(Undone::Cannot(format!("no node can {action}")));
+            return Err(Undone::Cannot(format!("no target node for {action}")));
         }
         let is_of_zone = matches!(
             action,
@@ -198,7 +198,10 @@ impl Driver {
         }
         match failures.is_empty() {
             true => Ok(()),
-            false => Err(format!("not undone: {}", failures.join("; "))),
+            false => Err(format!(
+                "failed to undo injected faults: {}",
+                failures.join("; ")
+            )),
         }
     }
 
@@ -216,7 +219,7 @@ impl Driver {
             }
         };
         let said = timeout(PATIENCE, said).await;
-        said.unwrap_or_else(|_| Err(format!("no answer within {PATIENCE:?}")))
+        said.unwrap_or_else(|_| Err(format!("driver command timed out after {PATIENCE:?}")))
     }
 
     /// Waits until a local ECS has done all that it was told: what others do cannot be asked for.
@@ -225,7 +228,11 @@ impl Driver {
             return Ok(());
         };
         let calm = timeout(CALM_PATIENCE, local_ecs::is_steady(socket)).await;
-        calm.unwrap_or_else(|_| Err(format!("it still goes on after {CALM_PATIENCE:?}")))
+        calm.unwrap_or_else(|_| {
+            Err(format!(
+                "tasks are still being replaced after {CALM_PATIENCE:?}"
+            ))
+        })
     }
 }
 

@@ -90,7 +90,7 @@ impl Driver {
                 Ok(all("kill"))
             }
             _ => {
-                let reason = format!("{action} is nothing that can be done to plain processes");
+                let reason = format!("{action} is not supported for local processes");
                 Err(Undone::Cannot(reason))
             }
         }
@@ -103,14 +103,18 @@ impl Processes {
         let cannot = |node: &Node, why: &str| Undone::Cannot(format!("{}: {why}", node.name));
         for node in targets {
             let found = place(node).and_then(listening);
-            let found = found.ok_or_else(|| cannot(node, "no process here listens as it"))?;
+            let found = found
+                .ok_or_else(|| cannot(node, "no local process listens on this node's address"))?;
             let others = look.nodes.iter().filter(|other| other.name != node.name);
             let mut beside = others.filter_map(place).filter_map(listening);
             if beside.any(|other| other.pid == found.pid) {
-                return Err(cannot(node, "its process is that of other nodes, too"));
+                return Err(cannot(
+                    node,
+                    "this node shares its process with other nodes",
+                ));
             }
             let begun = place(node).and_then(|at| Begun::read(&found, at));
-            let why = "its process is another user's, or its executable is not there any more";
+            let why = "the process belongs to another user, or its executable no longer exists";
             let begun = begun.ok_or_else(|| cannot(node, why))?;
             self.known.lock().insert(node.name.clone(), begun);
         }
@@ -120,13 +124,13 @@ impl Processes {
     /// Does one thing to the process of a node.
     pub(super) fn say(&self, words: &[String]) -> Result<(), String> {
         let [what, name] = words else {
-            return Err("expected what, and to which node".into());
+            return Err("expected an action and a node name".into());
         };
         let begun = self.known.lock().get(name).cloned();
-        let begun = begun.ok_or_else(|| format!("{name} is no process that is known"))?;
+        let begun = begun.ok_or_else(|| format!("no known process for node {name}"))?;
         let signal = |signal| {
             let sent = kill(Pid::from_raw(begun.process), signal);
-            sent.map_err(|error| format!("process {}: {error}", begun.process))
+            sent.map_err(|error| format!("failed to signal process {}: {error}", begun.process))
         };
         match what.as_str() {
             "freeze" => signal(Signal::SIGSTOP)?,
@@ -202,7 +206,7 @@ impl Begun {
         let begun = command.spawn();
         let begun = begun.map_err(|error| format!("{}: {error}", self.executable.display()))?;
         tell::note(&format!(
-            "process {} was begun again: it is {} now",
+            "restarted process {} as process {}",
             self.process,
             begun.id()
         ));
@@ -225,7 +229,7 @@ fn arguments(process: i32) -> Option<Vec<OsString>> {
 async fn again(begun: Begun) -> Result<(), String> {
     let ended = until(END_PATIENCE, || has_ended(begun.process)).await;
     if !ended {
-        return Err(format!("process {} does not end", begun.process));
+        return Err(format!("process {} did not exit", begun.process));
     }
     let listens = || listening(begun.at).is_some();
     if until(OTHERS_PATIENCE, listens).await {
@@ -235,7 +239,7 @@ async fn again(begun: Begun) -> Result<(), String> {
     match until(BEGIN_PATIENCE, listens).await {
         true => Ok(()),
         false => Err(format!(
-            "process {} was begun again, and does not listen",
+            "process {} was restarted but is not listening",
             begun.process
         )),
     }
