@@ -1,23 +1,23 @@
 AWSTemplateFormatVersion: "2010-09-09"
-Description: "gcache 6/7: frontends behind the ALB, two to ten unless told otherwise"
+Description: "gcache 6/7: autoscaled frontends behind the ALB (2 to 10 by default)"
 
 Parameters:
-  Env: {Type: String, Description: "name of the environment, which those of its resources have in them"}
-  Image: {Type: String, Description: "gcache, as REPOSITORY@sha256:DIGEST; deploy fills it"}
-  Scheme: {Type: String, Default: internet-facing, AllowedValues: [internet-facing, internal], Description: "who reaches the ALB; it stays so for good"}
-  Access: {Type: String, Default: all, AllowedValues: [all, delete, open], Description: "which requests need the token; from the internet, open is refused"}
-  FrontendCpu: {Type: String, Default: "512", AllowedValues: ["256", "512", "1024", "2048", "4096"], Description: "of one frontend; 1024 is one core"}
-  FrontendMemory: {Type: String, Default: "1024", Description: "of one frontend, in MiB"}
-  FrontendsMin: {Type: Number, Default: 2, MinValue: 2, Description: "autoscaling leaves at least so many"}
-  FrontendsMax: {Type: Number, Default: 10, MinValue: 2, MaxValue: 100, Description: "autoscaling adds up to so many"}
-  FaultInjection: {Type: String, Default: "false", AllowedValues: ["true", "false"], Description: "whether tasks may have ECS cut them off, for experiments"}
+  Env: {Type: String, Description: "Environment name, used in resource names"}
+  Image: {Type: String, Description: "gcache image, as REPOSITORY@sha256:DIGEST. Set by deploy"}
+  Scheme: {Type: String, Default: internet-facing, AllowedValues: [internet-facing, internal], Description: "ALB scheme. Cannot be changed later"}
+  Access: {Type: String, Default: all, AllowedValues: [all, delete, open], Description: "Requests that require the client token. An internet-facing ALB does not allow open"}
+  FrontendCpu: {Type: String, Default: "512", AllowedValues: ["256", "512", "1024", "2048", "4096"], Description: "CPU units per frontend (1024 is one vCPU)"}
+  FrontendMemory: {Type: String, Default: "1024", Description: "Memory per frontend in MiB"}
+  FrontendsMin: {Type: Number, Default: 2, MinValue: 2, Description: "Minimum number of frontends"}
+  FrontendsMax: {Type: Number, Default: 10, MinValue: 2, MaxValue: 100, Description: "Maximum number of frontends"}
+  FaultInjection: {Type: String, Default: "false", AllowedValues: ["true", "false"], Description: "Enable ECS fault injection on tasks, for experiments"}
 
 Rules:
   Access:
     RuleCondition: !Equals [!Ref Scheme, internet-facing]
     Assertions:
       - Assert: !Not [!Equals [!Ref Access, open]]
-        AssertDescription: "whoever reaches the ALB from the internet could read and delete: Access is all or delete"
+        AssertDescription: "Access must be all or delete when the ALB is internet-facing; otherwise anyone could read and invalidate keys"
 
 Resources:
   ExecutionRole:

@@ -1,18 +1,18 @@
 AWSTemplateFormatVersion: "2010-09-09"
-Description: "gcache 7/7: Prometheus, Grafana at /grafana/, an exporter of CloudWatch's metrics, alerts and alarms, and a daily snapshot of the cluster's state"
+Description: "gcache 7/7: Prometheus, Grafana at /grafana/, CloudWatch exporter, alerts, alarms and daily cluster snapshots"
 
 Parameters:
-  Env: {Type: String, Description: "name of the environment, which those of its resources have in them"}
-  DomainName: {Type: String, Description: "what clients call, such as cache.example.com"}
-  Image: {Type: String, Description: "gcache, as REPOSITORY@sha256:DIGEST; deploy fills it"}
-  PrometheusImage: {Type: String, Description: "Prometheus; deploy fills it"}
-  GrafanaImage: {Type: String, Description: "Grafana; deploy fills it"}
-  ExporterImage: {Type: String, Description: "the exporter of CloudWatch's metrics; deploy fills it"}
-  AlertmanagerImage: {Type: String, Description: "Alertmanager; deploy fills it"}
-  AwsCliImage: {Type: String, Description: "the AWS command line, for snapshots; deploy fills it"}
-  GrafanaCidr: {Type: String, Default: 10.0.0.0/8, Description: "who may open Grafana"}
-  AlarmTopic: {Type: String, Default: "", Description: "ARN of an SNS topic that hears of the alarms of CloudWatch and the alerts of gcache; empty: nobody does"}
-  SnapshotDays: {Type: Number, Default: 30, MinValue: 1, Description: "how many days the daily snapshots of the cluster's state are kept"}
+  Env: {Type: String, Description: "Environment name, used in resource names"}
+  DomainName: {Type: String, Description: "Host name that clients connect to, such as cache.example.com"}
+  Image: {Type: String, Description: "gcache image, as REPOSITORY@sha256:DIGEST. Set by deploy"}
+  PrometheusImage: {Type: String, Description: "Prometheus image. Set by deploy"}
+  GrafanaImage: {Type: String, Description: "Grafana image. Set by deploy"}
+  ExporterImage: {Type: String, Description: "CloudWatch exporter image. Set by deploy"}
+  AlertmanagerImage: {Type: String, Description: "Alertmanager image. Set by deploy"}
+  AwsCliImage: {Type: String, Description: "AWS CLI image, for snapshots. Set by deploy"}
+  GrafanaCidr: {Type: String, Default: 10.0.0.0/8, Description: "Address range allowed to open Grafana"}
+  AlarmTopic: {Type: String, Default: "", Description: "ARN of an SNS topic for CloudWatch alarms and gcache alerts. If empty, no notifications are sent"}
+  SnapshotDays: {Type: Number, Default: 30, MinValue: 1, Description: "Retention of cluster snapshots in days"}
 
 Conditions:
   Heard: !Not [!Equals [!Ref AlarmTopic, ""]]
@@ -177,7 +177,7 @@ Resources:
           SecurityGroups: [{"Fn::ImportValue": !Sub "gcache-${Env}-MonitoringGroup"}]
           Subnets: !Split [",", {"Fn::ImportValue": !Sub "gcache-${Env}-PrivateSubnets"}]
 
-  # A day's state of the cluster: groups, settings, members. docs/operations.md says how it comes back.
+  # A day's state of the cluster: groups, settings, members. docs/recovery.md says how it comes back.
   Snapshots:
     Type: AWS::S3::Bucket
     DeletionPolicy: Retain

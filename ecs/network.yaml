@@ -1,15 +1,15 @@
 AWSTemplateFormatVersion: "2010-09-09"
-Description: "gcache 2/7: a VPC over three zones; nothing in it but the ALB has a public address"
+Description: "gcache 2/7: VPC across three availability zones, with private subnets for all tasks and databases"
 
 Parameters:
-  Env: {Type: String, AllowedPattern: "[a-z][a-z0-9-]{0,15}", Description: "name of the environment, which those of its resources have in them"}
-  Cidr: {Type: String, Default: 10.20.0.0/16, Description: "addresses of the VPC, for good"}
+  Env: {Type: String, AllowedPattern: "[a-z][a-z0-9-]{0,15}", Description: "Environment name, used in resource names"}
+  Cidr: {Type: String, Default: 10.20.0.0/16, Description: "Address range of the VPC, /16 or /17. Cannot be changed later"}
   Egress:
     Type: String
     Default: endpoints
     AllowedValues: [endpoints, nat]
-    Description: "how tasks reach AWS: by one NAT gateway, which is lost with its zone; or by interface endpoints, without a way out, for six times the price"
-  AlarmTopic: {Type: String, Default: "", Description: "ARN of an SNS topic that hears of the alarms of CloudWatch and the alerts of gcache; empty: nobody does"}
+    Description: "Route to AWS APIs: one NAT gateway in a single zone, or interface endpoints (no internet access, six times the price)"
+  AlarmTopic: {Type: String, Default: "", Description: "ARN of an SNS topic for CloudWatch alarms and gcache alerts. If empty, no notifications are sent"}
 
 Conditions:
   Endpoints: !Equals [!Ref Egress, endpoints]

@@ -1,16 +1,16 @@
 AWSTemplateFormatVersion: "2010-09-09"
-Description: "gcache 5/7: three nodes on demand, which vote, up to nine on Spot, which do not, and the tasks of operators"
+Description: "gcache 5/7: three on-demand voting nodes, up to nine non-voting Spot nodes and operator tasks"
 
 Parameters:
-  Env: {Type: String, Description: "name of the environment, which those of its resources have in them"}
-  Image: {Type: String, Description: "gcache, as REPOSITORY@sha256:DIGEST; deploy fills it"}
-  Cpu: {Type: String, Default: "1024", AllowedValues: ["512", "1024", "2048", "4096", "8192"], Description: "of one node; 1024 is one core"}
-  Memory: {Type: String, Default: "2048", Description: "of one node, in MiB; the cache has three quarters of it, less 128 MiB"}
-  SpotNodes: {Type: Number, Default: 0, MinValue: 0, MaxValue: 9, Description: "nodes on Spot, beside the three on demand; scale changes it"}
-  SpotNodesMax: {Type: Number, Default: 9, MinValue: 0, MaxValue: 9, Description: "autoscaling adds up to so many, and takes none away"}
-  ReplicaUrls: {Type: String, Default: "", Description: "where misses are read, too; deploy fills it"}
-  SpotPercent: {Type: Number, Default: 200, MinValue: 100, MaxValue: 200, Description: "per cent of the Spot nodes that may run while they are replaced: one more than there are; deploy fills it"}
-  FaultInjection: {Type: String, Default: "false", AllowedValues: ["true", "false"], Description: "whether tasks may have ECS cut them off, for experiments"}
+  Env: {Type: String, Description: "Environment name, used in resource names"}
+  Image: {Type: String, Description: "gcache image, as REPOSITORY@sha256:DIGEST. Set by deploy"}
+  Cpu: {Type: String, Default: "1024", AllowedValues: ["512", "1024", "2048", "4096", "8192"], Description: "CPU units per node (1024 is one vCPU)"}
+  Memory: {Type: String, Default: "2048", Description: "Memory per node in MiB. The cache uses 75% of it minus 128 MiB"}
+  SpotNodes: {Type: Number, Default: 0, MinValue: 0, MaxValue: 9, Description: "Spot nodes in addition to the three on-demand nodes. Set by scale"}
+  SpotNodesMax: {Type: Number, Default: 9, MinValue: 0, MaxValue: 9, Description: "Maximum number of Spot nodes. Autoscaling adds nodes but never removes them"}
+  ReplicaUrls: {Type: String, Default: "", Description: "Read replica URLs. Set by deploy"}
+  SpotPercent: {Type: Number, Default: 200, MinValue: 100, MaxValue: 200, Description: "MaximumPercent of the Spot service, allowing one extra task during a deployment. Set by deploy"}
+  FaultInjection: {Type: String, Default: "false", AllowedValues: ["true", "false"], Description: "Enable ECS fault injection on tasks, for experiments"}
 
 Resources:
   ExecutionRole:

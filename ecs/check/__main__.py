@@ -49,7 +49,7 @@ def unnoticed():
 def main():
     found = [f"{size}: {each}" for size in SIZES for each in problems(environment(size))]
     found += [*unnoticed(), *pages.check("--bless" in sys.argv)]
-    print("\n".join(found) or f"{len(SIZES)} sizes of 7 stacks are well, and {len(MISTAKES)} mistakes would be found")
+    print("\n".join(found) or f"{len(SIZES)} presets of 7 stacks passed, and the rules detected all {len(MISTAKES)} injected errors")
     sys.exit(bool(found))
 
 

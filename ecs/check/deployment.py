@@ -38,7 +38,7 @@ def run(program, *arguments, code=0, says=()):
     if done.returncode != code or missing:
         sys.exit(f"{' '.join(arguments)}: exit {done.returncode} and not {code}, without {missing}:\n{said}")
     words = [each for each in arguments if each not in ("--gcache", os.path.abspath(sys.argv[1]))]
-    print(f"well: {' '.join(words)[:70]} ({time.monotonic() - begun:.0f} s)", flush=True)
+    print(f"ok: {' '.join(words)[:70]} ({time.monotonic() - begun:.0f} s)", flush=True)
     return said
 
 
@@ -54,9 +54,9 @@ def refused():
     """What is wrongly asked needs no AWS to be told."""
     run("tool", "deploy", "dev", code=2, says=["DomainName=", "HostedZoneId="])
     given = ["DomainName=cache.example.com", "GrafanaCidr=10.0.0.0/8", "CertificateArn=arn:aws:acm:us-east-1:000000000000:certificate/1"]
-    run("tool", "deploy", "dev", *given, "Access=open", code=2, says=["everybody could read and delete"])
-    run("tool", "deploy", "dev", "Sizes=large", code=2, says=["no PARAMETER=VALUE"])
-    run("tool", "status", "local", code=2, says=["just ecs-local up"])
+    run("tool", "deploy", "dev", *given, "Access=open", code=2, says=["anyone on the internet read and invalidate keys"])
+    run("tool", "deploy", "dev", "Sizes=large", code=2, says=["expected PARAMETER=VALUE"])
+    run("tool", "status", "local", code=2, says=["./justw ecs-local up"])
 
 
 def day(gcache):
@@ -66,15 +66,15 @@ def day(gcache):
         return run("tool", "--gcache", gcache, *arguments, **expected)
 
     first, second, broken = image(gcache, "first"), image(gcache, "second"), image("/bin/false", "broken")
-    tool("deploy", "local", f"Image={first}", "--groups", str(GROUPS), says=["new authorities", "task: database-role", "applied: revision 1", "answers 200"])
+    tool("deploy", "local", f"Image={first}", "--groups", str(GROUPS), says=["creating CAs", "task: database-role", "applied: revision 1", "returned 200"])
     code, snapshot = call("due")
     if code:
         sys.exit(snapshot)
     before = tasks("nodes", "frontends", "monitoring")
     again = tool("deploy", "local", f"Image={first}")
-    if "new authorities" in again or tasks("nodes", "frontends", "monitoring") != before:
+    if "creating CAs" in again or tasks("nodes", "frontends", "monitoring") != before:
         sys.exit("the same deployment once more has changed something")
-    print("well: the daily snapshot is in S3, its name and bytes are", *kept(snapshot), flush=True)
+    print("ok: daily snapshot in S3 (name, bytes):", *kept(snapshot), flush=True)
     tool("deploy", "local", f"Image={first}", "FrontendCpu=1024", "FrontendMemory=2048", "--dry-run", says=["nodes: no change", "frontends: modify Task"])
     load = Load(gcache, RATE)
     try:
@@ -100,7 +100,7 @@ def day(gcache):
     tool("scale", "local", "nodes=99", code=2, says=["nodes=3 to 12"])
     tool("status", "local", says=["frontends", first])
     tool("task-definitions", "local", says=["gcache-local-spot-node", first])
-    tool("destroy", "local", "--yes", says=["gcache-local-network is deleted"])
+    tool("destroy", "local", "--yes", says=["deleting stack gcache-local-network"])
 
 
 def main():

@@ -104,7 +104,7 @@ def try_locally(gcache, name, args, flags):
         os.chmod(folder, 0o711)
         os.environ["GCACHE_ECS_LOCAL"] = f"{folder}/local"
         try:
-            print("a local ECS is brought up, and gcache deployed to it: a minute", file=sys.stderr)
+            print("starting a local ECS and deploying gcache (about a minute)", file=sys.stderr)
             run("local", "up", "--core", args.core, *(["--like-ecs"] if args.like_ecs else []), stdout=subprocess.DEVNULL)
             aws.use_local()
             image = ask("image", gcache)
@@ -122,18 +122,18 @@ def try_locally(gcache, name, args, flags):
 
 
 def main():
-    parser = argparse.ArgumentParser(prog="just experiment", description="Holds what is claimed of gcache against what it does, on a local ECS or in an environment on AWS.")
+    parser = argparse.ArgumentParser(prog="./justw experiment", description="Run load and fault experiments on a temporary local ECS or in an AWS environment.")
     parser.add_argument("gcache", help=argparse.SUPPRESS)
-    parser.add_argument("name", nargs="+", help=f"{', '.join(ALL)}, cost, or all for the first three; then an environment, if it is not to be a local ECS")
+    parser.add_argument("name", nargs="+", help=f"{', '.join(ALL)}, cost, or all for the first three; optionally followed by an environment name (default: a temporary local ECS)")
     length = parser.add_mutually_exclusive_group()
-    length.add_argument("--quick", action="store_true", help="leave out what takes long")
-    length.add_argument("--full", action="store_true", help="do all of it, as without a flag")
-    parser.add_argument("--repeat", help="so many times")
-    parser.add_argument("--out", help="the folder of the report, of one experiment")
-    parser.add_argument("--naive", action="store_true", help="with an executable that lacks singleflight and standbys, and patient frontends, to show what these are worth")
-    parser.add_argument("--core", default="1", help="what a core of a task is worth of one here [1]")
-    parser.add_argument("--like-ecs", action="store_true", help="with the delays of ECS, as far as they are known")
-    parser.add_argument("--yes", action="store_true", help="on AWS: let it end tasks, and change how many run")
+    length.add_argument("--quick", action="store_true", help="skip the long steps")
+    length.add_argument("--full", action="store_true", help="run all steps (default)")
+    parser.add_argument("--repeat", help="number of runs (default: 1)")
+    parser.add_argument("--out", help="report directory, for a single local experiment (default: experiment-NAME)")
+    parser.add_argument("--naive", action="store_true", help="run a baseline without singleflight, standbys or frontend retries")
+    parser.add_argument("--core", default="1", help="host cores per task vCPU (default: 1)")
+    parser.add_argument("--like-ecs", action="store_true", help="add the estimated ECS delays for starting tasks and detecting exits")
+    parser.add_argument("--yes", action="store_true", help="on AWS, allow the experiment to stop tasks and change task counts")
     args = parser.parse_args()
     # What is up is taken down however this ends.
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))
@@ -141,10 +141,10 @@ def main():
     environments = [name for name in args.name if name not in known]
     names = ALL if "all" in args.name else [name for name in args.name if name in known]
     if len(environments) > 1 or not names:
-        parser.error(f"{' '.join(args.name)!r}: give {', '.join(known)}, and one environment at most")
+        parser.error(f"invalid arguments {' '.join(args.name)!r}; expected one or more of {', '.join(known)}, and at most one environment")
     flags = [*(["--quick"] if args.quick else []), *(["--repeat", args.repeat] if args.repeat else [])]
     if environments and "cost" in names:
-        parser.error("cost is a model of small nodes on a local ECS: 'gcache sizing --prices' tells it of a cluster that runs")
+        parser.error("the cost experiment runs only on a local ECS; for a running cluster, use 'gcache sizing --prices'")
     if environments:
         more = ["--yes"] if args.yes else []
         done = [subprocess.run([sys.executable, "-m", "tool", "--gcache", args.gcache, "experiment", *more, environments[0], name, "--", *flags], cwd=ROOT, check=False) for name in names]

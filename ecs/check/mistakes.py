@@ -36,7 +36,7 @@ MISTAKES = [
     ("nobody is started", "nodes", "{CapacityProvider: FARGATE, Base: 3, Weight: 1}", "{CapacityProvider: FARGATE, Base: 3, Weight: 0}", "nodes.Voters: all weights are 0"),
     ("Spot nodes that vote", "nodes", 'GCACHE__RAFT__MAY_VOTE, Value: "false"', 'GCACHE__RAFT__MAY_VOTE, Value: "true"', "nodes.SpotTask: Spot nodes must not vote"),
     ("Spot nodes with another command", "nodes", "-spot-node\"", "-spot-node\"\n      PidMode: task", "Task and SpotTask differ in more than that"),
-    ("a database open to everybody on the internet", "frontends", "Default: all, AllowedValues: [all, delete, open]", "Default: open, AllowedValues: [all, delete, open]", "whoever reaches the ALB from the internet could read and delete"),
+    ("a database open to everybody on the internet", "frontends", "Default: all, AllowedValues: [all, delete, open]", "Default: open, AllowedValues: [all, delete, open]", "Access must be all or delete when the ALB is internet-facing"),
     ("a policy beside its line in the dashboard", "frontends", "TargetValue: 70", "TargetValue: 60", "the panel 'Policy: processor time' has its line elsewhere than at 60"),
     ("a container that waits for one that is not there", "monitoring", "ContainerName: files, Condition", "ContainerName: file, Condition", "monitoring.Task.prometheus: there is no container file"),
     ("memory that Fargate does not give to half a core", "frontends", "Memory: !Ref FrontendMemory", 'Memory: "512"', "frontends.Task: 512 units of CPU do not go with 512 MiB"),

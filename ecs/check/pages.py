@@ -39,10 +39,10 @@ def parameters():
     for text in texts().values():
         for name, about in yaml.load(text, Loader).get("Parameters", {}).items():
             if "Description" not in about or found.setdefault(name, about)["Description"] != about["Description"]:
-                raise ValueError(f"the parameter {name} has no description, or two of them")
+                raise ValueError(f"the parameter {name} has no description, or its descriptions differ between stacks")
     del found["Env"]
     rows = [[f"`{name}`", about["Description"], values(about), about.get("Default", ""), *(size.get(name, "") for size in sizes)] for name, about in found.items()]
-    return table(["parameter", "what it is", "values", "default", *SIZES], rows)
+    return table(["Parameter", "Description", "Values", "Default", *SIZES], rows)
 
 
 def prices():
@@ -66,16 +66,16 @@ def month(price, given, spot="spot"):
     # One of the ALB in each zone, if it has any, and that of the way out.
     addresses = 3 * (given["Scheme"] == "internet-facing") + len(of(stacks, "AWS::EC2::EIP"))
     return {
-        "three nodes on demand": tasks("nodes.Task", resources["nodes.Voters"]["DesiredCount"]),
-        "nodes on Spot": tasks("nodes.SpotTask", given["SpotNodes"], spot),
-        "frontends, as few as there may be": tasks("frontends.Task", given["FrontendsMin"]),
+        "Three on-demand nodes": tasks("nodes.Task", resources["nodes.Voters"]["DesiredCount"]),
+        "Spot nodes": tasks("nodes.SpotTask", given["SpotNodes"], spot),
+        "Frontends (minimum count)": tasks("frontends.Task", given["FrontendsMin"]),
         "Prometheus and Grafana": tasks("monitoring.Task", 1),
         "PostgreSQL: primary, standby, replicas": sum(count * (HOURS * price[f"instance_hour {each['DBInstanceClass']}"] + storage) for each, count in databases),
-        "load balancer (ALB)": HOURS * price["alb_hour"],
-        "way out (NAT gateway)": HOURS * price["nat_hour"] * len(of(stacks, "AWS::EC2::NatGateway")),
-        "public addresses": HOURS * price["address_hour"] * addresses,
-        "file system of the Raft logs (EFS)": LOGS * price["efs_gib_month"],
-        "secrets": price["secret_month"] * len(of(stacks, "AWS::SecretsManager::Secret")),
+        "Load balancer (ALB)": HOURS * price["alb_hour"],
+        "NAT gateway": HOURS * price["nat_hour"] * len(of(stacks, "AWS::EC2::NatGateway")),
+        "Public IPv4 addresses": HOURS * price["address_hour"] * addresses,
+        "EFS for the Raft logs": LOGS * price["efs_gib_month"],
+        "Secrets Manager": price["secret_month"] * len(of(stacks, "AWS::SecretsManager::Secret")),
     }
 
 
@@ -91,10 +91,10 @@ def costs():
         return f"{amount:,.0f}" if amount >= 1 or not amount else "below 1"
 
     rows = [[item, *(dollars(bill[item]) for bill in bills)] for item in bills[0]]
-    rows.append(["**together**", *(f"**{dollars(total)}**" for total in totals)])
-    rows.append(["without Spot it would be", *(dollars(each) for each in steady)])
-    rows.append(["so Spot saves of the whole bill", *(f"{100 * (1 - total / each):.0f} %" for total, each in zip(totals, steady))])
-    return table(["US dollars a month", *columns], rows)
+    rows.append(["**Total**", *(f"**{dollars(total)}**" for total in totals)])
+    rows.append(["Total without Spot", *(dollars(each) for each in steady)])
+    rows.append(["Savings from Spot", *(f"{100 * (1 - total / each):.0f}%" for total, each in zip(totals, steady))])
+    return table(["USD per month", *columns], rows)
 
 
 # The page, what a table is made from, and how.
@@ -109,8 +109,8 @@ def check(blesses):
         before, _, rest = file.read_text().partition(begin)
         now, mark, after = rest.partition(end)
         if not mark:
-            yield f"{path} lacks the marks around what is made from {source}"
+            yield f"{path} lacks the markers around the table generated from {source}"
         elif blesses:
             file.write_text(f"{before}{begin}\n{make()}\n{end}{after}")
         elif now != f"\n{make()}\n":
-            yield f"{path}: its table is not that of {source}; 'just infra-check --bless' writes it anew"
+            yield f"{path}: the table generated from {source} is out of date; run './justw infra-check --bless'"

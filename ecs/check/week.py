@@ -368,7 +368,7 @@ def live(gcache, names, options, keep):
 def main():
     gcache, *names = sys.argv[1:]
     if unknown := set(names) - set(PARTS):
-        sys.exit(f"{', '.join(unknown)}: the parts are {', '.join(PARTS)}")
+        sys.exit(f"unknown scenario {', '.join(unknown)}; expected one of {', '.join(PARTS)}")
     RESULTS.mkdir(parents=True, exist_ok=True)
     file, environment = RESULTS / "week.json", ROOT / "ecs/env/local.json"
     kept = {each["name"]: each for each in json.loads(file.read_text())} if file.exists() else {}

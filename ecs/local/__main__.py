@@ -1,4 +1,4 @@
-"""`just ecs-local`: brings a local ECS up and down, and breaks things in it."""
+"""`./justw ecs-local`: Run a local emulation of ECS and inject faults into it."""
 
 import argparse
 import json
@@ -29,7 +29,7 @@ CLEARED_IN = 10
 # Between two looks at what processes have written, in seconds.
 LOG_EVERY = 0.5
 
-HINT = "  just deploy local --groups config/compose/groups.toml\n  just ecs-local status"
+HINT = "next steps:\n  ./justw deploy local --groups config/compose/groups.toml\n  ./justw ecs-local status"
 
 
 def listen(port):
@@ -44,7 +44,7 @@ def listen(port):
             continue
         opened.listen(1024)
         return opened
-    raise OSError("no port is free on 127.0.0.1")
+    raise OSError("no free port on 127.0.0.1")
 
 
 def clear(folder):
@@ -58,15 +58,15 @@ def clear(folder):
 def up(args):
     """Starts it in the background."""
     if os.getuid():
-        print("it needs root, for PostgreSQL's user, networks and limits: try 'sudo'", file=sys.stderr)
+        print("the local ECS requires root for network namespaces, cgroups and the PostgreSQL user; use sudo", file=sys.stderr)
         return 2
     missing = [f"{program}: install {package}" for program, package in PROGRAMS.items() if not shutil.which(program)]
     if missing:
-        print("this is missing:\n  " + "\n  ".join(missing), file=sys.stderr)
+        print("missing prerequisites:\n  " + "\n  ".join(missing), file=sys.stderr)
         return 2
     folder = where.folder()
     if where.ports():
-        print(f"it is up already, in {folder}", file=sys.stderr)
+        print(f"the local ECS is already running in {folder}", file=sys.stderr)
         return 2
     clear(folder)
     folder.mkdir(mode=0o711)
@@ -96,8 +96,8 @@ def up(args):
     if not appears(folder / "aws.sock", helper, folder / "aws.log"):
         server.kill()
         return 1
-    told = f"clients at https://localhost:{ports['alb']}, AWS at http://127.0.0.1:{ports['aws']}, Prometheus and PostgreSQL at ports {ports['prometheus']} and {ports['postgres']}"
-    print(f"a local ECS is up: {told}; its files are in {folder}\n{HINT}")
+    told = f"load balancer https://localhost:{ports['alb']}, AWS API http://127.0.0.1:{ports['aws']}, Prometheus port {ports['prometheus']}, PostgreSQL port {ports['postgres']}"
+    print(f"local ECS started: {told}; files in {folder}\n{HINT}")
     return 0
 
 
@@ -115,7 +115,7 @@ def down(_args):
     """Ends it and all that it has started, and clears up after one that has ended by itself."""
     folder, process = where.folder(), where.process()
     if not folder.exists():
-        print("it is not up", file=sys.stderr)
+        print("the local ECS is not running", file=sys.stderr)
         return 2
     if process:
         os.kill(process, signal.SIGKILL)
@@ -148,7 +148,7 @@ def run(args):
     """Runs a program inside the VPC, where tasks can be reached. Files and processes are those of outside."""
     found = where.ports()
     if not found:
-        print("it is not up: 'just ecs-local up' starts it", file=sys.stderr)
+        print("the local ECS is not running; start it with './justw ecs-local up'", file=sys.stderr)
         return 2
     # The first one is the shell, whose network is the middle.
     (first,) = open(f"/proc/{found['pid']}/task/{found['pid']}/children").read().split()[:1]
@@ -162,7 +162,7 @@ def token(_args):
         aws.use_local()
         found = aws.find("secretsmanager", "get-secret-value", "--secret-id", "gcache/local/token")
         if not found:
-            raise aws.Lacking("nothing is deployed yet: run 'just deploy local'")
+            raise aws.Lacking("nothing is deployed yet; run './justw deploy local'")
         print(found["SecretString"])
 
     aws.end(show)
@@ -174,44 +174,44 @@ def scale(args):
 
 
 def main():
-    parser = argparse.ArgumentParser(prog="just ecs-local", description=__doc__.partition(": ")[2])
+    parser = argparse.ArgumentParser(prog="./justw ecs-local", description=__doc__.partition(": ")[2])
     commands = parser.add_subparsers(required=True, metavar="COMMAND")
-    made = commands.add_parser("up", help="start it: 'just deploy local' then brings the stacks")
-    made.add_argument("--like-ecs", action="store_true", help="start tasks and notice their end as late as ECS does")
-    made.add_argument("--minute", type=float, default=60, metavar="SECONDS", help="how long a minute is for health checks and scaling, so that they take less [60]")
-    made.add_argument("--core", type=float, default=1, metavar="SHARE", help="what a core of a task is worth of one here [1]")
+    made = commands.add_parser("up", help="start the local ECS; deploy to it with './justw deploy local'")
+    made.add_argument("--like-ecs", action="store_true", help="add the estimated ECS delays: 30 s to start a task, 5 s to detect its exit")
+    made.add_argument("--minute", type=float, default=60, metavar="SECONDS", help="length of an emulated minute, to speed up health checks and autoscaling (default: 60)")
+    made.add_argument("--core", type=float, default=1, metavar="SHARE", help="host cores per task vCPU (default: 1)")
     made.set_defaults(run=up)
-    commands.add_parser("down", help="end it, and all that it has started").set_defaults(run=down)
-    commands.add_parser("logs", help="print what all processes write").set_defaults(run=logs)
+    commands.add_parser("down", help="stop the local ECS and delete its data").set_defaults(run=down)
+    commands.add_parser("logs", help="follow the logs of all tasks").set_defaults(run=logs)
     commands.add_parser("token", help="print the client token").set_defaults(run=token)
     commands.add_parser("ca", help="print the path of the load balancer's CA certificate").set_defaults(run=lambda _: print(where.folder() / "ca.pem"))
     made = commands.add_parser("run", help="run a program inside the VPC")
-    made.add_argument("command", nargs=argparse.REMAINDER, help="such as curl http://10.20.48.11:2112/metrics")
+    made.add_argument("command", nargs=argparse.REMAINDER, help="for example: curl http://10.20.48.11:2112/metrics")
     made.set_defaults(run=run)
-    made = commands.add_parser("scale", help="more or fewer nodes, or larger ones")
-    made.add_argument("change", nargs="+", help="nodes=6, cpu=1024, memory=2048")
+    made = commands.add_parser("scale", help="change the number or size of nodes")
+    made.add_argument("change", nargs="+", help="nodes=COUNT (3 to 12), cpu=UNITS or memory=MIB, for example: cpu=1024 memory=2048")
     made.set_defaults(run=scale)
     for name, about, *places in (
-        ("status", "what runs, and where"),
-        ("changes", "how many tasks services were to have, and by which policy"),
-        ("kill-task", "SIGKILL to a task", ("what", "the beginning of its id, or a service", "nodes")),
-        ("stop-task", "SIGTERM to a task, before the balancer knows", ("what", "the beginning of its id, or a service", "nodes")),
-        ("spot", "take tasks of Spot away", ("count", "how many at once", "1")),
-        ("interrupt", "take a task away as Spot does", ("what", "the beginning of its id, or a service")),
-        ("freeze", "SIGSTOP to a task", ("what", "the beginning of its id, or a service")),
-        ("thaw", "SIGCONT to it", ("what", "the beginning of its id")),
-        ("want", "have a service run so many tasks", ("service", "its name"), ("count", "how many")),
-        ("roll", "have a service replace its tasks", ("service", "its name")),
-        ("zone-down", "end all in a zone", ("zone", "a, b or c")),
-        ("zone-up", "let a zone be used again", ("zone", "a, b or c")),
-        ("cut", "drop what one zone sends to another", ("one", "a, b or c"), ("other", "a, b or c")),
-        ("heal", "undo all cuts"),
-        ("lose-files", "end all nodes, and delete what is on EFS"),
-        ("due", "start the tasks that EventBridge starts by the clock; their ids"),
-        ("failover-db", "end the database's primary; its standby takes over", ("outage", "seconds until then", "5")),
-        ("stop-order", "what a service's tasks get first", ("order", "drain-first or sigterm-first")),
-        ("get", "ask a URL from inside the VPC", ("url", "such as http://10.20.48.11:2112/metrics")),
-        ("image", "make an image of an executable, for 'just deploy local Image=...'", ("executable", "its path")),
+        ("status", "show services, tasks and databases"),
+        ("changes", "show the autoscaling history"),
+        ("kill-task", "send SIGKILL to a task", ("what", "task ID prefix or service name (default: nodes)", "nodes")),
+        ("stop-task", "send SIGTERM to a task without draining it from the load balancer", ("what", "task ID prefix or service name (default: nodes)", "nodes")),
+        ("spot", "interrupt Spot tasks", ("count", "number of tasks (default: 1)", "1")),
+        ("interrupt", "simulate a Spot interruption of any task", ("what", "task ID prefix or service name")),
+        ("freeze", "pause a task with SIGSTOP", ("what", "task ID prefix or service name")),
+        ("thaw", "resume a task with SIGCONT", ("what", "task ID prefix")),
+        ("want", "set the desired task count of a service", ("service", "service name"), ("count", "number of tasks")),
+        ("roll", "replace all tasks of a service", ("service", "service name")),
+        ("zone-down", "kill all tasks and databases in a zone", ("zone", "a, b or c")),
+        ("zone-up", "restore a zone", ("zone", "a, b or c")),
+        ("cut", "drop traffic from one zone to another (one direction)", ("one", "source zone: a, b or c"), ("other", "destination zone: a, b or c")),
+        ("heal", "remove all network partitions"),
+        ("lose-files", "kill all nodes and delete the contents of EFS"),
+        ("due", "run the scheduled EventBridge tasks now and print their IDs"),
+        ("failover-db", "kill the database primary and promote its standby", ("outage", "seconds before the promotion (default: 5)", "5")),
+        ("stop-order", "choose whether stopping tasks are drained before or after SIGTERM", ("order", "drain-first or sigterm-first")),
+        ("get", "fetch a URL from inside the VPC", ("url", "for example: http://10.20.48.11:2112/metrics")),
+        ("image", "create an image from an executable, for './justw deploy local Image=...'", ("executable", "path of the executable")),
     ):
         made = commands.add_parser(name, help=about)
         for place, what, *default in places:

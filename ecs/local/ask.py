@@ -17,7 +17,7 @@ def call(*words):
         try:
             line.connect(str(where.folder() / "control.sock"))
         except OSError:
-            raise NotUp("it is not up: 'just ecs-local up' starts it") from None
+            raise NotUp("the local ECS is not running; start it with './justw ecs-local up'") from None
         line.sendall(json.dumps(words).encode() + b"\n")
         answer = json.loads(b"".join(iter(lambda: line.recv(65536), b"")))
     return answer["code"], answer["said"]

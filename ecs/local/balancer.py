@@ -130,7 +130,7 @@ class Balancer:
                 self.process = subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=log, stderr=log, pass_fds=own)
             while not self.say("show info"):
                 if self.process.poll() is not None:
-                    raise RuntimeError(f"HAProxy has ended: see {log.name}")
+                    raise RuntimeError(f"HAProxy exited; see {log.name}")
                 time.sleep(0.02)
             for name, target in self.passed.items():
                 self.open(f"to-{name}/one", target)

@@ -25,7 +25,7 @@ class Commands:
         living = [task for task in list(self.region.tasks.values()) if not task.asked.is_set()]
         found = [task for task in living if task.name.startswith(what) or task.service and task.service.name == what]
         if not found:
-            raise Refused(f"no task or service is {what!r}: see 'just ecs-local status'")
+            raise Refused(f"no task or service matches {what!r}; see './justw ecs-local status'")
         return found
 
     def status(self):
@@ -40,8 +40,8 @@ class Commands:
             lines.append(f"  {identifier}  zone {server.zone}  {server.address}")
         lines += [f"  {each}" for each in self.changes().splitlines()[-10:]]
         if region.down:
-            lines.append(f"down: {', '.join(sorted(region.down))}")
-        return "\n".join(lines) or "nothing runs: 'just deploy local' brings it"
+            lines.append(f"zones down: {', '.join(sorted(region.down))}")
+        return "\n".join(lines) or "nothing is deployed; run './justw deploy local'"
 
     def changes(self):
         """How many tasks services were to have since the beginning, and which policy said so."""
@@ -50,20 +50,20 @@ class Commands:
     def kill_task(self, what="nodes"):
         """Ends one task without a word."""
         task = self.find(what)[0]
-        task.kill("killed by hand")
+        task.kill("killed by user")
         return f"killed {task.name} in zone {task.zone}"
 
     def stop_task(self, what="nodes"):
         """Stops one task as `aws ecs stop-task` does: SIGTERM, before the balancer knows."""
         task = self.find(what)[0]
-        task.ask_to_end("stopped by hand", "UserInitiated")
+        task.ask_to_end("stopped by user", "UserInitiated")
         return f"stopping {task.name} in zone {task.zone}"
 
     def spot(self, count="1"):
         """Takes so many tasks of Spot away at once."""
         found = [task for task in list(self.region.tasks.values()) if task.capacity == "FARGATE_SPOT" and not task.asked.is_set()]
         if not count.isdigit() or not 1 <= int(count) <= len(found):
-            raise Refused(f"{count!r}: {len(found)} tasks run on Spot")
+            raise Refused(f"cannot interrupt {count!r} tasks: {len(found)} Spot tasks are running")
         for task in found[: int(count)]:
             task.ask_to_end("Your Spot Task was interrupted.", "SpotInterruption")
         return "\n".join(f"interrupted {task.name} in zone {task.zone}" for task in found[: int(count)])
@@ -84,17 +84,17 @@ class Commands:
         """Lets them go on, if ECS has not ended the task meanwhile."""
         for task in [task for task in list(self.region.tasks.values()) if task.name.startswith(what)]:
             task.signal(signal.SIGCONT)
-        return f"{what} goes on"
+        return f"resumed {what}"
 
     def service(self, name):
         if name not in self.region.services:
-            raise Refused(f"{name!r} is no service: {', '.join(self.region.services)}")
+            raise Refused(f"unknown service {name!r}; expected one of {', '.join(self.region.services)}")
         return self.region.services[name]
 
     def want_as_before(self, name):
         """Has a service run as many tasks as before the first `want`."""
         count = self.wanted_before.pop(name, None)
-        return f"{name}: as before" if count is None else self.want_now(name, count)
+        return f"{name}: task count unchanged" if count is None else self.want_now(name, count)
 
     def want(self, name, count):
         """Has a service run so many tasks."""
@@ -115,21 +115,21 @@ class Commands:
         first = {**first, "Environment": [*kept, *({"Name": word, "Value": value} for word, value in changes.items())]}
         self.before.setdefault(name, service.definition)
         service.change(service.definition.with_properties(**sizes, ContainerDefinitions=[first, *others]))
-        return f"{name}: all tasks are replaced"
+        return f"{name}: replacing all tasks"
 
     def core(self, share=None):
         """What a core of a task that starts from now on is worth of one here: few cores for many nodes are shared evenly."""
         delays = self.region.delays
         self.core_before = self.core_before or delays.core
         delays.core = float(share) if share else self.core_before
-        return f"a core is worth {delays.core}"
+        return f"host cores per task vCPU: {delays.core}"
 
     def reset(self, name):
         """Undoes all that was set."""
         before = self.before.pop(name, None)
         if before:
             self.service(name).change(before)
-        return f"{name}: as its stack has it"
+        return f"{name}: reset to the stack's task definition"
 
     def is_steady(self, name):
         """Whether a service has finished its last deployment: yes or no."""
@@ -139,11 +139,11 @@ class Commands:
         """Has a service replace all its tasks, one after the other."""
         service = self.service(name)
         service.change(service.definition, is_forced=True)
-        return f"{name}: all tasks are replaced"
+        return f"{name}: replacing all tasks"
 
     def zone(self, name):
         if name not in self.region.zones:
-            raise Refused(f"{name!r} is no zone: {', '.join(self.region.zones)}")
+            raise Refused(f"unknown zone {name!r}; expected one of {', '.join(self.region.zones)}")
         return name
 
     def zone_down(self, zone):
@@ -154,24 +154,24 @@ class Commands:
         for task in tasks:
             task.kill(f"zone {zone} is down")
         lost = region.databases.lose(zone)
-        return f"zone {zone} is down, with {len(tasks)} tasks{''.join(f', {each}' for each in lost)}"
+        return f"zone {zone} is down; killed {len(tasks)} tasks{''.join(f', {each}' for each in lost)}"
 
     def zone_up(self, zone):
         self.region.down.discard(self.zone(zone))
         back = self.region.databases.bring_back(zone)
-        return f"zone {zone} is up{''.join(f', {each}' for each in back)}"
+        return f"zone {zone} is up{''.join(f', restored {each}' for each in back)}"
 
     def cut(self, one, other):
         """Lets nothing get from one zone to another, and leaves the way back."""
         for rule in self.between(self.zone(one), self.zone(other)):
             self.region.cuts.add(rule)
-        return f"nothing gets from zone {one} to zone {other}"
+        return f"dropping traffic from zone {one} to zone {other}"
 
     def heal(self):
         """Undoes all cuts."""
         for rule in list(self.region.cuts.rules):
             self.region.cuts.remove(rule)
-        return "everything gets through"
+        return "removed all network partitions"
 
     def between(self, one, other):
         nets = {zone: [net for net, where in self.region.subnets.values() if where == zone] for zone in (one, other)}
@@ -180,7 +180,7 @@ class Commands:
     def failover_db(self, outage="5"):
         """The primary's machine breaks; its standby takes over after so many seconds. RDS says 60 to 120."""
         if not self.region.databases.primary:
-            raise Refused("there is no database: 'just deploy local' makes it")
+            raise Refused("no database is deployed; run './justw deploy local'")
         return self.region.databases.fail_over(float(outage))
 
     def lose_files(self):
@@ -188,26 +188,26 @@ class Commands:
         region = self.region
         tasks = [task for task in list(region.tasks.values()) if task.status != "STOPPED" and task.is_on_efs]
         for task in tasks:
-            task.kill("its file system is lost")
+            task.kill("EFS file system lost")
         # At once: whoever comes next finds nothing, and whoever ends may write on.
         lost = (region.folder / "efs").rename(region.folder / f"lost-{secrets.token_hex(4)}")
         (region.folder / "efs").mkdir()
         shutil.rmtree(lost, ignore_errors=True)
-        return f"all files on EFS are gone, with {len(tasks)} tasks"
+        return f"deleted all files on EFS and killed {len(tasks)} tasks"
 
     def due(self):
         """Starts the tasks that EventBridge starts by the clock, as if it were time."""
         region, started = self.region, []
         for target in [target for rule in region.rules.values() for target in rule["Targets"]]:
             if not target["Arn"].endswith(f":cluster/{region.cluster}"):
-                raise Refused(f"{target['Arn']} is not the cluster: EventBridge would start nothing")
+                raise Refused(f"EventBridge target {target['Arn']} is not this cluster, so no task would start")
             started.append(region.start_once(region.definitions[target["EcsParameters"]["TaskDefinitionArn"]]))
         return "\n".join(task.name for task in started)
 
     def stop_order(self, order):
         """Whether a service's task leaves the balancer before it gets SIGTERM, or after it has ended."""
         if order not in ("drain-first", "sigterm-first"):
-            raise Refused(f"{order!r}: drain-first or sigterm-first")
+            raise Refused(f"invalid order {order!r}; expected drain-first or sigterm-first")
         self.region.drains_first = order == "drain-first"
         return order
 
@@ -219,7 +219,7 @@ class Commands:
     def image(self, executable):
         """Makes an image of an executable; its name is what `just deploy local Image=…` takes."""
         if not pathlib.Path(executable).is_file():
-            raise Refused(f"{executable} is missing")
+            raise Refused(f"executable {executable} not found")
         return self.region.images.of_executable(executable)
 
     def push(self, archive, repository, tag):

@@ -51,7 +51,7 @@ class Server:
         with open(region.folder / "logs" / f"postgres-{place}.log", "ab") as log:
             self.process = subprocess.Popen([*command, "--", *SETTINGS, "-c", f"cluster_name={name}"], stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=log, env=OWN)
         if not self.process.stdout.readline():
-            raise RuntimeError(f"PostgreSQL does not start: see {log.name}")
+            raise RuntimeError(f"PostgreSQL failed to start; see {log.name}")
 
     def url(self, database="postgres"):
         return f"postgres://postgres:{self.password}@{self.address}:5432/{database}?sslmode=require&connect_timeout=2"
@@ -151,7 +151,7 @@ class Databases:
         with self.lock:
             lost, heir = self.servers[self.primary], self.standby
             if not heir:
-                raise Refused(f"{self.primary} has no standby, and would be lost: 'zone-up' brings one")
+                raise Refused(f"{self.primary} has no standby to fail over to; restore one with 'zone-up'")
             lost.kill()
             lost.close()
             time.sleep(outage)
@@ -162,7 +162,7 @@ class Databases:
                 if identifier != self.primary and server.is_alive:
                     server.run(f"alter system set primary_conninfo = '{heir.url()}'", "select pg_reload_conf()")
             self.stand_by(heir)
-        return f"{self.primary}: {lost.address} in zone {lost.zone} is lost, {heir.address} in zone {heir.zone} has its place"
+        return f"{self.primary} (failed over from {lost.address} in zone {lost.zone} to {heir.address} in zone {heir.zone})"
 
     def lose(self, zone):
         """Ends all servers of a zone; what was lost, and what came instead."""
@@ -179,7 +179,7 @@ class Databases:
                 self.standby = None
                 primary.run("alter system reset synchronous_standby_names", "select pg_reload_conf()")
                 self.stand_by(primary)
-                told.append("the standby")
+                told.append("the database standby")
             if primary and primary.zone == zone:
                 told.append(self.fail_over(FAILS_OVER_IN))
         return told
@@ -196,5 +196,5 @@ class Databases:
                     told.append(identifier)
             if primary and not self.standby:
                 self.stand_by(primary)
-                told.append("the standby")
+                told.append("the database standby")
         return told

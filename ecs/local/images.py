@@ -78,7 +78,7 @@ class Images:
             return ["--ro-bind", str(kept), "/", *trusted], ["/gcache"]
         command = STAND_INS.get(name.rsplit("/", 1)[-1].split(":")[0])
         if command is None:
-            raise FileNotFoundError(f"CannotPullContainerError: {image} is not here")
+            raise FileNotFoundError(f"CannotPullContainerError: image {image} not found")
         # The whole machine, and room for what is mounted beside it.
         ours = [f"/{each}" for each in os.listdir("/") if each not in PLACES and not os.path.islink(f"/{each}")]
         links = [(os.readlink(f"/{each}"), f"/{each}") for each in os.listdir("/") if os.path.islink(f"/{each}")]

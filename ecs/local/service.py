@@ -86,7 +86,7 @@ class Service:
 
     def roll_back(self):
         """The circuit breaker: the last definition that worked comes back, if there is one."""
-        self.why = f"ECS deployment circuit breaker: {self.failures} tasks of {self.definition.name} failed to start, the last one: {self.last_failure}"
+        self.why = f"ECS deployment circuit breaker: {self.failures} tasks of {self.definition.name} failed to start; last failure: {self.last_failure}"
         if self.proven and self.proven is not self.definition:
             why, self.definition = self.why, self.proven
             self.begin_deployment()
@@ -110,7 +110,7 @@ class Service:
             if self.rollout == "COMPLETED":
                 return
             time.sleep(0.1)
-        raise TimeoutError(f"{self.name} has not become steady within {PATIENCE} s")
+        raise TimeoutError(f"{self.name} did not reach a steady state within {PATIENCE} s")
 
     def end(self):
         """Ends all tasks and waits for that."""

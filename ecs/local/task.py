@@ -86,7 +86,7 @@ class Task:
             other = by_name[each["ContainerName"]]
             has_ended = other.has_ended()
             if each["Condition"] == "SUCCESS" and has_ended and other.exit_code != 0:
-                raise RuntimeError(f"{other.name} ended with {other.exit_code}, and {container.name} needs its success")
+                raise RuntimeError(f"container {container.name} depends on {other.name}, which exited with code {other.exit_code}")
             reached = {"START": other.process is not None, "HEALTHY": other.health == "HEALTHY"}
             if not reached.get(each["Condition"], has_ended):
                 return False

@@ -1,4 +1,4 @@
-"""`just deploy` and its siblings: brings gcache to AWS, changes it there, and takes it away.
+"""Deploy and operate gcache on AWS ECS.
 
 Each step says what it does. Whatever fails can be asked for again: what is done already is left alone.
 """
@@ -31,7 +31,7 @@ def apply_groups(env, file):
             aws.call("secretsmanager", "put-secret-value", "--secret-id", secret, "--secret-string", f"file://{file}")
         tasks.run(env, "operator", ["group", "apply", "env:GCACHE_GROUPS"])
     elif "[groups." not in held:
-        say(f"groups: none yet; 'just groups {env} FILE' has them applied")
+        say(f"groups: none defined; run './justw groups {env} FILE' to apply a groups file")
 
 
 def history(env):
@@ -51,17 +51,17 @@ def answers(url):
     """Waits until clients are answered."""
     try:
         with urllib.request.urlopen(f"{url}/readyz", timeout=10) as answer:
-            say(f"smoke test: {url}/readyz answers {answer.status}")
+            say(f"smoke test: {url}/readyz returned {answer.status}")
     except urllib.error.URLError as error:
-        say(f"smoke test: {url}/readyz does not answer yet ({error.reason}): is its name in DNS, and may you reach it?")
+        say(f"smoke test: {url}/readyz failed ({error.reason}); check that the name resolves and that this machine can reach the load balancer")
 
 
 def deploy(args):
-    """All of it, in the order in which one needs the other."""
+    """Create or update all stacks of an environment."""
     values = stacks.settings(args.env, args.parameter)
     stacks.check(values)
     if args.groups and not pathlib.Path(args.groups).exists():
-        raise Lacking(f"{args.groups} is missing")
+        raise Lacking(f"groups file {args.groups} not found")
     is_mirrored = all(values.get(name) for name in ["Image", *images.OTHERS])
     aws.need(*([] if is_mirrored or args.dry_run or args.keep_images else ["skopeo"]))
     if args.keep_images:
@@ -70,7 +70,7 @@ def deploy(args):
         images.check_machine()
     held = stacks.held(args.env, "cluster")
     if held.get("Scheme", values["Scheme"]) != values["Scheme"]:
-        raise Lacking(f"Scheme is {held['Scheme']}, and cannot become another: the load balancer would have to be made anew")
+        raise Lacking(f"cannot change Scheme from {held['Scheme']}: that would replace the load balancer")
     if args.check:
         return None
     if args.dry_run:
@@ -101,7 +101,7 @@ def deploy(args):
 def plan(env, values):
     """Prints what a deployment would change, with the images that run now."""
     if "Image" not in values:
-        say("images: a new one would be made, and all nodes and frontends replaced by it, one after the other")
+        say("images: would build a new image and roll it out to all nodes and frontends")
     none = {name: "none@sha256:" + "0" * 64 for name in ["Image", *images.OTHERS]}
     values = {**none, **stacks.images(env), **values, **stacks.of_nodes(env)}
     for stack in stacks.ORDER:
@@ -109,12 +109,12 @@ def plan(env, values):
 
 
 def rollback(args):
-    """Nodes and frontends as they were with the image before."""
+    """Roll nodes and frontends back to the previous image."""
     aws.need()
     present = stacks.held(args.env, "nodes").get("Image")
     before = [each for each in history(args.env) if each != present]
     if not present or not before:
-        raise Lacking(f"nothing was deployed to {args.env} before the present image")
+        raise Lacking(f"environment {args.env} has no previous image to roll back to")
     say(f"from {present}\nto   {before[0]}")
     for stack in ("nodes", "frontends"):
         change(args.env, stack, {"Image": before[0]})
@@ -125,13 +125,13 @@ def change(env, stack, values):
     """Changes some parameters of a stack that is there, and leaves the others as they are."""
     held = stacks.held(env, stack)
     if not held:
-        raise Lacking(f"{env} has no {stack} yet: 'just deploy {env}' makes them")
+        raise Lacking(f"environment {env} has no {stack} stack; run './justw deploy {env}' first")
     own = stacks.of_nodes(env) if stack == "nodes" else {}
     stacks.deploy(env, stack, {**held, **values, **own})
 
 
 def scale(args):
-    """More or fewer nodes at once, or larger ones, one at a time."""
+    """Change the number or size of nodes."""
     words = {"cpu": "Cpu", "memory": "Memory"}
     values = {}
     for each in args.change:
@@ -141,7 +141,7 @@ def scale(args):
         elif name in words and value.isdigit():
             values[words[name]] = value
         else:
-            raise Lacking(f"{each!r}: give nodes=3 to 12, cpu=UNITS or memory=MIB")
+            raise Lacking(f"invalid change {each!r}; expected nodes=3 to 12, cpu=UNITS or memory=MIB")
     aws.need()
     if "SpotNodes" in values:
         most = stacks.held(args.env, "nodes").get("SpotNodesMax", "0")
@@ -158,28 +158,28 @@ def scale(args):
 
 
 def groups(args):
-    """Other groups, without another image. Nodes may read new tables then, too."""
+    """Apply a groups file and grant nodes read access to new tables."""
     if not pathlib.Path(args.file).exists():
-        raise Lacking(f"{args.file} is missing")
+        raise Lacking(f"groups file {args.file} not found")
     aws.need()
     tasks.run(args.env, "database-role")
     apply_groups(args.env, args.file)
 
 
 def certs(args):
-    """New authorities for nodes, frontends and operators, while the cluster serves."""
+    """Rotate the mTLS certificate authorities without downtime."""
     aws.need()
     certificates.rotate(args.env, args.gcache)
 
 
 def snapshot(args):
-    """Keeps the cluster's state in S3 now, as happens once a day."""
+    """Save a snapshot of the cluster state to S3."""
     aws.need()
     tasks.run(args.env, "snapshot")
 
 
 def recover(args):
-    """A cluster that has lost most of its voters, from the logs that they have left, or from a snapshot."""
+    """Recover from a lost quorum, using the Raft logs or a snapshot."""
     aws.need()
     if args.source:
         recovery.restore(args.env, args.source, args.dry_run, args.yes)
@@ -188,57 +188,57 @@ def recover(args):
 
 
 def carry_out(args):
-    """An experiment: its load comes from a task in the VPC, its report is in experiment-NAME."""
+    """Run an experiment from a task in the VPC and write its report to experiment-NAME."""
     flags = [each for each in args.more if each != "--"]
     experiment.run(args.env, args.name, flags, args.yes, args.gcache)
 
 
 def status(args):
-    """What runs, what was deployed last, and what the cluster says of itself."""
+    """Show the ECS services, the deployed image and the cluster status."""
     aws.need()
     found = [services.describe(args.env, each) for each in ("nodes", "spot-nodes", "frontends", "monitoring")]
     for each in filter(None, found):
         rollout = each.get("deployments", [{}])[0].get("rolloutState", "")
-        say(f"{each['serviceName']:<12} {each['runningCount']} of {each['desiredCount']} run  {rollout}")
+        say(f"{each['serviceName']:<12} {each['runningCount']} of {each['desiredCount']} running  {rollout}")
     for image in history(args.env)[:1]:
         say(f"image        {image}")
     tasks.run(args.env, "operator", ["cluster", "status"])
 
 
 def operator(args):
-    """An operator's command, in a task of its own."""
+    """Run a gcache command as a one-off task in the VPC."""
     aws.need()
     tasks.run(args.env, "operator", args.command)
 
 
 def logs(args):
-    """What all processes write, from now on."""
+    """Follow the logs of all tasks."""
     aws.need()
     if args.env == "local":
         subprocess.run([sys.executable, "-m", "local", "logs"], cwd=stacks.ECS, check=False)
         return
     if "aws-cli/1" in aws.run_quietly(["--version"]):
-        raise Lacking("version 2 of the AWS command line: the first one cannot follow logs")
+        raise Lacking("following logs requires AWS CLI version 2")
     subprocess.run(["aws", "logs", "tail", f"/gcache/{args.env}", "--follow", "--since", "10m", *args.more], check=False)
 
 
 def destroy(args):
-    """All stacks of an environment but what is kept: its log's files, a last snapshot of the database, its snapshots."""
+    """Delete an environment, keeping EFS, the snapshot bucket and a final RDS snapshot."""
     aws.need()
-    if not args.yes and input(f"type {args.env} to delete everything of it: ") != args.env:
-        raise Lacking("nothing is deleted")
+    if not args.yes and input(f"type {args.env} to confirm deleting the environment: ") != args.env:
+        raise Lacking("not confirmed; nothing was deleted")
     if stacks.outputs(args.env, "data") is not None:
-        say("data: the protection of the database against this ends")
+        say("data: disabling deletion protection on the database")
         aws.find("rds", "modify-db-instance", "--db-instance-identifier", f"gcache-{args.env}", "--no-deletion-protection", "--apply-immediately")
     for stack in reversed(stacks.ORDER[1:]):
         if stacks.describe(args.env, stack):
-            say(f"{stack}: {stacks.name(args.env, stack)} is deleted")
+            say(f"{stack}: deleting stack {stacks.name(args.env, stack)}")
             stacks.delete(args.env, stack)
     aws.find("ssm", "delete-parameter", "--name", f"/gcache/{args.env}/images")
 
 
 def task_definitions(args):
-    """Prints the task definitions of an environment as ECS registers them, for those who deploy by other means."""
+    """Print the ECS task definitions as JSON, for use with other deployment tools."""
     aws.need()
     families = ["node", "spot-node", "frontend", "monitoring", "operator", "database-role", "loadgen", "snapshot", "download"]
     found = [aws.find("ecs", "describe-task-definition", "--include", "TAGS", "--task-definition", f"gcache-{args.env}-{family}") for family in families]
@@ -255,39 +255,39 @@ def registrable(found):
 
 def main():
     parser = argparse.ArgumentParser(prog="deploy", description=__doc__.splitlines()[0])
-    parser.add_argument("--image", default="target/image", help="where `just image` has put its archive")
-    parser.add_argument("--gcache", default="target/release/gcache", help="the executable, which makes certificates")
-    commands = parser.add_subparsers(required=True)
+    parser.add_argument("--image", default="target/image", help="output directory of `./justw image` (default: %(default)s)")
+    parser.add_argument("--gcache", default="target/release/gcache", help="gcache executable, used for certificates and reports (default: %(default)s)")
+    commands = parser.add_subparsers(required=True, metavar="COMMAND")
 
     def command(run, name=None, default=None):
-        made = commands.add_parser(name or run.__name__, help=run.__doc__.splitlines()[0])
+        made = commands.add_parser(name or run.__name__, help=run.__doc__.splitlines()[0], description=run.__doc__.splitlines()[0])
         made.set_defaults(run=run)
-        made.add_argument("env", **({"nargs": "?", "default": default} if default else {}))
+        made.add_argument("env", help="environment name, as in ecs/env/ENV.json" + (f" (default: {default})" if default else ""), **({"nargs": "?", "default": default} if default else {}))
         return made
 
     made = command(deploy, default="dev")
-    made.add_argument("parameter", nargs="*", help="PARAMETER=VALUE of a template")
-    made.add_argument("--dry-run", action="store_true", help="print what would change")
-    made.add_argument("--keep-images", action="store_true", help="change parameters alone")
-    made.add_argument("--groups", help="a groups file, which the cluster takes over")
-    made.add_argument("--check", action="store_true", help="only say what is missing")
+    made.add_argument("parameter", nargs="*", help="stack parameter as PARAMETER=VALUE; overrides the environment file")
+    made.add_argument("--dry-run", action="store_true", help="print the changes without applying them")
+    made.add_argument("--keep-images", action="store_true", help="keep the deployed images and update only parameters")
+    made.add_argument("--groups", help="groups file to apply")
+    made.add_argument("--check", action="store_true", help="only check the prerequisites")
     command(rollback)
-    command(scale).add_argument("change", nargs="+", help="nodes=6, cpu=4096, memory=8192")
+    command(scale).add_argument("change", nargs="+", help="nodes=COUNT (3 to 12), cpu=UNITS or memory=MIB, for example: cpu=4096 memory=8192")
     command(status)
-    command(operator).add_argument("command", nargs=argparse.REMAINDER, help="cluster status, ring plan, ...")
-    command(groups).add_argument("file", help="a groups file, which the cluster takes over")
+    command(operator).add_argument("command", nargs=argparse.REMAINDER, help="gcache command, for example: cluster status")
+    command(groups).add_argument("file", help="groups file to apply")
     command(certs)
     command(snapshot)
     made = command(recover)
-    made.add_argument("--from", dest="source", metavar="SNAPSHOT", help="the name of one in S3, or 'latest'")
-    made.add_argument("--dry-run", action="store_true", help="print which logs or snapshots there are, and what would be done")
-    made.add_argument("--yes", action="store_true", help="do not ask before nodes are stopped")
+    made.add_argument("--from", dest="source", metavar="SNAPSHOT", help="name of a snapshot in S3, or 'latest' (default: recover from the Raft logs)")
+    made.add_argument("--dry-run", action="store_true", help="list the Raft logs or snapshots and print the recovery plan")
+    made.add_argument("--yes", action="store_true", help="stop nodes without asking for confirmation")
     made = command(carry_out, "experiment")
     made.add_argument("name", help="scaling, stampede, fault or cost")
-    made.add_argument("--yes", action="store_true", help="let it end tasks, and change how many run")
-    made.add_argument("more", nargs=argparse.REMAINDER, help="-- and flags of gcache loadgen")
-    command(logs).add_argument("more", nargs=argparse.REMAINDER)
-    command(destroy).add_argument("--yes", action="store_true", help="do not ask")
+    made.add_argument("--yes", action="store_true", help="allow the experiment to stop tasks and change task counts")
+    made.add_argument("more", nargs=argparse.REMAINDER, help="extra flags for gcache loadgen, after --")
+    command(logs).add_argument("more", nargs=argparse.REMAINDER, help="extra flags for aws logs tail")
+    command(destroy).add_argument("--yes", action="store_true", help="do not ask for confirmation")
     command(task_definitions, "task-definitions")
     args = parser.parse_args()
 

@@ -66,7 +66,7 @@ def use_local():
     """Has all of this speak to the local ECS, which is an environment like others."""
     found = where.ports()
     if not found:
-        raise Lacking(message(["the local ECS: 'just ecs-local up' starts it"]))
+        raise Lacking(message(["local ECS: start it with './justw ecs-local up'"]))
     os.environ.update(where.environment(found))
 
 
@@ -77,7 +77,7 @@ def need(*tools):
         lacking.append(f"aws: {HOW['aws']}")
         raise Lacking(message(lacking))
     if not region():
-        lacking.append("a region: export AWS_REGION=eu-central-1, or run 'aws configure'")
+        lacking.append("region: export AWS_REGION=eu-central-1, or run 'aws configure'")
     else:
         # Version 1 of the command line knows only the latter.
         os.environ["AWS_REGION"] = os.environ["AWS_DEFAULT_REGION"] = region()
@@ -92,13 +92,13 @@ def need(*tools):
 
 
 HOW = {
-    "aws": "install the AWS command line, for example by 'pip install awscli'",
+    "aws": "install the AWS CLI, for example with 'pip install awscli'",
     "skopeo": "install skopeo, which copies images ('apt-get install skopeo', 'brew install skopeo')",
 }
 
 
 def message(lacking):
-    return "this is missing:\n" + "\n".join(f"  {each}" for each in lacking)
+    return "missing prerequisites:\n" + "\n".join(f"  {each}" for each in lacking)
 
 
 def end(run):
@@ -112,5 +112,5 @@ def end(run):
         print(f"deploy: {failed}", file=sys.stderr)
         sys.exit(1)
     except KeyboardInterrupt:
-        print("\ndeploy: interrupted; the same command goes on from here", file=sys.stderr)
+        print("\ndeploy: interrupted; wait for any stack operation in progress to finish, then run the command again", file=sys.stderr)
         sys.exit(130)

@@ -38,7 +38,7 @@ def keep(env, folder):
 def certs(gcache, *arguments):
     """Runs `gcache certs`; what it says."""
     if not pathlib.Path(gcache).exists():
-        raise Lacking(f"{gcache}, which makes certificates: 'just release' builds it")
+        raise Lacking(f"{gcache} is required to create certificates; build it with './justw release'")
     done = subprocess.run([gcache, "certs", *arguments], capture_output=True, text=True, check=False)
     if done.returncode != 0:
         raise Failed(f"gcache certs {arguments[0]}: {done.stderr.strip()}")
@@ -50,7 +50,7 @@ def fill(env, gcache):
     bundles, _ = held(env)
     if all("BEGIN CERTIFICATE" in text for text in bundles.values()):
         return
-    say("secrets: new authorities for nodes, frontends and operators")
+    say("secrets: creating CAs for nodes, frontends and operators")
     with tempfile.TemporaryDirectory() as folder:
         certs(gcache, "new", "--cluster-name", env, f"{folder}/certs")
         keep(env, f"{folder}/certs")
@@ -66,7 +66,7 @@ def hand_out(env):
     _, changed_at = held(env)
     late = [each for each in SERVICES if any(moment(task["createdAt"]) < changed_at for task in services.tasks(env, each))]
     for each in late:
-        say(f"{each}: the tasks are replaced, and have the new bundles from their start on")
+        say(f"{each}: replacing tasks to load the new TLS bundles")
         services.replace(env, each)
     return bool(late)
 
@@ -95,7 +95,7 @@ def rotate(env, gcache):
     """Replaces the authorities while the cluster serves. After each step all tasks have its bundles, before the next begins."""
     was_late = hand_out(env)
     if was_late and not is_rotating(held(env)[0]):
-        say("all tasks have the present bundles now; the same command once more replaces the authorities")
+        say("all tasks now use the current TLS bundles; run the command again to rotate the CAs")
         return
     while True:
         step(env, gcache)

@@ -52,7 +52,7 @@ class Hands:
             try:
                 services.want(self.env, service, before)
             except Failed as failed:
-                say(f"{service} is to have {before} tasks again: {failed}")
+                say(f"failed to restore service {service} to {before} tasks: {failed}")
 
 
 def run(env, name, flags, may_change, gcache):
@@ -60,9 +60,9 @@ def run(env, name, flags, may_change, gcache):
     aws.need()
     bucket = (stacks.outputs(env, "monitoring") or {}).get("Snapshots")
     if not bucket:
-        raise Lacking(f"{env} has no monitoring, whose bucket takes the report: 'just deploy {env}' makes it")
+        raise Lacking(f"environment {env} has no monitoring stack, whose bucket stores the report; run './justw deploy {env}' first")
     if not pathlib.Path(gcache).exists():
-        raise Lacking(f"{gcache}, which makes the report's pages: 'just release' builds it")
+        raise Lacking(f"{gcache} is required to render the report; build it with './justw release'")
     key = f"experiments/{name}-{time.strftime('%Y-%m-%dT%H%M%SZ', time.gmtime())}.json"
     url = presign.put(bucket, key, LOCAL_S3 if env == "local" else None)
     # Tasks of the local ECS do not see its balancer, which is where people are; and a crowd's cost of TLS is only its own.
@@ -71,7 +71,7 @@ def run(env, name, flags, may_change, gcache):
     command = ["loadgen", "--experiment", name, "--url", clients, "--upload", url, *flags]
     hands = Hands(env)
     if may_change and hands.spot != "0":
-        raise Lacking(f"an environment that begins with 3 nodes: {env} has {hands.spot} more on Spot, which the experiment would take away")
+        raise Lacking(f"the experiment must start with 3 nodes, but {env} also has {hands.spot} Spot nodes, which it would remove")
     if may_change:
         command += ["--driver", "manual", "--without", ",".join(CANNOT)]
     try:
@@ -86,7 +86,7 @@ def run(env, name, flags, may_change, gcache):
     aws.run_quietly(["s3", "cp", f"s3://{bucket}/{key}", str(folder / "report.json")])
     done = subprocess.run([gcache, "loadgen", "render", str(folder)], stdout=subprocess.DEVNULL, check=False)
     if done.returncode != 0:
-        raise Failed(f"{gcache} cannot read the report in {folder}")
-    say(f"the report is {folder}/report.html")
+        raise Failed(f"{gcache} failed to render the report in {folder}")
+    say(f"report written to {folder}/report.html")
     if '"verdict": "refuted"' in (folder / "report.json").read_text():
-        raise Failed("a hypothesis is refuted")
+        raise Failed("at least one hypothesis was refuted")

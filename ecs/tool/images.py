@@ -56,14 +56,14 @@ def copy(source, repository, tag):
 def check_machine():
     """Our image is for the machine that makes it, and the tasks have another one than some people."""
     if platform.machine() not in ("x86_64", "AMD64"):
-        raise Lacking("a machine with x86-64: the tasks are for that, and the image is for this machine")
+        raise Lacking("an x86-64 machine is required: tasks run on x86-64, and the image is built for this machine's architecture")
 
 
 def of_ours(folder, repository):
     """Copies the image that `just image` has made; its name with the digest."""
     archive = pathlib.Path(folder) / "gcache.tar"
     if not archive.exists():
-        raise Lacking(f"{archive} is missing: 'just image' makes it")
+        raise Lacking(f"image archive {archive} not found; build it with './justw image'")
     made = (pathlib.Path(folder) / "id").read_text().strip()
     return copy(f"docker-archive:{archive}", repository, made[:16])
 

@@ -51,7 +51,7 @@ def credentials_of_caller():
     if "SecretAccessKey" in found:
         return found
     if "aws-cli/1" in aws.run_quietly(["--version"]):
-        raise Lacking("AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or version 2 of the AWS command line, which tells them")
+        raise Lacking("signing the report upload requires AWS CLI version 2, or AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY")
     return json.loads(aws.run_quietly(["configure", "export-credentials", "--format", "process"]))
 
 
@@ -62,7 +62,7 @@ def put(bucket, name, endpoint=None):
     if ends := credentials.get("Expiration"):
         left = (datetime.datetime.fromisoformat(ends) - now).total_seconds()
         if left < NEEDED:
-            raise Lacking(f"credentials that hold for {NEEDED // 60} minutes, by which the report is sent: these end in {left / 60:.0f}. Log in again")
+            raise Lacking(f"AWS credentials expire in {left / 60:.0f} minutes, but must stay valid for {NEEDED // 60} to upload the report; log in again")
     region = aws.region()
     url = f"{endpoint}/{bucket}/{name}" if endpoint else f"https://{bucket}.s3.{region}.amazonaws.com/{name}"
     return sign("PUT", url, credentials, region, now)

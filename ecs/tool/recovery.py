@@ -1,4 +1,4 @@
-"""A cluster that has lost most of its voters, or its logs, too: `just recover`. docs/operations.md says what a recovery does."""
+"""A cluster that has lost most of its voters, or its logs, too: `just recover`. docs/recovery.md says what a recovery does."""
 
 import re
 
@@ -25,20 +25,20 @@ def found_anew(env, *more, is_dry=False):
         tasks.run(env, "node", [*command, "--dry-run"], group="NodeGroup")
         return
     task = tasks.run(env, "node", command, group="NodeGroup", stays=True)
-    stop = f"just ecs-local stop-task {task}" if env == "local" else f"aws ecs stop-task --cluster gcache-{env} --task {task}"
-    say(f"it serves. Once 'just operator {env} cluster status' shows three other voters, stop it:\n  {stop}")
+    stop = f"./justw ecs-local stop-task {task}" if env == "local" else f"aws ecs stop-task --cluster gcache-{env} --task {task}"
+    say(f"the recovery task is serving; when './justw operator {env} cluster status' shows three other voters, stop it:\n  {stop}")
 
 
 def choose(env, wanted):
     """The address in S3 of a snapshot, or of the latest one."""
     bucket = (stacks.outputs(env, "monitoring") or {}).get("Snapshots")
     if not bucket:
-        raise Lacking(f"{env} has no monitoring, whose bucket has the snapshots: 'just deploy {env}' makes it")
+        raise Lacking(f"environment {env} has no monitoring stack, whose bucket stores the snapshots; run './justw deploy {env}' first")
     objects = aws.call("s3api", "list-objects-v2", "--bucket", bucket).get("Contents", [])
     names = sorted((each["Key"] for each in objects if SNAPSHOT.fullmatch(each["Key"])), reverse=True)
     newest = "".join(f"\n  {name}" for name in names[:SHOWN]) or " none"
     if wanted == "latest" and names:
-        say(f"the newest snapshots, of which the first is taken:{newest}")
+        say(f"newest snapshots (using the first):{newest}")
         return f"s3://{bucket}/{names[0]}"
     if wanted not in names:
         raise Lacking(f"s3://{bucket} has no snapshot {wanted!r}; the newest are:{newest}")
@@ -49,12 +49,12 @@ def restore(env, wanted, is_dry, is_sure):
     """Founds the cluster from a snapshot. Whatever runs is of the one that it replaces, and ends first."""
     snapshot = choose(env, wanted)
     running = sum(len(services.tasks(env, each)) for each in ("nodes", "spot-nodes"))
-    say(f"{running} nodes are stopped, one founds the cluster from {snapshot}, and others join it")
+    say(f"plan: stop {running} nodes, bootstrap a new cluster from {snapshot}, then start nodes to join it")
     if is_dry:
-        say("dry run: nothing was done")
+        say("dry run: nothing was changed")
         return
-    if not is_sure and input(f"type {env} to go on; then requests fail for some minutes: ") != env:
-        raise Lacking("nothing is changed")
+    if not is_sure and input(f"requests will fail for several minutes; type {env} to continue: ") != env:
+        raise Lacking("not confirmed; nothing was changed")
     tasks.run(env, "download", ["s3", "cp", "--no-progress", snapshot, FILE])
     spot = stacks.held(env, "nodes")["SpotNodes"]
     try:

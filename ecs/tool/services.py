@@ -53,10 +53,10 @@ def replace(env, service):
     end = time.monotonic() + PATIENCE
     while is_changing(describe(env, service)):
         if time.monotonic() > end:
-            raise Failed(f"{service}: its tasks are not replaced within {PATIENCE} s")
+            raise Failed(f"{service}: tasks were not replaced within {PATIENCE} s")
         time.sleep(LOOKS_EVERY)
     if kept := before & {each["taskArn"] for each in tasks(env, service)}:
-        raise Failed(f"{service}: {len(kept)} tasks were not replaced; 'just logs {env}' says what new ones lack")
+        raise Failed(f"{service}: {len(kept)} tasks were not replaced; run './justw logs {env}' to see why new tasks fail")
 
 
 def stop(env, *services):
@@ -69,5 +69,5 @@ def stop(env, *services):
         found = aws.call("ecs", "describe-tasks", "--cluster", f"gcache-{env}", "--tasks", *names)["tasks"]
         names = [each["taskArn"] for each in found if each["lastStatus"] != "STOPPED"]
         if names and time.monotonic() > end:
-            raise Failed(f"{len(names)} tasks have not ended within {STOP_PATIENCE} s")
+            raise Failed(f"{len(names)} tasks did not stop within {STOP_PATIENCE} s")
         time.sleep(LOOKS_EVERY if names else 0)

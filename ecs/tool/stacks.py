@@ -36,9 +36,9 @@ def settings(env, given):
     """What ecs/env/ENV.json says, and what was given beside it, which is stronger."""
     file = ECS / "env" / f"{env}.json"
     if not re.fullmatch(r"[a-z][a-z0-9-]{0,15}", env):
-        raise Lacking(f"{env!r} names no environment: 1 to 16 of a-z 0-9 -, with a letter first")
+        raise Lacking(f"invalid environment name {env!r}; expected 1 to 16 lowercase letters, digits or hyphens, starting with a letter")
     if not file.exists():
-        raise Lacking(f"{file} is missing: copy ecs/env/small.json or large.json")
+        raise Lacking(f"environment file {file} not found; copy ecs/env/small.json or large.json")
     values = {**json.loads(file.read_text()), "Env": env}
     if env == "local" and (found := where.ports()):
         values["DomainName"] = f"localhost:{found['alb']}"
@@ -46,7 +46,7 @@ def settings(env, given):
     for each in given:
         name, has_value, value = each.partition("=")
         if not has_value or name not in known:
-            raise Lacking(f"{each!r} is no PARAMETER=VALUE; parameters are {', '.join(sorted(known))}")
+            raise Lacking(f"invalid parameter {each!r}; expected PARAMETER=VALUE with one of {', '.join(sorted(known))}")
         values[name] = value
     if unknown := sorted(set(values) - known):
         raise Lacking(f"{file} has unknown parameters: {', '.join(unknown)}")
@@ -57,17 +57,17 @@ def check(values):
     """What a template cannot refuse before its stack is made."""
     lacking = []
     if not values.get("DomainName"):
-        lacking.append("DomainName=cache.example.com: what clients call")
+        lacking.append("DomainName=cache.example.com: the host name that clients connect to")
     if not values.get("HostedZoneId") and not values.get("CertificateArn"):
-        lacking.append("HostedZoneId=Z…: the Route 53 zone of that name; or CertificateArn=arn:aws:acm:…, and DNS is yours")
+        lacking.append("HostedZoneId=Z…: the Route 53 hosted zone of DomainName, or CertificateArn=arn:aws:acm:… if you manage DNS yourself")
     values.setdefault("Scheme", "internet-facing")
     if values["Scheme"] == "internet-facing":
         if values.get("Access", "all") == "open":
-            lacking.append("Access=all or delete: from the internet everybody could read and delete")
+            lacking.append("Access=all or delete: Access=open would let anyone on the internet read and invalidate keys")
         if not values.get("GrafanaCidr"):
-            lacking.append("GrafanaCidr=203.0.113.0/24: from where Grafana may be opened")
+            lacking.append("GrafanaCidr=203.0.113.0/24: the address range allowed to open Grafana")
     if lacking:
-        raise Lacking(aws.message(lacking) + "\ngive them here or in the environment's file")
+        raise Lacking(aws.message(lacking) + "\nset them on the command line or in the environment file")
 
 
 def name(env, stack):
@@ -114,7 +114,7 @@ def keep(env, values):
     """Writes parameters to the environment's file."""
     file = ECS / "env" / f"{env}.json"
     file.write_text(json.dumps({**json.loads(file.read_text()), **values}, indent=2) + "\n")
-    say(f"{file.relative_to(ECS.parent)} has it, too: commit that")
+    say(f"updated {file.relative_to(ECS.parent)}; commit this change")
 
 
 def deploy(env, stack, values, dry_run=False):
@@ -122,7 +122,7 @@ def deploy(env, stack, values, dry_run=False):
     wanted = parameters_of(stack)
     lacking = [each for each, has_default in wanted.items() if not has_default and each not in values]
     if lacking:
-        raise Lacking(f"the stack {stack} needs {', '.join(lacking)}")
+        raise Lacking(f"stack {stack} is missing parameters: {', '.join(lacking)}")
     given = [f"{each}={values[each]}" for each in wanted if each in values]
     command = [
         "cloudformation", "deploy", "--no-fail-on-empty-changeset",
@@ -135,13 +135,13 @@ def deploy(env, stack, values, dry_run=False):
         command += ["--parameter-overrides", *given]
     if dry_run:
         return changes(env, stack, command)
-    say(f"{stack}: the stack {name(env, stack)}")
+    say(f"{stack}: deploying stack {name(env, stack)}")
     clear(env, stack)
     try:
         # It speaks to people, whatever --output says.
         aws.run_quietly(command)
     except Failed as failed:
-        raise Failed(f"{failed}\n{why(env, stack)}repair that, and give the same command again: it goes on from here") from None
+        raise Failed(f"{failed}\n{why(env, stack)}fix the cause, check that the stack has finished rolling back, then run the command again") from None
     return None
 
 
@@ -149,7 +149,7 @@ def clear(env, stack):
     """Deletes what is left of a stack that could not be made: it cannot be changed."""
     found = describe(env, stack)
     if found and found["StackStatus"] == "ROLLBACK_COMPLETE":
-        say(f"{stack}: what is left of the last attempt is deleted")
+        say(f"{stack}: deleting the stack left by a failed creation")
         delete(env, stack)
 
 
@@ -162,7 +162,7 @@ def delete(env, stack):
 def changes(env, stack, command):
     """Prints what a deployment would change. A plan for a stack that does not exist would leave an empty one."""
     if outputs(env, stack) is None:
-        say(f"{stack}: would be made")
+        say(f"{stack}: would be created")
         return
     said = aws.run_quietly([*command, "--no-execute-changeset"])
     found = re.search(r"arn:\S+changeSet/\S+", said)

@@ -29,7 +29,7 @@ def start(env, family, command, group):
         "--overrides", json.dumps(overrides),
     )  # fmt: skip
     if started.get("failures"):
-        raise Failed(f"the task is not started: {started['failures'][0].get('reason')}")
+        raise Failed(f"failed to start the {family} task: {started['failures'][0].get('reason')}")
     # What has a signature in it is nobody else's business.
     say(f"task: {family} {' '.join(re.sub(r'[?]X-Amz-.*', '', word) for word in command or [])}")
     return started["tasks"][0]["taskArn"].rsplit("/", 1)[1]
@@ -60,15 +60,15 @@ def run(env, family, command=None, group="OperatorGroup", stays=False, patience=
             if has_ended or stays and found.get("healthStatus") == "HEALTHY":
                 break
             if time.monotonic() > end:
-                raise Failed(f"the task {task} {'is not healthy' if stays else 'has not ended'} within {patience} s")
+                raise Failed(f"task {task} {'did not become healthy' if stays else 'did not finish'} within {patience} s")
             time.sleep(2)
     except BaseException:
         if stays:
-            say(f"the task {task} goes on running")
+            say(f"task {task} is still running")
             raise
         # Nobody waits for it any more.
         aws.find("ecs", "stop-task", "--cluster", f"gcache-{env}", "--task", task)
-        say(f"the task {task} is stopped")
+        say(f"stopped task {task}")
         raise
     # GuardDuty adds one of its own, aws-guardduty-agent.
     containers = [each for each in found["containers"] if not each["name"].startswith("aws-")]
@@ -81,7 +81,7 @@ def run(env, family, command=None, group="OperatorGroup", stays=False, patience=
             say(f"  {line}")
     for each in containers if has_ended else []:
         if (code := each.get("exitCode")) != 0:
-            raise Failed(f"{each['name']} ended with {code}: {found.get('stoppedReason', '')}")
+            raise Failed(f"container {each['name']} exited with code {code}: {found.get('stoppedReason', '')}")
     return task
 
 
