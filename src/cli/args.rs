@@ -2,7 +2,11 @@
 
 mod beside;
 mod experiment;
+pub(super) mod help;
+mod loadgen;
 mod operators;
+#[cfg(test)]
+mod page;
 mod reach;
 
 use std::path::PathBuf;
@@ -12,18 +16,20 @@ use clap::{Args as ClapArgs, Parser, Subcommand};
 
 pub(super) use self::beside::{DatabaseRole, Healthcheck, Monitoring};
 pub(super) use self::experiment::{Driver, Experiment, Reports};
+use self::help::{CONFIGURATION, FRONTEND, NETWORK, OUTPUT, examples};
+pub(super) use self::loadgen::Loadgen;
 pub(super) use self::operators::{
     ClusterCommand, GroupCommand, GroupFile, RingCommand, SettingsCommand,
 };
 pub(super) use self::reach::Reach;
 use super::certs::CertsCommand;
-use crate::config::{Flag, OriginUrl, parse_duration};
+use crate::config::{Flag, parse_duration};
 use crate::dev::MAX_NODES;
-use crate::loadgen::plan::{Arrivals, Distribution};
 
-/// A distributed read-through cache in front of PostgreSQL.
+/// A distributed read-through cache for PostgreSQL
 #[derive(Debug, Parser)]
 #[command(name = "gcache", version, arg_required_else_help = true)]
+#[command(after_help = examples(&["gcache dev", "gcache get scores Tom", "gcache node --help"]))]
 pub(super) struct Args {
     #[command(subcommand)]
     pub(super) command: Command,
@@ -31,87 +37,141 @@ pub(super) struct Args {
 
 #[derive(Debug, Subcommand)]
 pub(super) enum Command {
-    /// Run a node: it owns partitions, caches their values and loads what it lacks
+    /// Run a development cluster in one process
     ///
-    /// Example: gcache node --id from-task-metadata --seeds cloudmap:gcache.internal/nodes
-    /// --data-dir /data --origin postgres://db/app
-    Node(Node),
-    /// Run a frontend: HTTP in front of the nodes
+    /// Starts a frontend and several nodes, spread over three simulated zones. The nodes run the same code as
+    /// `gcache node`, each with its own gRPC and Raft ports on loopback. Three of them are voters, or one if there
+    /// are fewer than three. The cluster serves sample rows unless --origin is set.
     ///
-    /// Example: gcache frontend --seeds nodes.internal --port 9999
-    Frontend(Frontend),
-    /// Run a whole cluster in one process, with sample rows unless it is given an origin
-    ///
-    /// Example: gcache dev --origin postgres://localhost/app --groups groups.toml --data-dir data
+    /// Operator commands and experiments find this cluster without flags. To run a second one, change both --port
+    /// and --admin-port. Then pass the --seeds shown at startup to operator commands, and its --url to experiments.
+    #[command(after_help = examples(&[
+        "gcache dev",
+        "gcache dev --origin postgres://localhost/app --groups groups.toml --data-dir data",
+        "gcache dev --port 9998 --admin-port 2113",
+    ]))]
     Dev(Dev),
+    /// Run a cache node
+    ///
+    /// A node owns partitions, caches their values and loads misses from the origin. It requires an origin, seeds
+    /// and a data directory, set by flags or in the configuration.
+    #[command(after_help = examples(&[
+        "gcache node --id n1 --host 127.0.1.1 --seeds 127.0.1.1,127.0.1.2,127.0.1.3 --data-dir data --origin postgres://localhost/app",
+        "gcache node --id from-task-metadata --seeds cloudmap:gcache.internal/nodes --data-dir /data --origin postgres://db/app",
+    ]))]
+    Node(Node),
+    /// Run an HTTP frontend
+    ///
+    /// A frontend serves the HTTP API and routes each key to the node that owns it. Without seeds, it looks for a
+    /// node at its own address.
+    #[command(after_help = examples(&[
+        "gcache frontend --host 127.0.2.1 --seeds 127.0.1.1,127.0.1.2 --port 9999",
+    ]))]
+    Frontend(Frontend),
     /// Print the value of a key
-    ///
-    /// Example: gcache get scores Tom
+    #[command(after_help = examples(&["gcache get scores Tom"]))]
     Get(Get),
-    /// Delete a key's cached value: it is never served again
+    /// Invalidate a cached key
     ///
-    /// Example: gcache del scores Tom
+    /// The next lookup loads the key from the origin. The row in the origin is not changed.
+    #[command(after_help = examples(&[
+        "gcache del scores Tom",
+        "gcache del scores Tom --expire",
+    ]))]
     Del(Del),
-    /// Ask frontends for keys at a set pace, and report how they answered
-    ///
-    /// Example: gcache loadgen --group accounts --keys 100000 --rate 2000 --duration 10s
-    Loadgen(Box<Loadgen>),
-    /// Look at the members of a cluster, and change or recover the cluster
-    #[command(subcommand)]
-    Cluster(ClusterCommand),
-    /// Look at the ring: which member owns what
-    #[command(subcommand)]
-    Ring(RingCommand),
-    /// Look at the cache groups of a cluster, and change them
+    /// Inspect and change cache groups
     #[command(subcommand)]
     Group(GroupCommand),
-    /// Look at the settings that all members of a cluster share, and change them
+    /// Inspect, manage and recover a cluster
+    #[command(subcommand)]
+    Cluster(ClusterCommand),
+    /// Inspect partition ownership and control rebalancing
+    #[command(subcommand)]
+    Ring(RingCommand),
+    /// Inspect and change cluster-wide settings
     #[command(subcommand)]
     Settings(SettingsCommand),
-    /// Watch a cluster: its processes, what they serve, and what that costs the database
+    /// Show live cluster statistics
     ///
-    /// Example: gcache top --seeds nodes.internal
+    /// Shows the request rate, hit ratio, failures, latency, origin load, CPU and memory of each process. Press q
+    /// to quit.
+    #[command(after_help = examples(&[
+        "gcache top",
+        "gcache top --once --seeds nodes.internal",
+    ]))]
     Top(Top),
-    /// Print the keys that are asked for most, over the last minutes
+    /// List the most requested keys
     ///
-    /// Example: gcache hotkeys --group accounts --seeds nodes.internal
+    /// Covers the last few minutes and shows the owner of each key. Nodes sample 1 in 32 lookups, so a key needs a
+    /// few hundred lookups to appear. Hits in a frontend's near cache (`hot.max_age`) are not counted.
+    #[command(after_help = examples(&["gcache hotkeys --group accounts --top 10"]))]
     Hotkeys(Hotkeys),
-    /// Print what hit ratio and how many loads the nodes would have with more or less memory
+    /// Estimate the hit ratio at other memory sizes
     ///
-    /// It is estimated from what callers asked for in the last minutes.
-    ///
-    /// Example: gcache sizing --seeds nodes.internal
+    /// Shows the hit ratio and origin load to expect with 0.5, 1.5, 2 and 4 times the current memory, based on the
+    /// last few minutes of traffic. Each node simulates these sizes for a sample of its keys, without storing
+    /// values. In tests, the estimate is within two percentage points of a replay at that size.
+    #[command(after_help = examples(&[
+        "gcache sizing --group accounts",
+        "gcache sizing --prices",
+    ]))]
     Sizing(Sizing),
-    /// Print every metric of gcache with its type, its unit, its labels and its meaning
+    /// Run a load test or an experiment
     ///
-    /// Example: gcache metrics --list --json
-    Metrics(MetricsArgs),
-    /// Write the configuration of Prometheus, its alerts, and Grafana's dashboards, as this release has them
-    ///
-    /// Example: gcache monitoring /monitoring
-    Monitoring(Monitoring),
-    /// Make the role that nodes read PostgreSQL as, or give it its password and its rights anew
-    ///
-    /// Its name is in GCACHE_READER, its password in GCACHE_READER_PASSWORD.
-    ///
-    /// Example: gcache database-role --origin postgres://owner@db/app
-    DatabaseRole(DatabaseRole),
-    /// Make and replace what the processes of a cluster prove themselves by
+    /// Sends lookups to frontends and reports throughput, latency and errors. With --experiment or --scenario, it
+    /// tests a set of hypotheses against a running cluster and writes a report. Otherwise, --group and --keys are
+    /// required.
+    #[command(after_help = examples(&[
+        "gcache loadgen --group accounts --keys 100000 --rate 2000 --duration 10s",
+        "gcache loadgen --experiment stampede --quick",
+    ]))]
+    Loadgen(Box<Loadgen>),
+    /// Manage the CAs and certificates for mTLS
     #[command(subcommand)]
     Certs(CertsCommand),
-    /// Exit 0 if the process on this machine is alive, 1 if not
+    /// Create or update the read-only PostgreSQL role for nodes
     ///
-    /// Example: gcache healthcheck --started
+    /// The role can only select from the tables in --schema. Set its name in GCACHE_READER and its password in
+    /// GCACHE_READER_PASSWORD. Run the command again to reset the password, or to grant access to tables that other
+    /// roles have created since.
+    #[command(after_help = examples(&["gcache database-role --origin postgres://owner@db/app"]))]
+    DatabaseRole(DatabaseRole),
+    /// Write the Prometheus and Grafana configuration
+    ///
+    /// Writes the scrape configuration, recording rules, alerts and dashboards that are built into this release.
+    #[command(after_help = examples(&[
+        "gcache monitoring monitoring --targets http://nodes.internal:2112/targets",
+    ]))]
+    Monitoring(Monitoring),
+    /// List the exported metrics
+    ///
+    /// Prints the name, type, unit, labels and description of each metric. It needs no running cluster. For current
+    /// values, read `/metrics` on a process's admin port.
+    #[command(after_help = examples(&[
+        "gcache metrics",
+        "gcache metrics --json",
+    ]))]
+    Metrics(MetricsArgs),
+    /// Check the health of a local process
+    ///
+    /// Exits with 0 if the process on this machine, or in this ECS task, is alive, and with 1 otherwise.
+    ///
+    /// Use --started for container health checks: it holds a rolling deployment until a new node has joined, but
+    /// does not fail when a running node has to wait for other nodes.
+    #[command(after_help = examples(&[
+        "gcache healthcheck --started",
+        "gcache healthcheck --ready --host 127.0.2.1",
+    ]))]
     Healthcheck(Healthcheck),
 }
 
 /// `gcache top`.
 #[derive(Debug, ClapArgs)]
 pub(super) struct Top {
-    /// Print the figures of one interval and exit; so it is with --json
+    /// Print one interval and exit (implied by --json)
     #[arg(long)]
     pub(super) once: bool,
-    /// How often to look, 1s to 1m
+    /// Refresh interval, 1s to 1m
     #[arg(long, value_name = "TIME", default_value = "2s", value_parser = read_interval)]
     pub(super) every: Duration,
     #[command(flatten)]
@@ -127,10 +187,10 @@ fn read_interval(text: &str) -> Result<Duration, String> {
 /// `gcache hotkeys`.
 #[derive(Debug, ClapArgs)]
 pub(super) struct Hotkeys {
-    /// Only the keys of this group
+    /// Cache group to report on [default: all groups]
     #[arg(long, value_name = "NAME")]
     pub(super) group: Option<String>,
-    /// How many keys to print, 1 to 1000
+    /// Number of keys to list, 1 to 1000
     #[arg(long, value_name = "N", default_value_t = 20, value_parser = clap::value_parser!(u32).range(1..=1000))]
     pub(super) top: u32,
     #[command(flatten)]
@@ -140,11 +200,11 @@ pub(super) struct Hotkeys {
 /// `gcache sizing`.
 #[derive(Debug, ClapArgs)]
 pub(super) struct Sizing {
-    /// Only of this group
+    /// Cache group to report on [default: all groups]
     #[arg(long, value_name = "NAME")]
     pub(super) group: Option<String>,
-    /// Tell what each size costs an hour, by the list prices that this release knows, or by those of a FILE in the form of
-    /// grafana/prometheus/prices.yml
+    /// Add the hourly cost of nodes and database at each size, using built-in list prices or a FILE in the format
+    /// of grafana/prometheus/prices.yml
     #[arg(long, value_name = "FILE", num_args = 0..=1)]
     pub(super) prices: Option<Option<PathBuf>>,
     #[command(flatten)]
@@ -154,145 +214,144 @@ pub(super) struct Sizing {
 /// `gcache metrics`.
 #[derive(Debug, ClapArgs)]
 pub(super) struct MetricsArgs {
-    /// List them; what they are now is at /metrics on port 2112 of each process
-    #[arg(long, required = true)]
-    list: bool,
-    /// Print JSON
+    /// List the metrics (the default action)
     #[arg(long)]
+    list: bool,
+    /// Print JSON instead of text
+    #[arg(long, help_heading = OUTPUT)]
     pub(super) json: bool,
 }
 
 /// Flags of every long-running command.
 #[derive(Debug, ClapArgs)]
 pub(super) struct Common {
-    /// Read settings from this TOML file
-    #[arg(long, value_name = "FILE")]
-    pub(super) config: Option<PathBuf>,
-    /// Set one setting, for example --set node.memory=1GiB; may be repeated
-    #[arg(long, value_name = "SECTION.KEY=VALUE")]
-    pub(super) set: Vec<String>,
-    /// Print the effective settings, with where each comes from, and exit
-    #[arg(long)]
-    pub(super) print_config: bool,
-    /// The address to listen on and to connect from; by default this container's in the network of its ECS
-    /// task, and 127.0.0.1 elsewhere
-    #[arg(long, value_name = "IP")]
+    /// Address to listen on and connect from; auto is the ECS task's address, or 127.0.0.1 outside ECS
+    /// [default: auto]
+    #[arg(long, value_name = "IP", help_heading = NETWORK)]
     host: Option<String>,
-    /// The availability zone this process runs in; by default the ECS task's
-    #[arg(long, value_name = "NAME")]
-    zone: Option<String>,
-    /// The port of metrics and health
-    #[arg(long, value_name = "PORT")]
+    /// Port for metrics and health checks [default: 2112]
+    #[arg(long, value_name = "PORT", help_heading = NETWORK)]
     admin_port: Option<String>,
-    /// Which log lines are written, for example info or warn,gcache=debug
-    #[arg(long, value_name = "FILTER")]
+    /// Availability zone; detected automatically in an ECS task
+    #[arg(long, value_name = "NAME", help_heading = NETWORK)]
+    zone: Option<String>,
+    /// TOML configuration file
+    #[arg(long, value_name = "FILE", help_heading = CONFIGURATION)]
+    pub(super) config: Option<PathBuf>,
+    /// Override for one setting, such as node.memory=1GiB; repeatable
+    #[arg(long, value_name = "SECTION.KEY=VALUE", help_heading = CONFIGURATION)]
+    pub(super) set: Vec<String>,
+    /// Print the effective settings and their sources, then exit
+    #[arg(long, help_heading = CONFIGURATION)]
+    pub(super) print_config: bool,
+    /// Log filter, such as warn,gcache=debug [default: info]
+    #[arg(long, value_name = "FILTER", help_heading = CONFIGURATION)]
     log: Option<String>,
 }
 
 /// Flags that name the cluster.
 #[derive(Debug, ClapArgs)]
 pub(super) struct Cluster {
-    /// Where to find nodes: the addresses of a few of them, or a DNS name that resolves to them; by default what
-    /// GCACHE_SEEDS says
+    /// Seed nodes: addresses, DNS names or cloudmap:NAMESPACE/SERVICE [env: GCACHE_SEEDS]
     #[arg(long, value_name = "HOST[:PORT],…")]
     seeds: Option<String>,
-    /// The name that all processes of the cluster have in common; by default what GCACHE_CLUSTER_NAME says, or gcache
+    /// Cluster name, identical on all processes [env: GCACHE_CLUSTER_NAME] [default: gcache]
     #[arg(long, value_name = "NAME")]
     cluster_name: Option<String>,
 }
 
 #[derive(Debug, ClapArgs)]
 pub(super) struct Node {
-    /// The directory of the nodes' logs, which all nodes may share
-    #[arg(long, value_name = "DIR")]
-    data_dir: Option<String>,
-    /// The port of Raft, between nodes
-    #[arg(long, value_name = "PORT")]
-    raft_port: Option<String>,
-    /// Found the cluster if no seed belongs to one, even if the nodes share no data directory or a DNS seed
-    /// names this node alone: give it to one node only, and once
-    #[arg(long)]
-    pub(super) bootstrap: bool,
-    #[command(flatten)]
-    pub(super) common: Common,
-    #[command(flatten)]
-    cluster: Cluster,
-    /// This node's name, or from-hostname, or from-task-metadata: the id of its ECS task
-    #[arg(long, value_name = "NAME")]
-    id: Option<String>,
-    /// The port of gRPC
-    #[arg(long, value_name = "PORT")]
-    grpc_port: Option<String>,
-    /// The cache's budget, for example 1GiB
-    #[arg(long, value_name = "SIZE")]
-    memory: Option<String>,
-    /// Where values are loaded from, for example memory:config/dev.csv
+    /// Origin to load values from: a postgres:// URL, or memory:FILE for rows from a file
     #[arg(long, value_name = "URL")]
     origin: Option<String>,
+    /// Directory for persistent Raft state; nodes can share one
+    #[arg(long, value_name = "DIR")]
+    data_dir: Option<String>,
+    #[command(flatten)]
+    cluster: Cluster,
+    /// Node name, from-hostname, or from-task-metadata for the ECS task ID [default: from-hostname]
+    #[arg(long, value_name = "NAME")]
+    id: Option<String>,
+    /// Memory budget for cached entries, such as 1GiB, or auto [default: 256MiB]
+    #[arg(long, value_name = "SIZE")]
+    memory: Option<String>,
+    /// Bootstrap a new cluster if no seed belongs to one. Needed if the nodes share no data directory, or if a DNS
+    /// seed resolves only to this node. Use it on one node only, and only once
+    #[arg(long)]
+    pub(super) bootstrap: bool,
+    /// gRPC port [default: 8001]
+    #[arg(long, value_name = "PORT", help_heading = NETWORK)]
+    grpc_port: Option<String>,
+    /// Raft port [default: 7000]
+    #[arg(long, value_name = "PORT", help_heading = NETWORK)]
+    raft_port: Option<String>,
+    #[command(flatten)]
+    pub(super) common: Common,
 }
 
 #[derive(Debug, ClapArgs)]
 pub(super) struct Frontend {
     #[command(flatten)]
-    pub(super) common: Common,
-    #[command(flatten)]
     cluster: Cluster,
-    /// The port of HTTP
-    #[arg(long, value_name = "PORT")]
+    /// HTTP port [default: 9999]
+    #[arg(long, value_name = "PORT", help_heading = NETWORK)]
     port: Option<String>,
+    #[command(flatten)]
+    pub(super) common: Common,
 }
 
 #[derive(Debug, ClapArgs)]
 pub(super) struct Dev {
-    #[command(flatten)]
-    pub(super) common: Common,
-    /// How many nodes to run
-    #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..=i64::from(MAX_NODES)))]
-    pub(super) nodes: u16,
-    /// The directory of the nodes' logs: a cluster that is in it continues, with its groups. Without it
-    /// everything is forgotten at the end
-    #[arg(long, value_name = "DIR")]
-    data_dir: Option<String>,
-    /// The file that describes the cache groups, in place of the sample
-    #[arg(long, value_name = "FILE")]
-    pub(super) groups: Option<PathBuf>,
-    /// Where values are loaded from, in place of the sample rows
+    /// Origin to use instead of the sample rows: a postgres:// URL, or memory:FILE for rows from a file
     #[arg(long, value_name = "URL")]
     origin: Option<String>,
-    /// The port of HTTP
-    #[arg(long, value_name = "PORT")]
+    /// Groups file to use instead of the sample group; changes are applied as one revision
+    #[arg(long, value_name = "FILE")]
+    pub(super) groups: Option<PathBuf>,
+    /// Directory for Raft state, which keeps the cluster and its groups across restarts, even on other ports.
+    /// Without it, the state is deleted on exit
+    #[arg(long, value_name = "DIR")]
+    data_dir: Option<String>,
+    /// Number of nodes, 1 to 32; at least as many as an existing --data-dir holds
+    #[arg(long, value_name = "N", default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..=i64::from(MAX_NODES)))]
+    pub(super) nodes: u16,
+    /// HTTP port [default: 9999]
+    #[arg(long, value_name = "PORT", help_heading = NETWORK)]
     port: Option<String>,
+    #[command(flatten)]
+    pub(super) common: Common,
 }
 
 /// Where a command finds a frontend.
 #[derive(Debug, ClapArgs)]
 pub(super) struct Url {
-    /// A frontend's base URL
-    #[arg(long, default_value = "http://127.0.0.1:9999")]
+    /// Frontend base URL
+    #[arg(long, default_value = "http://127.0.0.1:9999", help_heading = FRONTEND)]
     pub(super) url: String,
     #[command(flatten)]
     pub(super) visitor: Visitor,
-    /// How long to wait for the answer
-    #[arg(long, value_name = "TIME", default_value = "30s", value_parser = duration)]
+    /// Request timeout
+    #[arg(long, value_name = "TIME", default_value = "30s", value_parser = duration, help_heading = FRONTEND)]
     pub(super) timeout: Duration,
 }
 
 /// How a command reaches a frontend that has TLS, or wants a token.
 #[derive(Debug, ClapArgs)]
 pub(super) struct Visitor {
-    /// The authorities of an https:// frontend, in PEM form; by default the machine's
-    #[arg(long, value_name = "FILE")]
+    /// CA certificates (PEM) for an HTTPS frontend [default: the system's CAs]
+    #[arg(long, value_name = "FILE", help_heading = FRONTEND)]
     pub(super) ca: Option<PathBuf>,
-    /// The file with the token to send; by default what GCACHE_TOKEN says
-    #[arg(long, value_name = "FILE")]
+    /// File containing the bearer token; overrides GCACHE_TOKEN
+    #[arg(long, value_name = "FILE", help_heading = FRONTEND)]
     pub(super) token_file: Option<PathBuf>,
 }
 
 #[derive(Debug, ClapArgs)]
 pub(super) struct Get {
-    /// The cache group
+    /// Cache group
     pub(super) group: String,
-    /// The key
+    /// Key to look up
     pub(super) key: std::ffi::OsString,
     #[command(flatten)]
     pub(super) url: Url,
@@ -300,87 +359,19 @@ pub(super) struct Get {
 
 #[derive(Debug, ClapArgs)]
 pub(super) struct Del {
-    /// The cache group
+    /// Cache group
     pub(super) group: String,
-    /// The key
+    /// Key to invalidate
     pub(super) key: std::ffi::OsString,
-    /// Let the value be served within the group's stale windows while it is refreshed
+    /// Expire the value instead: it can still be served within the group's stale windows while it is refreshed
     #[arg(long)]
     pub(super) expire: bool,
     #[command(flatten)]
     pub(super) url: Url,
 }
 
-#[derive(Debug, ClapArgs)]
-#[command(args_conflicts_with_subcommands = true, subcommand_negates_reqs = true)]
-pub(super) struct Loadgen {
-    #[command(subcommand)]
-    pub(super) reports: Option<Reports>,
-    /// A frontend's base URL; may be repeated: connections are spread over all [default: port 9999 of 127.0.0.1]
-    #[arg(long = "url", value_name = "URL")]
-    pub(super) urls: Vec<String>,
-    #[command(flatten)]
-    pub(super) visitor: Visitor,
-    /// The cache group
-    #[arg(long, value_name = "NAME", required_unless_present_any = ["experiment", "scenario"])]
-    pub(super) group: Option<String>,
-    /// How many keys there are to ask for
-    #[arg(long, value_name = "N", required_unless_present_any = ["experiment", "scenario"])]
-    pub(super) keys: Option<u64>,
-    /// How an index from 1 to N is written as a key, for example 'user-{}'
-    #[arg(long, value_name = "TEXT", default_value = "{}")]
-    pub(super) key_format: String,
-    /// Which keys are asked for how often: zipf:EXPONENT (ranks scattered over the keys), uniform, or hot:K
-    /// (the first K keys alike)
-    #[arg(long, value_name = "WHICH", default_value = "zipf:0.99")]
-    pub(super) distribution: Distribution,
-    /// Open loop, the default: this many requests per second, whether or not earlier ones are answered
-    /// [default: 1000]
-    #[arg(long, value_name = "PER_SECOND", allow_negative_numbers = true)]
-    pub(super) rate: Option<f64>,
-    /// How an open loop spaces its requests: even or poisson [default: even]
-    #[arg(long, value_name = "HOW")]
-    pub(super) arrivals: Option<Arrivals>,
-    /// How many connections an open loop may open [default: 1024]
-    #[arg(long, value_name = "N")]
-    pub(super) max_connections: Option<usize>,
-    /// Closed loop: this many connections, each of which sends a request when its last one is answered
-    #[arg(long, value_name = "N")]
-    pub(super) connections: Option<usize>,
-    /// How long to record
-    #[arg(long, value_name = "TIME", default_value = "10s", value_parser = duration)]
-    pub(super) duration: Duration,
-    /// How long to send before that, unrecorded
-    #[arg(long, value_name = "TIME", default_value = "0s", value_parser = duration)]
-    pub(super) warmup: Duration,
-    /// How long one request may take
-    #[arg(long, value_name = "TIME", default_value = "10s", value_parser = duration)]
-    pub(super) timeout: Duration,
-    /// The seed of the sequence of keys: another seed gives another sequence
-    #[arg(long, value_name = "N", default_value_t = 1)]
-    pub(super) seed: u64,
-    /// Write the report to this file as JSON as well
-    #[arg(long, value_name = "FILE")]
-    pub(super) json: Option<PathBuf>,
-    /// Write the figures of each second to this file during the run, a line of JSON per second
-    #[arg(long, value_name = "FILE")]
-    pub(super) timeline: Option<PathBuf>,
-    /// Compare every key's last answer with this origin after the run
-    #[arg(long, value_name = "URL", requires = "groups", value_parser = origin_url)]
-    pub(super) verify_with: Option<OriginUrl>,
-    /// The file that describes the cache groups, for --verify-with
-    #[arg(long, value_name = "FILE", requires = "verify_with")]
-    pub(super) groups: Option<PathBuf>,
-    #[command(flatten)]
-    pub(super) experiment: Experiment,
-}
-
 fn duration(text: &str) -> Result<Duration, String> {
     parse_duration(text).ok_or_else(|| "expected a duration such as 250ms, 10s or 5m".into())
-}
-
-fn origin_url(text: &str) -> Result<OriginUrl, String> {
-    OriginUrl::parse(text).ok_or_else(|| format!("expected {}", OriginUrl::EXPECTED))
 }
 
 /// A flag that was given.
@@ -458,30 +449,5 @@ impl Dev {
             .flags()
             .chain(own.into_iter().flatten())
             .collect()
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use clap::CommandFactory;
-
-    use super::*;
-
-    #[test]
-    fn the_command_line_is_consistent() {
-        Args::command().debug_assert();
-    }
-
-    #[test]
-    fn the_help_of_every_command_has_an_example() {
-        let mut commands = vec![Args::command()];
-        while let Some(command) = commands.pop() {
-            let is_leaf = command.get_subcommands().next().is_none();
-            let about = command.get_long_about().or(command.get_about());
-            let about = about.map(ToString::to_string).unwrap_or_default();
-            let name = command.get_name();
-            assert!(!is_leaf || about.contains("Example: gcache "), "{name}");
-            commands.extend(command.get_subcommands().cloned());
-        }
     }
 }

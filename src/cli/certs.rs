@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand};
 
+use super::args::help::examples;
 use super::failure::Failure;
 use super::print::write;
 use crate::clock::calendar;
@@ -21,49 +22,54 @@ const VALID: &str = "3650d";
 /// The commands of `gcache certs`.
 #[derive(Debug, Subcommand)]
 pub(super) enum CertsCommand {
-    /// Make a certificate authority for each role, and write what its processes are given: node.pem, frontend.pem and
-    /// operator.pem
+    /// Create the mTLS certificate authorities for a cluster
     ///
-    /// Example: gcache certs new --cluster-name prod certs
+    /// Creates one CA for each role and writes three bundles: node.pem, frontend.pem and operator.pem.
+    #[command(after_help = examples(&["gcache certs new --cluster-name prod certs"]))]
     New(Folder),
-    /// Replace the authorities while the cluster serves, in three steps: each call takes one and says what comes next
+    /// Rotate the CAs without downtime
     ///
-    /// Example: gcache certs rotate certs
+    /// A rotation takes three steps. Each run performs one step and prints what to do next.
+    #[command(after_help = examples(&["gcache certs rotate certs"]))]
     Rotate(Existing),
-    /// Write a certificate for a program of another make, such as grpcurl: NAME.pem, NAME.key and ca.pem
+    /// Issue a certificate for a third-party client
     ///
-    /// Example: gcache certs issue certs/operator.pem ann --valid 90d
+    /// Writes NAME.pem, NAME.key and ca.pem for a client such as grpcurl.
+    #[command(after_help = examples(&["gcache certs issue certs/operator.pem ann --valid 90d"]))]
     Issue(Issue),
 }
 
 /// A certificate to issue.
 #[derive(Debug, Args)]
 pub(super) struct Issue {
-    /// The bundle of the role that it is for
+    /// Bundle of the role to issue the certificate for
     bundle: PathBuf,
-    /// The name of its holder: a-z 0-9 . -
+    /// Name of the certificate holder: lowercase letters, digits, dots and hyphens
     #[arg(value_parser = read_holder)]
     name: String,
-    /// The folder for the files
+    /// Output directory
     #[arg(long, value_name = "DIR", default_value = ".")]
     out: PathBuf,
-    /// How long it is valid, 1d to 36500d
+    /// Certificate lifetime, 1d to 36500d
     #[arg(long, value_name = "TIME", default_value = "90d", value_parser = read_life)]
     valid: Duration,
 }
 
 fn read_holder(text: &str) -> Result<String, String> {
     let is_right = is_name(text).then(|| text.to_owned());
-    is_right
-        .ok_or_else(|| "expected 1 to 63 of a-z 0-9 . - with a letter or digit at both ends".into())
+    is_right.ok_or_else(|| {
+        "expected 1 to 63 characters from a-z 0-9 . -, starting and ending with a letter or digit"
+            .into()
+    })
 }
 
 /// Where bundles are made.
 #[derive(Debug, Args)]
 pub(super) struct Folder {
-    /// The folder for the three files; none of them may be there
+    /// Output directory; it must not already contain bundles
+    #[arg(value_name = "DIR")]
     folder: PathBuf,
-    /// The name of the cluster
+    /// Cluster name
     #[arg(long, value_name = "NAME", default_value = DEFAULT_CLUSTER, value_parser = read_name)]
     cluster_name: String,
     #[command(flatten)]
@@ -73,7 +79,8 @@ pub(super) struct Folder {
 /// Where they are.
 #[derive(Debug, Args)]
 pub(super) struct Existing {
-    /// The folder with the three files
+    /// Directory that contains the three bundles
+    #[arg(value_name = "DIR")]
     folder: PathBuf,
     #[command(flatten)]
     life: Life,
@@ -82,7 +89,7 @@ pub(super) struct Existing {
 /// How long new authorities live.
 #[derive(Debug, Args)]
 struct Life {
-    /// How long new authorities are valid, 1d to 36500d
+    /// Lifetime of the new CAs, 1d to 36500d
     #[arg(long, value_name = "TIME", default_value = VALID, value_parser = read_life)]
     valid: Duration,
 }
@@ -112,12 +119,14 @@ pub(super) fn certs(command: &CertsCommand) -> Result<(), Failure> {
             let taken = Role::ALL.map(|role| file(folder, role));
             if let Some(taken) = taken.iter().find(|path| path.symlink_metadata().is_ok()) {
                 return Err(Failure::Failed(format!(
-                    "{} is there already and is not overwritten: give another folder, or use gcache certs rotate",
+                    "{} already exists and was not overwritten: choose another directory, or use gcache certs rotate",
                     taken.display()
                 )));
             }
             keep(folder, &bundles)?;
-            "Each file is a secret of the processes of its role: name it as tls.bundle, or as --tls-bundle of commands.\n"
+            "Created node.pem, frontend.pem and operator.pem. Keep them secret: each contains a private key.\n\
+             Set tls.bundle to node.pem on nodes and to frontend.pem on frontends.\n\
+             Pass operator.pem to operator commands with --tls-bundle.\n"
         }
         CertsCommand::Rotate(Existing { folder, life }) => {
             let read = Role::ALL.map(|role| {
@@ -144,7 +153,7 @@ pub(super) fn certs(command: &CertsCommand) -> Result<(), Failure> {
                 (args.out.join(format!("{}.key", args.name)), &made.key),
                 (args.out.join("ca.pem"), &made.authorities),
             ])?;
-            "Its holder shows the certificate with its key, and believes ca.pem.\n"
+            "Certificate issued. Configure the client to present it with its key and to trust ca.pem.\n"
         }
     };
     write(text.as_bytes(), false)
@@ -154,16 +163,16 @@ pub(super) fn certs(command: &CertsCommand) -> Result<(), Failure> {
 fn next(step: Step) -> &'static str {
     match step {
         Step::Introduce => {
-            "1 of 3: new authorities are believed, and the old ones still sign.\n\
-             Give all processes the new files. Once all have them, run this again.\n"
+            "1 of 3: the new CAs are trusted, and the old CAs still sign.\n\
+             Deploy the updated bundles to all processes, then run this command again.\n"
         }
         Step::Switch => {
-            "2 of 3: the new authorities sign, and the old ones are still believed.\n\
-             Give all processes the new files. Once all have them, run this again.\n"
+            "2 of 3: the new CAs sign, and the old CAs are still trusted.\n\
+             Deploy the updated bundles to all processes, then run this command again.\n"
         }
         Step::Retire => {
-            "3 of 3: the old authorities are believed no more.\n\
-             Give all processes the new files: with that the rotation is done.\n"
+            "3 of 3: the old CAs are no longer trusted.\n\
+             Deploy the updated bundles to all processes to complete the rotation.\n"
         }
     }
 }

@@ -1,4 +1,4 @@
-//! `gcache metrics --list`: the catalogue of metrics.
+//! `gcache metrics`: the catalogue of metrics.
 
 use serde_json::{Value, json};
 

@@ -7,6 +7,7 @@ use std::time::Duration;
 use clap::Args;
 
 use super::args;
+use super::args::help::CLUSTER;
 use super::failure::Failure;
 use super::setup::name;
 use crate::config::{Config, TextSource, Tls, TlsMode};
@@ -38,22 +39,23 @@ impl From<SecurityError> for Failure {
 /// What an operator's command proves with who asks.
 #[derive(Debug, Default, Args)]
 pub(in crate::cli) struct Credentials {
-    /// The operators' bundle, a file or env:NAME; by default what GCACHE_TLS_BUNDLE says
-    #[arg(long, value_name = "FILE")]
+    /// Operator TLS bundle: a file or env:NAME [env: GCACHE_TLS_BUNDLE]
+    #[arg(long, value_name = "FILE", help_heading = CLUSTER)]
     tls_bundle: Option<String>,
-    /// In place of a bundle, a certificate of your own authority
+    /// Client certificate from your own CA, instead of a bundle
     #[arg(
         long,
         value_name = "FILE",
         requires = "tls_key",
-        conflicts_with = "tls_bundle"
+        conflicts_with = "tls_bundle",
+        help_heading = CLUSTER
     )]
     tls_certificate: Option<PathBuf>,
-    /// Its key
-    #[arg(long, value_name = "FILE", requires = "tls_ca")]
+    /// Private key for --tls-certificate
+    #[arg(long, value_name = "FILE", requires = "tls_ca", help_heading = CLUSTER)]
     tls_key: Option<PathBuf>,
-    /// The authorities of the nodes' certificates
-    #[arg(long, value_name = "FILE", requires = "tls_certificate")]
+    /// CA certificates for verifying the nodes
+    #[arg(long, value_name = "FILE", requires = "tls_certificate", help_heading = CLUSTER)]
     tls_ca: Option<PathBuf>,
 }
 
@@ -64,11 +66,13 @@ pub(super) fn of_process(config: &Config, role: Role) -> Result<Security, Failur
     match security.mode() {
         "off" if config.tls.mode == TlsMode::Off => {
             tracing::warn!(
-                "tls.mode is off: whoever reaches this process's ports can speak as any other"
+                "tls.mode is off: anyone who can reach this process's ports can impersonate a cluster process"
             );
         }
-        "migrate" => tracing::warn!("tls.mode is migrate: plain text is accepted, too"),
-        mode => tracing::info!(tls = mode, "connections between processes"),
+        "migrate" => {
+            tracing::warn!("tls.mode is migrate: plaintext connections are still accepted")
+        }
+        mode => tracing::info!(tls = mode, "cluster TLS mode selected"),
     }
     Ok(security)
 }
@@ -127,7 +131,7 @@ pub(super) fn check_dev(config: &Config) -> Result<(), Failure> {
     let (tls, host) = (&config.tls, config.process.address());
     if tls.bundle.is_some() || tls.certificate.is_some() {
         return Err(Failure::Usage(
-            "gcache dev is one process that speaks plain text with itself: tls.* is for gcache node and gcache frontend"
+            "gcache dev runs in one process and does not use mTLS: tls.* applies only to gcache node and gcache frontend"
                 .to_owned(),
         ));
     }
@@ -140,7 +144,7 @@ pub(super) fn check_dev(config: &Config) -> Result<(), Failure> {
 
 fn place_of_bundle(text: &str) -> Result<TextSource, Failure> {
     TextSource::read(text).ok_or_else(|| {
-        let reason = format!("{text:?} is no place of a bundle; expected a file or env:NAME");
+        let reason = format!("invalid TLS bundle location {text:?}; expected a file or env:NAME");
         Failure::Usage(reason)
     })
 }

@@ -5,24 +5,26 @@ use std::time::Duration;
 
 use clap::Args as ClapArgs;
 
+use super::help::TARGET;
 use super::{Common, duration, flag};
 use crate::config::{Flag, Host, read_host};
 
 #[derive(Debug, ClapArgs)]
 pub(in crate::cli) struct Monitoring {
-    /// The folder to write to, as both see it; what is there is replaced
+    /// Output directory, at the path where Prometheus and Grafana will read it; existing files are overwritten
+    #[arg(value_name = "DIR")]
     pub(in crate::cli) folder: PathBuf,
-    /// Where any node lists the processes of its cluster, for Prometheus
+    /// Service discovery URL for Prometheus: /targets on any node's admin port
     #[arg(
         long,
         value_name = "URL",
         default_value = "http://127.0.0.1:2112/targets"
     )]
     pub(in crate::cli) targets: String,
-    /// Where Grafana finds Prometheus
+    /// Prometheus URL for Grafana
     #[arg(long, value_name = "URL", default_value = "http://localhost:9090")]
     pub(in crate::cli) prometheus: String,
-    /// The cluster whose resources of AWS are shown: those with the tag gcache:environment and this value
+    /// Value of the gcache:environment tag on the AWS resources to monitor
     #[arg(long, value_name = "NAME", default_value = "gcache")]
     pub(in crate::cli) environment: String,
 }
@@ -30,12 +32,10 @@ pub(in crate::cli) struct Monitoring {
 /// `gcache database-role`.
 #[derive(Debug, ClapArgs)]
 pub(in crate::cli) struct DatabaseRole {
-    #[command(flatten)]
-    pub(in crate::cli) common: Common,
-    /// The database, as the owner of its tables
+    /// PostgreSQL URL that connects as the owner of the tables
     #[arg(long, value_name = "URL")]
     pub(in crate::cli) origin: Option<String>,
-    /// The schemas whose tables may be read, with commas between them
+    /// Comma-separated schemas whose tables the role can read
     #[arg(
         long,
         value_name = "NAMES",
@@ -43,6 +43,8 @@ pub(in crate::cli) struct DatabaseRole {
         default_value = "public"
     )]
     pub(in crate::cli) schema: Vec<String>,
+    #[command(flatten)]
+    pub(in crate::cli) common: Common,
 }
 
 impl DatabaseRole {
@@ -55,30 +57,31 @@ impl DatabaseRole {
 
 #[derive(Debug, ClapArgs)]
 pub(in crate::cli) struct Healthcheck {
-    /// The admin port's base URL, in place of --host
-    #[arg(long)]
-    pub(in crate::cli) url: Option<String>,
-    /// Ask whether the process is ready to serve, not only whether it is alive
+    /// Check that the process is ready to serve
     #[arg(long)]
     pub(in crate::cli) ready: bool,
-    /// Ask whether the process has been ready since it started, and is alive: for the health check of a container
+    /// Check that the process is alive and has been ready at least once
     #[arg(long, conflicts_with = "ready")]
     pub(in crate::cli) started: bool,
-    /// The --host of the process: an address, from-task-metadata, or auto, which is what GCACHE__PROCESS__HOST
-    /// says, or the one it has by default
-    #[arg(long, value_name = "IP", default_value = "auto", conflicts_with = "url", value_parser = host)]
+    /// Timeout for the check
+    #[arg(long, value_name = "TIME", default_value = "5s", value_parser = duration)]
+    pub(in crate::cli) timeout: Duration,
+    /// The process's --host: an address, from-task-metadata, or auto, which uses GCACHE__PROCESS__HOST or the
+    /// process's default
+    #[arg(long, value_name = "IP", default_value = "auto", conflicts_with = "url", value_parser = host, help_heading = TARGET)]
     pub(in crate::cli) host: Host,
-    /// Its port where --host names the process
+    /// The process's admin port
     #[arg(
         long,
         value_name = "PORT",
         default_value_t = 2112,
-        conflicts_with = "url"
+        conflicts_with = "url",
+        help_heading = TARGET
     )]
     pub(in crate::cli) admin_port: u16,
-    /// How long to wait for the answer
-    #[arg(long, value_name = "TIME", default_value = "5s", value_parser = duration)]
-    pub(in crate::cli) timeout: Duration,
+    /// Base URL of the admin port, instead of --host and --admin-port
+    #[arg(long, help_heading = TARGET)]
+    pub(in crate::cli) url: Option<String>,
 }
 
 fn host(text: &str) -> Result<Host, String> {

@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use clap::{Args as ClapArgs, Subcommand, ValueEnum};
 
 use super::Reach;
+use super::help::{CLUSTER, examples};
 use crate::cli::security::Credentials;
 use crate::loadgen::experiments::action::Action;
 use crate::loadgen::experiments::scenario::Scenario;
@@ -12,12 +13,12 @@ use crate::loadgen::experiments::scenario::Scenario;
 /// Who does what an experiment does to a cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(in crate::cli) enum Driver {
-    /// The local ECS (`just ecs-local up`), which can do everything; where GCACHE_ECS_LOCAL does not say that there is one,
-    /// the nodes are processes of this machine, which are killed, held still and begun again
+    /// The local ECS emulator (`./justw ecs-local up`), which supports every action. If GCACHE_ECS_LOCAL is not
+    /// set, kills, pauses and restarts node processes on this machine
     Local,
-    /// The `aws` command line, with your credentials: it stops tasks and changes how many run. Needs --yes
+    /// The AWS CLI, with your credentials. Stops tasks and changes task counts; requires --yes
     Ecs,
-    /// You: it says what to do, and waits until it sees it
+    /// Prints each action for you to perform, and waits until it takes effect
     Manual,
 }
 
@@ -25,45 +26,45 @@ pub(in crate::cli) enum Driver {
 #[derive(Debug, ClapArgs)]
 #[command(next_help_heading = "Experiments")]
 pub(in crate::cli) struct Experiment {
-    /// Hold what is claimed of a cluster against what it does, and write a report
+    /// Built-in experiment to run instead of a load test
     #[arg(long, value_name = "NAME", value_parser = Scenario::names())]
     pub(in crate::cli) experiment: Option<String>,
-    /// The same with a scenario of your own: src/loadgen/experiments/scenarios has examples
+    /// Custom scenario file; see src/loadgen/experiments/scenarios for examples
     #[arg(long, value_name = "FILE", conflicts_with = "experiment")]
     pub(in crate::cli) scenario: Option<PathBuf>,
-    /// Leave out what takes long
+    /// Skip the long-running steps
     #[arg(long)]
     pub(in crate::cli) quick: bool,
-    /// Who does what is done to the cluster; without one those parts are left out
-    #[arg(long, value_name = "WHO")]
+    /// Driver for fault injection and scaling; without one, those steps are skipped
+    #[arg(long, value_name = "DRIVER")]
     pub(in crate::cli) driver: Option<Driver>,
-    /// Let --driver ecs end tasks of the cluster
+    /// Allow --driver ecs to stop tasks in the cluster
     #[arg(long)]
     pub(in crate::cli) yes: bool,
-    /// Do it so many times: verdicts tell the least and the most
-    #[arg(long, value_name = "TIMES", default_value_t = 1, value_parser = clap::value_parser!(u8).range(1..=20))]
+    /// Number of runs, 1 to 20; verdicts show the minimum and maximum
+    #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u8).range(1..=20))]
     pub(in crate::cli) repeat: u8,
-    /// Leave out what does this to the cluster, for example kill-leader,spot
+    /// Actions to skip, such as kill-leader,spot
     #[arg(long, value_name = "ACTION,…", value_delimiter = ',')]
     pub(in crate::cli) without: Vec<Action>,
-    /// What is special about this run, for its report
+    /// Note to include in the report
     #[arg(long, value_name = "TEXT")]
     pub(in crate::cli) note: Option<String>,
-    /// Send report.json there by PUT, too: for example a presigned URL of S3
+    /// URL to upload report.json to with PUT, such as a presigned S3 URL
     #[arg(long, value_name = "URL")]
     pub(in crate::cli) upload: Option<String>,
-    /// The folder of the report [default: experiment-NAME; with --upload none]
+    /// Report directory [default: experiment-NAME, or none with --upload]
     #[arg(long, value_name = "DIR")]
     pub(in crate::cli) out: Option<PathBuf>,
-    /// Node addresses [default: GCACHE_SEEDS, the gcache dev at --url, or the host of --url]
-    #[arg(long, value_name = "HOST[:PORT],…")]
+    /// Node addresses for experiments [env: GCACHE_SEEDS] [default: the gcache dev at --url, or the host of --url]
+    #[arg(long, value_name = "HOST[:PORT],…", help_heading = CLUSTER)]
     pub(in crate::cli) seeds: Option<String>,
-    /// The name of the cluster; by default what GCACHE_CLUSTER_NAME says, or gcache
-    #[arg(long, value_name = "NAME")]
+    /// Cluster name [env: GCACHE_CLUSTER_NAME] [default: gcache]
+    #[arg(long, value_name = "NAME", help_heading = CLUSTER)]
     pub(in crate::cli) cluster_name: Option<String>,
-    /// The frontends' bundle, a file or env:NAME, for nodes that are asked directly: they show values to nobody else; by
-    /// default what GCACHE_FRONTEND_TLS_BUNDLE says
-    #[arg(long, value_name = "FILE")]
+    /// Frontend TLS bundle (a file or env:NAME) for direct lookups on nodes, which serve values only to frontends
+    /// [env: GCACHE_FRONTEND_TLS_BUNDLE]
+    #[arg(long, value_name = "FILE", help_heading = CLUSTER)]
     pub(in crate::cli) frontend_tls_bundle: Option<String>,
     #[command(flatten)]
     pub(in crate::cli) credentials: Credentials,
@@ -89,19 +90,17 @@ impl Experiment {
 /// What is done with reports that are there.
 #[derive(Debug, Subcommand)]
 pub(in crate::cli) enum Reports {
-    /// Print what was measured for each hypothesis in several runs, beside each other
-    ///
-    /// Example: gcache loadgen compare before after
+    /// Compare experiment reports side by side
+    #[command(after_help = examples(&["gcache loadgen compare before after"]))]
     Compare {
-        /// Folders of reports
+        /// Report directories
         #[arg(required = true, num_args = 2..)]
         runs: Vec<PathBuf>,
     },
-    /// Make the pages of a report from its report.json
-    ///
-    /// Example: gcache loadgen render experiment-fault
+    /// Regenerate an experiment report from its report.json
+    #[command(after_help = examples(&["gcache loadgen render experiment-fault"]))]
     Render {
-        /// The folder where it is, and where the pages go
+        /// Directory that contains report.json and receives the rendered pages
         run: PathBuf,
     },
 }

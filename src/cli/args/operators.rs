@@ -4,6 +4,7 @@ use std::path::PathBuf;
 
 use clap::{Args as ClapArgs, Subcommand};
 
+use super::help::examples;
 use super::reach::Reach;
 use crate::cli::members::Remove;
 use crate::cli::plan::Plan;
@@ -12,106 +13,143 @@ use crate::cli::snapshot::Snapshot;
 
 #[derive(Debug, Subcommand)]
 pub(in crate::cli) enum ClusterCommand {
-    /// Print the members, which of them leads and whether there is a quorum
+    /// Show the leader, quorum and members
     ///
-    /// Example: gcache cluster status --seeds 127.0.1.1
+    /// `connections` is the limit on connections to each origin server, for the cluster and for each member.
+    /// `may lose` shows how many voter failures the cluster can currently tolerate, and other risks such as
+    /// partitions without a standby. ANSWERS shows whether a member responded, and LAG how many committed Raft log
+    /// entries it has not applied.
+    ///
+    /// If no reachable node knows a leader, the command reports this within a second, prints the newest state it
+    /// can find, and exits with 1.
+    #[command(after_help = examples(&[
+        "gcache cluster status",
+        "gcache cluster status --seeds 127.0.1.1 --json",
+    ]))]
     Status {
         #[command(flatten)]
         reach: Reach,
     },
-    /// Hand the leadership to another voter
+    /// List the members in detail
     ///
-    /// Example: gcache cluster transfer n2 --seeds 127.0.1.1
+    /// With --json, the output also lists removed members.
+    #[command(after_help = examples(&["gcache cluster members"]))]
+    Members(Reach),
+    /// Show the audit log
+    ///
+    /// Lists the last 200 changes to members, groups and settings, and who made them.
+    #[command(after_help = examples(&["gcache cluster audit"]))]
+    Audit(Reach),
+    /// Transfer Raft leadership to another voter
+    #[command(after_help = examples(&["gcache cluster transfer n2"]))]
     Transfer {
-        /// The voter's name
+        /// Name of the voter
         name: String,
         #[command(flatten)]
         reach: Reach,
     },
-    /// Print all that is known of every member, and with --json also of those that were removed
+    /// Permanently remove a member whose node is gone
     ///
-    /// Example: gcache cluster members --seeds 127.0.1.1
-    Members(Reach),
-    /// Print who has changed members, groups and settings: the last 200 changes
-    ///
-    /// Example: gcache cluster audit --seeds 127.0.1.1
-    Audit(Reach),
-    /// Remove a member whose node is gone, for ever
-    ///
-    /// Others take what it owned, and a member that has caught up takes its vote. If its node comes back
-    /// after that, it joins as a new member.
-    ///
-    /// Example: gcache cluster remove n4 --seeds 127.0.1.1
+    /// Other members take over its partitions. If it was a voter, an up-to-date member is promoted in its place. If
+    /// the node returns later, it joins as a new member.
+    #[command(after_help = examples(&["gcache cluster remove n4"]))]
     Remove(Remove),
-    /// Take the newest version that every member knows into use
+    /// Activate the new cluster version after an upgrade
     ///
-    /// After an upgrade of all nodes, once you will not go back: until then what is new stays unused, and nodes
-    /// may be rolled back one by one. After it older executables are refused.
-    ///
-    /// Example: gcache cluster finalize --dry-run --seeds 127.0.1.1
+    /// Run this once all nodes are upgraded and you no longer need to roll back. Until then, new features stay
+    /// disabled and nodes can be rolled back one at a time. Afterward, the cluster refuses older executables,
+    /// including frontends.
+    #[command(after_help = examples(&[
+        "gcache cluster finalize --dry-run",
+        "gcache cluster finalize",
+    ]))]
     Finalize {
-        /// Print what would be done, and do nothing
+        /// Show the result without changing anything
         #[arg(long)]
         dry_run: bool,
         #[command(flatten)]
         reach: Reach,
     },
-    /// Write the cluster's state to a new file, for recover
+    /// Save the cluster state to a file
     ///
-    /// Example: gcache cluster snapshot cluster.snapshot --seeds 127.0.1.1
+    /// The file holds members, groups and settings, but no cached values. Restore it with `gcache cluster recover
+    /// --from FILE`.
+    #[command(after_help = examples(&["gcache cluster snapshot cluster.snapshot"]))]
     Snapshot(Snapshot),
-    /// Found a new cluster from what is left of one whose majority is gone for good
+    /// Rebuild a cluster that has permanently lost its quorum
     ///
-    /// Stop all nodes of the data directory first. The new cluster keeps the groups, and nodes and frontends
-    /// follow it; what was acknowledged and is in none of the logs is lost.
+    /// Bootstraps a new cluster from the most advanced Raft log in the data directory, or from a snapshot file.
+    /// Stop all nodes that use the directory first.
     ///
-    /// Example: gcache cluster recover --data-dir data --dry-run
+    /// The new cluster keeps the groups, and nodes and frontends switch to it. All cached values are lost, as are
+    /// acknowledged changes that are in none of the remaining Raft logs.
+    #[command(after_help = examples(&[
+        "gcache cluster recover --data-dir data --dry-run",
+        "gcache cluster recover --data-dir data --from cluster.snapshot --id n1",
+    ]))]
     Recover(Recover),
 }
 
 #[derive(Debug, Subcommand)]
 pub(in crate::cli) enum RingCommand {
-    /// Print what every member owns and is standby for, and how even the shares are
+    /// Show how partitions are distributed
     ///
-    /// Example: gcache ring show --seeds 127.0.1.1
+    /// Lists how many partitions each member owns and is standby for. FAIR is the member's share by weight, and OFF
+    /// is the deviation from that share.
+    #[command(after_help = examples(&["gcache ring show"]))]
     Show {
         #[command(flatten)]
         reach: Reach,
     },
-    /// Print what a join, a leave or another weight would move, and what load the origin would see
+    /// Show a key's owner, standby and cache state
     ///
-    /// Nothing is changed, and the given changes are planned as one. Bytes and rates are what the members
-    /// count, read twice within two seconds; a partition counts as an even share of its member.
+    /// Queries the owner and the standby without side effects: it loads nothing, counts no lookup and does not
+    /// affect eviction. Without a leader, it uses the newest topology it can find and prints `confirmed false`.
     ///
-    /// Example: gcache ring plan --join n4:b --leave n1 --weight n2=512 --seeds 127.0.1.1
+    /// `stamps` shows whether ownership and the group's generation still allow the entry to be served. `loans` is
+    /// the number of frontend pipelines that hold a near-cache lease on the key.
+    #[command(after_help = examples(&["gcache ring explain scores Tom"]))]
+    Explain {
+        /// Cache group
+        group: String,
+        /// Key, without percent-encoding
+        key: std::ffi::OsString,
+        #[command(flatten)]
+        reach: Reach,
+    },
+    /// Preview the rebalancing for a join, leave or weight change
+    ///
+    /// Shows which members would gain and lose partitions, and the resulting origin load. It uses the leader's
+    /// placement algorithm, plans all specified changes together, and changes nothing.
+    ///
+    /// Sizes and rates come from two samples of each member's metrics, taken two seconds apart. Each partition
+    /// counts as an equal share of its owner, which is inaccurate if single keys are very hot or very large.
+    ///
+    /// `if warmed` is the origin load if cached entries move with their partitions. `if cold` is the initial load
+    /// if they do not: the current loads/s, plus each member's hits/s multiplied by the fraction of its partitions
+    /// that it loses. This is an upper bound, because the load falls as keys are cached again and concurrent misses
+    /// on one key cause one load.
+    #[command(after_help = examples(&[
+        "gcache ring plan --join n4:b --leave n1",
+        "gcache ring plan --weight n2=512",
+    ]))]
     Plan(Plan),
-    /// Stop all moves until resume: partitions stay where they are when members join, leave or come back
+    /// Pause rebalancing
     ///
-    /// Moves that have begun are finished, and standbys take over what a lost member owned. A node that is
-    /// stopped meanwhile hands nothing over, and no member is removed.
+    /// Partitions stay where they are when members join, leave or return, and no member is removed. Moves in
+    /// progress finish, and failover still works. A node that is stopped during the pause does not transfer its
+    /// partitions: its standbys take over as if it had crashed.
     ///
-    /// Example: gcache ring pause --seeds 127.0.1.1
+    /// The pause persists across leader changes, restarts and `gcache cluster recover`, until `gcache ring resume`.
+    /// It is shown by `ring show`, `ring plan`, `cluster status` and the metric `gcache_node_ring_paused_info`.
+    #[command(after_help = examples(&["gcache ring pause"]))]
     Pause {
         #[command(flatten)]
         reach: Reach,
     },
-    /// Let partitions move again, so that every member gets its share
-    ///
-    /// Example: gcache ring resume --seeds 127.0.1.1
+    /// Resume rebalancing
+    #[command(after_help = examples(&["gcache ring resume"]))]
     Resume {
-        #[command(flatten)]
-        reach: Reach,
-    },
-    /// Print which members answer for a key, and what its owner and its standby have cached of it
-    ///
-    /// It loads nothing, and touches nothing that is cached.
-    ///
-    /// Example: gcache ring explain accounts 1 --seeds 127.0.1.1
-    Explain {
-        /// The cache group
-        group: String,
-        /// The key, as it is in a URL after percent-decoding
-        key: std::ffi::OsString,
         #[command(flatten)]
         reach: Reach,
     },
@@ -119,25 +157,31 @@ pub(in crate::cli) enum RingCommand {
 
 #[derive(Debug, Subcommand)]
 pub(in crate::cli) enum SettingsCommand {
-    /// Print the settings that all members share, with their bounds and what is pending
-    ///
-    /// Example: gcache settings show --seeds 127.0.1.1
+    /// Show the cluster-wide settings, their ranges and pending changes
+    #[command(after_help = examples(&["gcache settings show"]))]
     Show {
         #[command(flatten)]
         reach: Reach,
     },
-    /// Set some of them, all in one step or none
+    /// Change cluster-wide settings
     ///
-    /// Values that cannot hold are refused with the rule. A longer down_after is in use at once; a shorter one
-    /// only once every lease that was granted before has run out. origin.connections is how many connections all
-    /// members together may have to each server of their origin.
+    /// All changes are committed together, or none is. Invalid values are all reported at once, with exit code 2. A
+    /// change to `lease` or `down_after` is refused if someone else changes them at the same time.
     ///
-    /// Example: gcache settings set lease=5s down_after=8s --dry-run --seeds 127.0.1.1
+    /// The command returns once the change is committed. A longer `down_after` takes effect immediately; a shorter
+    /// one stays pending until all earlier leases have expired.
+    ///
+    /// `origin.connections` limits the total connections from all members to each origin server. It must be set in
+    /// a separate command.
+    #[command(after_help = examples(&[
+        "gcache settings set lease=5s down_after=8s --dry-run",
+        "gcache settings set origin.connections=60",
+    ]))]
     Set {
-        /// What to set: lease and down_after, or origin.connections
+        /// Settings to change: lease and down_after, or origin.connections
         #[arg(value_name = "KEY=VALUE", required = true)]
         changes: Vec<String>,
-        /// Print what would be done, and do nothing
+        /// Show the result without changing anything
         #[arg(long)]
         dry_run: bool,
         #[command(flatten)]
@@ -147,58 +191,60 @@ pub(in crate::cli) enum SettingsCommand {
 
 #[derive(Debug, Subcommand)]
 pub(in crate::cli) enum GroupCommand {
-    /// Print what a groups file would change if it were applied, and what the nodes' origin finds wrong in it
+    /// Validate a groups file and preview its changes
     ///
-    /// The exit code is 1 if the origin cannot load one of the groups.
-    ///
-    /// Example: gcache group plan groups.toml --seeds 127.0.1.1
+    /// A node checks each group against the origin. The exit code is 1 if the origin cannot load one of them.
+    #[command(after_help = examples(&["gcache group plan groups.toml"]))]
     Plan(GroupFile),
-    /// Set the groups to what a file says, in one revision
+    /// Apply a groups file as one revision
     ///
-    /// Groups that the file does not name stay, unless --prune is given. If the origin cannot load one
-    /// that is new or whose statement changed, nothing is applied, unless --unchecked is given.
+    /// Groups that are not in the file are kept unless --prune is set. New groups and changed statements are first
+    /// checked against the origin; if a check finds an error, nothing is applied.
     ///
-    /// Example: gcache group apply groups.toml --seeds 127.0.1.1
+    /// The command returns once no node serves the old definitions. It also waits briefly for connected frontends,
+    /// and warns if any have not applied the change.
+    #[command(after_help = examples(&[
+        "gcache group apply groups.toml",
+        "gcache group apply groups.toml --prune --note 'drop unused groups'",
+    ]))]
     Apply(GroupFile),
-    /// Print the groups
-    ///
-    /// Example: gcache group list --seeds 127.0.1.1
+    /// List the groups
+    #[command(after_help = examples(&["gcache group list"]))]
     List {
         #[command(flatten)]
         reach: Reach,
     },
-    /// Print the settings of a group
-    ///
-    /// Example: gcache group show accounts --seeds 127.0.1.1
+    /// Show a group's settings
+    #[command(after_help = examples(&["gcache group show scores"]))]
     Show {
-        /// The group
+        /// Cache group
         name: String,
         #[command(flatten)]
         reach: Reach,
     },
-    /// Print the revisions of the groups that are kept, with their notes
-    ///
-    /// Example: gcache group history --seeds 127.0.1.1
+    /// List the retained revisions and their notes
+    #[command(after_help = examples(&["gcache group history"]))]
     History {
         #[command(flatten)]
         reach: Reach,
     },
-    /// Set the groups to what they were in an earlier revision, as a new one
+    /// Restore the groups of an earlier revision
     ///
-    /// Ids and generations never go back: what another statement has loaded is void.
-    ///
-    /// Example: gcache group rollback 3 --seeds 127.0.1.1
+    /// Creates a new revision and waits for it as `gcache group apply` does. Group IDs and generations never go
+    /// back, so values loaded by a different statement are invalidated.
+    #[command(after_help = examples(&["gcache group rollback 3"]))]
     Rollback {
-        /// The revision
+        /// Revision number
         number: u64,
         #[command(flatten)]
         reach: Reach,
     },
-    /// Void every cached value of a group
+    /// Invalidate all cached values of a group
     ///
-    /// Example: gcache group reset accounts --seeds 127.0.1.1
+    /// The command returns once no node serves the old values.
+    #[command(after_help = examples(&["gcache group reset scores"]))]
     Reset {
-        /// The group
+        /// Cache group
         name: String,
         #[command(flatten)]
         reach: Reach,
@@ -207,15 +253,15 @@ pub(in crate::cli) enum GroupCommand {
 
 #[derive(Debug, ClapArgs)]
 pub(in crate::cli) struct GroupFile {
-    /// The groups file; - for stdin, env:NAME for a variable of the environment
+    /// Groups file: a path, - for stdin, or env:NAME for an environment variable
     pub(in crate::cli) file: PathBuf,
-    /// Remove the groups that the file does not name
+    /// Remove groups that are not in the file
     #[arg(long)]
     pub(in crate::cli) prune: bool,
-    /// What the revision is for
+    /// Note to record with the revision
     #[arg(long, default_value = "", hide_default_value = true)]
     pub(in crate::cli) note: String,
-    /// Do not ask the nodes' origin whether it can load the groups
+    /// Skip validation against the origin
     #[arg(long)]
     pub(in crate::cli) unchecked: bool,
     #[command(flatten)]

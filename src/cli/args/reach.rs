@@ -2,22 +2,23 @@
 
 use clap::Args as ClapArgs;
 
+use super::help::{CLUSTER, OUTPUT};
 use crate::cli::security::Credentials;
 use crate::config::SEEDS_VARIABLE;
 
 /// Where an operator's command finds the cluster.
 #[derive(Debug, ClapArgs)]
 pub(in crate::cli) struct Reach {
-    /// Node addresses, one of which must respond [default: GCACHE_SEEDS, or the local gcache dev]
-    #[arg(long, value_name = "HOST[:PORT],…")]
+    /// Node addresses, at least one of which must respond [env: GCACHE_SEEDS] [default: the local gcache dev]
+    #[arg(long, value_name = "HOST[:PORT],…", help_heading = CLUSTER)]
     pub(in crate::cli) seeds: Option<String>,
-    /// The name of the cluster; by default what GCACHE_CLUSTER_NAME says, or gcache
-    #[arg(long, value_name = "NAME")]
+    /// Cluster name [env: GCACHE_CLUSTER_NAME] [default: gcache]
+    #[arg(long, value_name = "NAME", help_heading = CLUSTER)]
     pub(in crate::cli) cluster_name: Option<String>,
     #[command(flatten)]
     pub(in crate::cli) credentials: Credentials,
-    /// Print JSON instead of a table
-    #[arg(long)]
+    /// Print JSON instead of text
+    #[arg(long, help_heading = OUTPUT)]
     pub(in crate::cli) json: bool,
 }
 

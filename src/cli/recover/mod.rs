@@ -13,6 +13,7 @@ use clap::Args as ClapArgs;
 use serde_json::{Value, json};
 
 use self::text::text;
+use super::args::help::OUTPUT;
 use super::failure::Failure;
 use super::identity::endpoint;
 use super::print::{print_json, write};
@@ -28,32 +29,32 @@ const FROM_TASK: &str = "from-task-metadata";
 /// The arguments of `cluster recover`.
 #[derive(Debug, ClapArgs)]
 pub(super) struct Recover {
-    /// The data directory, of which no node may be running
+    /// Data directory; no node may be running on it
     #[arg(long, value_name = "DIR")]
     data_dir: PathBuf,
-    /// Continue the state in this file, which gcache cluster snapshot made, instead of the most advanced log
+    /// File from `gcache cluster snapshot` to restore instead of the most advanced Raft log
     #[arg(long, value_name = "FILE")]
     from: Option<PathBuf>,
-    /// The node that founds the new cluster: a member or a new name; by default the member whose log is the most
-    /// advanced. With from-task-metadata it is this ECS task, as with --run and --force
+    /// Bootstrap node: an existing member or a new name. from-task-metadata selects this ECS task and implies --run
+    /// and --force [default: the member with the most advanced Raft log]
     #[arg(long, value_name = "NAME")]
     id: Option<String>,
-    /// The name of the new cluster, for nodes of another environment; by default that of the one that is continued
+    /// Name of the new cluster, for restoring into another environment [default: the previous name]
     #[arg(long, value_name = "NAME")]
     cluster_name: Option<String>,
-    /// Then be that node: runs gcache node on the data directory, with the flags after --
+    /// Run the bootstrap node after recovery, with the flags that follow --
     #[arg(long)]
     run: bool,
-    /// Found a new cluster although nothing seems lost: the nodes whose logs are there never start again
+    /// Recover even if no data appears to be lost, because the nodes that own the Raft logs will never restart
     #[arg(long)]
     force: bool,
-    /// Print what would be done, and do nothing
+    /// Show the result without changing anything
     #[arg(long)]
     dry_run: bool,
     /// Print JSON instead of text
-    #[arg(long)]
+    #[arg(long, help_heading = OUTPUT)]
     json: bool,
-    /// Flags of gcache node, for --run
+    /// Flags for `gcache node`, used with --run
     #[arg(last = true, value_name = "NODE FLAGS")]
     node: Vec<String>,
 }
@@ -73,7 +74,8 @@ pub(super) async fn recover(args: &Recover) -> Result<(), Failure> {
     };
     let runs = args.run || is_task;
     if !runs && !args.node.is_empty() {
-        let why = "flags after -- are for the node that --run runs: give --run, or leave them out";
+        let why =
+            "flags after -- are passed to the node that --run starts: add --run, or remove them";
         return Err(Failure::Usage(why.into()));
     }
     let mut answer = found(args, founder.as_ref(), is_task)?;
@@ -127,7 +129,7 @@ fn found(args: &Recover, founder: Option<&Founder>, is_task: bool) -> Result<Val
     let id = founder.map(|founder| &*founder.name);
     if let Some((begun, _)) = survey.unfinished() {
         if saved.is_some() {
-            let why = "an earlier recovery of this directory was cut off: finish it without --from, then recover again";
+            let why = "an earlier recovery of this directory was interrupted: finish it without --from, then recover again";
             return Err(Failure::Failed(why.into()));
         }
         if !is_task || args.dry_run || id == Some(begun) {
@@ -145,7 +147,7 @@ fn found(args: &Recover, founder: Option<&Founder>, is_task: bool) -> Result<Val
             .and_then(|id| Some((id, survey.member(id)?)))
     };
     if let Some((founder, done)) = done.or_else(own).filter(|_| !args.force) {
-        let from = "the recovery that was finished here";
+        let from = "the completed recovery in this directory";
         let mut answer = begun(from, founder, &done.state, &survey);
         answer_with(&mut answer, &done);
         return Ok(answer);
@@ -174,16 +176,16 @@ fn found_anew(
     if let Some(name) = &args.cluster_name
         && !plan.rename(name)
     {
-        let why = "the cluster has no name yet: leave --cluster-name out, and name it by gcache cluster finalize";
+        let why = "the cluster has no name yet: omit --cluster-name, and set the name with gcache cluster finalize";
         return Err(Failure::Failed(why.into()));
     }
     if plan.from.is_paused() {
-        let warning = "the ring is paused and stays paused: a node that joins owns nothing until gcache ring resume";
+        let warning = "rebalancing is paused and stays paused: joining nodes own no partitions until gcache ring resume";
         warnings.push(warning.into());
     }
     let source = match (&args.from, &plan.log) {
         (Some(file), _) => format!("the file {}", file.display()),
-        (None, log) => format!("the log of {}", log.as_deref().unwrap_or_default()),
+        (None, log) => format!("the Raft log of {}", log.as_deref().unwrap_or_default()),
     };
     let mut answer = json!({
         "is_recovered": false,
@@ -206,7 +208,7 @@ fn found_anew(
 fn finish(args: &Recover, id: Option<&str>, survey: Survey) -> Result<Value, Failure> {
     let unfinished = survey.unfinished();
     let (founder, state) = unfinished.expect("the caller has looked");
-    let from = "the recovery that was begun here and did not end";
+    let from = "the interrupted recovery in this directory";
     let mut answer = begun(from, founder, state, &survey);
     if !args.dry_run
         && let Some(recovered) = survey.finish(id).map_err(failure_of)?
@@ -291,7 +293,7 @@ fn behind(saved: &State, found: &[Found]) -> Vec<String> {
     })
     .map(|(found, log)| {
         format!(
-            "the file has epoch {}, the log of {} epoch {}: what came between is lost",
+            "the file is at epoch {}, but the Raft log of {} is at epoch {}: the changes in between are lost",
             saved.epoch(),
             found.directory,
             log.state().epoch()

@@ -1,0 +1,209 @@
+//! Generates docs/cli.md from the help text. `GCACHE_BLESS=1 ./justw test the_cli_reference_is_current` writes it.
+
+use clap::{Arg, Command, CommandFactory};
+
+use super::Args;
+use super::help::EXAMPLES;
+
+/// Ends the hand-written part of the page.
+const MARKER: &str =
+    "<!-- Generated from the help text in src/cli. Do not edit below this line. -->\n";
+
+const LINE_WIDTH: usize = 120;
+
+/// A section that is identical in this many commands is printed once, under "Shared options".
+const SHARED_BY: usize = 3;
+
+/// The arguments under one heading of a command's help.
+#[derive(Clone, PartialEq)]
+struct Section {
+    heading: String,
+    rows: String,
+}
+
+impl Section {
+    fn table(&self) -> String {
+        format!(
+            "| Name | Default | Description |\n|---|---|---|\n{}",
+            self.rows
+        )
+    }
+}
+
+/// A command with its full name, such as `gcache ring show`.
+struct Entry {
+    path: String,
+    command: Command,
+}
+
+fn page() -> String {
+    let mut root = Args::command();
+    root.build();
+    let entries = entries("gcache", &root);
+    let shared = shared(&entries);
+    let mut page = format!("\n## Commands\n\n{}", index("gcache", &root));
+    page.push_str("\n## Shared options\n");
+    for section in &shared {
+        page.push_str(&format!("\n### {}\n\n{}", section.heading, section.table()));
+    }
+    for entry in &entries {
+        page.push_str(&describe(entry, &shared));
+    }
+    page
+}
+
+fn subcommands(command: &Command) -> impl Iterator<Item = &Command> {
+    let all = command.get_subcommands();
+    all.filter(|command| command.get_name() != "help")
+}
+
+/// All commands below `parent`, depth first.
+fn entries(path: &str, parent: &Command) -> Vec<Entry> {
+    let mut all = Vec::new();
+    for command in subcommands(parent) {
+        let path = format!("{path} {}", command.get_name());
+        let below = entries(&path, command);
+        let command = command.clone();
+        all.push(Entry { path, command });
+        all.extend(below);
+    }
+    all
+}
+
+fn shared(entries: &[Entry]) -> Vec<Section> {
+    let all = entries.iter().flat_map(|entry| sections(&entry.command));
+    let all: Vec<Section> = all.collect();
+    let mut shared = Vec::new();
+    for section in &all {
+        let uses = all.iter().filter(|other| *other == section).count();
+        if uses >= SHARED_BY && !shared.contains(section) {
+            shared.push(section.clone());
+        }
+    }
+    shared
+}
+
+fn link(heading: &str) -> String {
+    let anchor = heading.to_lowercase().replace(' ', "-");
+    format!("[{heading}](#{anchor})")
+}
+
+/// A table of the subcommands of `parent`.
+fn index(path: &str, parent: &Command) -> String {
+    let mut table = String::from("| Command | Description |\n|---|---|\n");
+    for command in subcommands(parent) {
+        let name = link(&format!("{path} {}", command.get_name()));
+        let about = command.get_about().unwrap();
+        table.push_str(&format!("| {name} | {about} |\n"));
+    }
+    table
+}
+
+fn describe(entry: &Entry, shared: &[Section]) -> String {
+    let Entry { path, command } = entry;
+    let level = "#".repeat(path.split(' ').count());
+    let mut blocks = vec![format!("{level} {path}\n")];
+    let about = command.get_long_about().or(command.get_about()).unwrap();
+    for paragraph in about.to_string().split("\n\n") {
+        blocks.push(wrap(&format!("{}.", paragraph.trim_end_matches('.'))));
+    }
+    let usage = command.clone().render_usage().to_string();
+    let usage = usage.trim_start_matches("Usage:").lines().map(str::trim);
+    let usage: Vec<&str> = usage.collect();
+    blocks.push(format!("```text\n{}\n```\n", usage.join("\n")));
+    if command.has_subcommands() {
+        blocks.push(index(path, command));
+    }
+    let mut links = Vec::new();
+    for section in sections(command) {
+        if shared.contains(&section) {
+            links.push(link(&section.heading));
+        } else {
+            blocks.push(format!("**{}**\n\n{}", section.heading, section.table()));
+        }
+    }
+    if !links.is_empty() {
+        blocks.push(format!("Shared options: {}.\n", links.join(", ")));
+    }
+    if let Some(examples) = command.get_after_help() {
+        let examples = examples.to_string().replace("\n  ", "\n");
+        let examples = examples.trim_start_matches(EXAMPLES);
+        blocks.push(format!("```sh{examples}\n```\n"));
+    }
+    format!("\n{}", blocks.join("\n"))
+}
+
+/// The arguments of a command by heading, without `--help`.
+fn sections(command: &Command) -> Vec<Section> {
+    let mut sections: Vec<Section> = Vec::new();
+    for arg in command.get_arguments().filter(|arg| arg.get_id() != "help") {
+        let heading = match arg.get_help_heading() {
+            Some(heading) => heading,
+            None if arg.is_positional() => "Arguments",
+            None => "Options",
+        };
+        match sections.iter().position(|known| known.heading == heading) {
+            Some(at) => sections[at].rows.push_str(&row(arg)),
+            None => sections.push(Section {
+                heading: heading.to_owned(),
+                rows: row(arg),
+            }),
+        }
+    }
+    sections
+}
+
+fn row(arg: &Arg) -> String {
+    let help = arg.get_long_help().or(arg.get_help()).unwrap().to_string();
+    let (help, stated) = help
+        .split_once(" [default: ")
+        .unwrap_or((help.as_str(), ""));
+    let mut default = stated.trim_end_matches(']').to_owned();
+    if arg.get_action().takes_values()
+        && !arg.is_hide_default_value_set()
+        && let Some(value) = arg.get_default_values().first()
+    {
+        default = format!("`{}`", value.to_string_lossy());
+    }
+    let mut description = match help.split_once(" [env: ") {
+        Some((text, name)) => format!("{text}. Environment: `{}`", name.trim_end_matches(']')),
+        None => help.to_owned(),
+    };
+    for value in arg.get_possible_values() {
+        description.push_str(&format!("<br>`{}`", value.get_name()));
+        if let Some(help) = value.get_help() {
+            description.push_str(&format!(": {help}"));
+        }
+    }
+    format!("| `{arg}` | {default} | {description} |\n")
+}
+
+fn wrap(paragraph: &str) -> String {
+    let (mut lines, mut line) = (Vec::new(), String::new());
+    for word in paragraph.split_whitespace() {
+        if !line.is_empty() && line.len() + 1 + word.len() > LINE_WIDTH {
+            lines.push(std::mem::take(&mut line));
+        }
+        if !line.is_empty() {
+            line.push(' ');
+        }
+        line.push_str(word);
+    }
+    lines.push(line);
+    lines.join("\n") + "\n"
+}
+
+#[test]
+fn the_cli_reference_is_current() {
+    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/docs/cli.md");
+    let current = std::fs::read_to_string(path).unwrap();
+    let (head, generated) = current.split_once(MARKER).expect("the page has the marker");
+    if std::env::var_os("GCACHE_BLESS").is_some() {
+        std::fs::write(path, format!("{head}{MARKER}{}", page())).unwrap();
+        return;
+    }
+    assert!(
+        generated == page(),
+        "docs/cli.md is outdated: run GCACHE_BLESS=1 ./justw test the_cli_reference_is_current"
+    );
+}
