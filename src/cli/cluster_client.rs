@@ -168,7 +168,9 @@ impl Cluster {
             let mut topologies = control::watch(target, request, PATIENCE).await?;
             let first = topologies.message().await;
             let first = first.map_err(|status| Unanswered::new(target, status.message()))?;
-            let first = first.ok_or_else(|| Unanswered::new(target, "it sends nothing"))?;
+            let first = first.ok_or_else(|| {
+                Unanswered::new(target, "the topology stream ended without a response")
+            })?;
             if let Some(redirect) = first.redirect {
                 return Ok(Said::Ask(redirect));
             }
@@ -190,7 +192,7 @@ impl Cluster {
                 Some(Outcome::Redirect(redirect)) => Said::Ask(redirect),
                 Some(Outcome::Refused(why)) => Said::Never(why),
                 Some(Outcome::Unknown(why)) => Said::Unknown(why),
-                None => Said::Unknown("the answer cannot be read".into()),
+                None => Said::Unknown("unrecognized response".into()),
             })
         })
         .await
@@ -217,7 +219,7 @@ impl Cluster {
             Ok(match reply.redirect {
                 Some(redirect) => Said::Ask(redirect),
                 None if reply.is_settled => Said::Done(()),
-                None => Said::Wait(format!("not applied yet by {}", reply.behind.join(", "))),
+                None => Said::Wait(format!("not yet applied by {}", reply.behind.join(", "))),
             })
         });
         asked.await.map_err(|failure| match failure {
@@ -271,7 +273,7 @@ impl Cluster {
                 Some(Removal::Redirect(redirect)) => Said::Ask(redirect),
                 Some(Removal::Refused(why)) => Said::Never(why),
                 Some(Removal::Unfinished(why)) => Said::Wait(why),
-                None => Said::Wait("the answer cannot be read".into()),
+                None => Said::Wait("unrecognized response".into()),
             })
         })
         .await
@@ -280,8 +282,8 @@ impl Cluster {
     /// Why nodes may be silent that are well.
     fn doubt(&self) -> &'static str {
         match self.from.security.is_on() {
-            true => "; they may not believe the certificate of this command",
-            false => "; if they require TLS, give the operators' --tls-bundle",
+            true => "; the nodes may not trust this command's certificate",
+            false => "; if the nodes require TLS, pass the operator bundle with --tls-bundle",
         }
     }
 
@@ -315,7 +317,9 @@ impl Cluster {
                         tried.push(error.to_string());
                         continue;
                     }
-                    Err(_) if is_change => Said::Unknown(format!("no answer within {DEADLINE:?}")),
+                    Err(_) if is_change => {
+                        Said::Unknown(format!("no response within {DEADLINE:?}"))
+                    }
                     Err(_) => {
                         // What the round before heard says more than a question that was cut off.
                         if !before.0.is_empty() {
@@ -336,19 +340,19 @@ impl Cluster {
                     Said::Never(why) => return Err(Failure::Failed(format!("refused: {why}"))),
                     Said::Unknown(why) => {
                         return Err(Failure::Failed(format!(
-                            "outcome unknown: {why}; look before you try again"
+                            "outcome unknown: {why}; check the cluster state before retrying"
                         )));
                     }
                     Said::Ask(redirect) => {
                         if !search.follow(&redirect) {
-                            tried.push(format!("{next}: it knows no leader"));
+                            tried.push(format!("{next}: no known leader"));
                         }
                     }
                 }
             }
             tokio::time::sleep(PAUSE).await;
         }
-        let lacks = if is_led { "not done" } else { "no quorum" };
+        let lacks = if is_led { "not completed" } else { "no quorum" };
         Err(Failure::Failed(format!(
             "{lacks} within {DEADLINE:?}: {}",
             tried.join("; ")

@@ -114,7 +114,7 @@ fn seeds_of_frontend(config: &Config) -> Vec<Seed> {
         },
         port: SEED_PORT,
     };
-    tracing::warn!(node = %beside, "no seeds are given: a node is looked for beside this frontend");
+    tracing::warn!(node = %beside, "no seeds configured, looking for a node on this frontend's host");
     vec![Seed::At(beside)]
 }
 
@@ -256,23 +256,23 @@ async fn end(
     let ended = tokio::select! {
         ended = stopped => ended,
         again = signals.next() => {
-            return Err(Failure::Failed(format!("stopped at once by a second {again}")));
+            return Err(Failure::Failed(format!("graceful shutdown aborted by a second {again}")));
         }
     };
     if ended {
         tracing::info!("stopped");
     } else {
-        tracing::warn!(grace = ?config.process.shutdown_grace, "stopped with work in progress");
+        tracing::warn!(grace = ?config.process.shutdown_grace, "shutdown grace period expired with work in progress");
     }
     if let Some(failed) = shutdown.failure() {
         return Err(Failure::Failed(format!(
-            "the process has stopped itself: {failed}"
+            "stopped after a fatal error: {failed}"
         )));
     }
     if !is_asked {
-        let why = "it cannot go on, as its log says";
+        let why = "see the log output for the cause";
         return Err(Failure::Failed(format!(
-            "the process has stopped itself: {why}"
+            "stopped after a fatal error: {why}"
         )));
     }
     Ok(())
@@ -294,7 +294,8 @@ pub(super) async fn dev(
         None if matches!(config.origin.url, Some(OriginUrl::Postgres(_))) => {
             // Those of an earlier start are still there, and the sample is in no database.
             let Some(true) = kept.as_deref().map(has_cluster).transpose()? else {
-                let reason = "no group is known: give --groups FILE with groups of this database";
+                let reason =
+                    "no cache groups defined: pass --groups FILE with the groups for this database";
                 return Err(Failure::Usage(reason.to_owned()));
             };
             Vec::new()
@@ -354,9 +355,9 @@ impl Folder {
         let made = tempfile::Builder::new().prefix("gcache-dev-").tempdir();
         made.map(Self::Forgotten).map_err(|error| {
             let place = std::env::temp_dir();
-            let what = "cannot make a directory for the nodes' logs in";
+            let what = "failed to create a temporary data directory in";
             Failure::Failed(format!(
-                "{what} {}: {error}; give --data-dir DIR",
+                "{what} {}: {error}; pass --data-dir DIR",
                 place.display()
             ))
         })
@@ -374,9 +375,9 @@ impl fmt::Display for Folder {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let path = self.path().display();
         match self {
-            Self::Kept(_) => write!(f, "{path}, kept"),
+            Self::Kept(_) => write!(f, "{path} (persistent)"),
             Self::Forgotten(_) => {
-                write!(f, "{path}, forgotten at the end: --data-dir DIR keeps it")
+                write!(f, "{path} (deleted on exit; use --data-dir DIR to persist)")
             }
         }
     }
@@ -473,8 +474,9 @@ pub(super) async fn healthcheck(args: args::Healthcheck) -> Result<(), Failure> 
         Ok::<_, Failure>(ask(&format!("http://{at}")).await?)
     };
     let answer = timeout(args.timeout, asked).await;
-    let answer =
-        answer.map_err(|_| Failure::Failed(format!("no answer within {:?}", args.timeout)))??;
+    let answer = answer.map_err(|_| {
+        Failure::Failed(format!("health check timed out after {:?}", args.timeout))
+    })??;
     if answer.status == StatusCode::OK {
         return Ok(());
     }

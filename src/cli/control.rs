@@ -22,12 +22,12 @@ pub(super) fn check(config: &Config) -> Result<(), Failure> {
     let (name, address) = (name(config), config.process.address());
     if !is_name(&name) {
         return Err(Failure::Usage(format!(
-            "{name:?} cannot name a node: give --id NAME, 1 to 63 of a-z 0-9 . - with a letter or digit at both ends"
+            "{name:?} is not a valid node name: pass --id NAME with 1 to 63 characters from a-z 0-9 . -, starting and ending with a letter or digit"
         )));
     }
     if address.is_unspecified() {
         return Err(Failure::Usage(format!(
-            "--host {address} is no address that others can connect to"
+            "--host {address} is a wildcard address; a node needs an address that other processes can connect to"
         )));
     }
     Ok(())

@@ -28,8 +28,8 @@ pub(super) const COLUMNS: [&str; 7] = [
     "loads/s",
     "nodes $/h",
     "database $/h",
-    "together",
-    "$ per million calls",
+    "total $/h",
+    "$ per million lookups",
 ];
 
 /// What each size costs, for programs.
@@ -79,8 +79,8 @@ pub(super) fn rows(costs: &[Value]) -> Vec<Value> {
             "loads/s": format!("{:.1}", number(cost, "loads_per_second")),
             "nodes $/h": format!("{:.3}", number(cost, "nodes_usd_per_hour")),
             "database $/h": format!("{:.3}", number(cost, "database_usd_per_hour")),
-            "together": format!("{total:.3}"),
-            "$ per million calls": format!("{:.4}", number(cost, "usd_per_million_calls")),
+            "total $/h": format!("{total:.3}"),
+            "$ per million lookups": format!("{:.4}", number(cost, "usd_per_million_calls")),
         })
     };
     costs.iter().map(row).collect()

@@ -16,27 +16,36 @@ pub(super) async fn make(args: &DatabaseRole) -> Result<(), Failure> {
         return Ok(());
     };
     let Some(OriginUrl::Postgres(url)) = &config.origin.url else {
-        let reason = "give --origin postgres://HOST/DATABASE, with the owner of its tables";
+        let reason =
+            "pass --origin postgres://HOST/DATABASE and connect as the owner of the tables";
         return Err(Failure::Usage(reason.into()));
     };
     let read = |name: &str| {
         let value = std::env::var(name).ok().filter(|value| !value.is_empty());
-        value.ok_or_else(|| Failure::Usage(format!("{name} is not set: the name and the password of the role are in {NAME} and {PASSWORD}")))
+        value.ok_or_else(|| {
+            Failure::Usage(format!(
+                "{name} is not set: set the role's name in {NAME} and its password in {PASSWORD}"
+            ))
+        })
     };
     let reader = Reader {
         name: read(NAME)?,
         password: read(PASSWORD)?,
     };
     let made = make_reader(url, &config.origin, &reader, &args.schema).await;
-    let hidden = made
-        .map_err(|why| Failure::Failed(format!("the role {:?} is not made: {why}", reader.name)))?;
+    let hidden = made.map_err(|why| {
+        Failure::Failed(format!(
+            "failed to create or update role {:?}: {why}",
+            reader.name
+        ))
+    })?;
     let schemas = args.schema.join(", ");
     let name = &reader.name;
-    let mut told = format!("{name} may read the tables of {schemas}, and nothing else\n");
+    let mut told = format!("granted {name} read-only access to the tables in {schemas}\n");
     if !hidden.is_empty() {
         let hidden = hidden.join(", ");
         told.push_str(&format!(
-            "but not {hidden}: their owner has to grant that\n"
+            "no access to {hidden}: their owner must grant it\n"
         ));
     }
     write(told.as_bytes(), false)

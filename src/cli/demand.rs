@@ -58,7 +58,7 @@ impl Heard {
             }
         }
         if answers.is_empty() {
-            let why = format!("no node answers: {}", silent.join(", "));
+            let why = format!("no node responded: {}", silent.join(", "));
             return Err(Failure::Failed(why));
         }
         Ok(Self {
@@ -93,10 +93,10 @@ impl Heard {
         }
         let mut text = match self.silent.is_empty() {
             true => String::new(),
-            false => format!("no answer from {}\n\n", self.silent.join(", ")),
+            false => format!("no response from {}\n\n", self.silent.join(", ")),
         };
         text.push_str(&match rows.is_empty() {
-            true => "nobody has asked for a key in the last minutes\n".to_owned(),
+            true => "no lookups in the last few minutes\n".to_owned(),
             false => table(columns, rows),
         });
         write(text.as_bytes(), false)
@@ -134,12 +134,12 @@ pub(super) async fn hotkeys(args: Hotkeys) -> Result<(), Failure> {
             "key": visible(key["key"].as_str().unwrap_or_default()),
             "group": key["group"],
             "owner": key["owner"],
-            "calls/s": rate(&key["calls_per_second"]),
-            "of group": percent(&key["share_of_group"]),
+            "lookups/s": rate(&key["calls_per_second"]),
+            "group share": percent(&key["share_of_group"]),
         })
     };
     let rows: Vec<Value> = keys.iter().map(row).collect();
-    let columns = ["group", "key", "calls/s", "of group", "owner"];
+    let columns = ["group", "key", "lookups/s", "group share", "owner"];
     let value = json!({ "keys": keys, "silent": heard.silent });
     heard.print(&args.reach, &columns, &rows, &value)
 }

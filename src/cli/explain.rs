@@ -74,7 +74,7 @@ pub(super) async fn explain(group: &str, key: &OsStr, reach: &Reach) -> Result<(
     let key = key.as_bytes();
     if key.is_empty() || key.len() > MAX_KEY_BYTES {
         return Err(Failure::Usage(format!(
-            "a key has 1 to {MAX_KEY_BYTES} bytes, this one has {}",
+            "a key must be 1 to {MAX_KEY_BYTES} bytes, got {}",
             key.len()
         )));
     }
@@ -108,8 +108,13 @@ pub(super) fn named<'a>(state: &'a State, name: &str) -> Result<&'a Group, Failu
     group.ok_or_else(|| {
         let known: Vec<_> = state.groups().map(|group| &*group.name).collect();
         Failure::Failed(match known.is_empty() {
-            true => format!("there is no group {name:?}, nor any other: see gcache group apply"),
-            false => format!("there is no group {name:?}; there is {}", known.join(", ")),
+            true => format!(
+                "group {name:?} does not exist; the cluster has no groups: see gcache group apply"
+            ),
+            false => format!(
+                "group {name:?} does not exist; groups: {}",
+                known.join(", ")
+            ),
         })
     })
 }
@@ -161,11 +166,14 @@ async fn ask(
     let answer = explain::explain(&place, request, PATIENCE).await;
     let (answer, note) = match answer {
         Ok(answer) if answer.node != record.id.0 => {
-            let note = format!("another node answers there, with id {}", answer.node);
+            let note = format!(
+                "a different node (id {}) responded at this address",
+                answer.node
+            );
             (None, Some(note))
         }
         Ok(answer) if !answer.has_group => {
-            let note = "it does not know the group at its epoch".to_owned();
+            let note = "the group does not exist at this member's epoch".to_owned();
             (Some(answer), Some(note))
         }
         Ok(answer) => (Some(answer), None),

@@ -40,7 +40,7 @@ fn plan(state: &State, own: u32) -> Result<Option<u32>, String> {
     let in_use = state.version();
     if in_use > own {
         return Err(format!(
-            "version {in_use} is in use, and this executable knows versions up to {own}: run a later one"
+            "cluster version {in_use} is active, but this executable supports only versions up to {own}: use a newer release"
         ));
     }
     if in_use == own || own <= UNFINALIZED_VERSION {
@@ -48,12 +48,12 @@ fn plan(state: &State, own: u32) -> Result<Option<u32>, String> {
     }
     let older = state.members().filter(|member| member.version < own);
     let older: Vec<String> = older
-        .map(|member| format!("{} knows up to {}", member.name, member.version))
+        .map(|member| format!("{} supports up to {}", member.name, member.version))
         .collect();
     match older.is_empty() {
         true => Ok(Some(own)),
         false => Err(format!(
-            "not every member knows version {own}: {}; upgrade these nodes, or remove those that are gone, first",
+            "not every member supports cluster version {own}: {}; upgrade these nodes first, or remove those that no longer exist",
             older.join(", ")
         )),
     }
@@ -61,14 +61,14 @@ fn plan(state: &State, own: u32) -> Result<Option<u32>, String> {
 
 fn describe(plan: Option<u32>, in_use: u32, is_dry_run: bool) -> String {
     match (plan, is_dry_run) {
-        (None, _) => format!("version {in_use} is in use already"),
+        (None, _) => format!("cluster version {in_use} is already active"),
         (Some(version), true) => format!(
-            "every member knows version {version}: finalize would take it into use in place of {in_use}, and older \
-             executables, frontends too, would be refused from then on"
+            "every member supports cluster version {version}: finalize would upgrade from version {in_use}, and older \
+             executables, including frontends, would then be refused"
         ),
         (Some(version), false) => {
             format!(
-                "version {version} is in use: older executables, frontends too, are refused from now on"
+                "cluster version {version} is active: older executables, including frontends, are refused from now on"
             )
         }
     }
@@ -107,7 +107,10 @@ mod tests {
     #[test]
     fn a_version_is_taken_into_use_once_every_member_knows_it() {
         let old = plan(&state(2), 3).unwrap_err();
-        assert!(old.contains("a knows up to 2, b knows up to 2"), "{old}");
+        assert!(
+            old.contains("a supports up to 2, b supports up to 2"),
+            "{old}"
+        );
         assert_eq!(plan(&state(2), 2), Ok(None));
         let mut upgraded = state(3);
         let a = Joiner {
@@ -126,13 +129,16 @@ mod tests {
         upgraded.apply(&Command::Finalize(order)).unwrap();
         assert_eq!(plan(&upgraded, 3), Ok(None));
         let later = plan(&state(3), 1).unwrap_err();
-        assert!(later.contains("run a later one"), "{later}");
+        assert!(later.contains("use a newer release"), "{later}");
     }
 
     #[test]
     fn what_is_done_is_described() {
-        assert_eq!(describe(None, 3, true), "version 3 is in use already");
-        assert!(describe(Some(3), 2, true).contains("would be refused"));
+        assert_eq!(
+            describe(None, 3, true),
+            "cluster version 3 is already active"
+        );
+        assert!(describe(Some(3), 2, true).contains("would then be refused"));
         assert!(describe(Some(3), 2, false).contains("are refused from now on"));
     }
 }

@@ -104,7 +104,7 @@ async fn change(args: &GroupFile, is_applied: bool) -> Result<(), Failure> {
     }
     let end = match (difference.is_empty(), is_applied) {
         (true, _) => "nothing to change",
-        (false, true) => "refused, nothing is applied",
+        (false, true) => "refused, no changes applied",
         (false, false) => "not applied",
     };
     let now = (state.revision(), state.epoch().0);
@@ -112,7 +112,7 @@ async fn change(args: &GroupFile, is_applied: bool) -> Result<(), Failure> {
     match (errors, is_applied) {
         (0, _) => Ok(()),
         (_, true) => Err(Failure::Failed(format!(
-            "{}; nothing is applied: repair the file, or give --unchecked",
+            "{}; no changes applied: fix the file, or pass --unchecked",
             counted(errors)
         ))),
         (_, false) => Err(Failure::Failed(counted(errors))),
@@ -121,8 +121,8 @@ async fn change(args: &GroupFile, is_applied: bool) -> Result<(), Failure> {
 
 fn counted(errors: usize) -> String {
     match errors {
-        1 => "the origin finds 1 error in the groups".into(),
-        errors => format!("the origin finds {errors} errors in the groups"),
+        1 => "validation against the origin found 1 error".into(),
+        errors => format!("validation against the origin found {errors} errors"),
     }
 }
 
@@ -164,7 +164,7 @@ fn note_late((reached, behind): (u64, u64)) {
     if behind > 0 {
         let all = reached + behind;
         complain(&format!(
-            "gcache: {behind} of {all} frontends do not go by it yet"
+            "gcache: {behind} of {all} frontends have not applied the change yet"
         ));
     }
 }
@@ -247,7 +247,7 @@ async fn history(reach: &Reach) -> Result<(), Failure> {
 async fn show(name: &str, reach: &Reach) -> Result<(), Failure> {
     let state = Cluster::of(reach).await?.state().await?;
     let group = state.groups().find(|group| *group.name == *name);
-    let group = group.ok_or_else(|| Failure::Failed(format!("there is no group {name:?}")))?;
+    let group = group.ok_or_else(|| Failure::Failed(format!("group {name:?} does not exist")))?;
     let answer = json!({
         "name": name,
         "id": group.id.0,
@@ -306,7 +306,7 @@ async fn rollback(number: u64, reach: &Reach) -> Result<(), Failure> {
         .find(|known| known.number == number);
     let revision = revision.ok_or_else(|| {
         Failure::Failed(format!(
-            "there is no revision {number}: those kept are {known:?}"
+            "revision {number} not found; available revisions: {known:?}"
         ))
     })?;
     let wanted = revision.groups.iter();
@@ -327,6 +327,6 @@ async fn reset(name: &str, reach: &Reach) -> Result<(), Failure> {
     if reach.json {
         return print_json(&json!({ "group": name, "epoch": epoch.0 }));
     }
-    let text = format!("{name} is void up to epoch {epoch}\n");
+    let text = format!("invalidated all cached values of {name} at epoch {epoch}\n");
     write(text.as_bytes(), false)
 }

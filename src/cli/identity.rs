@@ -39,7 +39,7 @@ pub(super) async fn complete(
             Ok(task) => take(config, task, &endpoint, is_node).await?,
             Err(error) if needed.is_some() => return Err(error.into()),
             Err(error) => {
-                tracing::warn!(%error, "the zone and the limits of the task are not known")
+                tracing::warn!(%error, "failed to read the ECS task's zone and resource limits")
             }
         }
     }
@@ -74,7 +74,7 @@ async fn take(
         process.host = Host::Literal(match of_task {
             // The task shares the machine's network, or is behind it: only who says so is to be reached.
             Err(error @ IdentityError::Lacks { .. }) if process.host == Host::Auto => {
-                tracing::warn!(%error, "this process is reached on its own machine only");
+                tracing::warn!(%error, "no ECS task address found, listening on loopback only");
                 Ipv4Addr::LOCALHOST.into()
             }
             of_task => of_task?,
@@ -137,8 +137,8 @@ fn may_vote(task: &Task) -> Result<bool, Failure> {
     let may_vote = task.is_on_spot().map(|is_on_spot| !is_on_spot);
     may_vote.ok_or_else(|| {
         Failure::Failed(
-            "raft.may_vote is \"from-task-metadata\", and the task metadata have no CapacityProviderName: say \
-             false for tasks on Spot capacity, and true for others"
+            "raft.may_vote is \"from-task-metadata\", but the task metadata has no CapacityProviderName: set it to \
+             false for Spot tasks and true for others"
                 .into(),
         )
     })
@@ -150,11 +150,14 @@ fn zone(set: &ProcessZone, of_task: Option<String>) -> Result<ProcessZone, Failu
         (ProcessZone::Literal(given), _) => Ok(ProcessZone::Literal(given.clone())),
         (_, Some(zone)) => Ok(ProcessZone::Literal(zone)),
         (ProcessZone::Unset, None) => {
-            tracing::warn!(zone = DEFAULT_ZONE, "task metadata have no zone");
+            tracing::warn!(
+                zone = DEFAULT_ZONE,
+                "task metadata has no zone, using the default"
+            );
             Ok(ProcessZone::Unset)
         }
         (ProcessZone::FromTaskMetadata, None) => Err(Failure::Failed(
-            "the task metadata have no AvailabilityZone: give --zone NAME".into(),
+            "the task metadata has no AvailabilityZone: pass --zone NAME".into(),
         )),
     }
 }
@@ -185,13 +188,13 @@ pub(super) async fn address(host: Host) -> Result<IpAddr, Failure> {
 pub(super) fn endpoint(setting: &str) -> Result<String, Failure> {
     std::env::var(VARIABLE).map_err(|_| {
         Failure::Usage(format!(
-            "{setting} is \"from-task-metadata\", and {VARIABLE} is not set: ECS sets it in a task's \
-             containers; elsewhere {}",
+            "{setting} is \"from-task-metadata\", but {VARIABLE} is not set: ECS sets it in a task's \
+             containers; outside ECS, {}",
             match setting {
-                "process.id" => "give --id NAME, or nothing for the name of the machine",
-                "process.host" | "--host" => "give --host IP, or nothing for 127.0.0.1",
-                "process.zone" => "give --zone NAME, or nothing",
-                _ => "say true or false",
+                "process.id" => "pass --id NAME, or omit it to use the hostname",
+                "process.host" | "--host" => "pass --host IP, or omit it to use 127.0.0.1",
+                "process.zone" => "pass --zone NAME, or omit it",
+                _ => "set it to true or false",
             }
         ))
     })

@@ -68,7 +68,7 @@ async fn until_signal(
     tokio::select! {
         report = running => Ok(report?),
         again = signals.next() => {
-            Err(Failure::Failed(format!("stopped at once by a second {again}")))
+            Err(Failure::Failed(format!("aborted by a second {again}")))
         }
     }
 }
@@ -102,7 +102,7 @@ fn truth(args: &args::Loadgen) -> Result<Option<Truth>, Failure> {
     let group = args.group.as_deref().unwrap_or_default();
     let names: Vec<_> = groups.iter().map(|(name, _)| name.as_str()).collect();
     let lacks = format!(
-        "--group: {} has no group {group:?}; it has {}",
+        "--group: {} has no group {group:?}; it defines {}",
         path.display(),
         names.join(", ")
     );
@@ -148,7 +148,7 @@ fn check_folder(flag: &str, path: &Path) -> Result<(), Failure> {
         return Ok(());
     }
     Err(Failure::Usage(format!(
-        "{flag}: {} cannot be a file: give one in a folder that exists",
+        "{flag}: {} is not a valid file path: specify a file in an existing directory",
         path.display()
     )))
 }

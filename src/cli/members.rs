@@ -14,7 +14,7 @@ use crate::topology::state::State;
 /// The arguments of `cluster remove`.
 #[derive(Debug, ClapArgs)]
 pub(super) struct Remove {
-    /// The member's name, or its id
+    /// Member name or ID
     member: String,
     #[command(flatten)]
     reach: Reach,
@@ -97,8 +97,8 @@ pub(super) async fn remove(args: &Remove) -> Result<(), Failure> {
         text.push_str(&format!("{done}\n"));
     }
     text.push_str(&match removed.was_gone {
-        true => format!("{member} is gone already\n"),
-        false => format!("{member} is gone for ever\n"),
+        true => format!("{member} was already removed\n"),
+        false => format!("{member} was permanently removed\n"),
     });
     write(text.as_bytes(), false)
 }
@@ -107,8 +107,8 @@ pub(super) async fn remove(args: &Remove) -> Result<(), Failure> {
 fn with_way_out(failure: Failure) -> Failure {
     match failure {
         Failure::Failed(why) if why.starts_with("no quorum") => Failure::Failed(format!(
-            "{why}; members are removed by a majority of the voters: start enough of them, or if they are gone \
-             for good, use gcache cluster recover"
+            "{why}; removing a member requires a majority of the voters: start enough voters or, if they are \
+             permanently lost, use gcache cluster recover"
         )),
         other => other,
     }
@@ -140,7 +140,7 @@ fn named(state: &State, text: &str) -> Result<NodeId, String> {
         .map(|record| format!("{} ({})", record.name, record.id))
         .collect();
     Err(format!(
-        "there is no member {text:?}: there are {}",
+        "member {text:?} not found; members: {}",
         known.join(", ")
     ))
 }

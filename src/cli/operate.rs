@@ -44,12 +44,12 @@ async fn transfer(name: &str, reach: &Reach) -> Result<(), Failure> {
     let cluster = Cluster::of(reach).await?;
     let state = cluster.state().await?;
     let member = state.members().find(|member| *member.name == *name);
-    let member = member.ok_or_else(|| Failure::Failed(format!("there is no member {name:?}")))?;
+    let member = member.ok_or_else(|| Failure::Failed(format!("member {name:?} not found")))?;
     cluster.transfer(member.id).await?;
     if reach.json {
         return print_json(&json!({ "leader": name }));
     }
-    write(format!("{name} leads\n").as_bytes(), false)
+    write(format!("{name} is now the leader\n").as_bytes(), false)
 }
 
 async fn status(reach: &Reach) -> Result<(), Failure> {
@@ -93,7 +93,7 @@ async fn status(reach: &Reach) -> Result<(), Failure> {
     shown?;
     match look.old {
         None if !has_members => Err(Failure::Failed(
-            "the cluster has no member yet: its first node is founding it".into(),
+            "the cluster has no members yet: its first node is still bootstrapping".into(),
         )),
         None => Ok(()),
         Some(old) => Err(Failure::Failed(old.to_string())),

@@ -10,7 +10,7 @@ use crate::topology::commands::Command;
 use crate::topology::state::State;
 
 /// What every command that shows the ring says of one that is paused.
-pub(super) const PAUSED: &str = "paused: nothing moves until gcache ring resume";
+pub(super) const PAUSED: &str = "paused: no rebalancing until gcache ring resume";
 
 /// Pauses the ring or lets it go on, and reports how it stands then. What is so already is no failure.
 ///
@@ -49,9 +49,11 @@ fn describe(is_paused: bool, was_so: bool, moving: usize) -> String {
     let already = if was_so { "already " } else { "" };
     match (is_paused, moving) {
         (true, 0) => format!("{already}{PAUSED}"),
-        (true, moving) => format!("{already}{PAUSED}, but {moving} partitions that move already"),
-        (false, _) if was_so => "not paused: partitions move where they are to be".into(),
-        (false, _) => "resumed: partitions move to the members that are to own them".into(),
+        (true, moving) => {
+            format!("{already}{PAUSED}; {moving} partition moves in progress will finish")
+        }
+        (false, _) if was_so => "not paused: rebalancing is already enabled".into(),
+        (false, _) => "resumed: rebalancing is enabled".into(),
     }
 }
 
@@ -63,7 +65,7 @@ mod tests {
     fn the_ring_is_described_as_it_stands() {
         assert_eq!(describe(true, false, 0), PAUSED);
         assert_eq!(describe(true, true, 0), format!("already {PAUSED}"));
-        assert!(describe(true, false, 7).ends_with("but 7 partitions that move already"));
+        assert!(describe(true, false, 7).ends_with("; 7 partition moves in progress will finish"));
         assert!(describe(false, false, 0).starts_with("resumed"));
         assert!(describe(false, true, 7).starts_with("not paused"));
     }

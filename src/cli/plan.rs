@@ -23,14 +23,14 @@ use crate::topology::state::State;
 #[derive(Debug, ClapArgs)]
 #[group(id = "changes", required = true, multiple = true, args = ["join", "leave", "weight"])]
 pub(super) struct Plan {
-    /// A member joins: by default in the zone with the least weight, with the mean weight of the members
-    /// (the weight of a node is its node.memory in MiB)
+    /// Member to add; repeatable. ZONE defaults to the zone with the least weight, and WEIGHT (node.memory in MiB)
+    /// to the mean weight
     #[arg(long, value_name = "NAME[:ZONE[:WEIGHT]]", value_parser = join)]
     join: Vec<Change>,
-    /// A member leaves
+    /// Member to remove; repeatable
     #[arg(long, value_name = "NAME", value_parser = leave)]
     leave: Vec<Change>,
-    /// The weight of a member becomes N
+    /// New weight for a member; repeatable
     #[arg(long, value_name = "NAME=N", value_parser = weight)]
     weight: Vec<Change>,
     #[command(flatten)]
@@ -65,7 +65,7 @@ fn weight(text: &str) -> Result<Change, String> {
 
 fn number(text: &str) -> Result<u32, String> {
     let weight = text.parse();
-    weight.map_err(|_| format!("{text:?} is no weight: expected a whole number"))
+    weight.map_err(|_| format!("invalid weight {text:?}: expected an integer"))
 }
 
 /// Prints what the changes would move.
@@ -215,21 +215,21 @@ fn text(answer: &Value) -> String {
             ),
         ),
         (
-            "to hand over",
+            "to transfer",
             format!("{}, {} entries", size(&moved["bytes"]), moved["entries"]),
         ),
         ("origin now", format!("{} loads/s", origin["now"])),
         (
             "if warmed",
             format!(
-                "{} loads/s: what is handed over is hit as before",
+                "{} loads/s: transferred entries keep serving hits",
                 origin["warmed"]
             ),
         ),
         (
             "if cold",
             format!(
-                "{} loads/s at first, as each hit on what moved becomes a load; {} more at most in all",
+                "{} loads/s initially, as hits on moved partitions become misses; at most {} extra loads in total",
                 origin["cold"], moved["entries"]
             ),
         ),
@@ -248,8 +248,8 @@ fn text(answer: &Value) -> String {
         let names: Vec<_> = silent.iter().filter_map(Value::as_str).collect();
         let _infallible = writeln!(
             text,
-            "{:<13} {}: no answer on the admin port, so not in the sums",
-            "silent",
+            "{:<13} {}: no response on the admin port, excluded from the totals",
+            "unreachable",
             names.join(", ")
         );
     }

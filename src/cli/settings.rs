@@ -82,8 +82,8 @@ async fn set(changes: &[String], is_dry_run: bool, reach: &Reach) -> Result<(), 
     }
     let end = match (was_so, is_dry_run) {
         (true, _) => "nothing to change".to_owned(),
-        (false, true) => "not set: this is what it would be".to_owned(),
-        (false, false) => format!("set: epoch {}", state.epoch()),
+        (false, true) => "dry run: no changes applied".to_owned(),
+        (false, false) => format!("applied: epoch {}", state.epoch()),
     };
     write(format!("{}\n{end}\n", list(&rows)).as_bytes(), false)
 }
@@ -115,13 +115,13 @@ impl Wanted {
         };
         let was_given = if key == connections::NAME {
             let Ok(number) = value.parse() else {
-                return Err(format!("{key} is {value:?}: expected a whole number"));
+                return Err(format!("{key} is {value:?}: expected an integer"));
             };
             self.connections.replace(number).is_some()
         } else {
             let Some(setting) = [LEASE, DOWN_AFTER].into_iter().find(|it| it.name == key) else {
                 return Err(format!(
-                    "there is no setting {key:?}: there are {}, {} and {}",
+                    "unknown setting {key:?}: expected {}, {} or {}",
                     LEASE.name,
                     DOWN_AFTER.name,
                     connections::NAME
@@ -143,7 +143,7 @@ impl Wanted {
             known.replace(ms).is_some()
         };
         match was_given {
-            true => Err(format!("{key} is given twice")),
+            true => Err(format!("{key} is specified twice")),
             false => Ok(()),
         }
     }
@@ -160,7 +160,7 @@ impl Wanted {
             wrong.extend(connections::mistake(connections, state.members().len()));
             if are_times {
                 wrong.push(format!(
-                    "{} is set by a call of its own: members adopt it one after the other",
+                    "{} must be set in a separate command: members adopt it one at a time",
                     connections::NAME
                 ));
             }
@@ -191,7 +191,7 @@ fn rows(state: &State, timing: &Timing, connections: u32) -> Vec<Value> {
             "min_ms": setting.min_ms,
             "max_ms": setting.max_ms,
             "pending": becomes_ms.map(|ms| {
-                format!("becomes {} once every older lease has run out", shown(ms))
+                format!("becomes {} once all earlier leases have expired", shown(ms))
             }),
             "becomes_ms": becomes_ms,
         })
@@ -207,10 +207,10 @@ fn connections_row(state: &State, most: u32) -> Value {
     let least = connections::least(state.members().len());
     let held: u32 = state.members().map(|member| member.share.held).sum();
     let pending = if !state.shares_connections() {
-        Some("counts once the cluster is finalized".to_owned())
+        Some("takes effect after gcache cluster finalize".to_owned())
     } else if held > most {
         Some(format!(
-            "members give back what they have beyond it, {held} now"
+            "members are releasing excess connections ({held} allocated)"
         ))
     } else {
         None
@@ -284,7 +284,7 @@ mod tests {
         let wanted = read(&["origin.connections=2", "lease=2100ms"]).unwrap();
         let wrong = wanted.beside(&state(&[])).unwrap_err();
         let expected = "origin.connections 2 is less than 3: each member needs one (1 now), and 2 are kept for members \
-                        to come; origin.connections is set by a call of its own: members adopt it one after the other";
+                        to come; origin.connections must be set in a separate command: members adopt it one at a time";
         assert_eq!(wrong, expected);
     }
 
@@ -301,11 +301,11 @@ mod tests {
         ];
         let expected = [
             "\"lease\" is not KEY=VALUE",
-            "there is no setting \"leas\": there are lease, down_after and origin.connections",
+            "unknown setting \"leas\": expected lease, down_after or origin.connections",
             "lease is \"fast\": expected a duration such as 1500ms or 5s",
             "down_after 1s is not between 2s and 120s",
-            "lease is given twice",
-            "origin.connections is \"many\": expected a whole number",
+            "lease is specified twice",
+            "origin.connections is \"many\": expected an integer",
         ];
         assert_eq!(read(&wrong).unwrap_err(), expected);
     }
@@ -316,8 +316,8 @@ mod tests {
         let text = list(&rows(&state, &state.timing(), 5));
         for part in [
             "lease               1s     2s       1s to 60s",
-            "down_after          3s     3s       2s to 120s  becomes 2s once every older lease has run out",
-            "origin.connections  5      80       3 to 10000  members give back what they have beyond it, 8 now",
+            "down_after          3s     3s       2s to 120s  becomes 2s once all earlier leases have expired",
+            "origin.connections  5      80       3 to 10000  members are releasing excess connections (8 allocated)",
             "down_after is at least lease + 3 % of it + 500ms",
         ] {
             assert!(text.contains(part), "{text}");

@@ -123,7 +123,7 @@ fn check_sizes(config: &Config, file: &str, groups: &[(String, GroupSpec)]) -> R
         for (setting, half) in bounds {
             if spec.max_cached_bytes() > half {
                 mistakes.push(format!(
-                    "{file}: groups.{group}.max_value_bytes is {}; half of {setting}, {half} bytes, is the most",
+                    "{file}: groups.{group}.max_value_bytes is {}; the maximum is {half} bytes, half of {setting}",
                     spec.max_cached_bytes()
                 ));
             }
@@ -142,16 +142,16 @@ pub(super) fn require(config: &Config, is_node: bool) -> Result<(), Failure> {
     let needs = [
         (
             is_node && cluster.seeds.is_empty(),
-            "cluster.seeds is not set: give --seeds with addresses of some nodes, a DNS name that has them, or \
+            "cluster.seeds is not set: pass --seeds with node addresses, a DNS name that resolves to them, or \
              cloudmap:NAMESPACE/SERVICE",
         ),
         (
             is_node && cluster.data_dir.is_none(),
-            "cluster.data_dir is not set: give --data-dir DIR for the node's log",
+            "cluster.data_dir is not set: pass --data-dir DIR for the node's Raft state",
         ),
         (
             is_node && config.origin.url.is_none(),
-            "origin.url is not set: give --origin, for example memory:config/dev.csv",
+            "origin.url is not set: pass --origin, for example postgres://HOST/DATABASE or memory:config/dev.csv",
         ),
     ];
     let lacks: Vec<_> = needs

@@ -46,7 +46,7 @@ pub(super) async fn sizing(args: Sizing) -> Result<(), Failure> {
         let bytes = size["memory_bytes"].as_f64().unwrap_or_default();
         json!({
             "group": group["group"],
-            "calls/s": rate(&group["calls_per_second"]),
+            "lookups/s": rate(&group["calls_per_second"]),
             "memory": format!("{}{}", ByteSize(bytes as u64), if size["times_memory"] == 1.0 { " (now)" } else { "" }),
             "hit ratio": percent(&size["hit_ratio"]),
             "loads/s": rate(&size["loads_per_second"]),
@@ -57,7 +57,7 @@ pub(super) async fn sizing(args: Sizing) -> Result<(), Failure> {
         sizes.map(move |size| row(group, size))
     });
     let rows: Vec<Value> = rows.collect();
-    let columns = ["group", "calls/s", "memory", "hit ratio", "loads/s"];
+    let columns = ["group", "lookups/s", "memory", "hit ratio", "loads/s"];
     let mut value = json!({ "groups": groups, "silent": heard.silent });
     let costs = match &args.prices {
         None => Vec::new(),
@@ -117,7 +117,7 @@ async fn machines(heard: &Heard) -> Result<Vec<Machine>, Failure> {
     match found.len() == scrapes.len() {
         true => Ok(found),
         false => Err(Failure::Failed(format!(
-            "--prices: {} of {} nodes do not tell what they run on: are their metrics (port 2112) in reach?",
+            "--prices: {} of {} nodes did not report their CPU and memory limits: check that their admin port (default 2112) is reachable",
             scrapes.len() - found.len(),
             scrapes.len()
         ))),

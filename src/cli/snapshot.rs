@@ -18,9 +18,9 @@ use crate::topology::state::snapshot_file;
 /// The arguments of `cluster snapshot`.
 #[derive(Debug, ClapArgs)]
 pub(super) struct Snapshot {
-    /// The file to create; one that exists is never overwritten
+    /// File to create; an existing file is never overwritten
     file: PathBuf,
-    /// Take the newest state that any node shows, without a quorum: it may lack the latest changes
+    /// Use the newest state on any reachable node, without a quorum; it may lack the latest changes
     #[arg(long)]
     any: bool,
     #[command(flatten)]
@@ -65,7 +65,7 @@ pub(super) async fn snapshot(args: &Snapshot) -> Result<(), Failure> {
 
 fn taken(file: &Path) -> Failure {
     Failure::Failed(format!(
-        "{} is there already and is not overwritten: give another name",
+        "{} already exists and was not overwritten: choose another file name",
         file.display()
     ))
 }
@@ -74,8 +74,9 @@ fn taken(file: &Path) -> Failure {
 pub(super) fn read(path: &Path) -> Result<State, Failure> {
     let file = std::fs::read(path)
         .map_err(|error| Failure::Usage(format!("cannot read {}: {error}", path.display())))?;
-    snapshot_file::decode(&file)
-        .map_err(|error| Failure::Failed(format!("{} cannot be used: {error}", path.display())))
+    snapshot_file::decode(&file).map_err(|error| {
+        Failure::Failed(format!("cannot use snapshot {}: {error}", path.display()))
+    })
 }
 
 /// Returns what a state holds, as operators see it.

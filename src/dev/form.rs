@@ -78,7 +78,7 @@ impl Forming<'_> {
     /// Returns what is in the way of being ready, for a message.
     pub(super) async fn lacks(&self) -> String {
         match self.look().await {
-            Ok(_) => "its frontend does not serve the cluster".to_owned(),
+            Ok(_) => "the frontend is not serving yet".to_owned(),
             Err(Lack::Yet(why) | Lack::ForEver(why)) => why,
         }
     }
@@ -100,7 +100,10 @@ impl Forming<'_> {
         self.check_members(newest)?;
         for (number, shown) in (1..).zip(&all) {
             if shown.is_isolated || shown.state.epoch() != newest.epoch() {
-                return Err(Lack::Yet(format!("{} is behind", name(number))));
+                return Err(Lack::Yet(format!(
+                    "{} has no lease or has not applied the latest epoch",
+                    name(number)
+                )));
             }
         }
         check_shares(newest, self.nodes.len())?;
@@ -130,11 +133,13 @@ impl Forming<'_> {
             let is_here = |port| port == node.port;
             match member {
                 Some(member) if !is_here(member.grpc_port) => {
-                    return Err(Lack::Yet(format!("{name} has not said where it is")));
+                    return Err(Lack::Yet(format!(
+                        "{name} has not registered its current address"
+                    )));
                 }
                 Some(member) if member.status == MemberStatus::Up => {}
                 Some(member) => return Err(Lack::Yet(format!("{name} is {}", member.status))),
-                None => return Err(Lack::Yet(format!("{name} is no member yet"))),
+                None => return Err(Lack::Yet(format!("{name} has not joined yet"))),
             }
         }
         let numbers = state
@@ -142,7 +147,7 @@ impl Forming<'_> {
             .filter_map(|member| member.name.strip_prefix("node-")?.parse::<usize>().ok());
         match numbers.max() {
             Some(most) if most > self.nodes.len() => Err(Lack::ForEver(format!(
-                "the cluster in {} has {most} nodes: give --nodes {most}",
+                "the cluster in {} has {most} nodes: pass --nodes {most}",
                 self.data_dir.display()
             ))),
             _ => Ok(()),
@@ -182,7 +187,7 @@ impl Forming<'_> {
                         // An earlier attempt, whose answer did not come, may have been first.
                         let now = self.look().await.ok();
                         if now.is_some_and(|now| now.revision() == state.revision()) {
-                            bail!("the groups are refused: {why}");
+                            bail!("failed to apply the groups: {why}");
                         }
                         break;
                     }
@@ -257,10 +262,10 @@ fn check_shares(state: &State, nodes: usize) -> Result<(), Lack> {
     let voters = if nodes < VOTERS { 1 } else { VOTERS };
     if quorum.is_joint() || quorum.voters.len() < voters {
         let now = quorum.voters.len();
-        return Err(Lack::Yet(format!("{now} nodes vote, of {voters}")));
+        return Err(Lack::Yet(format!("{now} of {voters} voters are ready")));
     }
     match state.plan_assign() {
-        Some(_) => Err(Lack::Yet("the partitions are not shared out".into())),
+        Some(_) => Err(Lack::Yet("the partitions are not balanced yet".into())),
         None => Ok(()),
     }
 }
@@ -271,9 +276,9 @@ async fn shown(node: &Target) -> Result<Shown, String> {
     let opened = watch(node, request, PATIENCE).await;
     let mut topologies = opened.map_err(|error| error.to_string())?;
     let first = tokio::time::timeout(PATIENCE, topologies.message()).await;
-    let first = first.map_err(|_| "it sends nothing".to_owned())?;
+    let first = first.map_err(|_| "timed out waiting for the topology".to_owned())?;
     let first = first.map_err(|status| status.message().to_owned())?;
-    let first = first.ok_or("it ends the stream")?;
+    let first = first.ok_or("the topology stream ended without a response")?;
     Ok(Shown {
         state: State::decode(&first.state).map_err(|error| error.to_string())?,
         is_isolated: first.is_isolated,

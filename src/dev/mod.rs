@@ -375,7 +375,7 @@ pub fn banner(origin: &str, addresses: &Addresses, sample: Option<&str>, data: &
     let seeds = nodes.iter().take(SEEDS_SHOWN).map(SocketAddr::to_string);
     let seeds = seeds.collect::<Vec<_>>().join(",");
     format!(
-        "gcache dev: {count} node{plural} and a frontend over {origin}
+        "gcache dev: {count} node{plural} and a frontend, origin {origin}
 
   HTTP     http://{http}/v1/{path}
   API      http://{http}/openapi.json
@@ -385,10 +385,10 @@ pub fn banner(origin: &str, addresses: &Addresses, sample: Option<&str>, data: &
 Try:
   curl -i http://{http}/v1/{path}              # a miss: loaded from the origin
   curl -i http://{http}/v1/{path}              # a hit: see Cache-Status
-  curl -i -X DELETE http://{http}/v1/{path}    # forget it
-  gcache cluster status --seeds {seeds}    # its nodes agree by Raft
+  curl -i -X DELETE http://{http}/v1/{path}    # invalidate the key
+  gcache cluster status --seeds {seeds}    # show the members and the Raft leader
 
-Ctrl-C stops all of it.
+Ctrl-C stops the cluster.
 ",
         count = nodes.len(),
     )

@@ -157,12 +157,12 @@ impl Cluster {
         let newest = newest.map_err(|why| match standings.is_empty() {
             _ if refusal.is_some() => refusal.unwrap_or_default(),
             true => format!(
-                "no node answers at {}{}",
+                "no node responds at {}{}",
                 listed(&self.named()),
                 self.doubt()
             ),
             false if shown.is_empty() => {
-                "the nodes that answer belong to no cluster yet".to_owned()
+                "the responding nodes have not joined a cluster yet".to_owned()
             }
             false => why,
         })?;
@@ -189,13 +189,13 @@ fn newest(states: Vec<State>) -> Result<State, String> {
     };
     let mut left: Vec<&State> = states.iter().filter(|state| !superseded(state)).collect();
     left.sort_by_key(|state| (state.cluster(), state.epoch()));
-    let newest = left.last().ok_or("no node shows a state")?;
+    let newest = left.last().ok_or("no node returned the cluster state")?;
     let other = left
         .iter()
         .find(|state| state.cluster() != newest.cluster());
     if let Some(other) = other {
         return Err(format!(
-            "the seeds are of the clusters {} and {}: give --seeds of one",
+            "the seeds belong to different clusters, {} and {}: pass --seeds for only one",
             other.cluster(),
             newest.cluster()
         ));
@@ -234,7 +234,7 @@ mod tests {
         let recovered = state(2, &[1], 1);
         assert_eq!(newest(vec![newer, recovered.clone()]), Ok(recovered));
         let reason = newest(vec![old, state(3, &[], 1)]).unwrap_err();
-        assert!(reason.contains("give --seeds of one"), "{reason}");
+        assert!(reason.contains("pass --seeds for only one"), "{reason}");
         assert!(newest(Vec::new()).is_err());
     }
 }

@@ -150,8 +150,11 @@ impl Runs {
     ) -> bool {
         let running = until_signal(scenario, setting, &mut record, signals);
         let ended = AssertUnwindSafe(running).catch_unwind().await;
-        let ended =
-            ended.unwrap_or_else(|_| Err(Failure::Failed("it panicked, as told above".into())));
+        let ended = ended.unwrap_or_else(|_| {
+            Err(Failure::Failed(
+                "the experiment panicked; see the message above".into(),
+            ))
+        });
         let goes_on = ended.is_ok() && !record.is_interrupted;
         self.failures.extend(ended.err());
         if !record.verdicts.is_empty() {
@@ -173,13 +176,16 @@ impl Runs {
             write(markdown(&record).as_bytes(), false)?;
             if let Some(folder) = folder {
                 save(&record, folder)?;
-                complain(&format!("\nthe report is {}/report.html", folder.display()));
+                complain(&format!(
+                    "\nreport written to {}/report.html",
+                    folder.display()
+                ));
             }
             if let Some(url) = upload {
                 self.failures.extend(send(&record, url).await.err());
             }
             if record.is_refuted() {
-                let refuted = Failure::Failed("a hypothesis is refuted".into());
+                let refuted = Failure::Failed("at least one hypothesis was refuted".into());
                 self.failures.push(refuted);
             }
         }
@@ -271,7 +277,7 @@ fn driver(args: &Experiment) -> Result<Option<Driver>, Failure> {
             None => Kind::Processes,
         },
         Wanted::Ecs if !args.yes => {
-            let lacks = "--driver ecs ends tasks of the cluster: give --yes if that is meant";
+            let lacks = "--driver ecs stops tasks in the cluster: pass --yes to confirm";
             return Err(Failure::Usage(lacks.into()));
         }
         Wanted::Ecs => {
@@ -340,7 +346,7 @@ async fn until_signal(
     tokio::select! {
         ended = running => Ok(ended?),
         again = signals.next() => {
-            Err(Failure::Failed(format!("stopped at once by a second {again}: what was done to the cluster may be left")))
+            Err(Failure::Failed(format!("aborted by a second {again}: changes to the cluster may not have been reverted")))
         }
     }
 }
@@ -363,7 +369,7 @@ async fn add_groups(
         let known = state.groups().find(|group| group.name == *name);
         if known.is_some_and(|group| group.spec != *spec) {
             return Err(Failure::Failed(format!(
-                "the cluster has a group {name:?} of its own: an experiment would replace it. Give --group and --key-format"
+                "the experiment would replace the existing group {name:?}: pass --group and --key-format"
             )));
         }
     }
@@ -390,7 +396,10 @@ async fn remove_groups(cluster: &Cluster, names: Vec<Arc<str>>) -> Result<(), Fa
     let named = names.join(", ");
     let removed = set_groups(cluster, Vec::new(), names).await;
     removed.map_err(|failure| {
-        Failure::Failed(format!("the groups {named} are left: {}", failure.text()))
+        Failure::Failed(format!(
+            "failed to remove the experiment's groups {named}: {}",
+            failure.text()
+        ))
     })
 }
 
@@ -417,5 +426,7 @@ async fn set_groups(
 async fn first_group(cluster: &Cluster) -> Result<String, Failure> {
     let state = cluster.state().await?;
     let first = state.groups().next().map(|group| group.name.to_string());
-    first.ok_or_else(|| Failure::Failed("the cluster has no group: apply one first".into()))
+    first.ok_or_else(|| {
+        Failure::Failed("the cluster has no groups: create one with gcache group apply".into())
+    })
 }

@@ -48,10 +48,10 @@ fn before(answer: &Value) -> Vec<(&'static str, String)> {
         true => "none".to_owned(),
         false => groups.join(", "),
     };
-    let mut lines = vec![("continues", from), ("groups", groups)];
+    let mut lines = vec![("restores", from), ("groups", groups)];
     if answer["uncommitted"] != 0 {
         let entries = &answer["uncommitted"];
-        let kept = format!("{entries} entries that its node did not know to be committed");
+        let kept = format!("{entries} Raft log entries not known to be committed");
         lines.push(("kept", kept));
     }
     let removed = list(&answer["removed"]);
@@ -63,10 +63,10 @@ fn before(answer: &Value) -> Vec<(&'static str, String)> {
         let names = removed.join(", ");
         lines.push((
             "removed",
-            format!("{names}: each joins anew when it starts"),
+            format!("{names}: each rejoins as a new member when it starts"),
         ));
     }
-    let lost = "what was acknowledged and is in none of these logs; every cached value";
+    let lost = "acknowledged changes that are in none of these Raft logs; all cached values";
     lines.push(("lost", lost.to_owned()));
     let warnings = list(&answer["warnings"]);
     lines.extend(warnings.iter().map(|warning| ("warning", plain(warning))));
@@ -77,7 +77,7 @@ fn before(answer: &Value) -> Vec<(&'static str, String)> {
 fn after(answer: &Value) -> Vec<(&'static str, String)> {
     let founder = plain(&answer["founder"]);
     if answer["is_recovered"] != true {
-        let would = format!("{founder} would found a new cluster; nothing was done");
+        let would = format!("{founder} would bootstrap a new cluster; no changes made");
         return vec![("dry run", would)];
     }
     let founded = format!(
@@ -86,13 +86,15 @@ fn after(answer: &Value) -> Vec<(&'static str, String)> {
         answer["epoch"],
         answer["founder_id"]
     );
-    let mut lines = vec![("founded", founded)];
+    let mut lines = vec![("created", founded)];
     if let Some(aside) = answer["set_aside"].as_str() {
-        lines.push(("set aside", aside.to_owned()));
+        lines.push(("archived", aside.to_owned()));
     }
     let next = match answer["runs"] == true {
-        true => format!("{founder} runs from here on: once others vote, stop it as any node"),
-        false => format!("start {founder}, then the others"),
+        true => format!(
+            "{founder} now runs in this process: once other nodes are voters, stop it like any other node"
+        ),
+        false => format!("start {founder}, then the other nodes"),
     };
     lines.push(("next", next));
     lines

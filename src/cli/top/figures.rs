@@ -277,7 +277,7 @@ impl Figures {
     pub(super) fn headline(&self) -> String {
         let leader = match &self.leaders[..] {
             [] => "no leader".into(),
-            leaders => format!("{} leads", leaders.join(" and ")),
+            leaders => format!("leader {}", leaders.join(" and ")),
         };
         let requests = number(self.requests_per_second);
         let failed = number(self.failed_per_second);
@@ -285,10 +285,10 @@ impl Figures {
         let (hits, p99) = (percent(self.hit_ratio), time(self.p99_seconds));
         let moving = match self.moving_partitions {
             0.0 => String::new(),
-            moving => format!(" · {} partitions move", moving.ceil()),
+            moving => format!(" · {} partitions moving", moving.ceil()),
         };
         format!(
-            "{leader} · {requests} requests/s, {failed} failed · {hits} hits · p99 {p99} · {keys} keys/s of the database{moving}"
+            "{leader} · {requests} requests/s, {failed} failed · {hits} hits · p99 {p99} · {keys} keys/s from the origin{moving}"
         )
     }
 }

@@ -17,8 +17,11 @@ const WIDTHS: [u16; 11] = [16, 9, 14, 10, 9, 8, 9, 10, 9, 7, 10];
 
 /// Shows the cluster until a key ends it.
 pub(super) async fn show(mut watch: Watch) -> Result<(), Failure> {
-    let mut terminal = ratatui::try_init()
-        .map_err(|error| Failure::Failed(format!("no terminal to draw on: {error}; try --once")))?;
+    let mut terminal = ratatui::try_init().map_err(|error| {
+        Failure::Failed(format!(
+            "failed to initialize the terminal: {error}; try --once"
+        ))
+    })?;
     let shown = run(&mut watch, &mut terminal).await;
     ratatui::restore();
     shown
@@ -28,9 +31,9 @@ async fn run(watch: &mut Watch, terminal: &mut DefaultTerminal) -> Result<(), Fa
     let mut end = keys();
     let draw = |terminal: &mut DefaultTerminal, shown: Result<&Figures, &str>| {
         let drawn = terminal.draw(|frame| draw(frame, shown)).map(|_| ());
-        drawn.map_err(|error| Failure::Failed(format!("the terminal cannot be drawn on: {error}")))
+        drawn.map_err(|error| Failure::Failed(format!("failed to draw to the terminal: {error}")))
     };
-    draw(terminal, Err("looking …"))?;
+    draw(terminal, Err("collecting metrics…"))?;
     loop {
         let next = tokio::select! {
             next = watch.next() => next,
@@ -83,7 +86,7 @@ fn draw(frame: &mut Frame<'_>, shown: Result<&Figures, &str>) {
         let table = Table::new(rows, WIDTHS).header(TableRow::new(heads).dim());
         frame.render_widget(table, body);
     }
-    frame.render_widget(Line::from("q ends").dim(), foot);
+    frame.render_widget(Line::from("press q to quit").dim(), foot);
 }
 
 fn row(row: &Row) -> TableRow<'static> {
