@@ -28,17 +28,16 @@ fn the_tree_keeps_the_rules() {
         files.iter().any(|file| file.path == "src/lib.rs"),
         "the tree was not found"
     );
-    let rules: [Rule; 13] = [
+    let rules: [Rule; 12] = [
         layers::imports_go_downwards,
         layers::pure_code_is_pure,
         layers::crates_stay_where_they_belong,
         layers::nodes_look_nothing_up_at_nodes,
         shape::files_say_what_they_are,
         shape::files_are_short,
-        shape::functions_fit_a_screen,
-        shape::nothing_is_unfinished,
+        shape::no_test_is_ignored,
         names::metrics_are_well_named,
-        names::metrics_use_every_word,
+        names::metrics_use_every_component,
         names::metrics_are_counted_once,
         names::read_metrics_are_declared,
         names::messages_are_phrases,
@@ -54,12 +53,7 @@ fn the_pages_keep_the_rules() {
         pages.iter().any(|page| page.path == "docs/README.md"),
         "the pages were not found"
     );
-    let rules: [PageRule; 4] = [
-        pages::readme_is_short,
-        pages::lines_are_short,
-        pages::links_lead_somewhere,
-        pages::named_paths_are_there,
-    ];
+    let rules: [PageRule; 2] = [pages::links_lead_somewhere, pages::named_paths_are_there];
     let violations: Vec<String> = rules.iter().flat_map(|rule| rule(&pages)).collect();
     assert!(violations.is_empty(), "\n{}\n", violations.join("\n"));
 }

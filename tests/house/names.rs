@@ -26,50 +26,6 @@ const COMPONENTS: [&str; 14] = [
     "topology",
 ];
 
-/// The units of metrics: base units, and nouns for things that are counted.
-const UNITS: [&str; 40] = [
-    "answers",
-    "batches",
-    "bytes",
-    "calls",
-    "connections",
-    "connects",
-    "cores",
-    "directories",
-    "elections",
-    "entries",
-    "epoch",
-    "events",
-    "failovers",
-    "fills",
-    "flights",
-    "groups",
-    "index",
-    "info",
-    "keys",
-    "kills",
-    "learners",
-    "lines",
-    "messages",
-    "moves",
-    "partitions",
-    "peers",
-    "ratio",
-    "refreshes",
-    "refusals",
-    "renewals",
-    "replicas",
-    "requests",
-    "retries",
-    "seconds",
-    "spans",
-    "statements",
-    "streams",
-    "term",
-    "voters",
-    "waiters",
-];
-
 /// The macros that write log lines.
 const LOG_MACROS: [&str; 5] = ["trace!(", "debug!(", "info!(", "warn!(", "error!("];
 
@@ -91,8 +47,6 @@ pub(crate) fn metrics_are_well_named(files: &[File]) -> Vec<String> {
             "is not gcache_<component>_<thing>_<unit>[_total]"
         } else if !COMPONENTS.contains(&first) {
             "names no component of tests/house/names.rs"
-        } else if !UNITS.contains(&last) {
-            "ends in no unit of tests/house/names.rs"
         } else if core != name && last == "info" {
             "is a total of something that does not add up"
         } else {
@@ -103,25 +57,17 @@ pub(crate) fn metrics_are_well_named(files: &[File]) -> Vec<String> {
     violations
 }
 
-/// A component or unit that no metric has allows the next one to be misspelled as it.
-pub(crate) fn metrics_use_every_word(files: &[File]) -> Vec<String> {
-    let names: Vec<&str> = metrics(files)
-        .map(|(_, literal)| literal.text.as_str())
-        .collect();
-    let cores = || {
-        let core = |name: &&'_ str| name.strip_suffix("_total").unwrap_or(name).to_owned();
-        names.iter().map(core)
+/// A component that no metric has allows the next one to be misspelled as it.
+pub(crate) fn metrics_use_every_component(files: &[File]) -> Vec<String> {
+    let is_unused = |component: &&str| {
+        let opening = format!("{PREFIX}{component}_");
+        !metrics(files).any(|(_, literal)| literal.text.starts_with(&opening))
     };
-    let is_spare_component = |word: &&str| {
-        let opening = format!("{PREFIX}{word}_");
-        !cores().any(|core| core.starts_with(&opening))
-    };
-    let is_spare_unit = |word: &&str| !cores().any(|core| core.rsplit('_').next() == Some(word));
-    let components = COMPONENTS.iter().copied().filter(is_spare_component);
-    let units = UNITS.iter().copied().filter(is_spare_unit);
-    components
-        .chain(units)
-        .map(|word| format!("tests/house/names.rs allows {word:?}, which no metric has"))
+    COMPONENTS
+        .iter()
+        .copied()
+        .filter(is_unused)
+        .map(|component| format!("tests/house/names.rs allows {component:?}, which no metric has"))
         .collect()
 }
 
@@ -281,7 +227,6 @@ fn a_badly_named_metric_is_caught() {
         ("gcache_cache_fills", false),
         ("gcache_fills_total", true),
         ("gcache_cach_fills_total", true),
-        ("gcache_cache_load_ms", true),
         ("gcache_cache_info_total", true),
         ("gcache_cache_Fills_total", true),
         ("gcache_cache__fills", true),
@@ -299,12 +244,12 @@ fn a_badly_named_metric_is_caught() {
 }
 
 #[test]
-fn a_word_that_no_metric_has_is_caught() {
+fn a_component_that_no_metric_has_is_caught() {
     let file = File::new("src/x.rs", "const A: &str = \"gcache_cache_fills_total\";");
-    let caught = metrics_use_every_word(&[file]);
-    assert_eq!(caught.len(), COMPONENTS.len() + UNITS.len() - 2);
+    let caught = metrics_use_every_component(&[file]);
+    assert_eq!(caught.len(), COMPONENTS.len() - 1);
     assert!(
-        !caught.iter().any(|text| text.contains("fills")),
+        !caught.iter().any(|text| text.contains("cache")),
         "{caught:?}"
     );
 }

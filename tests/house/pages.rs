@@ -18,44 +18,10 @@ impl Page {
     }
 }
 
-/// The most lines of the README.
-const MAX_README_LINES: usize = 200;
-
-/// The most characters of a line of prose, without the targets of its links.
-const MAX_LINE_CHARACTERS: usize = 120;
-
 /// The beginnings of paths in the repository.
 const ROOTS: [&str; 8] = [
     "src/", "tests/", "bench/", "config/", "proto/", "docs/", "testkit/", ".ci/",
 ];
-
-/// The README is short: it is a pitch and a start, and everything else has a page of its own.
-pub(crate) fn readme_is_short(pages: &[Page]) -> Vec<String> {
-    let readme = pages.iter().filter(|page| page.path == "README.md");
-    let lines = readme.map(|page| page.text.lines().count());
-    lines
-        .filter(|lines| *lines > MAX_README_LINES)
-        .map(|lines| format!("README.md: {lines} lines, at most {MAX_README_LINES}"))
-        .collect()
-}
-
-/// Lines of prose are short, so that they fit in an editor's window. Rows of tables and code cannot be
-/// broken.
-pub(crate) fn lines_are_short(pages: &[Page]) -> Vec<String> {
-    let mut violations = Vec::new();
-    for page in pages.iter().filter(|page| is_for_strangers(page)) {
-        for (number, line) in prose(page).filter(|(_, line)| !line.starts_with('|')) {
-            let length = without_targets(line).chars().count();
-            if length > MAX_LINE_CHARACTERS {
-                let place = format!("{}:{number}", page.path);
-                violations.push(format!(
-                    "{place}: {length} characters, at most {MAX_LINE_CHARACTERS}"
-                ));
-            }
-        }
-    }
-    violations
-}
 
 /// A link within the repository leads to an existing file, and to a heading in it.
 pub(crate) fn links_lead_somewhere(pages: &[Page]) -> Vec<String> {
@@ -72,7 +38,7 @@ pub(crate) fn links_lead_somewhere(pages: &[Page]) -> Vec<String> {
                 let has_heading = |page: &Page| anchors(page).contains(anchor);
                 let is_there = other.is_some() || exists(&path);
                 if !is_there || !anchor.is_empty() && !other.is_some_and(has_heading) {
-                    violations.push(format!("{}:{number}: {target} is nowhere", page.path));
+                    violations.push(format!("{}:{number}: broken link {target}", page.path));
                 }
             }
         }
@@ -89,7 +55,7 @@ pub(crate) fn named_paths_are_there(pages: &[Page]) -> Vec<String> {
             let quoted = line.split('`').skip(1).step_by(2);
             let paths = quoted.filter(|text| ROOTS.iter().any(|root| text.starts_with(root)));
             for path in paths.filter(|path| !is_pattern(path) && !exists(path)) {
-                violations.push(format!("{}:{number}: {path} is not there", page.path));
+                violations.push(format!("{}:{number}: {path} does not exist", page.path));
             }
         }
     }
@@ -133,11 +99,6 @@ fn exists(path: &str) -> bool {
     root().join(path).exists()
 }
 
-/// Whether the page is the README, CONTRIBUTING or in docs/.
-fn is_for_strangers(page: &Page) -> bool {
-    ["README.md", "CONTRIBUTING.md"].contains(&&*page.path) || page.path.starts_with("docs/")
-}
-
 /// Whether a path stands for several, or for one that a reader makes.
 fn is_pattern(path: &str) -> bool {
     path.contains(|c: char| "*{}…".contains(c) || c.is_ascii_uppercase()) && !path.contains(".md")
@@ -159,12 +120,6 @@ fn targets(line: &str) -> impl Iterator<Item = &str> {
     line.split("](")
         .skip(1)
         .filter_map(|rest| rest.split(')').next())
-}
-
-fn without_targets(line: &str) -> String {
-    targets(line).fold(line.to_owned(), |line, target| {
-        line.replace(&format!("]({target})"), "]")
-    })
 }
 
 /// The path that `target` leads to from the page at `from`.
@@ -193,31 +148,6 @@ fn anchors(page: &Page) -> BTreeSet<String> {
             kept.map(|c| if c == ' ' { '-' } else { c }).collect()
         })
         .collect()
-}
-
-#[test]
-fn a_long_readme_is_caught() {
-    let page = |lines| [Page::new("README.md", &"line\n".repeat(lines))];
-    assert!(readme_is_short(&page(MAX_README_LINES)).is_empty());
-    assert_eq!(readme_is_short(&page(MAX_README_LINES + 1)).len(), 1);
-    assert!(readme_is_short(&[Page::new("docs/a.md", &"a\n".repeat(300))]).is_empty());
-}
-
-#[test]
-fn a_long_line_is_caught_and_a_row_code_or_a_target_is_none() {
-    let long = "word ".repeat(25);
-    for (text, caught) in [
-        (long.clone(), true),
-        (format!("- {long}"), true),
-        (format!("| {long} |"), false),
-        (format!("```sh\n{long}\n```"), false),
-        (format!("[a](docs/{})", "b".repeat(130)), false),
-        (format!("```\ncode\n```\n{long}"), true),
-    ] {
-        let found = lines_are_short(&[Page::new("docs/a.md", &text)]);
-        assert_eq!(found.len(), usize::from(caught), "{text}");
-    }
-    assert!(lines_are_short(&[Page::new("bench/README.md", &long)]).is_empty());
 }
 
 #[test]

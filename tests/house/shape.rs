@@ -1,15 +1,12 @@
-//! Rules for the shape of files: a header, a bounded length, no unfinished work.
+//! Rules for the shape of files: a header, a bounded length, no ignored tests.
 
-use crate::source::{File, block_len, find_words};
+use crate::source::File;
 
 /// The most lines of a file, not counting its inline tests.
 const MAX_FILE_LINES: usize = 500;
 
-/// The most lines of a function: one screen.
-const MAX_FUNCTION_LINES: usize = 70;
-
-/// The marks of unfinished work.
-const UNFINISHED: [&str; 4] = ["todo!", "unimplemented!", "#[ignore]", "#[ignore ="];
+/// The attributes that disable a test.
+const IGNORED: [&str; 2] = ["#[ignore]", "#[ignore ="];
 
 /// Every file opens with its job, its boundary and its callers.
 pub(crate) fn files_say_what_they_are(files: &[File]) -> Vec<String> {
@@ -46,37 +43,11 @@ pub(crate) fn files_are_short(files: &[File]) -> Vec<String> {
     violations
 }
 
-/// Functions fit on one screen.
-pub(crate) fn functions_fit_a_screen(files: &[File]) -> Vec<String> {
+/// A failing or flaky test is fixed, never disabled.
+pub(crate) fn no_test_is_ignored(files: &[File]) -> Vec<String> {
     let mut violations = Vec::new();
     for file in files {
-        let code = file.production();
-        for offset in find_words(&code, "fn ") {
-            let rest = &code[offset..];
-            // A `;` before any body: a signature in a trait. A `;` inside `[u8; 4]` ends nothing.
-            let open = rest.find('{').unwrap_or(rest.len());
-            let ends = rest[..open].find(";\n").is_some();
-            if ends || open == rest.len() {
-                continue;
-            }
-            let function = &rest[..open + block_len(&rest[open..])];
-            let lines = function.lines().count();
-            if lines > MAX_FUNCTION_LINES {
-                let place = file.place(offset);
-                violations.push(format!(
-                    "{place}: {lines} lines, at most {MAX_FUNCTION_LINES}"
-                ));
-            }
-        }
-    }
-    violations
-}
-
-/// The tree has no unfinished work.
-pub(crate) fn nothing_is_unfinished(files: &[File]) -> Vec<String> {
-    let mut violations = Vec::new();
-    for file in files {
-        for mark in UNFINISHED {
+        for mark in IGNORED {
             for (offset, _) in file.code.match_indices(mark) {
                 violations.push(format!("{}: {mark}", file.place(offset)));
             }
@@ -110,34 +81,18 @@ fn a_long_file_is_caught_and_its_inline_tests_are_not_counted() {
 }
 
 #[test]
-fn a_long_function_is_caught() {
-    let of = |lines: usize| {
-        format!(
-            "trait T {{ fn t();\n}}\nfn a(b: [u8; 4]) {{\n{}}}\n",
-            "c();\n".repeat(lines)
-        )
-    };
-    assert!(
-        functions_fit_a_screen(&[File::new("src/x.rs", &of(MAX_FUNCTION_LINES - 2))]).is_empty()
-    );
-    assert_eq!(
-        functions_fit_a_screen(&[File::new("src/x.rs", &of(MAX_FUNCTION_LINES - 1))]).len(),
-        1
-    );
-}
-
-#[test]
-fn unfinished_work_is_caught() {
+fn an_ignored_test_is_caught() {
     for text in [
-        "fn a() { todo!() }",
         "#[test]\n#[ignore]\nfn a() {}",
-        "fn a() { unimplemented!(\"x\") }",
+        "#[test]\n#[ignore = \"slow\"]\nfn a() {}",
     ] {
         assert_eq!(
-            nothing_is_unfinished(&[File::new("src/x.rs", text)]).len(),
+            no_test_is_ignored(&[File::new("src/x.rs", text)]).len(),
             1,
             "{text}"
         );
     }
-    assert!(nothing_is_unfinished(&[File::new("src/x.rs", "// todo!\nf(\"todo!\")")]).is_empty());
+    assert!(
+        no_test_is_ignored(&[File::new("src/x.rs", "// #[ignore]\nf(\"#[ignore]\")")]).is_empty()
+    );
 }

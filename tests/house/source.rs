@@ -119,7 +119,7 @@ fn blank(bytes: &mut [u8]) {
 }
 
 /// The length of the block that begins `code` with an opening brace, both braces included.
-pub(crate) fn block_len(code: &str) -> usize {
+fn block_len(code: &str) -> usize {
     let mut depth = 0;
     for (at, byte) in code.bytes().enumerate() {
         match byte {
