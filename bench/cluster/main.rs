@@ -18,11 +18,11 @@ use clap::Parser;
 #[derive(Parser)]
 #[command(bin_name = "cargo bench --bench cluster --")]
 enum Part {
-    /// The commits and the idle load of three nodes on this machine's disk (just bench-control)
+    /// Measure Raft commit latency and idle CPU usage of three nodes (./justw bench-control)
     Control(control::Args),
-    /// How fast a cluster forms, heals and tells, with processes that are killed (just bench-faults)
+    /// Measure bootstrap, failover and topology propagation times (./justw bench-faults)
     Faults(faults::Args),
-    /// What joins, departures and losses of nodes do to a cluster under load (just bench-moves)
+    /// Measure the effect of scaling and failures on a cluster under load (./justw bench-moves)
     Moves(scenarios::Args),
 }
 

@@ -45,22 +45,22 @@ static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 /// Compare gcache with nginx → memcached, groupcache and Redis on this machine.
 #[derive(Debug, Parser)]
 struct Args {
-    /// Measure only this
+    /// Run only this part
     #[arg(long, value_enum)]
     only: Option<Part>,
-    /// Only that on which a goal depends, but for cold misses, the stampede and one hot key, in shorter slots: 6 minutes at most
+    /// Run the main cases in short rounds, without cold misses, the stampede and the hot key: 6 minutes at most
     #[arg(long)]
     quick: bool,
-    /// Rounds over all rivals [default: 5, with --quick 3]
+    /// Number of rounds [default: 5, with --quick 3]
     #[arg(long)]
     repeats: Option<usize>,
-    /// Seconds of one slot [default: 3, with --quick 1]
+    /// Seconds per server and round [default: 3, with --quick 1]
     #[arg(long)]
     seconds: Option<u64>,
-    /// Threads of wrk
+    /// Number of wrk threads
     #[arg(long, default_value_t = 1)]
     wrk_threads: usize,
-    /// Where rivals.json and rivals.md go [default: bench/results, of a run of everything]
+    /// Output directory for rivals.json and rivals.md [default: bench/results, for a complete run only]
     #[arg(long, value_name = "DIR")]
     out: Option<PathBuf>,
     /// Be the HTTP server that answers a constant
@@ -85,15 +85,15 @@ struct Args {
 enum Part {
     /// GET hits
     Http,
-    /// Look-ups at a node
+    /// Lookups at a node
     Lookups,
-    /// Cold misses over PostgreSQL, in batches and not
+    /// Cold misses over PostgreSQL, batched and unbatched
     Misses,
     /// Memory per entry
     Memory,
     /// Ten thousand callers of one cold key
     Stampede,
-    /// One key that everybody asks for
+    /// One hot key, with and without the near cache
     Hot,
 }
 

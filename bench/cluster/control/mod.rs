@@ -42,10 +42,10 @@ const MEMBERS: u64 = 12;
 
 #[derive(clap::Args)]
 pub(crate) struct Args {
-    /// How many commands are committed, one after another
+    /// Number of sequential commits
     #[arg(long, default_value_t = 2000)]
     commits: u64,
-    /// Where the data directory is made: on the disk that is to be measured
+    /// Parent directory for the data directory, on the disk to measure
     #[arg(long)]
     folder: Option<PathBuf>,
     /// Said by `cargo bench`

@@ -17,18 +17,19 @@ use crate::print;
 
 #[derive(clap::Args)]
 pub(crate) struct Args {
-    /// How many leaders are killed
+    /// Number of times the leader is killed
     #[arg(long, default_value_t = 30)]
     kills: usize,
-    /// How often three nodes are started together
+    /// Number of times a three-node cluster is bootstrapped
     #[arg(long, default_value_t = 10)]
     starts: usize,
-    /// Nodes and frontends of the crowd that is measured at rest
+    /// Nodes in the idle-cluster measurement
     #[arg(long, default_value_t = 12)]
     nodes: usize,
+    /// Frontends in the idle-cluster measurement
     #[arg(long, default_value_t = 50)]
     frontends: usize,
-    /// Where the data directories are made
+    /// Parent directory for the data directories
     #[arg(long)]
     folder: Option<PathBuf>,
     /// Said by `cargo bench`

@@ -8,11 +8,11 @@ mod chart;
 mod cluster;
 mod counters;
 mod crowd;
-mod goals;
 mod load;
 mod machine;
 mod origin;
 mod outcome;
+mod page;
 mod plan;
 mod relay;
 mod report;
@@ -42,31 +42,31 @@ const RESULTS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/bench/results/moves"
 /// How a scenario may be carried out, the usual way first.
 const VARIANTS: [&str; 2] = ["warm", "cold"];
 
-/// The page that has the table of their goals.
+/// The page that has the table of their measurements.
 const PAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/docs/performance.md");
 
-/// Which scenarios, and how they are carried out. Example: just bench-moves 3to4 4to3
+/// Scenarios and their options. Example: ./justw bench-moves 3to4 4to3
 #[derive(clap::Args)]
 pub(crate) struct Args {
-    /// Which; all if none is named
+    /// Scenarios to run [default: all]
     #[arg(value_name = "NAME", value_parser = ALL.iter().map(|it| it.name).collect::<Vec<_>>())]
     names: Vec<String>,
     /// Requests per second
     #[arg(long, default_value_t = 5_000, value_parser = clap::value_parser!(u32).range(1..))]
     rate: u32,
-    /// The cache of each node, in MiB; there are twice as many keys as fit
+    /// Cache size of each node, in MiB; the load uses twice as many keys as fit
     #[arg(long, value_name = "MIB", default_value_t = 4, value_parser = clap::value_parser!(u64).range(1..=1024))]
     memory: u64,
-    /// Where results go. Results in their usual place also go into docs/performance.md
+    /// Output directory. With the default, the table in docs/performance.md is updated too
     #[arg(long, value_name = "DIR", default_value = RESULTS)]
     out: PathBuf,
-    /// Where data directories and logs are; they stay there if a scenario cannot be carried out
+    /// Parent directory for data directories and logs, which are kept if a scenario fails
     #[arg(long, value_name = "DIR")]
     folder: Option<PathBuf>,
-    /// Only this variant, where there are both
+    /// Run only this variant: warm (default settings) or cold (transfer.enabled=false)
     #[arg(long, value_parser = VARIANTS)]
     only: Option<String>,
-    /// Only tell again what is in the folder of the results
+    /// Regenerate charts and tables from existing results, without measuring
     #[arg(long)]
     tell: bool,
     /// Said by `cargo bench`
@@ -80,7 +80,7 @@ pub(crate) struct Args {
 /// Something does not come about within its bound, or somebody interrupts it.
 pub(crate) fn measure(args: &Args) -> anyhow::Result<()> {
     gcache::net::raise_open_files();
-    std::fs::create_dir_all(&args.out).context("the folder of the results")?;
+    std::fs::create_dir_all(&args.out).context("failed to create the output directory")?;
     if !args.tell {
         carry_out(args)?;
     }
@@ -119,7 +119,7 @@ fn carry_out(args: &Args) -> anyhow::Result<()> {
             let work = || run::carry_out(scenario, variant, &options, (folder, &shutdown));
             // It may leave for another network, and keep off cores: that is its thread's, and what it starts.
             let ended = std::thread::scope(|scope| scope.spawn(work).join());
-            ended.unwrap_or_else(|_| bail!("it panicked, as told above"))
+            ended.unwrap_or_else(|_| bail!("the scenario panicked; see the message above"))
         });
         let outcome = outcome.with_context(|| format!("{}, {}", scenario.name, variant.name))?;
         save(&args.out, &outcome)?;
@@ -156,14 +156,14 @@ fn in_folder(
     let folder = tempfile::Builder::new()
         .prefix("gcache-scenario.")
         .tempdir_in(above)
-        .context("a folder for the data")?;
+        .context("failed to create a temporary directory")?;
     let outcome = measure(folder.path());
     outcome.map_err(|error| {
         if shutdown.has_begun() {
             return error;
         }
         let kept = folder.keep();
-        error.context(format!("its logs are in {}", kept.display()))
+        error.context(format!("the scenario's logs are in {}", kept.display()))
     })
 }
 
@@ -199,7 +199,9 @@ fn tell(out: &Path) -> anyhow::Result<(String, Vec<Vec<Outcome>>)> {
         {
             let text = std::fs::read_to_string(&path)?;
             let read = serde_json::from_str(&text);
-            runs.push(read.with_context(|| format!("{} is of another version", path.display()))?);
+            runs.push(
+                read.with_context(|| format!("{} has an incompatible format", path.display()))?,
+            );
         }
         if let Some(svg) = chart::draw(&runs.iter().collect::<Vec<_>>()) {
             std::fs::write(out.join(format!("{}.svg", scenario.name)), svg)?;
@@ -213,13 +215,13 @@ fn tell(out: &Path) -> anyhow::Result<(String, Vec<Vec<Outcome>>)> {
     Ok((text, scenarios))
 }
 
-/// Makes the table of goals in docs/performance.md anew.
+/// Regenerates the table in docs/performance.md.
 fn tell_page(scenarios: &[Vec<Outcome>]) -> anyhow::Result<()> {
-    let page = std::fs::read_to_string(PAGE).context("docs/performance.md")?;
-    let table = goals::table(scenarios, "../bench/results/moves/");
-    let page = goals::insert(&page, &table)
-        .context("docs/performance.md has no place for the table of goals")?;
-    std::fs::write(PAGE, page).context("docs/performance.md")
+    let text = std::fs::read_to_string(PAGE).context("docs/performance.md")?;
+    let table = page::table(scenarios, "../bench/results/moves/");
+    let text = page::insert(&text, &table)
+        .context("docs/performance.md lacks the markers of the generated table")?;
+    std::fs::write(PAGE, text).context("docs/performance.md")
 }
 
 #[expect(clippy::print_stderr, reason = "progress is for whoever watches")]

@@ -102,4 +102,25 @@ impl Outcome {
     pub(crate) fn file(&self) -> String {
         format!("{}.{}", self.scenario, self.variant)
     }
+
+    /// The lowest hit ratio of any second since the change, in percent.
+    pub(crate) fn lowest_hit_percent(&self) -> f64 {
+        let values = self.since_change(&self.series.hit_percent);
+        values.into_iter().fold(100.0, f64::min)
+    }
+
+    /// The most origin queries in any second since the change.
+    pub(crate) fn peak_origin_calls(&self) -> f64 {
+        let values = self.since_change(&self.series.origin_calls);
+        values.into_iter().fold(0.0, f64::max)
+    }
+
+    /// The values of a series, from the second in which the change began.
+    fn since_change(&self, values: &[f64]) -> Vec<f64> {
+        let times = self.series.at.iter().zip(values);
+        times
+            .filter(|(at, _)| **at > -1.0)
+            .map(|(_, value)| *value)
+            .collect()
+    }
 }

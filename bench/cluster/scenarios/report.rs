@@ -26,19 +26,8 @@ pub(crate) fn markdown(scenarios: &[Vec<Outcome>]) -> String {
 
 fn overview(outcome: &Outcome) -> String {
     let met = outcome.goals.iter().filter(|goal| goal.is_met).count();
-    let since = |values: &[f64]| -> Vec<f64> {
-        let times = outcome.series.at.iter().zip(values);
-        times
-            .filter(|(at, _)| **at > -1.0)
-            .map(|(_, value)| *value)
-            .collect()
-    };
-    let least = since(&outcome.series.hit_percent)
-        .into_iter()
-        .fold(100.0, f64::min);
-    let most = since(&outcome.series.origin_calls)
-        .into_iter()
-        .fold(0.0, f64::max);
+    let least = outcome.lowest_hit_percent();
+    let most = outcome.peak_origin_calls();
     format!(
         "| [{name}](#{name}) | {}, {} | {met} of {} | {:.1} → {least:.1} → {:.1} % | {:.0} → {most:.0} | {} → {} ms | {} |\n",
         outcome.variant,

@@ -137,14 +137,14 @@ const THREE: Scenario = Scenario {
 pub(crate) const ALL: &[Scenario] = &[
     Scenario {
         name: "3to4",
-        what: "a fourth node joins three",
+        what: "a fourth node joins",
         steps: &[Step::Join],
         demands: OF_MOVES,
         ..THREE
     },
     Scenario {
         name: "4to3",
-        what: "one of four nodes leaves for good (SIGTERM, `leave_on_term`)",
+        what: "one of four nodes leaves (SIGTERM, `leave_on_term`)",
         nodes: 4,
         leaves: true,
         steps: &[Step::Leave],
@@ -153,7 +153,7 @@ pub(crate) const ALL: &[Scenario] = &[
     },
     Scenario {
         name: "6to12",
-        what: "six nodes join six, one after the other",
+        what: "six nodes grow to twelve, one at a time",
         nodes: 6,
         sized_for: 6,
         steps: &[Step::Join; 6],
@@ -163,19 +163,19 @@ pub(crate) const ALL: &[Scenario] = &[
     },
     Scenario {
         name: "killed-follower",
-        what: "one of three nodes, which does not lead, is killed (SIGKILL)",
+        what: "a follower is killed",
         steps: &[Step::KillFollower],
         ..THREE
     },
     Scenario {
         name: "killed-leader",
-        what: "the leader of three nodes is killed (SIGKILL)",
+        what: "the leader is killed",
         steps: &[Step::KillLeader],
         ..THREE
     },
     Scenario {
         name: "zone-killed",
-        what: "both nodes of one of three zones are killed at once (SIGKILL); the frontends are in the other two",
+        what: "two of six nodes, a whole zone, are killed; no frontend runs there",
         nodes: 6,
         frontends: 2,
         sized_for: 4,
@@ -186,7 +186,7 @@ pub(crate) const ALL: &[Scenario] = &[
     },
     Scenario {
         name: "killed-follower-copies",
-        what: "one of three nodes, which does not lead, is killed (SIGKILL); each entry has two copies",
+        what: "a follower is killed, with `copies = 2`",
         sized_for: 2,
         copies: 2,
         steps: &[Step::KillFollower],
@@ -195,7 +195,7 @@ pub(crate) const ALL: &[Scenario] = &[
     },
     Scenario {
         name: "zone-killed-copies",
-        what: "both nodes of one of three zones are killed at once (SIGKILL); each entry has two copies, in two zones",
+        what: "a zone without frontends is killed, with `copies = 2`",
         nodes: 6,
         frontends: 2,
         sized_for: 4,
@@ -211,7 +211,7 @@ pub(crate) const ALL: &[Scenario] = &[
     },
     Scenario {
         name: "zone-cut-off",
-        what: "both nodes and the frontend of one of three zones and all others do not reach each other for 20 s; load and PostgreSQL reach all",
+        what: "a zone with two of six nodes and a frontend is partitioned for 20 s, but still reaches PostgreSQL",
         nodes: 6,
         frontends: 3,
         sized_for: 6,
@@ -222,14 +222,14 @@ pub(crate) const ALL: &[Scenario] = &[
     },
     Scenario {
         name: "frozen",
-        what: "one of three nodes, which does not lead, answers nothing for 15 s (SIGSTOP)",
+        what: "a follower is paused for 15 s (SIGSTOP)",
         steps: &[Step::Freeze(15)],
         demands: OF_ILLNESSES,
         ..THREE
     },
     Scenario {
         name: "one-way-out",
-        what: "nothing that one of three nodes, which does not lead, sends to the others and the frontend arrives for 20 s",
+        what: "a follower's outgoing cluster traffic is dropped for 20 s",
         steps: &[Step::Mute(20)],
         demands: OF_ILLNESSES,
         bound: Duration::from_secs(240),
@@ -237,7 +237,7 @@ pub(crate) const ALL: &[Scenario] = &[
     },
     Scenario {
         name: "one-way-in",
-        what: "nothing that the others and the frontend send to one of three nodes, which does not lead, arrives for 20 s",
+        what: "a follower's incoming cluster traffic is dropped for 20 s",
         steps: &[Step::Deaf(20)],
         demands: OF_ILLNESSES,
         bound: Duration::from_secs(240),
@@ -245,7 +245,7 @@ pub(crate) const ALL: &[Scenario] = &[
     },
     Scenario {
         name: "disk-full",
-        what: "the disk of one of three nodes is full while the cluster commits; after 15 s there is room and it starts again",
+        what: "a node's disk is full for 15 s, then the node restarts",
         steps: &[Step::FillDisk(15)],
         demands: OF_ILLNESSES,
         bound: Duration::from_secs(240),
@@ -253,7 +253,7 @@ pub(crate) const ALL: &[Scenario] = &[
     },
     Scenario {
         name: "busy-cpu",
-        what: "one of three nodes, which does not lead, shares one core with four endless loops for 20 s",
+        what: "a follower shares a core with four busy loops for 20 s",
         steps: &[Step::Crowd {
             loops: 4,
             niceness: 0,
@@ -265,7 +265,7 @@ pub(crate) const ALL: &[Scenario] = &[
     },
     Scenario {
         name: "starved-cpu",
-        what: "the same, and the node weighs next to nothing beside them (`nice` 19)",
+        what: "a follower at `nice` 19 shares a core with four busy loops for 20 s",
         steps: &[Step::Crowd {
             loops: 4,
             niceness: 19,
@@ -277,7 +277,7 @@ pub(crate) const ALL: &[Scenario] = &[
     },
     Scenario {
         name: "rolling-restart",
-        what: "each of three nodes is stopped (SIGTERM) and started again, one after the other",
+        what: "all nodes restart in turn (SIGTERM)",
         steps: &[Step::RestartAll],
         demands: &[Demand::FailedShare(0.0), Demand::HitFloor(0.9)],
         ..THREE

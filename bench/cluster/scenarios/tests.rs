@@ -5,10 +5,10 @@
 #![expect(dead_code, reason = "main uses all of it")]
 
 mod counters;
-mod goals;
 #[path = "../../../testkit/metrics.rs"]
 mod metrics;
 mod outcome;
+mod page;
 mod plan;
 mod report;
 mod scenario;
@@ -16,8 +16,8 @@ mod verdict;
 
 #[path = "tests/counters.rs"]
 mod counters_tests;
-#[path = "tests/goals.rs"]
-mod goals_tests;
+#[path = "tests/page.rs"]
+mod page_tests;
 #[path = "tests/scenario.rs"]
 mod scenario_tests;
 #[path = "tests/verdict.rs"]
