@@ -1,4 +1,4 @@
-"""Checks that everything a release offered still exists, or records a new release. See docs/development.md."""
+"""Checks that everything a release offered still exists, or records a new release. See docs/testing.md."""
 
 import argparse
 import json

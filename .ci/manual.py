@@ -1,4 +1,4 @@
-"""Runs the manual's shell blocks as written: `just manual [PAGE ...]`. docs/development.md lists the directives.
+"""Runs the manual's shell blocks as written: `just manual [PAGE ...]`. docs/testing.md lists the directives.
 
 Each page gets a copy of the checkout, an empty environment, and its own network, mount and PID namespaces. So it can
 use the default ports and paths, and no process or file outlives it. This needs root.
@@ -20,7 +20,7 @@ from pathlib import Path
 ROOT = Path(__file__).resolve().parent.parent
 
 # Every page with a directive is run. These must have one.
-REQUIRED = {"README.md", "docs/cluster.md", "docs/security.md", "docs/aws.md"}
+REQUIRED = {"README.md", "docs/quickstart.md", "docs/deployment.md", "docs/security.md", "docs/aws.md"}
 
 # For one block, which may include a cold build.
 TIMEOUT = 1200

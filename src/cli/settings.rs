@@ -283,8 +283,8 @@ mod tests {
     fn connections_are_set_alone_and_suffice_for_all_members() {
         let wanted = read(&["origin.connections=2", "lease=2100ms"]).unwrap();
         let wrong = wanted.beside(&state(&[])).unwrap_err();
-        let expected = "origin.connections 2 is less than 3: each member needs one (1 now), and 2 are kept for members \
-                        to come; origin.connections must be set in a separate command: members adopt it one at a time";
+        let expected = "origin.connections 2 is less than 3: each member needs one (currently 1), and 2 are reserved \
+                        for new members; origin.connections must be set in a separate command: members adopt it one at a time";
         assert_eq!(wrong, expected);
     }
 
@@ -318,7 +318,7 @@ mod tests {
             "lease               1s     2s       1s to 60s",
             "down_after          3s     3s       2s to 120s  becomes 2s once all earlier leases have expired",
             "origin.connections  5      80       3 to 10000  members are releasing excess connections (8 allocated)",
-            "down_after is at least lease + 3 % of it + 500ms",
+            "down_after must be at least lease + 3% of lease + 500ms",
         ] {
             assert!(text.contains(part), "{text}");
         }

@@ -34,9 +34,9 @@ pub fn losses(state: &State, answers: impl Fn(NodeId) -> bool) -> Losses {
     let voters = halves.clone().map(spare).min().flatten();
     let mut lines = vec![match voters {
         None => "quorum lost: no changes can be committed".to_owned(),
-        Some(0) => "bears the loss of no voter".to_owned(),
-        Some(1) => "bears the loss of one voter".to_owned(),
-        Some(more) => format!("bears the loss of {} voters", number(more)),
+        Some(0) => "tolerates no voter failures".to_owned(),
+        Some(1) => "tolerates one voter failure".to_owned(),
+        Some(more) => format!("tolerates {} voter failures", number(more)),
     }];
     if quorum.is_joint() {
         lines.push("a voter change is in progress".to_owned());
@@ -160,7 +160,7 @@ mod tests {
 
     #[test]
     fn what_may_be_lost_is_said_in_words() {
-        let (one, no) = ("bears the loss of one voter", "bears the loss of no voter");
+        let (one, no) = ("tolerates one voter failure", "tolerates no voter failures");
         let lost = "quorum lost: no changes can be committed";
         let alone = "4096 partitions have no standby";
         let nobody: &[u64] = &[];
@@ -193,7 +193,7 @@ mod tests {
                 5,
                 &[],
                 Some(2),
-                &["bears the loss of two voters"],
+                &["tolerates two voter failures"],
             ),
             (
                 &["a", "b", "spot"],

@@ -15,27 +15,27 @@ const CRITICAL: [&str; 24] = [
     "HTTP port",
     "Raft port",
     "admin port",
-    "checker of groups",
-    "collector of directories",
-    "compactor of the cache",
-    "end of Raft's transport",
-    "end of the frontend",
-    "end of the node",
-    "follower of addresses",
-    "follower of the state",
-    "follower of the topology",
-    "follower of views",
+    "group checker",
+    "node directory cleanup",
+    "cache compactor",
+    "Raft transport shutdown",
+    "frontend shutdown",
+    "node shutdown",
+    "peer address watcher",
+    "cluster state watcher",
+    "topology watcher",
+    "topology view watcher",
     "gRPC port",
-    "keeper of a Raft lane",
-    "keeper of a pipeline",
-    "keeper of the share of connections",
+    "Raft peer connection",
+    "pipeline connection",
+    "origin connection share manager",
     "leader",
     "membership",
-    "reporter of Raft's losses",
-    "sender of Raft's snapshots",
+    "Raft message loss reporter",
+    "Raft snapshot sender",
     "sweeper",
-    "care of the origin",
-    "watch of timers",
+    "origin connection maintenance",
+    "timer lag monitor",
 ];
 
 /// How many processes are run at once.
@@ -85,8 +85,8 @@ async fn no_critical_task_ends_without_ending_the_process_with_a_reason() {
     assert_eq!(all.failure(), None);
     assert_eq!(all.critical(), BTreeSet::from(CRITICAL));
     let ends = [
-        (End::Return, "has ended"),
-        (End::Panic, "has panicked: a drill"),
+        (End::Return, "exited unexpectedly"),
+        (End::Panic, "panicked: a drill"),
     ];
     let drills = CRITICAL
         .iter()

@@ -11,7 +11,9 @@ async fn a_node_at_an_address_that_nobody_can_connect_to_is_refused() {
     let node = "node --id one --seeds 127.0.0.1 --data-dir data --origin memory:rows.csv";
     for host in ["0.0.0.0", "::"] {
         let command = format!("{node} --host {host}");
-        let told = format!("--host {host} is no address that others can connect to");
+        let told = format!(
+            "--host {host} is a wildcard address; a node needs an address that other processes can connect to"
+        );
         let ended = run_in(files.path(), &[], &command).await;
         assert_usage(&command, &ended, &[&told]);
     }
@@ -55,7 +57,9 @@ async fn an_address_of_another_machine_exits_1() {
     let ended = run_in(files.path(), &[], "dev --host 192.0.2.1 --set tls.mode=off").await;
     assert_eq!(ended.code, Some(1), "{}", ended.stderr);
     assert!(
-        ended.stderr.contains("this machine has no such address"),
+        ended
+            .stderr
+            .contains("the address is not available on this machine"),
         "{}",
         ended.stderr
     );

@@ -67,12 +67,12 @@ async fn every_mistake_of_every_layer_is_listed_with_its_place() {
         command,
         &ended,
         &[
-            "7 mistakes",
+            "7 configuration errors",
             "gcache.toml:2:1: unknown setting \"node.memroy\"; did you mean memory?",
             "gcache.toml:4:11: origin.timeout is 5; expected a duration",
             "GCACHE__FRONTEND__PROT",
             "GCACHE__PROCESS__HOST",
-            "--set pipeline.max_batch: pipeline.max_batch is \"0\"; expected a whole number from 1 to 4096",
+            "--set pipeline.max_batch: pipeline.max_batch is \"0\"; expected an integer from 1 to 4096",
             "nonsense",
             "--port",
         ],
@@ -85,9 +85,9 @@ async fn what_is_not_given_is_asked_for() {
     let node = "node --seeds 127.0.0.1 --data-dir data --origin memory:rows.csv";
     let cluster = "node --seeds 127.0.0.1 --data-dir data";
     for (command, told) in [
-        ("node", "cluster.seeds is not set: give --seeds"),
-        ("node --seeds 127.0.0.1", "give --data-dir DIR"),
-        (&format!("{cluster} --id one"), "give --origin"),
+        ("node", "cluster.seeds is not set: pass --seeds"),
+        ("node --seeds 127.0.0.1", "pass --data-dir DIR"),
+        (&format!("{cluster} --id one"), "pass --origin"),
         (&format!("{node} --id One"), "--id: process.id is \"One\""),
     ] {
         assert_usage(command, &run_in(files.path(), &[], command).await, &[told]);

@@ -53,12 +53,12 @@ async fn get_prints_the_value_and_nothing_else() {
         (
             "scores",
             "nobody",
-            "the origin has no such key (404 Not Found)",
+            "the key does not exist in the origin (404 Not Found)",
         ),
         (
             "unknown",
             "Tom",
-            "there is no group \"unknown\" (404 Not Found)",
+            "group \"unknown\" does not exist (404 Not Found)",
         ),
         ("scores", "", "the key is empty"),
     ] {
@@ -89,7 +89,7 @@ async fn del_deletes_and_says_nothing_and_fails_without_the_owner() {
     cluster.kill(&[owner]);
     cluster.reached(2).await;
     let ended = run(&["del", "scores", "Tom", "--url", &url]).await;
-    assert_failed(&ended, "can be reached (503 Service Unavailable)");
+    assert_failed(&ended, "this key is reachable (503 Service Unavailable)");
 }
 
 #[tokio::test]
@@ -105,11 +105,7 @@ async fn a_url_where_nobody_answers_exits_1_and_one_that_is_none_exits_2() {
     for url in ["ftp://localhost", "localhost:9999", "nonsense with spaces"] {
         let ended = run(&["get", "scores", "Tom", "--url", url]).await;
         assert_eq!(ended.code, Some(2), "{}", ended.stderr);
-        assert!(
-            ended.stderr.contains("is not a usable URL"),
-            "{}",
-            ended.stderr
-        );
+        assert!(ended.stderr.contains("invalid URL"), "{}", ended.stderr);
     }
 }
 
@@ -164,7 +160,7 @@ async fn healthcheck_tells_alive_from_ready() {
     let ended = run(&["healthcheck", "--ready", "--url", &url]).await;
     assert_eq!(ended.code, Some(1), "{}", ended.stderr);
     assert!(
-        ended.stderr.contains("none of 1 is reachable"),
+        ended.stderr.contains("nodes: 0 of 1 reachable"),
         "{}",
         ended.stderr
     );

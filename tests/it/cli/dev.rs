@@ -56,7 +56,7 @@ async fn what_the_banner_says_can_be_typed_and_stdout_holds_nothing_else() {
     let dev = Dev::start(&[]).await;
     let banner = dev.process.stdout();
     assert!(
-        banner.starts_with("gcache dev: 3 nodes and a frontend over "),
+        banner.starts_with("gcache dev: 3 nodes and a frontend, origin "),
         "{banner}"
     );
     let lines: Vec<_> = banner
@@ -140,7 +140,7 @@ async fn a_data_directory_that_is_kept_holds_the_same_cluster_the_next_time() {
     let ended = fewer.ended().await;
     assert_eq!(ended.code, Some(1), "{}", ended.stderr);
     assert!(
-        ended.stderr.contains("has 3 nodes: give --nodes 3"),
+        ended.stderr.contains("has 3 nodes: pass --nodes 3"),
         "{}",
         ended.stderr
     );
@@ -230,7 +230,7 @@ async fn an_origin_that_cannot_be_read_is_a_usage_error_that_names_it() {
         ("memory:nowhere.csv", "nowhere.csv: No such file"),
         ("memory:short.csv", "short.csv:2:"),
         ("memory:short.txt", ".csv, .jsonl or .ndjson"),
-        ("postgres://u:secret@db/x", "give --groups FILE"),
+        ("postgres://u:secret@db/x", "pass --groups FILE"),
         ("postgres://u:secret@db/x?sslmode=allow", "sslmode"),
         (
             "postgres://u:secret@db/x?sslmode=verify-full&sslrootcert=none.pem",

@@ -76,7 +76,7 @@ async fn an_experiment_without_a_cluster_names_the_addresses_it_tried() {
             format!("--url http://{host}:9999"),
             "start one with `gcache dev`",
         ),
-        (format!("--seeds {host}"), "gcache: no node answers at"),
+        (format!("--seeds {host}"), "gcache: no node responds at"),
     ] {
         let ended = run(&format!("{EXPERIMENT} {flag}")).await;
         assert_eq!(ended.code, Some(1), "{ended:#?}");

@@ -121,7 +121,7 @@ async fn a_query_may_cast_or_validate_its_keys() {
     .unwrap();
     let plan = fronted.dev.json(&["group", "plan", "casts.toml"]).await;
     let findings = plan["findings"].as_array().unwrap().iter();
-    let scans = findings.filter(|finding| finding["text"].to_string().contains("no index"));
+    let scans = findings.filter(|finding| finding["text"].to_string().contains("no usable index"));
     let scans: Vec<_> = scans.map(|finding| &finding["group"]).collect();
     assert_eq!(scans, ["unindexed"], "{plan:#}");
     fronted.dev.json(&["group", "apply", "casts.toml"]).await;

@@ -11,9 +11,9 @@ const VICTIM: usize = 1;
 /// is held by the member that it was.
 async fn assert_left_out(controlled: &mut Controlled, old: u64, absent: &mut Absent) {
     controlled
-        .tells(VICTIM, "no cluster joined yet: refused by")
+        .tells(VICTIM, "no cluster joined yet: rejected by")
         .await;
-    controlled.tells(VICTIM, "the name \"n2\" is held").await;
+    controlled.tells(VICTIM, "the name \"n2\" is in use").await;
     let status = controlled
         .status(VICTIM)
         .await
@@ -71,7 +71,7 @@ async fn a_flipped_bit_in_the_write_ahead_log_sets_the_directory_aside() {
     controlled.kill(&[VICTIM]);
     flip(&file(&controlled, "log"), |length| length / 2);
     controlled.run(VICTIM);
-    controlled.logs(VICTIM, "set a log aside").await;
+    controlled.logs(VICTIM, "quarantined a raft log").await;
     assert!(reason(&controlled).contains("corrupt"));
     assert_left_out(&mut controlled, old, &mut absent).await;
 }
@@ -89,7 +89,7 @@ async fn a_flipped_bit_in_a_table_sets_the_directory_aside() {
     controlled.kill(&[VICTIM]);
     flip(&file(&controlled, "sst"), |_| 20);
     controlled.run(VICTIM);
-    controlled.logs(VICTIM, "set a log aside").await;
+    controlled.logs(VICTIM, "quarantined a raft log").await;
     assert!(reason(&controlled).contains("corrupt"));
     assert_left_out(&mut controlled, old, &mut absent).await;
 }
@@ -107,9 +107,12 @@ async fn the_log_of_another_cluster_is_set_aside() {
     std::fs::remove_dir_all(controlled.own(VICTIM)).unwrap();
     copy(&stranger.own(0), &controlled.own(VICTIM));
     controlled.run(VICTIM);
-    controlled.logs(VICTIM, "set a log aside").await;
+    controlled.logs(VICTIM, "quarantined a raft log").await;
     let reason = reason(&controlled);
-    assert!(reason.contains("the log is of cluster"), "{reason}");
+    assert!(
+        reason.contains("the Raft log belongs to cluster"),
+        "{reason}"
+    );
     assert_left_out(&mut controlled, ours.node, &mut absent).await;
 }
 
@@ -131,14 +134,14 @@ async fn a_second_process_on_one_directory_waits_for_the_first() {
     let mut controlled = Controlled::start(3, &[]).await;
     let before = controlled.settled().await;
     let second = controlled.beside(VICTIM);
-    logs(&second, "another process has the log open").await;
+    logs(&second, "raft log is locked by another process").await;
     let mut absent = Absent::default();
     controlled.commit(&mut absent).await;
     let after = controlled.settled().await;
     assert_eq!(after[VICTIM].node, before[VICTIM].node);
     Controlled::assert_kept(&after, &absent);
     controlled.kill(&[VICTIM]);
-    logs(&second, "member of a cluster").await;
+    logs(&second, "running as a cluster member").await;
     drop(second);
     controlled.run(VICTIM);
     let again = controlled.settled().await;

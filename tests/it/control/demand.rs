@@ -57,7 +57,7 @@ async fn operators_see_the_hottest_key_and_what_other_sizes_would_do() {
     let unknown = start(&["hotkeys", "--group", "nothing"]).ended().await;
     assert_eq!(unknown.code, Some(1));
     assert!(
-        unknown.stderr.contains("there is no group"),
+        unknown.stderr.contains("group \"nothing\" does not exist"),
         "{}",
         unknown.stderr
     );

@@ -43,7 +43,7 @@ async fn a_name_without_addresses_is_a_hint_that_is_missing() {
     grown.tells(0, "nodes.test:8001 has no address yet").await;
     until("the frontend runs without a topology", async || {
         let answer = grown.readiness(0).await?;
-        if answer.text().contains("topology: none yet") {
+        if answer.text().contains("topology: not received yet") {
             Ok(())
         } else {
             Err(answer.text())
@@ -52,7 +52,7 @@ async fn a_name_without_addresses_is_a_hint_that_is_missing() {
     .await;
     grown.resolve(&[0]);
     grown
-        .tells(0, "no name among the seeds shows another node")
+        .tells(0, "the seed names do not yet resolve to another node")
         .await;
     grown.resolve(&[0, 1, 2]);
     grown.run(1);
@@ -69,7 +69,7 @@ async fn nodes_that_dns_shows_alone_do_not_found_two_clusters() {
         grown.resolve(&[node]);
         grown.run_in(data, node, &[]);
         grown
-            .tells(node, "no name among the seeds shows another node")
+            .tells(node, "the seed names do not yet resolve to another node")
             .await;
     }
     grown.resolve(&[0, 1, 2]);

@@ -28,9 +28,9 @@ async fn a_full_disk_ends_the_nodes_raft_and_its_process_once_others_own() {
     let ended = sick.ended().await;
     assert_eq!(ended.code, Some(1), "{}", ended.stderr);
     for words in [
-        "raft thread ended",
+        "raft thread failed",
         "No space left on device",
-        "stopping after a failed log",
+        "stopping after a raft log failure",
     ] {
         assert!(ended.stderr.contains(words), "{words}: {}", ended.stderr);
     }
@@ -73,7 +73,7 @@ async fn a_node_alone_opens_its_log_again_once_its_disk_has_space() {
     let after = controlled.settled().await;
     assert_eq!(after[0].node, before[0].node);
     assert!(after[0].incarnation > before[0].incarnation);
-    controlled.logs(0, "opening the log again").await;
+    controlled.logs(0, "reopening the raft log").await;
     Controlled::assert_kept(&after, &absent);
     controlled.kill(&[0]);
 }
@@ -114,6 +114,10 @@ async fn a_damaged_latch_is_named_and_not_replaced() {
             std::fs::write(data.join(name), b"\xff\x00 no id").unwrap();
             data
         };
-        alone(garbage, &[&format!("damaged/{name}"), "holds no id"]).await;
+        alone(
+            garbage,
+            &[&format!("damaged/{name}"), "does not contain a valid id"],
+        )
+        .await;
     }
 }

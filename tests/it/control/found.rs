@@ -52,7 +52,7 @@ async fn every_process_is_found_shown_and_missed_when_it_is_gone() {
         .operate(&["top", "--once", "--every", "1s"])
         .await
         .stdout;
-    assert!(table.contains("leads · "), "{table}");
+    assert!(table.starts_with("leader n"), "{table}");
 
     let gone = (grown.leader().await + 1) % 3;
     grown.kill(&[gone]);

@@ -69,7 +69,7 @@ async fn a_node_that_comes_late_joins_the_cluster_of_the_others() {
     controlled.run(2);
     // Alone it is no member, and nobody may be stopped in its favour.
     controlled.tells(2, "[-] raft: no cluster joined yet").await;
-    controlled.tells(2, "no answer from 127.").await;
+    controlled.tells(2, "no response from 127.").await;
     controlled.assert_unready(2).await;
     controlled.logs(2, "reason=\"silent_seeds\"").await;
     let silent = ["reason=\"silent_seeds\""];

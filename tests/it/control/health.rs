@@ -30,7 +30,11 @@ async fn a_frontend_without_a_topology_answers_503_and_names_its_seeds() {
         assert!(answer.text().contains("no-topology"), "{answer:?}");
     }
     assert_eq!(get(http, "/readyz").await.status, 503);
-    logs(&grown.frontends[0], "no node shows the topology").await;
+    logs(
+        &grown.frontends[0],
+        "failed to get the topology from any node",
+    )
+    .await;
     let seed = grown.hosts[0].to_string();
     assert!(grown.frontends[0].stderr().contains(&seed));
 }
@@ -67,7 +71,7 @@ async fn without_a_quorum_status_says_so_at_once_and_shows_the_newest_state() {
         }
     };
     let (ended, _) = until("status says that there is no leader", leaderless).await;
-    assert!(ended.stdout.contains("the quorum is lost"), "{ended:?}");
+    assert!(ended.stdout.contains("quorum lost"), "{ended:?}");
     let (ended, took) = leaderless().await.expect("there is none");
     assert!(took < Duration::from_secs(1), "{took:?}: {ended:?}");
     assert_eq!(ended.stdout.matches(" false ").count(), 2, "{ended:?}");
@@ -79,7 +83,7 @@ async fn without_a_quorum_status_says_so_at_once_and_shows_the_newest_state() {
     grown.kill(&[0]);
     let ended = grown.operate(&["cluster", "status"]).await;
     assert_eq!(ended.code, Some(1));
-    assert!(ended.stderr.contains("no node answers at"), "{ended:?}");
+    assert!(ended.stderr.contains("no node responds at"), "{ended:?}");
 }
 
 /// Starts gcache where stderr is what `redirection` says, for a shell.

@@ -181,12 +181,12 @@ async fn a_process_that_cannot_learn_who_it_is_says_what_it_tried() {
     // Nobody listens there: the port belongs to no process.
     let closed = format!("http://{}:1/v4/abc", tasked.block.node(0));
     for (env, code, words) in [
-        (&[][..], 2, &["process.id", VARIABLE, "give --id NAME"][..]),
+        (&[][..], 2, &["process.id", VARIABLE, "pass --id NAME"][..]),
         (&[(VARIABLE, "ftp://x")], 2, &[VARIABLE, "http://"]),
         (
             &[(VARIABLE, closed.as_str())],
             1,
-            &["tried 5 times", closed.as_str(), "/task"],
+            &["after 5 attempts", closed.as_str(), "/task"],
         ),
     ] {
         let ended = tasked.gcache("node", env, &args).ended().await;

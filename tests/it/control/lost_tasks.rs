@@ -78,7 +78,9 @@ async fn one_command_recovers_a_cluster_of_tasks_while_new_ones_wait() {
     let ended = grown.nodes[rescuer].take().expect("it runs").ended().await;
     assert_eq!(ended.code, Some(0), "{}", ended.stderr);
     assert!(
-        ended.stdout.contains("once others vote, stop it"),
+        ended
+            .stdout
+            .contains("once other nodes are voters, stop it"),
         "{}",
         ended.stdout
     );

@@ -244,7 +244,7 @@ async fn who_has_no_time_to_send_all_leaves_in_time_all_the_same() {
     leaver.signal(Signal::SIGTERM);
     let ended = leaver.ended().await;
     assert_eq!(ended.code, Some(0), "{}", ended.stderr);
-    for told in ["time is up", "left the ring"] {
+    for told in ["not enough time to transfer", "left the ring"] {
         assert!(ended.stderr.contains(told), "{told}: {}", ended.stderr);
     }
     shared_out(&grown, 2).await;
@@ -270,7 +270,7 @@ async fn who_is_ended_while_it_leaves_costs_no_read_and_what_it_had_sent_is_kept
     leaver.signal(Signal::SIGTERM);
     let ended = leaver.ended().await;
     assert_eq!(ended.code, Some(1), "{}", ended.stderr);
-    let told = "stopped at once by a second SIGTERM";
+    let told = "graceful shutdown aborted by a second SIGTERM";
     assert!(ended.stderr.contains(told), "{}", ended.stderr);
     shared_out(&grown, 2).await;
     load.go_on_for(1_000).await;

@@ -14,7 +14,7 @@ use crate::testkit::wait::until;
 const WEST: [&str; 2] = ["--cluster-name", "west"];
 
 /// The refusal that a process of the cluster `west` reads.
-const REFUSED: &str = "this node is of cluster \"east\", the caller of \"west\"";
+const REFUSED: &str = "this node belongs to cluster \"east\", but the caller belongs to \"west\"";
 
 #[tokio::test]
 async fn processes_of_another_name_are_refused_everywhere_and_say_so() {
@@ -48,7 +48,7 @@ async fn processes_of_another_name_are_refused_everywhere_and_say_so() {
     // A frontend.
     grown.set = vec!["cluster.name=west".into()];
     grown.front();
-    logs(&grown.frontends[0], "cluster.name must be the same in both").await;
+    logs(&grown.frontends[0], "cluster.name must be the same on both").await;
     let http = grown.http(0);
     assert_eq!(get(http, "/v1/scores/Tom").await.status, 503);
 
@@ -79,7 +79,7 @@ async fn a_log_of_another_name_is_not_run_and_a_recovery_may_rename_it() {
     let _stopped = grown.nodes[0].take().expect("it runs").ended().await;
     grown.run_with(0, &WEST);
     let ended = grown.nodes[0].take().expect("it was started").ended().await;
-    let why = "has a log of cluster \"gcache\", and cluster.name is \"west\"";
+    let why = "contains a Raft log of cluster \"gcache\", but cluster.name is \"west\"";
     assert!(ended.stderr.contains(why), "{}", ended.stderr);
 
     let data = grown.data[0].display().to_string();

@@ -50,7 +50,7 @@ async fn a_cluster_that_is_full_takes_nobody() {
         assert!(matches!(outcome, Ok(Outcome::Entered(_))), "{outcome:?}");
     }
     controlled.run(1);
-    let words = "there are 256 members";
+    let words = "the limit of 256 members";
     is_kept_out(&controlled, 1, "full", words).await;
 }
 
@@ -61,7 +61,10 @@ async fn a_node_whose_raft_port_is_not_reached_says_so() {
     grown.run_with(0, &["--bootstrap"]);
     grown.complete(1).await;
     grown.run(1);
-    let place = format!("the other members must reach {}:{RAFT}", grown.hosts[1]);
+    let place = format!(
+        "the other members must be able to reach {}:{RAFT}",
+        grown.hosts[1]
+    );
     is_kept_out(&grown, 1, "no_route", &place).await;
     grown.network().heal();
     grown.tells(1, "[+] raft").await;

@@ -95,11 +95,11 @@ async fn a_member_that_leads_lives_or_is_unknown_is_not_removed() {
         _ => "n1",
     };
     let ended = grown.operate(&["cluster", "remove", &leader]).await;
-    assert_refused(&ended, 1, &["leads: use gcache cluster transfer"]);
+    assert_refused(&ended, 1, &["is the leader: run gcache cluster transfer"]);
     let ended = grown.operate(&["cluster", "remove", other]).await;
     assert_refused(&ended, 1, &["is alive: stop it first"]);
     let ended = grown.operate(&["cluster", "remove", "n9"]).await;
-    assert_refused(&ended, 1, &["no member \"n9\"", " (1), ", " (3)"]);
+    assert_refused(&ended, 1, &["member \"n9\" not found", " (1), ", " (3)"]);
     grown.complete(3).await;
 }
 
@@ -115,7 +115,7 @@ async fn a_snapshot_is_written_once_and_says_what_it_holds() {
     assert_eq!(metadata.permissions().mode() & 0o777, 0o600);
     assert_eq!(told["bytes"], json!(metadata.len()));
     let ended = grown.operate(&["cluster", "snapshot", "state"]).await;
-    assert_refused(&ended, 1, &["state is there already"]);
+    assert_refused(&ended, 1, &["state already exists"]);
     for node in [0, 1] {
         grown.kill(&[node]);
     }
@@ -140,19 +140,19 @@ async fn a_lost_cluster_is_recovered_and_frontends_follow() {
     let before = grown.json(&["cluster", "status"]).await;
     let dry = ["cluster", "recover", "--data-dir", "data", "--dry-run"];
     let ended = grown.operate(&dry).await;
-    assert_refused(&ended, 1, &["runs, its log", "stop all nodes"]);
+    assert_refused(
+        &ended,
+        1,
+        &["is running and its Raft log", "stop all nodes"],
+    );
     for node in 0..3 {
         grown.kill(&[node]);
     }
     let ended = grown.operate(&dry).await;
     assert_eq!(ended.code, Some(0), "{}", ended.stderr);
-    assert!(
-        ended.stdout.contains("nothing was done"),
-        "{}",
-        ended.stdout
-    );
+    assert!(ended.stdout.contains("no changes made"), "{}", ended.stdout);
     let intact =
-        "all 3 logs of the voters n1, n2, n3 are intact and in place: just start the nodes";
+        "all 3 Raft logs of the voters n1, n2, n3 are intact and in place: start the nodes instead";
     assert!(ended.stdout.contains(intact), "{}", ended.stdout);
     let recover = ["cluster", "recover", "--data-dir", "data", "--json"];
     let ended = grown.operate(&recover).await;
@@ -206,10 +206,10 @@ async fn a_cluster_is_recovered_from_a_file_on_an_empty_directory() {
     std::fs::remove_dir_all(grown.folder().join("data")).unwrap();
     let recover = ["cluster", "recover", "--data-dir", "data", "--json"];
     let ended = grown.operate(&recover).await;
-    assert_refused(&ended, 2, &["data is no data directory"]);
+    assert_refused(&ended, 2, &["data is not a data directory"]);
     let from = [&recover[..], &["--from", "state"]].concat();
     let ended = grown.operate(&from).await;
-    assert_refused(&ended, 2, &["give --id with one of n1, n2, n3"]);
+    assert_refused(&ended, 2, &["specify --id with one of n1, n2, n3"]);
     assert!(!grown.folder().join("data").exists());
     let told = offline(&grown, &[&from[..], &["--id", "n2"]].concat()).await;
     assert_eq!(told["founder"], "n2");
@@ -224,9 +224,13 @@ async fn a_cluster_is_recovered_from_a_file_on_an_empty_directory() {
     damaged[40] ^= 1;
     std::fs::write(grown.folder().join("damaged"), damaged).unwrap();
     let from = [&recover[..], &["--from", "damaged"]].concat();
-    assert_refused(&grown.operate(&from).await, 1, &["its checksum is wrong"]);
+    assert_refused(&grown.operate(&from).await, 1, &["checksum mismatch"]);
     let from = [&recover[..], &["--from", "groups.toml"]].concat();
-    assert_refused(&grown.operate(&from).await, 1, &["no snapshot file"]);
+    assert_refused(
+        &grown.operate(&from).await,
+        1,
+        &["not a gcache snapshot file"],
+    );
 }
 
 #[tokio::test]
@@ -299,7 +303,7 @@ async fn who_joined_and_never_came_is_removed_for_ever() {
         assert_eq!(again["was_gone"], true);
     }
     let text = grown.operate(&["cluster", "remove", "absent"]).await;
-    assert_eq!(text.stdout, "absent is gone already\n", "{text:?}");
+    assert_eq!(text.stdout, "absent was already removed\n", "{text:?}");
 }
 
 #[tokio::test]

@@ -95,7 +95,7 @@ async fn who_cannot_be_a_member_is_told_why_and_so_is_the_leaders_log() {
     let cases = [
         (Command::Join(joiner("n1")), "\"n1\"", "name_taken"),
         (Command::Join(other_hash), "md5", "other_settings"),
-        (Command::Join(old), "commands up to version 0", "too_old"),
+        (Command::Join(old), "command versions up to 0", "too_old"),
         (Command::Join(joiner("Upper")), "Upper", "refused"),
         (Command::Resume(nobody), "member 77", "removed"),
         (Command::Resume(stolen), "stolen", "directory"),
@@ -109,7 +109,9 @@ async fn who_cannot_be_a_member_is_told_why_and_so_is_the_leaders_log() {
         until("the leader's log has it", async || {
             let log = grown.nodes[leader].as_ref().map(|node| node.stderr());
             let log = log.unwrap_or_default();
-            let mut told = log.lines().filter(|line| line.contains("node refused"));
+            let mut told = log
+                .lines()
+                .filter(|line| line.contains("rejected a join or resume request"));
             if told.any(|line| line.contains(&why.escape_debug().to_string())) {
                 Ok(())
             } else {

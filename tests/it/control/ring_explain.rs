@@ -121,14 +121,11 @@ async fn a_key_is_bytes_and_what_is_no_key_or_group_is_told() {
     assert!(
         ended
             .stderr
-            .contains("no group \"nothing\"; there is scores"),
+            .contains("group \"nothing\" does not exist; groups: scores"),
         "{}",
         ended.stderr
     );
-    for (key, words) in [
-        ("", "this one has 0"),
-        (&"x".repeat(513), "this one has 513"),
-    ] {
+    for (key, words) in [("", "bytes, got 0"), (&"x".repeat(513), "bytes, got 513")] {
         let ended = grown.operate(&["ring", "explain", "scores", key]).await;
         assert_eq!(ended.code, Some(2));
         assert!(ended.stderr.contains(words), "{}", ended.stderr);

@@ -102,7 +102,7 @@ async fn who_joins_owns_nothing_who_dies_is_stood_in_for_and_resume_gives_all_th
     is_without(&grown, "n2", "up").await;
     for args in [&["ring", "show"][..], &["ring", "plan", "--leave", "n1"]] {
         let shown = grown.operate(args).await;
-        assert!(shown.stdout.contains("paused: nothing moves"), "{shown:?}");
+        assert!(shown.stdout.contains("paused: no rebalancing"), "{shown:?}");
         assert_eq!(grown.json(args).await["paused"], true);
     }
     assert_eq!(grown.json(&["cluster", "status"]).await["paused"], true);
@@ -131,7 +131,7 @@ async fn a_node_that_is_stopped_goes_without_handing_over_and_a_pause_outlives_a
     stopped.signal(SIGTERM);
     let ended = stopped.ended().await;
     assert_eq!(ended.code, Some(0), "{}", ended.stderr);
-    let told = "the ring is paused: not handing over";
+    let told = "the ring is paused: skipping partition moves";
     assert!(ended.stderr.contains(told), "{}", ended.stderr);
     is_without(&grown, "n2", "down").await;
     load.go_on_for(1_000).await;

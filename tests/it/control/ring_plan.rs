@@ -99,7 +99,7 @@ async fn people_see_a_table_and_what_cannot_be_is_said() {
         "n4    joins",
         "weighed 256",
         "moves",
-        "to hand over",
+        "to transfer",
         "if cold",
         "if warmed",
     ] {
@@ -109,17 +109,17 @@ async fn people_see_a_table_and_what_cannot_be_is_said() {
         (
             &["--leave", "n9"][..],
             1,
-            "there is no member \"n9\": there are ",
+            "member \"n9\" does not exist: the members are ",
         ),
         (
             &["--leave", "n1", "--leave", "n2", "--leave", "n3"],
             1,
-            "no member that is up would be left",
+            "no member would remain up",
         ),
         (
             &["--weight", "n1=0"],
             2,
-            "a weight is a whole number from 1 to 1000000",
+            "weight must be an integer from 1 to 1000000",
         ),
         (&["--weight", "n1"], 2, "expected NAME=N"),
         (&[], 2, "required"),

@@ -104,7 +104,7 @@ async fn the_leadership_goes_where_an_operator_wants_it() {
     let ended = grown.operate(&["cluster", "transfer", "n9"]).await;
     assert_eq!(ended.code, Some(1));
     assert!(
-        ended.stderr.contains("no member \"n9\""),
+        ended.stderr.contains("member \"n9\" not found"),
         "{}",
         ended.stderr
     );
@@ -189,7 +189,7 @@ async fn a_frontend_is_not_ready_before_it_holds_a_topology() {
     grown.front();
     until("the frontend says what it lacks", async || {
         let answer = grown.readiness(0).await?;
-        if answer.status == 503 && answer.text().contains("topology: none yet") {
+        if answer.status == 503 && answer.text().contains("topology: not received yet") {
             Ok(())
         } else {
             Err(answer.text())
@@ -241,7 +241,7 @@ async fn a_leader_that_is_stopped_hands_over() {
     let ended = process.ended().await;
     assert_eq!(ended.code, Some(0), "{}", ended.stderr);
     assert!(
-        ended.stderr.contains("leadership handed over"),
+        ended.stderr.contains("leadership transferred"),
         "{}",
         ended.stderr
     );

@@ -72,14 +72,14 @@ async fn times_are_set_both_ways_and_a_killed_node_is_waited_for_as_long_as_they
         &[
             "lease 70s is not between 1s and 60s",
             "down_after is \"soon\"",
-            "no setting \"leas\"",
+            "unknown setting \"leas\"",
         ],
     )
     .await;
     is_refused(
         &grown,
         &["lease=5s"],
-        &["down_after 3s is less than 5650ms", "at least lease + 3 %"],
+        &["down_after 3s is less than 5650ms", "at least lease + 3%"],
     )
     .await;
 

@@ -35,7 +35,8 @@ async fn nodes_that_may_not_vote_do_so_until_others_can() {
     // Nothing else is left.
     vote(&controlled, &[0, 1, 2]).await;
     let status = controlled.operate(&["cluster", "status"]).await;
-    let text = "three of three voters vote only until others can (raft.may_vote)";
+    let text =
+        "three of three voters will be replaced once preferred nodes can vote (raft.may_vote)";
     assert!(status.stdout.contains(text), "{}", status.stdout);
     for node in 3..6 {
         controlled.run(node);

@@ -96,8 +96,8 @@ async fn whoever_asks_for_what_is_not_his_is_told_why_not() {
     let other = [7; 16];
     for (cluster, command, words) in [
         (&cluster[..], &b"\xff\xff\xff\xff"[..], "malformed"),
-        (&cluster, b"", "it has no version"),
-        (&cluster, &remove, "neither a join nor a resume"),
+        (&cluster, b"", "the version is missing"),
+        (&cluster, &remove, "must be a join, resume or leave"),
         (&other, &join, "this node belongs to cluster"),
         (b"12345", &join, "16 bytes"),
     ] {
@@ -130,7 +130,7 @@ async fn every_method_of_control_looks_at_its_caller() {
         let codec = ProstCodec::<(), ()>::default();
         let answer = client.unary(nothing, path, codec).await;
         let why = answer.err().map(|status| status.message().to_owned());
-        if why.is_some_and(|why| why.contains("the caller names none")) {
+        if why.is_some_and(|why| why.contains("the caller sent no cluster name")) {
             refused.push(method);
         }
     }
@@ -159,7 +159,7 @@ async fn whoever_speaks_raft_and_is_no_member_is_told_why_not() {
     };
     let why = told_as(&caller, &controlled, 0, of_another.clone()).await;
     let why = why.unwrap_err();
-    assert!(why.contains("the caller of \"west\""), "{why}");
+    assert!(why.contains("the caller belongs to \"west\""), "{why}");
     let garbage = Envelope {
         cluster: before[0].cluster.clone(),
         from: before[1].node,
@@ -172,7 +172,10 @@ async fn whoever_speaks_raft_and_is_no_member_is_told_why_not() {
         ..of_another
     };
     let why = told(&controlled, 0, nobody).await.unwrap_err();
-    assert!(why.contains("a cluster's id has 16 bytes, not 5"), "{why}");
+    assert!(
+        why.contains("a cluster id must be 16 bytes, got 5"),
+        "{why}"
+    );
     let counted = controlled.metric(0, "gcache_raft_refused_messages_total");
     assert!(counted.await >= 2.0);
 

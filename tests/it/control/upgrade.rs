@@ -91,7 +91,7 @@ async fn what_needs_a_newer_version_waits_until_all_nodes_have_it() {
     until("the leader's log tells of it", async || {
         let others = grown.nodes[..2].iter().flatten();
         let logs: String = others.map(|node| node.stderr()).collect();
-        if logs.contains("knows commands up to version 1, and version 2 is in use") {
+        if logs.contains("supports command versions up to 1, but version 2 is in use") {
             Ok(())
         } else {
             Err(logs)
@@ -148,7 +148,7 @@ async fn upgrade_from(commit: &str, version: u32) {
     let refused = grown.operate(&["cluster", "finalize"]).await;
     assert_eq!(refused.code, Some(1), "{}", refused.stderr);
     assert!(
-        refused.stderr.contains(&format!("n3 knows {up_to}")),
+        refused.stderr.contains(&format!("n3 supports {up_to}")),
         "{}",
         refused.stderr
     );
@@ -165,10 +165,9 @@ async fn upgrade_from(commit: &str, version: u32) {
     }
     until("all have said that they are newer", async || {
         let planned = grown.operate(&["cluster", "finalize", "--dry-run"]).await;
-        match planned
-            .stdout
-            .contains(&format!("every member knows version {COMMAND_VERSION}"))
-        {
+        match planned.stdout.contains(&format!(
+            "every member supports cluster version {COMMAND_VERSION}"
+        )) {
             true => Ok(()),
             false => Err(planned),
         }

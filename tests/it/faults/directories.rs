@@ -134,7 +134,7 @@ async fn an_older_copy_of_a_directory_is_refused_elsewhere_and_harms_nobody() {
     let copied = std::mem::replace(&mut grown.nodes[VICTIM], original);
     grown.hosts[VICTIM] = host;
     let copied = copied.expect("it was started");
-    says(&copied, "is an old copy: ").await;
+    says(&copied, "is an outdated copy: ").await;
     load.go_on_for(2_000).await;
     grown.json(&["group", "reset", "scores"]).await;
     load.stop().await.assert_none_failed();
@@ -259,7 +259,7 @@ async fn swapped_directories_are_refused_with_the_reason_and_harm_nobody() {
         let refused = grown.nodes[node].take().expect("it was started");
         let ended = refused.ended().await;
         assert_eq!(ended.code, Some(1), "{}", ended.stderr);
-        let told = format!("and not of \"{own}\": put back what was moved");
+        let told = format!("not to \"{own}\": move the directories back");
         assert!(ended.stderr.contains(&told), "{told} in {}", ended.stderr);
     }
     swap();

@@ -83,7 +83,7 @@ async fn without_any_node_the_answer_is_503_at_once_until_one_is_back() {
     let said = get(cluster.frontend_admin(0), "/readyz").await;
     assert_eq!(said.status, 503);
     assert!(
-        said.text().contains("[-] nodes: none of 3 is reachable"),
+        said.text().contains("[-] nodes: 0 of 3 reachable"),
         "{}",
         said.text()
     );

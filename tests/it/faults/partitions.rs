@@ -221,7 +221,7 @@ async fn of_all_frontends_without_a_database_only_one_that_is_cut_off_is_unready
     );
     until("the frontend that is cut off is unready", async || {
         let answer = grown.readiness(1).await?;
-        match answer.status == 503 && answer.text().contains("no origin from there") {
+        match answer.status == 503 && answer.text().contains("origin is unreachable from there") {
             true => Ok(()),
             false => Err(answer.text()),
         }

@@ -186,7 +186,7 @@ impl Controlled {
                         return Ok(());
                     }
                     // An earlier attempt, whose answer was lost, did it.
-                    Outcome::Refused(why) if why.contains("is at start") => {
+                    Outcome::Refused(why) if why.contains("is at incarnation") => {
                         absent.incarnation = wanted;
                         return Ok(());
                     }

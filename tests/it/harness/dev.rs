@@ -41,7 +41,7 @@ impl Dev {
                 panic!("dev ended with {status}: {}", process.stderr());
             }
             let text = process.stdout();
-            if text.ends_with("Ctrl-C stops all of it.\n") {
+            if text.ends_with("Ctrl-C stops the cluster.\n") {
                 Ok(())
             } else {
                 Err(text)

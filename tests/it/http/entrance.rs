@@ -133,7 +133,7 @@ async fn a_request_is_let_in_by_the_token_that_it_needs() {
     // Another token in the file takes the place of the old one, which is revoked.
     let next = "next-0123456789abcdef";
     grown.write("ops.txt", next);
-    logs(&grown.frontends[0], "tokens have changed").await;
+    logs(&grown.frontends[0], "tokens reloaded").await;
     let old = ask(
         &grown,
         "GET",

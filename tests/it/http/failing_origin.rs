@@ -77,7 +77,7 @@ pub(super) async fn a_group_that_the_origin_lacks_is_502_and_the_others_are_serv
         (502, "bad-statement")
     );
     assert_eq!(get(cluster.http(0), TOM).await.text(), "630");
-    let told = "lacking cannot be loaded: no table \"nowhere\"";
+    let told = "lacking cannot be loaded: table \"nowhere\" does not exist";
     until("the node tells, and is ready all the same", async || {
         let said = get(cluster.node_admin(0), "/readyz?verbose").await;
         assert_eq!(said.status, 200);

@@ -102,7 +102,7 @@ pub(super) async fn a_key_may_have_512_bytes_and_no_more(cluster: &Cluster) {
             "{answer:?}"
         );
         assert!(
-            answer.text().contains("513 bytes; at most 512"),
+            answer.text().contains("513 bytes long; at most 512"),
             "{}",
             answer.text()
         );

@@ -34,7 +34,7 @@ fn bad_tables() -> Vec<Bad> {
         (
             "array",
             table("array", "good", "id", "list"),
-            &["int4[]", "cannot be served"],
+            &["int4[]", "value column has unsupported type"],
         ),
         (
             "by_list",
@@ -83,7 +83,7 @@ fn bad_queries() -> Vec<Bad> {
                 "delete",
                 "DELETE FROM good WHERE id = ANY($1) RETURNING id, v",
             ),
-            &["must be one SELECT"],
+            &["must be a single SELECT"],
         ),
         (
             "sly",
@@ -91,7 +91,7 @@ fn bad_queries() -> Vec<Bad> {
                 "sly",
                 "WITH gone AS (DELETE FROM good WHERE id = ANY($1) RETURNING id, v) SELECT * FROM gone",
             ),
-            &["must be one SELECT"],
+            &["must be a single SELECT"],
         ),
         (
             "two",
@@ -131,7 +131,7 @@ async fn a_group_that_cannot_be_loaded_says_why_and_harms_no_other() {
         good.assert_value(&format!("value {key}"));
     }
     let answer = fronted.get("foreign", "1").await;
-    answer.assert_problem(502, "bad-statement", &["not asked for"]);
+    answer.assert_problem(502, "bad-statement", &["was not requested"]);
     assert_eq!(fronted.postgres.sql("select count(*) from good"), "100");
     until("all that cannot be planned are counted", async || {
         let unusable = fronted.dev.sum("gcache_origin_unusable_groups").await;
@@ -201,7 +201,7 @@ async fn what_is_wrong_with_one_row_is_told_of_its_key_alone() {
         ("uuids", "7"),
     ] {
         let answer = fronted.get(group, key).await;
-        answer.assert_problem(400, "bad-key", &["a key of this group is"]);
+        answer.assert_problem(400, "bad-key", &["a key of this group must be"]);
     }
     assert_eq!(
         fronted.loads(),

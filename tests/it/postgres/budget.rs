@@ -66,7 +66,7 @@ async fn is_shared(grown: &Grown) {
 async fn a_server_with_too_little_room_is_told_where_operators_look() {
     let (_folder, postgres) = server(&rows(), &["max_connections=40"], None);
     let grown = Grown::start_over(postgres.url(), 1, 0).await;
-    let words = "lets in 37 connections, and origin.connections is 80";
+    let words = "allows 37 connections, but origin.connections is 80";
     grown.tells(0, words).await;
     grown.write("groups.toml", &group("scores", "ttl = '60s'"));
     let planned = grown.operate(&["group", "plan", "groups.toml"]).await;
@@ -76,7 +76,7 @@ async fn a_server_with_too_little_room_is_told_where_operators_look() {
         .await;
     until("nothing is wrong any more", async || {
         let ready = get(grown.node_admin(0), "/readyz?verbose").await.text();
-        match ready.contains("lets in") {
+        match ready.contains("connections, but origin.connections") {
             false => Ok(()),
             true => Err(ready),
         }

@@ -39,7 +39,10 @@ async fn statements_share_the_connections_that_the_server_allows() {
         answer.assert_value(&key.to_string());
     }
     let log = fronted.dev.process.stderr();
-    assert!(log.contains("going on with fewer connections"), "{log}");
+    assert!(
+        log.contains("continuing with fewer database connections"),
+        "{log}"
+    );
 }
 
 #[tokio::test]

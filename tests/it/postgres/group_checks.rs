@@ -74,12 +74,12 @@ fn bad() -> Vec<(&'static str, String, &'static [&'static str])> {
         (
             "key",
             table("key", "good", "list", "v"),
-            &["type int4[]", "keys are text"],
+            &["type int4[]", "keys must be text"],
         ),
         (
             "value",
             table("value", "good", "id", "list"),
-            &["int4[]", "cannot be served"],
+            &["int4[]", "value column has unsupported type"],
         ),
         (
             "denied",
@@ -249,7 +249,7 @@ async fn a_role_that_may_write_is_warned_of_unless_that_is_known() {
         &told,
         "good",
         "warning",
-        &["may write to public.good;", "GRANT SELECT"],
+        &["write privileges on public.good;", "grant only SELECT"],
     );
     assert_one(
         &told,
@@ -307,9 +307,9 @@ async fn the_embedded_origin_knows_its_tables() {
         &told,
         "none",
         "error",
-        &["no table \"nowhere\"; there is rows"],
+        &["table \"nowhere\" does not exist; available tables: rows"],
     );
-    assert_one(&told, "asked", "error", &["runs no queries"]);
+    assert_one(&told, "asked", "error", &["does not support queries"]);
     assert_eq!(grown.json(&["group", "list"]).await["groups"], json!([]));
 }
 

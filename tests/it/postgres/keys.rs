@@ -58,9 +58,9 @@ async fn keys_may_be_days_and_numbers_of_any_width() {
     fronted.get("days", "2026-01-08").await.assert_value("7");
     fronted.get("small", "7").await.assert_value("2026-01-08");
     let day = fronted.get("days", "08.01.2026").await;
-    day.assert_problem(400, "bad-key", &["a day, such as"]);
+    day.assert_problem(400, "bad-key", &["a date, such as"]);
     let wide = fronted.get("small", "40000").await;
-    wide.assert_problem(400, "bad-key", &["16 bits"]);
+    wide.assert_problem(400, "bad-key", &["16-bit integer"]);
 }
 
 /// Scans of each partition, by PostgreSQL's own count.

@@ -114,7 +114,10 @@ async fn a_password_file_that_changes_is_used_for_the_next_connection() {
         row += 1;
         let answer = fronted.get("rows", &format!("key-{row}")).await;
         // A connection may be found dead by the statement that was sent on it.
-        assert!(!answer.text().contains("log-in"), "{answer:?}");
+        assert!(
+            !answer.text().contains("authentication failed"),
+            "{answer:?}"
+        );
         if answer.status == 200 {
             Ok(())
         } else {

@@ -95,7 +95,7 @@ async fn a_frontend_refuses_what_is_beyond_its_places_for_a_group() {
     let metric = "gcache_frontend_refused_calls_total";
     refused(&fronted, metric, "max_waiting_per_group", 1.0).await;
     let answer = fronted.get("slow", "slow-3").await;
-    assert_overloaded(&answer, "frontend.max_waiting_per_group is reached");
+    assert_overloaded(&answer, "frontend.max_waiting_per_group reached");
     others_notice_nothing(&fronted).await;
     flood.abort();
 }
@@ -144,7 +144,7 @@ async fn a_miss_that_queues_for_too_long_is_told_so_and_not_left_to_its_deadline
     })
     .await;
     let second = fronted.get("slow", "slow-1").await;
-    assert_overloaded(&second, "queued too long");
+    assert_overloaded(&second, "timed out in the group's load queue");
     let metric = "gcache_origin_refused_keys_total";
     refused(&fronted, metric, "miss_queue_timeout", 1.0).await;
     assert_eq!(fronted.dev.sum("gcache_origin_queued_keys").await, 0.0);

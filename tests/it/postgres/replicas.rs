@@ -116,7 +116,7 @@ async fn a_replica_that_freezes_fails_no_read_and_is_read_again() {
         fronted.get("rows", &key).await.assert_value(&key);
     }
     let log = fronted.dev.process.stderr();
-    assert!(log.contains("replica is not read"), "{log}");
+    assert!(log.contains("read replica not in use"), "{log}");
     let fallback = crate::harness::metrics::sum(
         fronted.dev.admin,
         "gcache_origin_asked_keys_total",
@@ -142,7 +142,7 @@ async fn what_is_no_replica_of_the_database_is_not_read_and_said() {
     let fronted = Fronted::before(folder, postgres, &url, &groups, &[&set]).await;
     until("both are refused", async || {
         let log = fronted.dev.process.stderr();
-        let words = ["is no standby", "another database"];
+        let words = ["is not a standby", "different database cluster"];
         match words.into_iter().all(|words| log.contains(words)) {
             true => Ok(()),
             false => Err(log),

@@ -111,7 +111,7 @@ async fn a_cluster_that_requires_tls_renews_its_certificates_and_loses_no_read()
         .await;
     assert_eq!(mistaken.code, Some(2));
     assert!(
-        mistaken.stderr.contains("role \"frontend\""),
+        mistaken.stderr.contains("for role \"frontend\""),
         "{}",
         mistaken.stderr
     );
@@ -188,7 +188,7 @@ async fn a_cluster_goes_from_plain_text_to_tls_under_load() {
 
 /// Waits until a process has taken its source over so many times.
 async fn took_over(process: &Process, times: usize) {
-    let told = "the certificate's source has changed";
+    let told = "mTLS certificates reloaded";
     logs(process, told).await;
     until(&format!("{} has new files", process.name()), async || {
         let log = process.stderr();

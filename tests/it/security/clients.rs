@@ -38,11 +38,7 @@ async fn commands_speak_tls_and_have_a_token() {
     let next = rcgen::generate_simple_self_signed(vec![grown.http(0).ip().to_string()]).unwrap();
     grown.write("key.pem", &next.signing_key.serialize_pem());
     grown.write("cert.pem", &next.cert.pem());
-    logs(
-        &grown.frontends[0],
-        "certificate of the HTTP port has changed",
-    )
-    .await;
+    logs(&grown.frontends[0], "HTTPS certificate reloaded").await;
     let deleted = grown
         .operate(&[&["del", "scores", "key-1"][..], &known].concat())
         .await;

@@ -178,7 +178,9 @@ async fn a_row_that_differs_is_found_and_ends_the_run_with_1(cluster: &Cluster) 
     let (ended, report) = verify(cluster).await;
     assert_eq!(ended.code, Some(1), "{}", ended.stderr);
     assert!(
-        ended.stderr.contains("2 of 50 keys were answered"),
+        ended
+            .stderr
+            .contains("2 of 50 keys had a value that differs"),
         "{}",
         ended.stderr
     );

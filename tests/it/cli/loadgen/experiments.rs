@@ -120,7 +120,11 @@ async fn an_experiment_kills_a_process_begins_it_again_and_tells_what_clients_sa
     .await;
     let ended = running.ended().await;
     assert_eq!(ended.code, Some(0), "{}\n{}", ended.stdout, ended.stderr);
-    assert!(ended.stderr.contains("was begun again"), "{}", ended.stderr);
+    assert!(
+        ended.stderr.contains("restarted process"),
+        "{}",
+        ended.stderr
+    );
     let report = read(&cluster.folder().join("experiment-killed/report.json"));
     let [step] = &report["steps"].as_array().unwrap()[..] else {
         panic!("{report:#}");
@@ -148,7 +152,7 @@ async fn a_claim_that_does_not_hold_is_refuted_and_ends_the_experiment_with_1() 
     let ended = run(dev.folder.path(), &args).await;
     assert_eq!(ended.code, Some(1), "{}\n{}", ended.stdout, ended.stderr);
     assert!(
-        ended.stderr.contains("a hypothesis is refuted"),
+        ended.stderr.contains("at least one hypothesis was refuted"),
         "{}",
         ended.stderr
     );

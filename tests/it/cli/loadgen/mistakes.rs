@@ -19,7 +19,7 @@ async fn nobody_to_ask_is_told_at_once_with_1() {
         "{}",
         ended.stderr
     );
-    let told = "no frontend can be reached: http://127.0.0.1:1: Connection refused";
+    let told = "failed to connect to any frontend: http://127.0.0.1:1: Connection refused";
     assert!(ended.stderr.contains(told), "{}", ended.stderr);
 }
 
@@ -65,7 +65,7 @@ async fn wrong_flags_exit_2_and_say_what_would_be_right() {
         ),
         (
             "--keys 10 --group g --rate 5 --connections 5",
-            "give one of them",
+            "(open loop); use only one",
         ),
         (
             "--keys 10 --group g --connections 0",
@@ -108,7 +108,7 @@ async fn wrong_flags_exit_2_and_say_what_would_be_right() {
         ),
         (
             &format!("--keys 10 --group g {verify} --groups groups.toml"),
-            "it has scores",
+            "it defines scores",
         ),
         (
             &format!("--keys 10000001 --group scores {verify} --groups groups.toml"),

@@ -136,7 +136,7 @@ async fn a_server_that_closes_or_babbles_is_told_apart() {
         let ended = run(folder.path(), &args).await;
         assert_eq!(ended.code, Some(1), "{}", ended.stderr);
         assert!(
-            ended.stderr.contains("no request was answered"),
+            ended.stderr.contains("no request received a response"),
             "{}",
             ended.stderr
         );
