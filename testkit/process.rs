@@ -36,7 +36,7 @@ pub(crate) fn release_executable(commit: &str) -> PathBuf {
     let executable = folder.join(commit.trim()).join("gcache");
     assert!(
         executable.exists(),
-        "{} is missing: `just oldest-release` builds it",
+        "{} is missing: run `./justw oldest-release`",
         executable.display()
     );
     executable

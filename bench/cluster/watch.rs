@@ -104,7 +104,7 @@ impl Watch {
             bail!("interrupted");
         }
         if self.left().is_zero() {
-            bail!("the scenario took longer than it may");
+            bail!("the scenario timed out");
         }
         Ok(())
     }

@@ -70,5 +70,5 @@ fn told(server: SocketAddr, question: &[u8], prefix: &str) -> anyhow::Result<u64
             return number.trim().parse().context("a number");
         }
     }
-    anyhow::bail!("{server} does not tell {prefix}")
+    anyhow::bail!("{server} does not report {prefix}")
 }

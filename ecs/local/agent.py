@@ -82,7 +82,7 @@ class Agent(http.server.BaseHTTPRequestHandler):
             return 200, protect(task, body)
         if fault := re.fullmatch(r"/fault/v1/network-blackhole-port/(start|stop|status)", rest):
             return black_hole(task, fault[1], body)
-        return 404, {"Error": f"{rest} is not here"}
+        return 404, {"Error": f"path {rest} not found"}
 
     def respond(self):
         length = int(self.headers.get("content-length", 0))

@@ -68,7 +68,7 @@ class Scaling:
         self.targets[name] = properties
         service = self.region.services.get(name.rsplit("/", 1)[-1])
         if service:
-            self.want(service, service.wanted, properties, "its bounds")
+            self.want(service, service.wanted, properties, "capacity limits")
         return name, {"Id": name}
 
     def make_policy(self, _logical_id, properties):

@@ -30,7 +30,10 @@ pub(super) async fn start(folder: &Path) -> anyhow::Result<Processes> {
     }
     let began = Instant::now();
     while !is_at_rest(&nodes).await {
-        ensure!(began.elapsed() < PATIENCE, "the nodes form no cluster");
+        ensure!(
+            began.elapsed() < PATIENCE,
+            "the nodes did not form a cluster"
+        );
         sleep(PAUSE).await;
     }
     Ok(nodes)

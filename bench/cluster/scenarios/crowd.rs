@@ -28,7 +28,7 @@ pub(crate) fn keep_off() -> anyhow::Result<()> {
     cores.unset(CORE)?;
     let left = (0..CpuSet::count()).filter(|core| cores.is_set(*core).unwrap_or(false));
     if left.count() == 0 {
-        bail!("to crowd a core needs another one for the load: this machine has one");
+        bail!("CPU contention needs a second core for the load, but this machine has one");
     }
     sched_setaffinity(me, &cores).context("choosing cores")
 }
@@ -93,6 +93,6 @@ fn run(program: &str, args: &[&str]) -> anyhow::Result<()> {
         .success()
     {
         true => Ok(()),
-        false => bail!("{program} {args:?} fails"),
+        false => bail!("{program} {args:?} failed"),
     }
 }

@@ -67,7 +67,7 @@ impl Load {
     /// Fails if it has ended by itself.
     pub(crate) fn check(&mut self) -> anyhow::Result<()> {
         if self.process.status().is_some() {
-            bail!("the load has ended by itself: see its log");
+            bail!("the load generator exited early: see its log");
         }
         Ok(())
     }

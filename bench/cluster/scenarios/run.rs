@@ -107,7 +107,7 @@ pub(crate) fn carry_out(
     note("measuring after the change");
     watch.pause(after(scenario))?;
     let converged = run.cluster.converged();
-    converged.context("it had converged, and has not any more")?;
+    converged.context("the cluster is no longer converged")?;
     load.check()?;
     let seconds = load.stop(&watch)?;
     let setting = Setting {

@@ -49,7 +49,7 @@ fn small_disk(folder: &Path) -> anyhow::Result<Disk> {
     let mut private = Command::new("mount");
     let status = private.args(["--make-rprivate", "/"]).status();
     if !status.context("mount of util-linux")?.success() {
-        bail!("mounts cannot be made this thread's own");
+        bail!("failed to make this thread's mounts private");
     }
     Disk::mount(&folder.join(SMALL)).context("mounting a small disk needs root")
 }

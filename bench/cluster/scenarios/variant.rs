@@ -50,7 +50,7 @@ fn switches() -> anyhow::Result<Vec<String>> {
         .output();
     let output = output.context("gcache node --print-config")?;
     if !output.status.success() {
-        bail!("gcache node --print-config fails");
+        bail!("gcache node --print-config failed");
     }
     let text = String::from_utf8(output.stdout)?;
     let mut section = "";

@@ -65,9 +65,9 @@ impl Finding {
 impl fmt::Display for Finding {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Worse(what) => write!(f, "MORE THAN KEPT: {what}"),
+            Self::Worse(what) => write!(f, "ABOVE THE BASELINE: {what}"),
             Self::Better(what) => {
-                write!(f, "less than kept, keep it (just counts --bless): {what}")
+                write!(f, "below the baseline (run ./justw counts --bless): {what}")
             }
             Self::Unpaired(what) => write!(f, "NOT COMPARED: {what}"),
         }
@@ -81,7 +81,7 @@ pub(crate) fn compare(kept: &Kept, now: &BTreeMap<String, Count>, is_all: bool) 
         match kept.paths.get(name) {
             Some(before) => findings.extend(judge(name, before, count)),
             None => findings.push(Finding::Unpaired(format!(
-                "{name} is not kept: just counts --bless"
+                "{name} has no baseline: run ./justw counts --bless"
             ))),
         }
     }

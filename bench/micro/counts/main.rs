@@ -108,7 +108,7 @@ fn bless(
 ) -> anyhow::Result<ExitCode> {
     ensure!(
         counted.values().all(|count| count.instructions.is_some()),
-        "only what was counted in full is kept: valgrind on x86-64 Linux"
+        "a baseline needs complete counts: use valgrind on x86-64 Linux"
     );
     if is_all {
         kept.paths.clear();
@@ -133,7 +133,7 @@ fn report(kept: &Kept, findings: &[Finding]) -> ExitCode {
         println!("kept with {}; this is {now}", kept.counted_with);
     }
     println!(
-        "where instructions go: callgrind_annotate {}/PATH.callgrind.1; if they are worth it: just counts --bless",
+        "inspect the profile with callgrind_annotate {}/PATH.callgrind.1; accept the counts with ./justw counts --bless",
         measure::PROFILES
     );
     ExitCode::FAILURE

@@ -75,7 +75,7 @@ pub enum Refusal {
     },
     /// The executable is older than a command version that is in use.
     #[error(
-        "the joining node supports command versions up to {theirs}, but version {ours} is in use"
+        "the node's executable supports command versions up to {theirs}, but version {ours} is in use"
     )]
     TooOld {
         /// The version in use.

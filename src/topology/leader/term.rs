@@ -264,7 +264,7 @@ impl Term {
         let mut removal = self.removals.next(&facts, effects);
         if let Some((_, taken)) = removal.take_if(|(step, _)| has_lease(step)) {
             let down_ms = state.timing().down_ms;
-            let why = format!("the member's lease may last {down_ms} ms after it was stopped");
+            let why = format!("the member's lease may last up to {down_ms} ms after it stops");
             self.removals.waits(&taken, why);
         }
         let next = match removal {
