@@ -87,7 +87,7 @@ pub(super) async fn explain(group: &str, key: &OsStr, reach: &Reach) -> Result<(
     }
     let mut text = String::new();
     for field in FIELDS {
-        let _infallible = writeln!(text, "{field:<11} {}", plain(&answer[field]));
+        let _infallible = writeln!(text, "{:<11} {}", label(field), plain(&answer[field]));
     }
     text.push('\n');
     text.push_str(&side_by_side(&answer["members"]));
@@ -256,13 +256,23 @@ fn how(held: &CachedEntry) -> &'static str {
     }
 }
 
+/// The label of a JSON field in the text output.
+fn label(field: &str) -> &str {
+    match field {
+        "stamps" => "validity",
+        "how" => "source",
+        "loans" => "near_cache_leases",
+        other => other,
+    }
+}
+
 /// A line for each field, a column for each member: there are many fields and at most two members.
 fn side_by_side(members: &Value) -> String {
     let members = members.as_array().map(Vec::as_slice).unwrap_or_default();
     let roles = members.iter().filter_map(|member| member["role"].as_str());
     let columns: Vec<&str> = ["member"].into_iter().chain(roles).collect();
     let row = |field: &&str| {
-        let mut row = json!({ "member": field });
+        let mut row = json!({ "member": label(field) });
         for member in members {
             row[member["role"].as_str().unwrap_or_default()] = member[*field].clone();
         }
@@ -291,6 +301,7 @@ mod tests {
         assert!(lines.contains(&vec!["name", "n1", "n2"]), "{text}");
         assert!(lines.contains(&vec!["cached", "true", "false"]), "{text}");
         assert!(lines.contains(&vec!["age_ms", "7", "-"]), "{text}");
+        assert!(lines.contains(&vec!["validity", "-", "-"]), "{text}");
         assert_eq!(lines.len(), 1 + MEMBER_FIELDS.len());
     }
 

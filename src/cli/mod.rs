@@ -147,7 +147,8 @@ where
         return run(1, command(Cores::default()));
     }
     let cores = Cores::start(workers);
-    let cores = cores.map_err(|error| Failure::Failed(format!("cannot start threads: {error}")))?;
+    let cores =
+        cores.map_err(|error| Failure::Failed(format!("failed to start threads: {error}")))?;
     let result = run(workers.div_ceil(SERVING_PER_OTHER), command(cores.clone()));
     cores.end();
     result
@@ -162,7 +163,7 @@ fn run<T>(workers: usize, command: impl Future<Output = Result<T, Failure>>) -> 
     let runtime = builder
         .enable_all()
         .build()
-        .map_err(|error| Failure::Failed(format!("cannot start the runtime: {error}")))?;
+        .map_err(|error| Failure::Failed(format!("failed to start the runtime: {error}")))?;
     let result = runtime.block_on(command);
     // Every task had its time; what still runs then is cut off.
     runtime.shutdown_background();

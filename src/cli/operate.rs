@@ -117,7 +117,7 @@ fn drawn(look: &Look, answer: &Value, losses: &Losses) -> String {
     for (line, name) in losses
         .lines
         .iter()
-        .zip(["may lose"].into_iter().chain(std::iter::repeat("")))
+        .zip(["resilience"].into_iter().chain(std::iter::repeat("")))
     {
         let _infallible = writeln!(text, "{name:<11} {line}");
     }
@@ -127,7 +127,7 @@ fn drawn(look: &Look, answer: &Value, losses: &Losses) -> String {
         "name",
         "role",
         "status",
-        "answers",
+        "reachable",
         "zone",
         "host",
         "partitions",
@@ -135,7 +135,10 @@ fn drawn(look: &Look, answer: &Value, losses: &Losses) -> String {
         "lag",
         "tls",
     ];
-    let members = answer["members"].as_array().cloned().unwrap_or_default();
+    let mut members = answer["members"].as_array().cloned().unwrap_or_default();
+    for member in &mut members {
+        member["reachable"] = member["answers"].clone();
+    }
     text.push_str(&table(&columns, &members));
     text
 }

@@ -19,7 +19,9 @@ pub(super) fn write(result: &[u8], newline: bool) -> Result<(), Failure> {
     match written.and_then(|()| out.flush()) {
         // A reader that had enough, such as head, is no failure.
         Err(error) if error.kind() == std::io::ErrorKind::BrokenPipe => Ok(()),
-        other => other.map_err(|error| Failure::Failed(format!("cannot write to stdout: {error}"))),
+        other => {
+            other.map_err(|error| Failure::Failed(format!("failed to write to stdout: {error}")))
+        }
     }
 }
 

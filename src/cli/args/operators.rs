@@ -16,9 +16,9 @@ pub(in crate::cli) enum ClusterCommand {
     /// Show the leader, quorum and members
     ///
     /// `connections` is the limit on connections to each origin server, for the cluster and for each member.
-    /// `may lose` shows how many voter failures the cluster can currently tolerate, and other risks such as
-    /// partitions without a standby. ANSWERS shows whether a member responded, and LAG how many committed Raft log
-    /// entries it has not applied.
+    /// `resilience` shows how many voter failures the cluster can currently tolerate, and other risks such as
+    /// partitions without a standby. REACHABLE shows whether a member responded, and LAG how many committed Raft
+    /// log entries it has not applied. In JSON, these are `may_lose`, `answers` and `lag`.
     ///
     /// If no reachable node knows a leader, the command reports this within a second, prints the newest state it
     /// can find, and exits with 1.
@@ -106,8 +106,9 @@ pub(in crate::cli) enum RingCommand {
     /// Queries the owner and the standby without side effects: it loads nothing, counts no lookup and does not
     /// affect eviction. Without a leader, it uses the newest topology it can find and prints `confirmed false`.
     ///
-    /// `stamps` shows whether ownership and the group's generation still allow the entry to be served. `loans` is
-    /// the number of frontend pipelines that hold a near-cache lease on the key.
+    /// `validity` shows whether ownership and the group's generation still allow the entry to be served, and
+    /// `source` how the member obtained it. `near_cache_leases` is the number of frontend pipelines that hold a
+    /// near-cache lease on the key. In JSON, these are `stamps`, `how` and `loans`.
     #[command(after_help = examples(&["gcache ring explain scores Tom"]))]
     Explain {
         /// Cache group

@@ -375,7 +375,7 @@ async fn add_groups(
     }
     let found = find(cluster, groups.clone()).await;
     if found.errors > 0 {
-        let reason = "the origin makes up no rows: an existing group is asked for, by keys that it may not have";
+        let reason = "the origin cannot generate rows: using an existing group, which may lack the requested keys";
         skipped.push(reason.into());
         return Ok(Vec::new());
     }

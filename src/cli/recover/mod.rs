@@ -105,7 +105,7 @@ async fn task() -> Result<Founder, Failure> {
 fn run(args: &Recover, founder: &str, is_task: bool) -> Failure {
     let mut command = match std::env::current_exe() {
         Ok(own) => Command::new(own),
-        Err(error) => return Failure::Failed(format!("cannot find this executable: {error}")),
+        Err(error) => return Failure::Failed(format!("failed to locate this executable: {error}")),
     };
     command
         .args(["node", "--id", founder, "--data-dir"])
@@ -118,7 +118,7 @@ fn run(args: &Recover, founder: &str, is_task: bool) -> Failure {
         command.args(["--cluster-name", name]);
     }
     let error = command.args(&args.node).exec();
-    Failure::Failed(format!("cannot run gcache node: {error}"))
+    Failure::Failed(format!("failed to run gcache node: {error}"))
 }
 
 /// Founds the new cluster, or goes on with one that was founded. What a task founds is never asked twice: tasks

@@ -98,7 +98,7 @@ impl<C: Cluster> Stages<'_, C> {
             match driven {
                 Ok(done) => told.direct = Some(done),
                 Err(error) => {
-                    let reason = format!("{}: nodes are not asked directly: {error:#}", stage.what);
+                    let reason = format!("{}: direct node lookups skipped: {error:#}", stage.what);
                     record.skipped.push(reason);
                 }
             }

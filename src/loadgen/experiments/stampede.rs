@@ -53,7 +53,7 @@ pub(super) async fn run<C: Cluster>(
         let group = wave.group.as_deref();
         let group = group.unwrap_or_else(|| scenario.first_group());
         if setting.place.group.is_some() && wave.group.is_some() {
-            let reason = "the origin makes up no rows that fail or take long";
+            let reason = "the origin cannot generate rows that fail or load slowly";
             record.skipped.push(format!("{}: {reason}", wave.what));
             continue;
         }
@@ -161,7 +161,7 @@ impl<C: Cluster> Waves<'_, C> {
             return Ok(Some("there is no --driver".into()));
         };
         if driver.is_manual() {
-            return Ok(Some("nobody is as quick as that".into()));
+            return Ok(Some("too time-critical for --driver manual".into()));
         }
         sleep(Duration::from_millis(wave.after_ms)).await;
         match driver.act(action, before).await {

@@ -310,7 +310,7 @@ mod tests {
         let Err(Undone::Cannot(reason)) = found else {
             panic!("{found:?}");
         };
-        assert!(reason.contains("other nodes, too"), "{reason}");
+        assert!(reason.contains("shares its process"), "{reason}");
         cluster.nodes.pop();
         assert_eq!(processes.find(&[&cluster.nodes[0]], &cluster), Ok(()));
         drop(listeners);

@@ -133,7 +133,10 @@ async fn an_experiment_kills_a_process_begins_it_again_and_tells_what_clients_sa
     assert_eq!(number(step, "/since/failed"), 0, "{step:#}");
     assert!(step["whole_seconds"].is_number(), "{step:#}");
     let skipped = strings(&report["skipped"]).join("\n");
-    assert!(skipped.contains("the origin makes up no rows"), "{skipped}");
+    assert!(
+        skipped.contains("the origin cannot generate rows"),
+        "{skipped}"
+    );
     assert!(
         skipped.contains("a zone is cut off: all nodes are in one zone"),
         "{skipped}"
