@@ -1,7 +1,7 @@
 //! The threads that serve connections: one for each core that a process may use.
 //!
 //! Each has a runtime of its own, so that what belongs to one request is done on one thread and wakes no other. Threads that
-//! share a runtime steal work from each other, and their waking costs a third of the requests (docs/architecture.md). The
+//! share a runtime steal work from each other, and waking them reduces throughput (docs/architecture.md). The
 //! runtime beside them does everything else. It also accepts connections, and hands each to the core that has the fewest.
 //! A pipeline counts as many: it carries what thousands of clients ask for.
 //!

@@ -289,7 +289,7 @@ impl Outcomes {
         let why = error
             .message()
             .map_or_else(|| innermost(&error), str::to_owned);
-        tracing::debug!(code, why, "Cloud Map request failed");
+        tracing::debug!(code, why, "request to Cloud Map failed");
         Err(io::Error::new(kind, words))
     }
 }
