@@ -68,11 +68,7 @@ async fn provide() -> Result {
     }
     // What is wrong with it is not said: it may hold a part of the secret.
     let read = serde_json::from_slice::<Answer>(&answer.body);
-    let read = read.map_err(|_| {
-        CredentialsError::provider_error(format!(
-            "the response from {url} contains no valid credentials"
-        ))
-    })?;
+    let read = read.map_err(|_| failed("the response contains no valid credentials"))?;
     let expires = read.expires();
     Ok(Credentials::new(
         read.key,
