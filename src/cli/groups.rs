@@ -91,6 +91,19 @@ async fn change(args: &GroupFile, is_applied: bool) -> Result<(), Failure> {
     let cluster = Cluster::of(&args.reach).await?;
     let state = cluster.state().await?;
     let mut difference = difference(&state, wanted, args.prune);
+    if is_applied {
+        // An older node cannot decode newer group options, and its error does not name the remedy.
+        let command = Command::SetGroups(SetGroups {
+            expected: state.revision(),
+            upserts: difference.upserts.clone(),
+            removed: Vec::new(),
+            at_unix_ms: 0,
+            note: String::new(),
+        });
+        state
+            .check_members_support(&command)
+            .map_err(Failure::Failed)?;
+    }
     let unseen = std::mem::take(&mut difference.unseen);
     let asked = match (args.unchecked, is_applied) {
         (true, _) => Vec::new(),

@@ -65,6 +65,10 @@ async fn set(changes: &[String], is_dry_run: bool, reach: &Reach) -> Result<(), 
             (state, timing)
         }
         (false, false) => {
+            // An older node cannot decode the command, and its error does not name the remedy.
+            state
+                .check_members_support(&command)
+                .map_err(Failure::Failed)?;
             cluster.commit(&command).await?;
             let state: State = cluster.state().await?;
             let timing = state.timing();

@@ -26,15 +26,9 @@ pub(super) fn is_for_operators(command: &Command) -> bool {
 /// command is committed.
 pub(super) async fn commit(running: &Running, command: &Command, who: &str) -> CommitOutcome {
     let state = running.raft.state().borrow().clone();
-    let (needed, known) = (command.version(), state.known_version());
     let leads = running.raft.standing().borrow().role.is_leader;
-    if leads && needed > known {
-        let older = state.members().find(|member| member.version < needed);
-        let name = older.map_or("a member", |member| &member.name);
-        return CommitOutcome::Refused(format!(
-            "this operation requires command version {needed}, but {name} supports only up to {known}: upgrade \
-             all nodes first"
-        ));
+    if let (true, Err(reason)) = (leads, state.check_members_support(command)) {
+        return CommitOutcome::Refused(reason);
     }
     if let (true, Err(refusal)) = (leads, state.may_use(command)) {
         return CommitOutcome::Refused(refusal.to_string());

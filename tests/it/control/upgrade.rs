@@ -141,6 +141,14 @@ async fn upgrade_from(commit: &str, version: u32) {
     grown.complete(3).await;
     let versions = Versions::over(&grown, &postgres).await;
     versions.go_on_for(2).await;
+    grown.write(
+        "strict.toml",
+        &group("strict", "ttl = '60s'\non_oversize = 'refuse'"),
+    );
+    let unknown = grown.operate(&["group", "apply", "strict.toml"]).await;
+    assert_eq!(unknown.code, Some(1), "{unknown:?}");
+    let remedy = format!("{up_to}: upgrade all nodes first");
+    assert!(unknown.stderr.contains(&remedy), "{unknown:?}");
 
     for node in [0, 1] {
         start_as(&mut grown, node, &new).await;
@@ -173,10 +181,6 @@ async fn upgrade_from(commit: &str, version: u32) {
         }
     })
     .await;
-    grown.write(
-        "strict.toml",
-        &group("strict", "ttl = '60s'\non_oversize = 'refuse'"),
-    );
     let early = grown.operate(&["group", "apply", "strict.toml"]).await;
     assert!(
         early.stderr.contains("gcache cluster finalize"),

@@ -85,6 +85,23 @@ impl State {
         }
     }
 
+    /// Checks that every member's executable can decode `command`.
+    ///
+    /// # Errors
+    /// A message for the operator that names a member to upgrade.
+    pub(crate) fn check_members_support(&self, command: &Command) -> Result<(), String> {
+        let needed = command.version();
+        let oldest = self.members().min_by_key(|member| member.version);
+        match oldest.filter(|member| member.version < needed) {
+            None => Ok(()),
+            Some(member) => Err(format!(
+                "this operation requires command version {needed}, but {} supports only up to {}: upgrade \
+                 all nodes first",
+                member.name, member.version
+            )),
+        }
+    }
+
     /// [`apply`](Self::apply) without asking whether every member knows the command.
     ///
     /// # Errors
