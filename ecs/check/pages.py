@@ -70,7 +70,7 @@ def month(price, given, spot="spot"):
         "Spot nodes": tasks("nodes.SpotTask", given["SpotNodes"], spot),
         "Frontends (minimum count)": tasks("frontends.Task", given["FrontendsMin"]),
         "Prometheus and Grafana": tasks("monitoring.Task", 1),
-        "PostgreSQL: primary, standby, replicas": sum(count * (HOURS * price[f"instance_hour {each['DBInstanceClass']}"] + storage) for each, count in databases),
+        "PostgreSQL: primary, Multi-AZ standby, replicas": sum(count * (HOURS * price[f"instance_hour {each['DBInstanceClass']}"] + storage) for each, count in databases),
         "Load balancer (ALB)": HOURS * price["alb_hour"],
         "NAT gateway": HOURS * price["nat_hour"] * len(of(stacks, "AWS::EC2::NatGateway")),
         "Public IPv4 addresses": HOURS * price["address_hour"] * addresses,
