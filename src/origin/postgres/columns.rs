@@ -168,6 +168,6 @@ mod tests {
         assert_eq!(cast(Type::BYTEA), Ok(""));
         assert_eq!(cast(Type::TIMESTAMPTZ), Ok("::text"));
         let refused = cast(Type::INT4_ARRAY).unwrap_err();
-        assert!(refused.message.contains("type int4[],"), "{refused}");
+        assert!(refused.message.contains("type int4[];"), "{refused}");
     }
 }
