@@ -31,6 +31,8 @@
 //! - **a setting**: `config/default.toml` < `--config` file < `GCACHE__SECTION__KEY` < `--set` and flags →
 //!   [`config::Config`] → `cli` → a role's `start` → a constructor.
 
+#![cfg_attr(not(test), warn(clippy::too_many_lines))]
+
 // Pure.
 pub mod ids;
 

@@ -5,6 +5,7 @@
     missing_docs,
     clippy::allow_attributes,
     clippy::allow_attributes_without_reason,
+    clippy::too_many_lines,
     reason = "generated; the .proto file documents it"
 )]
 pub mod proto {
@@ -19,6 +20,7 @@ pub mod proto {
     missing_docs,
     clippy::allow_attributes,
     clippy::allow_attributes_without_reason,
+    clippy::too_many_lines,
     reason = "generated; the .proto file documents it"
 )]
 pub mod control_proto {

@@ -37,6 +37,7 @@ mod peer;
     unreachable_pub,
     clippy::allow_attributes,
     clippy::allow_attributes_without_reason,
+    clippy::too_many_lines,
     reason = "generated; the .proto file documents it"
 )]
 mod proto;
