@@ -24,6 +24,7 @@ mod clients;
 mod cluster;
 mod connections;
 mod damage;
+mod demand;
 mod dice;
 mod disk;
 mod effects;
