@@ -6,6 +6,9 @@ set positional-arguments
 # asking for them makes Cargo take dev-dependencies into account without building them.
 shared := "--features simulation --examples"
 
+# One optimized library for process tests, simulations and instruction counts. Line tables would only slow its build.
+optimized := "--locked --features simulation --config profile.release.package.gcache.debug=false"
+
 # The release executable with the test features. It is a copy, because `release` builds another one in the same place.
 tested_executable := absolute_path(env("CARGO_TARGET_DIR", "target")) / "tested/gcache"
 
@@ -41,13 +44,13 @@ test-extended: && simulations
 # Run the simulations in the release profile, or those that ARGS select
 simulations *ARGS:
     @# The feature lets them make a driver's mistakes, to see that these are found.
-    cargo test --locked --release --features simulation --test sim -- "$@"
+    cargo test --release {{ optimized }} --test sim -- "$@"
 
 # All that runs for long is optimised, and built at once: processes, simulations and counts. The tests themselves are not.
 [private]
 tested:
     @# With the same targets each time: without tests cargo would choose other features of dependencies, and build all anew.
-    cargo build --locked --quiet --release --features simulation --bin gcache --test sim --bench counts
+    cargo build --quiet --release {{ optimized }} --bin gcache --test sim --bench counts
     @install -D "${CARGO_TARGET_DIR:-target}/release/gcache" "{{ tested_executable }}"
 
 # Build the older executables for the mixed-version tests, once
@@ -61,7 +64,7 @@ foreign: tested
 
 # Run every kind of simulation for SEEDS seeds, starting at SEED, and print the trace of a violation
 sim SEEDS SEED="0":
-    GCACHE_SIM_SEEDS="$1" GCACHE_SIM_SEED="$2" cargo test --locked --release --features simulation --test sim -- breaks_a_promise --nocapture
+    GCACHE_SIM_SEEDS="$1" GCACHE_SIM_SEED="$2" cargo test --release {{ optimized }} --test sim -- breaks_a_promise --nocapture
 
 # Check N invalidation histories against real processes while injecting faults
 histories N:
@@ -76,28 +79,44 @@ trace:
     cargo test --locked --features simulation --test it -- a_stampede_is_one_load --nocapture
 
 # Run everything that must pass before a push
-ci: tested && ci-rest
+ci: ci-build && ci-rest
     GCACHE_TESTED="{{ tested_executable }}" just test
+
+# Each build has single-threaded phases, which the other one fills.
+[private, parallel]
+ci-build: tested ci-build-tests
+
+[private]
+ci-build-tests:
+    GCACHE_TESTED="{{ tested_executable }}" tests/run --build
 
 # Everything in `ci` after `test`.
 [private]
 ci-rest: fmt-check tested oldest-release ci-lanes manual
 
-# Process tests mostly wait for timeouts. CPU-bound checks fill that time, at the lowest priority.
+# Process tests mostly wait for timeouts. CPU-bound checks fill that time at the lowest priority, in one lane per Cargo
+# profile, because each profile has its own lock.
 [private, parallel]
-ci-lanes: ci-processes ci-compute
+ci-lanes: ci-processes (ci-idle "ci-release-checks") (ci-idle "ci-debug-checks")
 
+# Without dependencies: `tested` is built, and would wait for the release lane's lock.
 [private]
-ci-processes: && foreign infra-try
+ci-processes:
     GCACHE_TESTED="{{ tested_executable }}" tests/run --extended
+    just --no-deps foreign
+    just --no-deps infra-check
+    just --no-deps infra-try
 
 [private]
-ci-compute:
-    nice -n 19 just ci-checks
+ci-idle RECIPE:
+    nice -n 19 just "$1"
 
-# Dependencies, because on a command line `simulations` would take the others as arguments. `release` is for `manual`.
+# `release` is for `manual`.
 [private]
-ci-checks: simulations counts lint dashboards-check api-check deny release
+ci-release-checks: simulations counts release
+
+[private]
+ci-debug-checks: lint dashboards-check api-check deny
 
 # Run the shell blocks of the manual as written, or those of the given PAGES; needs root
 manual *PAGES:
@@ -152,8 +171,7 @@ bench *ARGS:
 
 # Compare instruction and allocation counts of the hot paths with the baseline; --bless updates it
 counts *ARGS:
-    @# With the feature that the simulations have, so that one optimised library serves both.
-    cargo bench --locked --quiet --features simulation --bench counts -- "$@"
+    cargo bench --quiet {{ optimized }} --bench counts -- "$@"
 
 # Compare CPU time per request of two executables in interleaved rounds: A B [ROUNDS]
 turns *ARGS:
