@@ -157,7 +157,7 @@ async fn without_a_data_directory_nothing_is_left() {
     let data = banner
         .lines()
         .find_map(|line| line.trim().strip_prefix("data"));
-    let data = data.unwrap().trim().split(',').next().unwrap().to_owned();
+    let data = data.unwrap().split_whitespace().next().unwrap().to_owned();
     assert!(Path::new(&data).join("nodes/node-1").is_dir(), "{data}");
     assert_eq!(interrupt(dev).await.code, Some(0));
     assert!(!Path::new(&data).exists(), "{data}");

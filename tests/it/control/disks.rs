@@ -96,13 +96,17 @@ async fn alone(data: impl FnOnce(&Controlled) -> PathBuf, words: &[&str]) {
 #[tokio::test]
 async fn a_data_directory_that_is_a_file_is_said_to_be_none() {
     let at = |controlled: &Controlled| controlled.folder().join("rows.jsonl");
-    alone(at, &["cannot create", "rows.jsonl", "File exists"]).await;
+    alone(at, &["failed to create", "rows.jsonl", "File exists"]).await;
 }
 
 #[tokio::test]
 async fn a_data_directory_that_cannot_be_written_is_named() {
     // Not even root makes a directory there.
-    alone(|_| "/proc/gcache".into(), &["cannot create /proc/gcache"]).await;
+    alone(
+        |_| "/proc/gcache".into(),
+        &["failed to create /proc/gcache"],
+    )
+    .await;
 }
 
 #[tokio::test]

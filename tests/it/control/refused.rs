@@ -112,7 +112,7 @@ async fn who_cannot_be_a_member_is_told_why_and_so_is_the_leaders_log() {
             let mut told = log
                 .lines()
                 .filter(|line| line.contains("rejected a join or resume request"));
-            if told.any(|line| line.contains(&why.escape_debug().to_string())) {
+            if told.any(|line| line.contains(&format!("{why:?}"))) {
                 Ok(())
             } else {
                 Err(log)

@@ -297,7 +297,10 @@ async fn an_operators_mistakes_are_told_and_change_nothing() {
     }
     assert_eq!(grown.json(&["group", "list"]).await["groups"], json!([]));
     for (args, words) in [
-        (&["group", "list", "--seeds", "a b"][..], "expected HOST"),
+        (
+            &["group", "list", "--seeds", "a b"][..],
+            "list of seeds (HOST",
+        ),
         (&["node", "--seeds", "127.0.0.1"], "--data-dir"),
         (
             &["frontend", "--seeds", "127.0.0.1", "--groups", "g"],

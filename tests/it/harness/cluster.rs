@@ -166,7 +166,7 @@ impl Cluster {
     /// Waits until each frontend says that it reaches this many nodes.
     pub(crate) async fn reached(&self, nodes: usize) {
         let line = match nodes {
-            0 => "[-] nodes: none of ".to_owned(),
+            0 => "[-] nodes: 0 of ".to_owned(),
             some => format!("[+] nodes: {some} of "),
         };
         for http in self.all_http() {
