@@ -67,6 +67,11 @@ impl Circuit {
         before.failures >= FAILURES_MAX
     }
 
+    /// A login ended without an outcome. If it was the probe, another login may take its place.
+    pub(super) fn cancelled(&mut self) {
+        self.is_tried = false;
+    }
+
     /// A log-in has failed. `draw` is a random number from 0 to 1.
     pub(super) fn failed(&mut self, now: Instant, why: Refusal, draw: f64) {
         self.failures = self.failures.saturating_add(1);
@@ -113,6 +118,19 @@ mod tests {
         for _ in 0..3 {
             assert!(circuit.enter(now).is_ok());
         }
+    }
+
+    #[test]
+    fn a_cancelled_probe_lets_the_next_one_through() {
+        let (mut circuit, now) = (Circuit::default(), Instant::now());
+        for _ in 0..FAILURES_MAX {
+            circuit.failed(now, refusal(), 0.0);
+        }
+        let later = now + PAUSE_MIN;
+        assert!(circuit.enter(later).is_ok());
+        assert!(circuit.enter(later).is_err());
+        circuit.cancelled();
+        assert!(circuit.enter(later).is_ok());
     }
 
     #[test]

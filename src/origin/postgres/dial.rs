@@ -83,17 +83,27 @@ fn say(change: impl FnOnce(&mut Said)) {
 tokio::task_local! {
     /// What the log-in has said that this task waits for.
     pub(super) static SAID: RefCell<Said>;
+
+    /// Set while initial connections are opened. The node cancels these logins for its own reasons, such as a new
+    /// connection share, so a cancellation says nothing about the server.
+    pub(super) static WARMING_UP: ();
 }
 
-/// A log-in that is under way. One that is given up has failed.
+/// A login in progress. Cancelling it counts as a timeout, except during warm-up.
 struct Trial<'a> {
     shared: &'a Shared,
     is_over: bool,
+    is_warm_up: bool,
 }
 
 impl Drop for Trial<'_> {
     fn drop(&mut self) {
-        if !self.is_over {
+        if self.is_over {
+            return;
+        }
+        if self.is_warm_up {
+            self.shared.circuit.lock().cancelled();
+        } else {
             self.failed(silent(self.shared.patience));
         }
     }
@@ -189,6 +199,7 @@ impl Dialer {
         let mut trial = Trial {
             shared: &self.0,
             is_over: false,
+            is_warm_up: WARMING_UP.try_with(|()| ()).is_ok(),
         };
         let opened = self.0.open(&place).await;
         match &opened {

@@ -12,6 +12,7 @@ use parking_lot::Mutex;
 use tokio::time::{Instant, timeout_at};
 
 use super::connect::{Connection, Connections};
+use super::dial::WARMING_UP;
 use super::error::{OpenError, Refusal};
 use super::lanes::{Lanes, Limits, Seat};
 use super::to_the_end;
@@ -189,7 +190,8 @@ impl Server {
     pub(super) async fn prepare(&self) -> Result<(), LoadError> {
         // Each is held until all are there: an idle one would be given out twice.
         let first = 0..self.connections.initial();
-        let opened = join_all(first.map(|_| self.connection())).await;
+        let logins = join_all(first.map(|_| self.connection()));
+        let opened = WARMING_UP.scope((), logins).await;
         opened.into_iter().try_for_each(|connection| {
             let opened = connection.map(drop);
             opened.map_err(|refusal| refusal.error)

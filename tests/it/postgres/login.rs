@@ -45,6 +45,38 @@ async fn a_node_has_logged_in_before_it_joins_and_joins_without_a_server_that_is
 }
 
 #[tokio::test]
+async fn abandoned_initial_logins_do_not_open_the_circuit_breaker() {
+    let (_folder, mut postgres) = server(SQL, &[], None);
+    postgres.pause();
+    let mut grown = Grown::new(1);
+    grown.origin = postgres.url().to_owned();
+    // The node stops waiting for its initial logins long before they could time out.
+    grown.set_nodes = vec![
+        "origin.connect_timeout=1m".into(),
+        "origin.initial_connections=8".into(),
+    ];
+    grown.run(0);
+    grown.front();
+    grown.complete(1).await;
+    let log = until("the node abandons its logins", async || {
+        let log = grown.process(0).stderr();
+        if log.contains("timed out preparing origin") {
+            Ok(log)
+        } else {
+            Err(log)
+        }
+    })
+    .await;
+    postgres.resume();
+    assert!(!log.contains("login timed out"), "{log}");
+
+    grown.write("groups.toml", &rows());
+    grown.json(&["group", "apply", "groups.toml"]).await;
+    grown.ready(0).await;
+    grown.get(0, "/v1/rows/key-1").await.assert_value("value-1");
+}
+
+#[tokio::test]
 async fn a_refused_log_in_is_503_and_nobody_is_told_who_tried_with_what() {
     let (folder, postgres) = server(SQL, &[], None);
     for (user, password, database, told) in [
