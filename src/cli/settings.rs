@@ -57,6 +57,11 @@ async fn set(changes: &[String], is_dry_run: bool, reach: &Reach) -> Result<(), 
         }),
     };
     let was_so = (timing, connections) == (state.timing(), state.connections());
+    if !was_so {
+        // An older node cannot decode the command, and its error does not name the remedy.
+        let supported = state.check_members_support(&command);
+        supported.map_err(Failure::Failed)?;
+    }
     let (state, timing) = match (was_so, is_dry_run) {
         (true, _) => (state, timing),
         (false, true) => {
@@ -65,10 +70,6 @@ async fn set(changes: &[String], is_dry_run: bool, reach: &Reach) -> Result<(), 
             (state, timing)
         }
         (false, false) => {
-            // An older node cannot decode the command, and its error does not name the remedy.
-            state
-                .check_members_support(&command)
-                .map_err(Failure::Failed)?;
             cluster.commit(&command).await?;
             let state: State = cluster.state().await?;
             let timing = state.timing();

@@ -416,6 +416,8 @@ async fn set_groups(
         at_unix_ms: unix_ms(),
         note: "an experiment".into(),
     });
+    let supported = state.check_members_support(&command);
+    supported.map_err(Failure::Failed)?;
     let epoch = Epoch(cluster.commit(&command).await?.epoch);
     cluster.settle(epoch).await?;
     cluster.reach(&state, epoch).await;
