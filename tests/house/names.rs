@@ -47,6 +47,8 @@ pub(crate) fn metrics_are_well_named(files: &[File]) -> Vec<String> {
             "is not gcache_<component>_<thing>_<unit>[_total]"
         } else if !COMPONENTS.contains(&first) {
             "names no component of tests/house/names.rs"
+        } else if ["ms", "us", "ns", "kb", "mb", "kib", "mib"].contains(&last) {
+            "does not use the base units seconds and bytes"
         } else if core != name && last == "info" {
             "is a total of something that does not add up"
         } else {
@@ -227,6 +229,7 @@ fn a_badly_named_metric_is_caught() {
         ("gcache_cache_fills", false),
         ("gcache_fills_total", true),
         ("gcache_cach_fills_total", true),
+        ("gcache_cache_load_ms", true),
         ("gcache_cache_info_total", true),
         ("gcache_cache_Fills_total", true),
         ("gcache_cache__fills", true),
