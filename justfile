@@ -82,9 +82,15 @@ trace:
 ci: ci-build && ci-rest
     GCACHE_TESTED="{{ tested_executable }}" just test
 
+[private]
+ci-build:
+    @# In a first build, both profiles would compile RocksDB before ccache has it.
+    @[ -x "{{ tested_executable }}" ] || just tested
+    @just ci-build-both
+
 # Each build has single-threaded phases, which the other one fills.
 [private, parallel]
-ci-build: tested ci-build-tests
+ci-build-both: tested ci-build-tests
 
 [private]
 ci-build-tests:
