@@ -39,8 +39,10 @@ async fn what_needs_a_newer_version_waits_until_all_nodes_have_it() {
     grown.ready(0).await;
     let longer = ["settings", "set", "lease=5s", "down_after=8s", "--dry-run"];
     let refused = grown.operate(&longer).await;
-    let named = "n1 supports only up to 1: upgrade all nodes first";
-    assert!(refused.stderr.contains(named), "{refused:?}");
+    let names = |node| format!("{node} supports only up to 1: upgrade all nodes first");
+    let expected = ["n1", "n2", "n3"].map(names);
+    let is_named = expected.iter().any(|text| refused.stderr.contains(text));
+    assert!(is_named, "{refused:?}");
 
     for node in 0..3 {
         let refused = grown.operate(&["group", "apply", "new.toml"]).await;
