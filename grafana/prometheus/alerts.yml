@@ -1,4 +1,4 @@
-# When somebody has to look: `page` at once, `ticket` on a working day. What to do then stands in docs/runbooks.md under
+# Severity `page` needs an immediate response, and `ticket` one on a working day. The runbooks are in docs/runbooks.md under
 # the alert's name. tests/ shows each of them silent and firing.
 groups:
   # A budget of errors burns too fast over a long and a short window: the long one so that it matters, the short one so
