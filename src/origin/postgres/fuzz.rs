@@ -7,7 +7,9 @@ use serde_json::json;
 use uuid::Uuid;
 
 pub(crate) use self::url::URL;
-use super::{credentials, keys, scans};
+use super::pool::credentials;
+use super::query::keys;
+use super::validate::scans;
 use crate::property::{Property, SECRET, assert_hides_secret, password, take, texts};
 use crate::topology::model::keys::{KeyType, check_parts, date, joined, parts};
 

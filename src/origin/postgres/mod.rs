@@ -1,51 +1,17 @@
 //! The origin PostgreSQL: one statement loads the rows of many keys, over connections that are shared.
 //!
-//! A group's statement is found and checked once, in `plan`; every load runs it with an array of keys.
-//! `load` decides which statements are sent, `lanes` on which connection, `room` when there is memory for its rows,
-//! and `error` what a failure means. `connect` keeps connections, `dial` opens them and `session` makes them ready.
+//! `pool` manages connections, `query` plans and runs a group's statement, `validate` checks groups and keys,
+//! `replica` tracks read replicas, and `error` classifies failures.
 
-mod ask;
-mod circuit;
-mod columns;
-mod connect;
-mod credentials;
-mod crowd;
-mod dial;
 mod error;
-mod explain;
 #[cfg(any(test, feature = "fuzz"))]
 pub(crate) mod fuzz;
-mod inspect;
-mod key_check;
-mod keys;
-mod lag;
-mod landing;
-mod lanes;
-mod load;
-mod moved;
-mod outage;
-mod pause;
-mod places;
-mod plan;
-mod plans;
-mod reachability;
-mod replicas;
+mod pool;
+mod query;
+mod replica;
 pub(super) mod role;
-mod room;
-mod scans;
-#[cfg(feature = "cloud-map")]
-mod secrets_manager;
-#[cfg(not(feature = "cloud-map"))]
-#[path = "no_secrets_manager.rs"]
-mod secrets_manager;
-mod send;
-mod server;
-mod session;
-mod socket;
-mod spellings;
-mod statement;
-mod tls;
 mod url;
+mod validate;
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
@@ -57,17 +23,17 @@ use metrics::Counter;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use self::connect::Connection;
-use self::crowd::crowded;
 pub use self::error::OpenError;
-use self::key_check::KeyTypes;
-use self::lanes::Seat;
-use self::pause::ReplicaPause;
-use self::plan::Plan;
-use self::replicas::Replicas;
-use self::room::{Room, Share};
-use self::server::{Login, Server};
+use self::pool::connections::Connection;
+use self::pool::lanes::Seat;
+use self::pool::server::{Login, Server};
+use self::pool::server_limit::crowded;
+use self::query::memory::{Room, Share};
+use self::query::plan::Plan;
+use self::replica::Replicas;
+use self::replica::pause::ReplicaPause;
 use self::url::Wanted;
+use self::validate::key_check::KeyTypes;
 use super::{BoxFuture, FallbackLoad, Finding, Land, LandMarked, Origin, Timelines};
 use crate::cache::LoadError;
 use crate::config::{self, Pooler};

@@ -5,7 +5,7 @@ use std::time::Duration;
 use postgres_protocol::password::scram_sha_256;
 use tokio::time::timeout;
 
-use super::tls;
+use super::pool::tls;
 use super::url::{self, Place};
 use crate::config;
 

@@ -1,0 +1,154 @@
+//! When a server that refuses log-ins is tried again.
+//!
+//! A server that comes back is hit by everybody who waited for it, and one that is away is asked in vain by everybody
+//! who misses. So after a few failures in a row one log-in at a time is tried, after pauses that grow and are drawn
+//! at random (full jitter, as in "Exponential Backoff And Jitter", AWS Architecture Blog, 2015). Meanwhile everybody
+//! else is told at once why the last one failed.
+
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use crate::origin::postgres::error::Refusal;
+
+/// How many log-ins in a row may fail before the others wait.
+const FAILURES_MAX: u32 = 3;
+
+/// Every pause is at least this long.
+const PAUSE_MIN: Duration = Duration::from_millis(100);
+
+/// The most that the first pause has. Each further one may have twice as much.
+const PAUSE_FIRST: Duration = Duration::from_millis(500);
+
+/// The longest pause.
+const PAUSE_MAX: Duration = Duration::from_secs(5);
+
+/// What is known of a server's log-ins.
+#[derive(Debug, Default)]
+pub(super) struct Circuit {
+    /// Log-ins that failed since the last one that succeeded.
+    failures: u32,
+    /// Why the last one failed, and when one may be tried again.
+    open: Option<(Refusal, Instant)>,
+    /// One is being tried, although the last ones failed.
+    is_tried: bool,
+}
+
+impl Circuit {
+    /// Whether a log-in may be tried now. Each that may be is to be followed by its outcome.
+    ///
+    /// # Errors
+    /// Why the last one failed: it is too early for the next.
+    pub(super) fn enter(&mut self, now: Instant) -> Result<(), Refusal> {
+        let Some((why, next)) = &self.open else {
+            return Ok(());
+        };
+        if self.failures < FAILURES_MAX {
+            return Ok(());
+        }
+        if self.is_tried || now < *next {
+            return Err(Refusal {
+                is_full: true,
+                ..why.clone()
+            });
+        }
+        self.is_tried = true;
+        Ok(())
+    }
+
+    /// Why the last log-in failed, if it did.
+    pub(super) fn why(&self) -> Option<&Refusal> {
+        self.open.as_ref().map(|(why, _)| why)
+    }
+
+    /// A log-in has succeeded. Says whether the server has come back by that.
+    pub(super) fn succeeded(&mut self) -> bool {
+        let before = std::mem::take(self);
+        before.failures >= FAILURES_MAX
+    }
+
+    /// A login ended without an outcome. If it was the probe, another login may take its place.
+    pub(super) fn cancelled(&mut self) {
+        self.is_tried = false;
+    }
+
+    /// Ends the current pause, because the cause of the failures may be gone.
+    pub(super) fn retry_at(&mut self, now: Instant) {
+        if let Some((_, next)) = &mut self.open {
+            *next = now.min(*next);
+        }
+    }
+
+    /// A log-in has failed. `draw` is a random number from 0 to 1.
+    pub(super) fn failed(&mut self, now: Instant, why: Refusal, draw: f64) {
+        self.failures = self.failures.saturating_add(1);
+        self.is_tried = false;
+        let doublings = self.failures.saturating_sub(FAILURES_MAX).min(16);
+        let longest = (PAUSE_FIRST * (1 << doublings)).min(PAUSE_MAX);
+        let pause = PAUSE_MIN + (longest - PAUSE_MIN).mul_f64(draw);
+        self.open = Some((why, now + pause));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::origin::postgres::error::unavailable;
+
+    fn refusal() -> Refusal {
+        Refusal::from(unavailable("away"))
+    }
+
+    #[test]
+    fn after_three_failures_one_at_a_time_is_tried_and_ever_more_rarely() {
+        let (mut circuit, mut now) = (Circuit::default(), Instant::now());
+        for _ in 0..8 {
+            assert!(circuit.enter(now).is_ok(), "nothing is known yet");
+        }
+        for _ in 0..8 {
+            circuit.failed(now, refusal(), 1.0);
+        }
+        let mut pauses = Vec::new();
+        for _ in 0..3 {
+            let began = now;
+            while circuit.enter(now).is_err() {
+                now += Duration::from_millis(100);
+            }
+            assert!(circuit.enter(now).is_err(), "another one is under way");
+            pauses.push((now - began).as_millis());
+            circuit.failed(now, refusal(), 0.5);
+        }
+        assert_eq!(pauses, [5_000, 2_600, 2_600]);
+        now += PAUSE_MAX;
+        assert!(circuit.enter(now).is_ok());
+        assert!(circuit.succeeded() && !circuit.succeeded());
+        for _ in 0..3 {
+            assert!(circuit.enter(now).is_ok());
+        }
+    }
+
+    #[test]
+    fn a_cancelled_probe_lets_the_next_one_through() {
+        let (mut circuit, now) = (Circuit::default(), Instant::now());
+        for _ in 0..FAILURES_MAX {
+            circuit.failed(now, refusal(), 0.0);
+        }
+        let later = now + PAUSE_MIN;
+        assert!(circuit.enter(later).is_ok());
+        assert!(circuit.enter(later).is_err());
+        circuit.cancelled();
+        assert!(circuit.enter(later).is_ok());
+    }
+
+    #[test]
+    fn a_failure_or_two_hold_nobody_up() {
+        let (mut circuit, now) = (Circuit::default(), Instant::now());
+        for _ in 0..2 {
+            circuit.failed(now, refusal(), 1.0);
+            assert!(circuit.enter(now).is_ok());
+        }
+        circuit.failed(now, refusal(), 0.0);
+        assert!(circuit.enter(now).is_err());
+        assert!(circuit.enter(now + PAUSE_MIN).is_ok());
+    }
+}

@@ -1,0 +1,319 @@
+//! Who logs in, where that may change while the process runs: a file, a secret in AWS Secrets Manager, or a command
+//! that prints a password.
+//!
+//! A file holds the password, or the JSON that AWS Secrets Manager keeps of a database's user, with `username` and
+//! `password`: so that rotation by two users in turn works, too. A command prints what a file would hold; its answer is
+//! kept for [`KEPT_FOR`], as a token of IAM is good for 15 minutes.
+
+use std::path::{Path, PathBuf};
+use std::process::Stdio;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::io::AsyncReadExt;
+use tokio::process::Command;
+use tokio::sync::Mutex;
+use tokio::time::{Instant, timeout};
+
+use super::secrets_manager::Secret;
+use crate::config::secret_region;
+
+/// What is given is not longer; a wrong path may be anything. A token of IAM has some 1,500 bytes.
+const MAX_BYTES: u64 = 16 << 10;
+
+/// How long a command may take.
+const COMMAND_PATIENCE: Duration = Duration::from_secs(10);
+
+/// How long a secret or a command's output is used before it is read again.
+const KEPT_FOR: Duration = Duration::from_mins(10);
+
+/// A password, and perhaps whose.
+#[derive(Clone, PartialEq, Eq)]
+pub(in crate::origin::postgres) struct Credential {
+    pub(in crate::origin::postgres) user: Option<String>,
+    pub(in crate::origin::postgres) password: Vec<u8>,
+}
+
+/// Where credentials come from.
+enum Source {
+    File(PathBuf),
+    Secret(Secret),
+    /// With the variables that it finds.
+    Command(String, Vec<(&'static str, String)>),
+}
+
+/// Credentials that may change. Clones are the same.
+#[derive(Clone)]
+pub(in crate::origin::postgres) struct Credentials(Arc<Shared>);
+
+struct Shared {
+    source: Source,
+    /// The last ones that could be had, and when.
+    last: parking_lot::Mutex<Option<(Credential, Instant)>>,
+    /// Held while the source is read. Has the end time and cause of the last failed read.
+    reading: Mutex<Option<(Instant, String)>>,
+    /// Why they could not be had again, if so: the last ones are used.
+    trouble: parking_lot::Mutex<Option<String>>,
+}
+
+impl Credentials {
+    fn new(source: Source, first: Option<Credential>) -> Self {
+        Self(Arc::new(Shared {
+            source,
+            last: parking_lot::Mutex::new(first.map(|first| (first, Instant::now()))),
+            reading: Mutex::default(),
+            trouble: parking_lot::Mutex::default(),
+        }))
+    }
+
+    /// Credentials of a file, which is read at once, or of the secret whose ARN `path` is, which the first login reads.
+    ///
+    /// # Errors
+    /// Why it cannot be used.
+    pub(in crate::origin::postgres) fn of_file(path: PathBuf) -> Result<Self, String> {
+        let text = path.to_string_lossy();
+        if let Some(region) = secret_region(&text) {
+            return Ok(Self::new(Source::Secret(Secret::new(&text, region)), None));
+        }
+        if text.starts_with("arn:") && !path.exists() {
+            let expected = "arn:aws:secretsmanager:REGION:ACCOUNT:secret:NAME";
+            return Err(format!(
+                "origin.password_file: invalid secret ARN; expected {expected}"
+            ));
+        }
+        let first = read(&path)?;
+        Ok(Self::new(Source::File(path), Some(first)))
+    }
+
+    /// Credentials of a command of the shell, which first runs when somebody logs in. It finds `variables` in its
+    /// environment: a token may be good for one server only.
+    pub(in crate::origin::postgres) fn of_command(
+        command: String,
+        variables: Vec<(&'static str, String)>,
+    ) -> Self {
+        Self::new(Source::Command(command, variables), None)
+    }
+
+    /// Why the last ones are used, if they could not be had again.
+    pub(in crate::origin::postgres) fn trouble(&self) -> Option<String> {
+        self.0.trouble.lock().clone()
+    }
+
+    /// Returns what is good now. A file is read each time; one that is away for a moment, because it is replaced, was as
+    /// it was last. `refused`: what was refused just now, so that a command or secret is read again, unless it has been since.
+    /// Cancel-safe: what was begun goes on, and is there for the next.
+    ///
+    /// # Errors
+    /// Why there are none.
+    pub(in crate::origin::postgres) async fn now(
+        &self,
+        refused: Option<&Credential>,
+    ) -> Result<Credential, String> {
+        let (shared, refused) = (Arc::clone(&self.0), refused.cloned());
+        let last = shared.last.lock().clone();
+        if let (Source::Secret(_), Some((last, at)), None) = (&shared.source, last, &refused) {
+            // Refresh in the background, so that an outage of Secrets Manager delays no login.
+            if at.elapsed() >= KEPT_FOR && self.0.reading.try_lock().is_ok() {
+                tokio::spawn(async move { shared.now(None).await });
+            }
+            return Ok(last);
+        }
+        let got = tokio::spawn(async move { shared.now(refused).await }).await;
+        got.unwrap_or_else(|_| Err("the process is shutting down".into()))
+    }
+}
+
+impl Shared {
+    async fn now(&self, refused: Option<Credential>) -> Result<Credential, String> {
+        let arrived = Instant::now();
+        let mut failure = self.reading.lock().await;
+        let last = self.last.lock().clone();
+        // Logins that waited for a failed read share its result, so that they do not queue up for one timeout each.
+        if let Some((_, why)) = failure.as_ref().filter(|(ended, _)| *ended > arrived) {
+            return last.map(|(known, _)| known).ok_or_else(|| why.clone());
+        }
+        let got = match (&self.source, &last) {
+            (Source::File(path), _) => {
+                let path = path.clone();
+                // A file may be on a network.
+                let got = tokio::task::spawn_blocking(move || read(&path)).await;
+                got.unwrap_or_else(|_| Err("the process is shutting down".into()))
+            }
+            (_, Some((last, at))) if refused.as_ref() != Some(last) && at.elapsed() < KEPT_FOR => {
+                return Ok(last.clone());
+            }
+            (Source::Secret(secret), _) => fetch(secret, refused.as_ref()).await,
+            (Source::Command(command, variables), _) => run(command, variables).await,
+        };
+        *failure = got.as_ref().err().map(|why| (Instant::now(), why.clone()));
+        match (got, last) {
+            (Ok(got), _) => {
+                *self.last.lock() = Some((got.clone(), Instant::now()));
+                *self.trouble.lock() = None;
+                Ok(got)
+            }
+            (Err(why), Some((known, _))) => {
+                if self.trouble.lock().replace(why.clone()).as_ref() != Some(&why) {
+                    tracing::warn!(%why, "failed to refresh database credentials, using cached ones");
+                }
+                Ok(known)
+            }
+            (Err(why), None) => Err(why),
+        }
+    }
+}
+
+/// Reads a secret's current version, or its pending version if the server has refused the current one.
+///
+/// A rotation changes the database password before it makes the new version current.
+async fn fetch(secret: &Secret, refused: Option<&Credential>) -> Result<Credential, String> {
+    let version = async |stage| credential(secret.read(stage).await?);
+    let current = version("AWSCURRENT").await;
+    let current = current.map_err(|why| format!("origin.password_file: {why}"))?;
+    if refused == Some(&current) {
+        return Ok(version("AWSPENDING").await.unwrap_or(current));
+    }
+    Ok(current)
+}
+
+/// Runs a command of the shell. Its stderr is discarded, because it may quote the command or the password.
+async fn run(command: &str, variables: &[(&'static str, String)]) -> Result<Credential, String> {
+    let about = |why: String| format!("origin.password_command: {why}");
+    let mut child = Command::new("sh")
+        .args(["-c", command])
+        .envs(variables.iter().map(|(name, value)| (name, value)))
+        .stdin(Stdio::null())
+        .stdout(Stdio::piped())
+        .stderr(Stdio::null())
+        .kill_on_drop(true)
+        .spawn()
+        .map_err(|error| about(error.to_string()))?;
+    let ended = async {
+        let mut text = Vec::new();
+        if let Some(output) = child.stdout.take() {
+            let read = output.take(MAX_BYTES).read_to_end(&mut text).await;
+            read.map_err(|error| error.to_string())?;
+        }
+        let status = child.wait().await.map_err(|error| error.to_string())?;
+        match status.success() {
+            true => Ok(text),
+            false => Err(format!(
+                "{status}; to see its stderr, start the command with `exec 2>>FILE;`"
+            )),
+        }
+    };
+    let late = |_| Err(format!("timed out after {COMMAND_PATIENCE:?}"));
+    let text = timeout(COMMAND_PATIENCE, ended).await.unwrap_or_else(late);
+    credential(text.map_err(about)?).map_err(about)
+}
+
+fn read(path: &Path) -> Result<Credential, String> {
+    let shown = crate::config::redact_path(path);
+    let about = |why: String| format!("origin.password_file: {shown}: {why}");
+    let size = std::fs::metadata(path).map_err(|error| about(error.to_string()))?;
+    if size.len() > MAX_BYTES {
+        let why = format!("the file is {} bytes; the limit is {MAX_BYTES}", size.len());
+        return Err(about(why));
+    }
+    let text = std::fs::read(path).map_err(|error| about(error.to_string()))?;
+    credential(text).map_err(about)
+}
+
+/// Reads a password, or Secrets Manager's JSON. No error shows any of it.
+pub(in crate::origin::postgres) fn credential(mut text: Vec<u8>) -> Result<Credential, String> {
+    while text
+        .last()
+        .is_some_and(|last| matches!(last, b'\n' | b'\r'))
+    {
+        text.pop();
+    }
+    if text.is_empty() {
+        return Err("the password is empty".into());
+    }
+    if text[0] != b'{' {
+        return Ok(Credential {
+            user: None,
+            password: text,
+        });
+    }
+    let secret: serde_json::Value = match serde_json::from_slice(&text) {
+        Ok(secret) => secret,
+        // A password may begin with any character.
+        Err(_) => {
+            return Ok(Credential {
+                user: None,
+                password: text,
+            });
+        }
+    };
+    let field = |name: &str| secret[name].as_str().map(str::to_owned);
+    let password = field("password").ok_or("the JSON secret has no password field")?;
+    Ok(Credential {
+        user: field("username"),
+        password: password.into_bytes(),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn of(text: &str) -> Result<(Option<String>, String), String> {
+        let read = credential(text.as_bytes().to_vec())?;
+        let password = String::from_utf8(read.password).unwrap();
+        Ok((read.user, password))
+    }
+
+    #[test]
+    fn a_secret_is_a_password_or_json_with_the_user() {
+        assert_eq!(of("sesame\n"), Ok((None, "sesame".into())));
+        assert_eq!(of("{sesame"), Ok((None, "{sesame".into())));
+        let json = "{\"username\": \"bookworm\", \"password\": \"sesame\", \"port\": 5432}";
+        assert_eq!(of(json), Ok((Some("bookworm".into()), "sesame".into())));
+        assert!(
+            of("{\"user\": \"secret\"}")
+                .unwrap_err()
+                .contains("has no password field")
+        );
+        assert!(of("\n").is_err());
+    }
+
+    #[tokio::test]
+    async fn concurrent_logins_share_a_failed_read() {
+        let folder = tempfile::tempdir().unwrap();
+        let runs = folder.path().join("runs");
+        let command = format!("echo >> {}; exit 1", runs.display());
+        let credentials = Credentials::of_command(command, Vec::new());
+        for expected in ["\n", "\n\n"] {
+            let logins = (0..5).map(|_| credentials.now(None));
+            let results = futures_util::future::join_all(logins).await;
+            assert!(results.iter().all(Result::is_err));
+            assert_eq!(std::fs::read_to_string(&runs).unwrap(), expected);
+        }
+    }
+
+    #[tokio::test]
+    async fn a_command_runs_again_only_when_it_was_denied() {
+        let folder = tempfile::tempdir().unwrap();
+        let count = folder.path().join("count");
+        let command = format!("echo >> {0}; wc -l < {0}", count.display());
+        let credentials = Credentials::of_command(command, Vec::new());
+        let first = credentials.now(None).await.unwrap();
+        let mut passwords = Vec::new();
+        // The third was refused after the command had run again.
+        for refused in [None, Some(&first), Some(&first), None] {
+            let now = credentials.now(refused).await.unwrap();
+            passwords.push(String::from_utf8(now.password).unwrap());
+        }
+        assert_eq!(passwords, ["1", "2", "2", "2"]);
+        let variables = vec![("PGHOST", "db.example".to_owned())];
+        let host = Credentials::of_command("echo $PGHOST".into(), variables);
+        assert!(host.now(None).await.unwrap().password == b"db.example");
+        let failing = Credentials::of_command("exit 3".into(), Vec::new());
+        let why = failing.now(None).await.err().unwrap();
+        assert!(
+            why.contains("origin.password_command") && why.contains('3'),
+            "{why}"
+        );
+    }
+}

@@ -1,0 +1,114 @@
+//! Compares the timelines of the hosts in `origin.url`, which reveals a promotion while the former primary still runs.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use tokio::time::timeout;
+
+use super::resolve::resolved;
+// A cycle with the parent module: this file holds more methods of its types.
+use super::{Dialer, Shared};
+use crate::config;
+use crate::origin::Timelines;
+use crate::origin::postgres::pool::permits::Places;
+use crate::origin::postgres::url::{self, Address, Place};
+
+/// How long the first login of a process waits for the other hosts. Later logins do not wait.
+const FIRST_CHECK_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// How long a background check waits for them.
+const CHECK_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The part that a URL has in its origin.
+#[derive(Clone)]
+pub(in crate::origin::postgres) struct Role {
+    pub(in crate::origin::postgres) timelines: Timelines,
+    /// Whether the URL is `origin.url`, and not one of `origin.replicas`.
+    pub(in crate::origin::postgres) is_primary: bool,
+    /// The hosts of `origin.url` that the replica monitor connects to anyway.
+    monitored: Arc<[Place]>,
+}
+
+impl Role {
+    /// The role of `origin.url`, which is `address`.
+    pub(in crate::origin::postgres) fn primary(
+        address: &Address,
+        section: &config::Origin,
+    ) -> Self {
+        let replicas = section.replicas.iter();
+        let replicas = replicas.filter_map(|replica| url::parse(replica.url.expose()).ok());
+        let monitored = replicas
+            .filter(|replica| replica.places.len() == 1)
+            .flat_map(|replica| replica.places)
+            .filter(|place| address.places.contains(place));
+        Self {
+            timelines: Timelines::new(),
+            is_primary: true,
+            monitored: monitored.collect(),
+        }
+    }
+
+    /// The role of a replica of the same origin.
+    pub(in crate::origin::postgres) fn replica(&self) -> Self {
+        Self {
+            is_primary: false,
+            ..self.clone()
+        }
+    }
+
+    /// Whether `host`, a host of this role's URL, is in `origin.url`.
+    pub(super) fn may_be_primary(&self, host: &Place) -> bool {
+        self.is_primary || self.monitored.contains(host)
+    }
+}
+
+impl Dialer {
+    /// Reads the timeline of each host other than the primary in use, over a short-lived connection.
+    pub(in crate::origin::postgres) async fn check_other_hosts(&self) {
+        let shared = &self.0;
+        let Some(in_use) = shared.host_in_use().filter(|_| shared.places.most() > 0) else {
+            return;
+        };
+        let hosts = &shared.address.places;
+        // A second connection to a monitored host would exceed the node's share of that server.
+        let is_skipped =
+            |host: usize| host == in_use || shared.role.monitored.contains(&hosts[host]);
+        shared.check_hosts(is_skipped, CHECK_TIMEOUT).await;
+    }
+}
+
+impl Shared {
+    /// Reads the timelines of the hosts other than `connected`, once per process.
+    pub(super) async fn check_hosts_once(&self, connected: usize) {
+        let check = || {
+            // A cancelled login restarts the check. Halving its timeout lets it finish within any `origin.timeout`.
+            let restarts = self.first_check_starts.fetch_add(1, Ordering::Relaxed);
+            let limit = FIRST_CHECK_TIMEOUT / 2u32.saturating_pow(restarts);
+            self.check_hosts(move |host| host == connected, limit)
+        };
+        self.first_check.get_or_init(check).await;
+    }
+
+    async fn check_hosts(&self, is_skipped: impl Fn(usize) -> bool, limit: Duration) {
+        let hosts = (0..self.address.places.len()).filter(|host| !is_skipped(*host));
+        let checks: Vec<_> = hosts
+            .map(|host| timeout(limit, self.check_host(host, limit)))
+            .collect();
+        join_all(checks).await;
+    }
+
+    /// Logs in, which records the timeline, and disconnects. A host that fails is no evidence.
+    async fn check_host(&self, host: usize, limit: Duration) {
+        let places = resolved(&self.address.places[host..=host]).await;
+        // The node's share applies to each server, so this connection takes no place of the primary's.
+        let held = Arc::new(Places::new(1).take().await);
+        for (_, place) in places.unwrap_or_default() {
+            match self.log_in_at(host, &place, &held, limit).await {
+                Ok(opened) => return opened.close().await,
+                Err(refusal) => tracing::debug!(error = %refusal.error, "timeline check failed"),
+            }
+        }
+    }
+}

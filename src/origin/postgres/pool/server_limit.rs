@@ -1,0 +1,42 @@
+//! Whether a server lets in as many connections as all nodes together may have.
+
+use tokio_postgres::Row;
+
+use super::connections::Connection;
+use super::server::Server;
+use crate::cache::LoadError;
+use crate::origin::postgres::error::of_statement;
+use crate::topology::model::connections::NAME;
+
+/// How many connections the server has for us at most: by its own bound without what it reserves, and by those of the
+/// role and of the database.
+const ROOM: &str = "SELECT least( \
+       pg_catalog.current_setting('max_connections')::int8 \
+         - pg_catalog.current_setting('superuser_reserved_connections')::int8 \
+         - coalesce(pg_catalog.current_setting('reserved_connections', true)::int8, 0), \
+       (SELECT nullif(rolconnlimit, -1) FROM pg_catalog.pg_roles WHERE rolname = current_user), \
+       (SELECT nullif(datconnlimit, -1) FROM pg_catalog.pg_database WHERE datname = pg_catalog.current_database()) \
+     )::int8";
+
+/// Returns what is wrong if all nodes together may have `all` connections.
+///
+/// # Errors
+/// The server does not say.
+pub(in crate::origin::postgres) async fn crowded(
+    server: &Server,
+    all: u32,
+) -> Result<Option<String>, LoadError> {
+    let room = server.ask_aside(async |aside: &Connection| {
+        let rows = aside.rows(ROOM, &[]).await;
+        rows.map_err(|error| of_statement(&error))
+    });
+    let room: Option<i64> = room.await?.first().and_then(|row: &Row| row.get(0));
+    let lacks = room.filter(|room| *room < i64::from(all));
+    Ok(lacks.map(|room| {
+        let name = &server.name;
+        format!(
+            "{name} allows {room} connections, but {NAME} is {all}: lower the setting, or raise the \
+             connection limits of the server, role and database"
+        )
+    }))
+}

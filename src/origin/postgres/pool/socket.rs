@@ -1,0 +1,145 @@
+//! The socket of a connection, which keeps its place until the server has closed its end.
+
+use std::io;
+use std::path::Path;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use socket2::{SockRef, TcpKeepalive};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadBuf};
+use tokio::net::{TcpStream, UnixStream};
+use tokio::runtime::Handle;
+use tokio::time::timeout;
+use tokio_postgres::Config;
+use tokio_postgres::config::Host;
+
+use super::permits::Place;
+use crate::origin::postgres::url;
+
+/// How long a server may take to close its end. One that has gone without a word counts no longer.
+const CLOSED_WITHIN: Duration = Duration::from_secs(1);
+
+/// A server that has more to say than this is not heard out: it notices that nobody listens.
+const REST_MAX: u64 = 64 << 10;
+
+trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
+
+impl<S: AsyncRead + AsyncWrite + Send + Unpin> Stream for S {}
+
+/// A socket to a server. All sockets of one log-in have the same place.
+pub(super) struct Socket {
+    /// Empty only while it is dropped.
+    stream: Option<Box<dyn Stream>>,
+    place: Arc<Place>,
+}
+
+impl Socket {
+    /// Connects to the server at `to`, which has an address if it is not a path, as `config` has it.
+    ///
+    /// # Errors
+    /// Why that failed.
+    pub(super) async fn connect(
+        to: &url::Place,
+        config: &Config,
+        place: Arc<Place>,
+    ) -> io::Result<Self> {
+        let connecting = async {
+            let stream: Box<dyn Stream> = match (&to.host, to.address) {
+                (_, Some(address)) => {
+                    let stream = TcpStream::connect((address, to.port)).await?;
+                    set(&stream, config)?;
+                    Box::new(stream)
+                }
+                (Host::Tcp(name), None) => {
+                    let stream = TcpStream::connect((name.as_str(), to.port)).await?;
+                    set(&stream, config)?;
+                    Box::new(stream)
+                }
+                (Host::Unix(folder), None) => Box::new(unix(folder, to.port).await?),
+            };
+            io::Result::Ok(stream)
+        };
+        let connected = match config.get_connect_timeout() {
+            Some(patience) => timeout(*patience, connecting).await?,
+            None => connecting.await,
+        };
+        Ok(Self {
+            stream: Some(connected?),
+            place,
+        })
+    }
+
+    fn stream(&mut self) -> Pin<&mut dyn Stream> {
+        let stream = self.stream.as_mut();
+        Pin::new(&mut **stream.expect("there until it is dropped"))
+    }
+}
+
+async fn unix(folder: &Path, port: u16) -> io::Result<UnixStream> {
+    UnixStream::connect(folder.join(format!(".s.PGSQL.{port}"))).await
+}
+
+/// Sets what notices a server that has gone.
+fn set(stream: &TcpStream, config: &Config) -> io::Result<()> {
+    stream.set_nodelay(true)?;
+    let socket = SockRef::from(stream);
+    socket.set_tcp_user_timeout(config.get_tcp_user_timeout().copied())?;
+    if config.get_keepalives() {
+        let mut keepalive = TcpKeepalive::new().with_time(config.get_keepalives_idle());
+        if let Some(interval) = config.get_keepalives_interval() {
+            keepalive = keepalive.with_interval(interval);
+        }
+        if let Some(retries) = config.get_keepalives_retries() {
+            keepalive = keepalive.with_retries(retries);
+        }
+        socket.set_tcp_keepalive(&keepalive)?;
+    }
+    Ok(())
+}
+
+impl Drop for Socket {
+    fn drop(&mut self) {
+        let (Some(mut stream), Ok(runtime)) = (self.stream.take(), Handle::try_current()) else {
+            return;
+        };
+        let place = Arc::clone(&self.place);
+        runtime.spawn(async move {
+            let closing = async {
+                stream.shutdown().await?;
+                tokio::io::copy(&mut stream.take(REST_MAX), &mut tokio::io::sink()).await
+            };
+            let _closed_or_gone = timeout(CLOSED_WITHIN, closing).await;
+            drop(place);
+        });
+    }
+}
+
+impl AsyncRead for Socket {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        self.stream().poll_read(context, buffer)
+    }
+}
+
+impl AsyncWrite for Socket {
+    fn poll_write(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
+        self.stream().poll_write(context, bytes)
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        self.stream().poll_flush(context)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        self.stream().poll_shutdown(context)
+    }
+}

@@ -1,0 +1,220 @@
+//! One statement of a load: on which server and connection it runs, and what becomes of its rows.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use tokio::sync::mpsc;
+use tokio::time::Instant;
+
+use super::batch::{Asked, Landing};
+use super::memory::{Lengths, Taken};
+use super::plan::Plan;
+use super::statement::{self, Told};
+use crate::cache::{LoadError, LoadErrorKind};
+use crate::origin::ValueLimit;
+use crate::origin::postgres::Shared;
+use crate::origin::postgres::error::Failure;
+use crate::origin::postgres::pool::server::Server;
+use crate::origin::postgres::replica::Replica;
+use crate::ownership::fences::Need;
+use crate::topology::model::group::Group;
+
+/// How many bytes of values are handed on before other tasks have a turn: they are copied.
+const LANDED_AT_ONCE: usize = 256 << 10;
+
+/// A connection keeps the buffer of its longest row, which may be twice its length. It is closed after a row above
+/// this.
+const BUFFER_KEPT: u64 = 4 << 20;
+
+/// Where a statement runs.
+#[derive(Clone)]
+pub(in crate::origin::postgres) enum On {
+    Primary,
+    /// On this replica, if a connection to it meets these needs.
+    Replica(Arc<Replica>, Arc<[Need]>),
+    /// On this replica regardless of fences, because the primary is unreachable.
+    Unfenced(Arc<Replica>),
+}
+
+/// What a statement has answered, beside the rows that were handed on.
+pub(in crate::origin::postgres) struct Answered {
+    /// Keys whose rows were too long for it, and their lengths.
+    pub(in crate::origin::postgres) too_long: Vec<(usize, u64)>,
+    pub(in crate::origin::postgres) lengths: Lengths,
+}
+
+impl On {
+    fn server<'a>(&'a self, shared: &'a Shared) -> &'a Server {
+        match self {
+            Self::Primary => &shared.primary,
+            Self::Replica(replica, _) | Self::Unfenced(replica) => &replica.server,
+        }
+    }
+
+    fn needs(&self) -> &[Need] {
+        match self {
+            Self::Primary | Self::Unfenced(_) => &[],
+            Self::Replica(_, needs) => needs,
+        }
+    }
+
+    /// Waits until the server may not be asked any more.
+    async fn is_out(&self) {
+        match self {
+            Self::Primary => std::future::pending().await,
+            Self::Replica(replica, _) => replica.is_out().await,
+            Self::Unfenced(replica) => replica.is_no_fallback().await,
+        }
+    }
+}
+
+impl Shared {
+    /// Sends one statement, and once more, on another connection, if it fails because of the one that it was sent
+    /// on: it reads and no more, and an idle connection may be dead unnoticed.
+    pub(in crate::origin::postgres) async fn ask(
+        self: &Arc<Self>,
+        group: &Group,
+        plan: &Arc<Plan>,
+        (asked, landing): (&Asked, &Landing<'_, '_>),
+        (keys, max_row, on): (&[usize], u64, &On),
+    ) -> Result<Answered, Failure> {
+        let first = self.send(group, plan, (asked, landing), (keys, max_row, on));
+        match first.await {
+            // What a replica cannot do is asked of the primary.
+            Err(failure)
+                if failure.error.kind == LoadErrorKind::Unavailable
+                    && failure.is_sent
+                    && matches!(on, On::Primary) =>
+            {
+                tracing::debug!(error = %failure.error, "retrying statement");
+                let left = asked.left(landing, keys);
+                let again = self.send(group, plan, (asked, landing), (&left, max_row, on));
+                again.await
+            }
+            answered => answered,
+        }
+    }
+
+    /// One statement, in a task of its own: if the caller leaves, its seat stays taken until the
+    /// database is done with the statement, and nothing more is sent on that connection.
+    async fn send(
+        self: &Arc<Self>,
+        group: &Group,
+        plan: &Arc<Plan>,
+        (asked, landing): (&Asked, &Landing<'_, '_>),
+        (keys, max_row, on): (&[usize], u64, &On),
+    ) -> Result<Answered, Failure> {
+        // In this order everywhere: whoever has a seat waits for no room.
+        let slot = self.plan_of(group.id);
+        let seated = async {
+            let room = self.room.take(max_row, &slot.share).await;
+            Ok((room, self.seat_on(on.server(self), group.id).await?))
+        };
+        let seated = tokio::select! {
+            seated = seated => seated,
+            () = on.is_out() => Err(out()),
+        };
+        let (room, seat) = seated.map_err(Failure::of_refusal)?;
+        let began = Instant::now();
+        let (told, rows) = mpsc::channel(1);
+        let (plan, texts, shared) = (Arc::clone(plan), asked.keys(keys), Arc::clone(self));
+        let server = on.clone();
+        let running = tokio::spawn(async move {
+            let _room: Taken = room;
+            let ended = {
+                let run = statement::run(&seat, &plan, (&texts, server.needs()), max_row, &told);
+                let mut running = std::pin::pin!(run);
+                tokio::select! {
+                    ended = &mut running => Some(ended),
+                    () = told.closed() => {
+                        seat.give_up();
+                        seat.condemn();
+                        server.server(&shared).outlive(&seat, running).await;
+                        None
+                    }
+                }
+            };
+            // A server that ends a session says so a moment before it closes the connection.
+            let is_ended = match &ended {
+                Some(Ok(longest)) => *longest > BUFFER_KEPT,
+                Some(Err(failure)) => failure.is_lost,
+                None => false,
+            };
+            if is_ended {
+                seat.give_up();
+            }
+            if seat.give_up_if_over() || is_ended {
+                seat.condemn();
+            }
+            // Before the caller hears of it, so that its next statement finds the seat free.
+            drop(seat);
+            ended
+        });
+        let limit = ValueLimit::of(&group.spec, self.transport_bytes);
+        let hearing = hear(rows, (asked, landing), keys, limit.bytes);
+        let answered = tokio::select! {
+            answered = hearing => answered,
+            () = on.is_out() => return Err(Failure::of_server(out())),
+        };
+        let ended = running.await.ok().flatten().unwrap_or_else(|| {
+            let message = "the statement was abandoned";
+            let error = LoadError::new(LoadErrorKind::Internal, message);
+            Err(Failure::of_server(error))
+        });
+        self.count(group, on, (keys.len(), &answered), began.elapsed());
+        ended.map(|_| answered)
+    }
+
+    fn count(&self, group: &Group, on: &On, (keys, answered): (usize, &Answered), took: Duration) {
+        on.server(self).lanes.took(took);
+        self.count_statement(took);
+        let (read, longest) = answered.lengths.read;
+        self.count_slow(group, (keys, read, longest), took);
+    }
+}
+
+fn out() -> LoadError {
+    let message = "the read replica is no longer in use";
+    LoadError::new(LoadErrorKind::Unavailable, message)
+}
+
+/// Hands on what a statement says of its keys, until it has no more to say.
+async fn hear(
+    mut rows: mpsc::Receiver<(usize, Told)>,
+    (asked, landing): (&Asked, &Landing<'_, '_>),
+    keys: &[usize],
+    max_value: u64,
+) -> Answered {
+    let (mut too_long, mut lengths) = (Vec::new(), Lengths::default());
+    let mut landed = 0;
+    while let Some((place, told)) = rows.recv().await {
+        match told {
+            Told::Row(row) => {
+                let bytes = row
+                    .as_ref()
+                    .map_or(0, |row| row.as_ref().map_or(0, Bytes::len));
+                lengths.read = longer(lengths.read, bytes as u64);
+                asked.land(landing, keys[place], row);
+                landed += bytes;
+                if landed >= LANDED_AT_ONCE {
+                    landed = 0;
+                    tokio::task::yield_now().await;
+                }
+            }
+            Told::TooLong(bytes) => {
+                // What is never read needs no room.
+                if bytes <= max_value {
+                    lengths.too_long = longer(lengths.too_long, bytes);
+                }
+                too_long.push((keys[place], bytes));
+            }
+        }
+    }
+    Answered { too_long, lengths }
+}
+
+/// One row more, of this length.
+fn longer((rows, longest): (usize, u64), bytes: u64) -> (usize, u64) {
+    (rows + 1, longest.max(bytes))
+}

@@ -1,0 +1,245 @@
+//! Running a group's statement: an array of keys goes out, rows of key and value come back, one by one.
+
+use std::collections::HashMap;
+use std::pin::pin;
+
+use bytes::Bytes;
+use futures_util::StreamExt;
+use futures_util::future::join;
+use postgres_types::{FromSql, ToSql};
+use tokio::sync::mpsc;
+use tokio_postgres::{Row as Tuple, RowStream};
+
+use super::keys::arrays;
+use super::one_shot::{End, Parameter, Raw, over};
+use super::plan::Plan;
+use crate::cache::{LoadError, LoadErrorKind};
+use crate::origin::Row;
+use crate::origin::postgres::error::{Failure, Scope, bad_statement, is_outdated};
+use crate::origin::postgres::pool::connections::Connection;
+use crate::origin::postgres::replica::replayed;
+use crate::ownership::fences::Need;
+
+/// How many rows beyond the first one of its key are read. A statement that has more is given up with its connection:
+/// there may be millions.
+const SURPLUS_MAX: usize = 1_000;
+
+/// What a statement says of one key.
+#[derive(Debug)]
+pub(in crate::origin::postgres) enum Told {
+    /// Its row.
+    Row(Row),
+    /// Its value is longer than was asked for: it has so many bytes.
+    TooLong(u64),
+}
+
+impl Told {
+    /// How many bytes of the value came.
+    fn bytes(&self) -> u64 {
+        match self {
+            Self::Row(Ok(Some(value))) => value.len() as u64,
+            Self::Row(_) | Self::TooLong(_) => 0,
+        }
+    }
+}
+
+/// Tells `rows` of each of `keys`, which differ and were checked, by its place: of all whose rows there are, as soon
+/// as they come. On a replica, only if it meets `needs`. Values of more than `max_bytes` stay where they are. Goes on if nobody listens any more. Returns the
+/// length of the longest value that came.
+///
+/// # Errors
+/// What PostgreSQL says of the statement, or what is wrong with the rows that it returns.
+pub(in crate::origin::postgres) async fn run(
+    connection: &Connection,
+    plan: &Plan,
+    (keys, needs): (&[Bytes], &[Need]),
+    max_bytes: u64,
+    rows: &mpsc::Sender<(usize, Told)>,
+) -> Result<u64, Failure> {
+    let arrays = arrays(&plan.key_types, keys);
+    let max_bytes = i64::try_from(max_bytes).unwrap_or(i64::MAX);
+    let parameters = plan.parameters(&arrays, &max_bytes);
+    let _asked = connection.asked();
+    // One round trip, with the position query sent first. Both must be polled throughout: the driver stops reading
+    // the socket while a response is not consumed.
+    let fence = check_fence(connection, needs);
+    let (fence, begun) = join(fence, begin(connection, plan, &parameters)).await;
+    if begun
+        .as_ref()
+        .map_or_else(|error| error.as_db_error().is_some(), |_| true)
+    {
+        connection.heard();
+    }
+    let (tuples, end) = begun.map_err(|error| Failure::of(&error, keys))?;
+    fence?;
+    let mut reading = Reading::new(plan, keys);
+    let read = reading.all(connection, tuples, rows).await;
+    if !matches!(&read, Err(failure) if failure.is_lost) {
+        over(end).await;
+    }
+    read
+}
+
+/// Checks that the statement sent next on `connection` sees everything that `needs` require.
+async fn check_fence(connection: &Connection, needs: &[Need]) -> Result<(), Failure> {
+    if connection.meets(needs) {
+        return Ok(());
+    }
+    // Only this response counts. The connection may meanwhile record a position that was read after the statement.
+    let replayed = replayed(connection).await.map_err(Failure::of_server)?;
+    if needs.iter().all(|need| need.is_met(replayed)) {
+        return Ok(());
+    }
+    let message = "the read replica has not replayed the WAL up to the required position";
+    let error = LoadError::new(LoadErrorKind::Unavailable, message);
+    Err(Failure::of_server(error))
+}
+
+/// Sends the statement: prepared once for each connection, unless it is to be planned for its keys or the session is
+/// everybody's.
+async fn begin<'a>(
+    connection: &'a Connection,
+    plan: &'a Plan,
+    parameters: &'a [Parameter<'a>],
+) -> Result<(RowStream, End<'a>), tokio_postgres::Error> {
+    if plan.is_planned_anew || connection.begin.is_some() {
+        return connection.ask(&plan.text, parameters).await;
+    }
+    let client = connection.client();
+    let types: Vec<_> = parameters.iter().map(|(_, of)| of.clone()).collect();
+    for is_again in [false, true] {
+        let statement = client.prepare_typed_cached(&plan.text, &types).await?;
+        let values = parameters.iter().map(|(value, _)| *value as &dyn ToSql);
+        match client.query_raw(&statement, values).await {
+            Err(error) if is_outdated(&error) && !is_again => client.statement_cache.clear(),
+            asked => return asked.map(|tuples| (tuples, None)),
+        }
+    }
+    unreachable!("the second round returns")
+}
+
+/// Sorts the rows of one statement out.
+struct Reading<'a> {
+    plan: &'a Plan,
+    keys: &'a [Bytes],
+    places: HashMap<&'a [u8], usize>,
+    /// The keys that have a row.
+    has_row: Vec<bool>,
+    /// The key of the last row, and the row unless it is told.
+    last: Option<(usize, Option<Told>)>,
+    surplus: usize,
+    longest: u64,
+}
+
+impl<'a> Reading<'a> {
+    fn new(plan: &'a Plan, keys: &'a [Bytes]) -> Self {
+        let places = keys.iter().enumerate();
+        Self {
+            plan,
+            keys,
+            places: places.map(|(place, key)| (&key[..], place)).collect(),
+            has_row: vec![false; keys.len()],
+            last: None,
+            surplus: 0,
+            longest: 0,
+        }
+    }
+
+    /// Tells of the rows as they come. Where there may be several of one key they follow each other: then one is told
+    /// once the next has come.
+    ///
+    /// Reads to the end, unless there are far too many: what is left on a connection is in the way of the next
+    /// statement.
+    async fn all(
+        &mut self,
+        connection: &Connection,
+        tuples: RowStream,
+        rows: &mpsc::Sender<(usize, Told)>,
+    ) -> Result<u64, Failure> {
+        let mut tuples = pin!(tuples);
+        let mut wrong = None;
+        while let Some(tuple) = tuples.next().await {
+            let tuple = match tuple {
+                Ok(tuple) => tuple,
+                Err(error) => return Err(wrong.unwrap_or_else(|| Failure::of(&error, self.keys))),
+            };
+            connection.heard();
+            match self.take(&tuple) {
+                // Whoever asked may have left: then nobody hears it.
+                Ok(Some(told)) => drop(rows.send(told).await),
+                Ok(None) => {}
+                // One that speaks of the statement goes before one that speaks of a row.
+                Err(failure) if failure.scope == Scope::Statement => wrong = Some(failure),
+                Err(failure) => wrong = wrong.or(Some(failure)),
+            }
+            if self.surplus > SURPLUS_MAX {
+                let failure = wrong.unwrap_or_else(|| Failure::of_told(several()));
+                return Err(failure.lost());
+            }
+        }
+        if let Some((place, Some(told))) = self.last.take() {
+            drop(rows.send((place, told)).await);
+        }
+        wrong.map_or(Ok(self.longest), Err)
+    }
+
+    /// Takes a row in. Returns what is known for sure after it.
+    fn take(&mut self, tuple: &Tuple) -> Result<Option<(usize, Told)>, Failure> {
+        if cell::<u32>(tuple, 2)? != Some(self.plan.value_type) {
+            let message = "the type of the value column has changed";
+            return Err(Failure::of_statement(bad_statement(message)));
+        }
+        let key = cell::<&str>(tuple, 0)?;
+        let place = key.and_then(|key| self.places.get(key.as_bytes()).copied());
+        let Some(place) = place else {
+            self.surplus += 1;
+            return Err(Failure::of_row(bad_statement(
+                "the statement returned a row for a key that was not requested: gcache compares keys byte by \
+                 byte, but PostgreSQL may treat different keys as equal",
+            )));
+        };
+        let is_first = !std::mem::replace(&mut self.has_row[place], true);
+        if !is_first {
+            self.surplus += 1;
+            // Of a table that has one row for each key, a second one is a mistake: the table has changed.
+            if self.plan.is_unique {
+                let message = "the table returned two rows for one key";
+                return Err(Failure::of_statement(bad_statement(message)));
+            }
+            let untold = match &mut self.last {
+                Some((at, first)) if *at == place => first.take(),
+                _ => None,
+            };
+            return Ok(untold.map(|_| (place, Told::Row(Err(several())))));
+        }
+        let told = told_of(tuple)?;
+        self.longest = told.bytes().max(self.longest);
+        if self.plan.is_unique {
+            return Ok(Some((place, told)));
+        }
+        let before = self.last.replace((place, Some(told)));
+        Ok(before.and_then(|(place, told)| Some((place, told?))))
+    }
+}
+
+fn several() -> LoadError {
+    let message = "the statement returned more than one row for this key";
+    LoadError::new(LoadErrorKind::BadValue, message)
+}
+
+/// What a row says of its key: the value may be NULL by itself, or because it is too long.
+fn told_of(tuple: &Tuple) -> Result<Told, Failure> {
+    let value = cell::<Raw<'_>>(tuple, 1)?.map(|Raw(bytes)| Bytes::copy_from_slice(bytes));
+    let bytes = cell::<i32>(tuple, 3)?;
+    Ok(match (value, bytes) {
+        (None, Some(bytes)) => Told::TooLong(bytes.unsigned_abs().into()),
+        (value, _) => Told::Row(Ok(value)),
+    })
+}
+
+fn cell<'a, T: FromSql<'a>>(tuple: &'a Tuple, column: usize) -> Result<Option<T>, Failure> {
+    tuple.try_get(column).map_err(|_| {
+        let message = "PostgreSQL returned a column of an unexpected type";
+        Failure::of_statement(LoadError::new(LoadErrorKind::Internal, message))
+    })
+}

@@ -1,0 +1,442 @@
+//! The replicas of a database: which of them may be read, and how far they are.
+//!
+//! Each is looked at once a second. One that does not answer, lacks the primary's data, or lags for too long is not read
+//! until it is well again; its statements under way are asked of the primary instead.
+
+mod fallback;
+mod lag;
+mod lineage;
+mod outage;
+mod outage_load;
+pub(super) mod pause;
+pub(super) mod reachability;
+mod wal;
+
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use metrics::Gauge;
+use parking_lot::Mutex;
+use tokio::sync::{Notify, watch};
+use tokio::time::{Instant, sleep, timeout};
+
+use self::fallback::Eligibility;
+use self::lag::Ends;
+use self::lineage::{Identity, Lineage, PrimaryWal, ReplicaWal};
+use self::reachability::Reachability;
+use super::error::OpenError;
+use super::pool::connections::Connection;
+use super::pool::server::{Login, Server};
+use super::url::Wanted;
+use crate::cache::{LoadError, LoadErrorKind};
+use crate::config;
+use crate::metrics::Registry;
+use crate::ownership::fences::{Need, Position};
+use crate::topology::model::databases::History;
+
+/// How long a replica may take to say how far it is.
+const PATIENCE: Duration = Duration::from_millis(500);
+
+/// The same for the primary, and for a replica when the question may need a login.
+const LOGIN_PATIENCE: Duration = Duration::from_secs(2);
+
+/// The longest and the shortest pause between two looks: the latter while keys wait for a replica to go on.
+const LOOK_EVERY: Duration = Duration::from_secs(1);
+const LOOK_AGAIN: Duration = Duration::from_millis(100);
+
+/// How many statements in a row may fail on a replica before it is left out until the next look.
+const FAILURES_MAX: u32 = 3;
+
+/// A replica.
+pub(super) struct Replica {
+    pub(super) server: Server,
+    seen: Mutex<Seen>,
+    /// Whether it may be read. Statements under way are given up when it no longer may.
+    is_in: watch::Sender<bool>,
+    /// The same for unfenced reads while the primary is unreachable.
+    is_fallback: watch::Sender<bool>,
+    /// Whether it is read, and its lag.
+    gauges: OnceLock<[Gauge; 2]>,
+}
+
+#[derive(Default)]
+struct Seen {
+    /// The last sample, and when it was taken.
+    sample: Option<(ReplicaWal, Instant)>,
+    lineage: Lineage,
+    eligibility: Eligibility,
+    /// When it was last found fit for unfenced reads.
+    fallback_at: Option<Instant>,
+    /// Statements that failed since the last look.
+    failures: u32,
+    /// Why it is not read, if that was told.
+    why: Option<String>,
+}
+
+/// All replicas of one origin.
+pub(super) struct Replicas {
+    all: Vec<Arc<Replica>>,
+    max_lag: Duration,
+    ends: Mutex<Ends>,
+    /// A key was asked of the primary that a replica may answer once it has gone on.
+    behind: Notify,
+    /// The primary, as it was last seen.
+    primary: Mutex<Option<PrimaryWal>>,
+    reachability: Mutex<Reachability>,
+}
+
+impl Replicas {
+    /// Those of `section`. None is read before it was looked at.
+    ///
+    /// # Errors
+    /// What is wrong with a URL or a file.
+    pub(super) fn open(
+        section: &config::Origin,
+        name: &str,
+        primary: &Server,
+    ) -> Result<Self, OpenError> {
+        let replica = |replica: &config::Replica| {
+            let login = Login {
+                user: replica.user.clone(),
+                password_file: replica.password_file.clone(),
+                role: Some(primary.connections.role().replica()),
+                ..Login::called(name)
+            };
+            let server = Server::open(&replica.url, section, &login, Wanted::Standby);
+            let about =
+                |OpenError(why)| OpenError(format!("origin.replicas: {}: {why}", replica.url));
+            Ok(Arc::new(Replica {
+                server: server.map_err(about)?,
+                seen: Mutex::default(),
+                is_in: watch::Sender::new(false),
+                is_fallback: watch::Sender::new(false),
+                gauges: OnceLock::new(),
+            }))
+        };
+        Ok(Self {
+            all: section
+                .replicas
+                .iter()
+                .map(replica)
+                .collect::<Result<_, _>>()?,
+            max_lag: section.max_replica_lag,
+            ends: Mutex::default(),
+            behind: Notify::new(),
+            primary: Mutex::default(),
+            reachability: Mutex::default(),
+        })
+    }
+
+    /// The servers of all of them.
+    pub(super) fn servers(&self) -> impl Iterator<Item = &Server> {
+        self.all.iter().map(|replica| &replica.server)
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.all.is_empty()
+    }
+
+    /// Begins to show them.
+    pub(super) fn register(&self, registry: &Registry) {
+        for replica in &self.all {
+            replica.server.register(registry);
+            let labels = [("server", replica.server.place())];
+            let names = [
+                "gcache_origin_readable_replicas",
+                "gcache_origin_replica_lag_seconds",
+            ];
+            let _shown = replica
+                .gauges
+                .set(names.map(|name| registry.gauge(name, &labels)));
+        }
+    }
+
+    /// Returns each with the reason why it is not read, if it is not.
+    pub(super) fn states(&self) -> Vec<(String, Result<(), String>)> {
+        let state = |replica: &Arc<Replica>| {
+            let why = replica.seen.lock().why.clone();
+            let is_in = *replica.is_in.borrow();
+            let why = why.or((!is_in).then(|| "the replica has not been checked yet".to_owned()));
+            (replica.server.name.clone(), why.map_or(Ok(()), Err))
+        };
+        self.all.iter().map(state).collect()
+    }
+
+    /// Chooses a replica that was seen to meet at least one of `needs`: of two at random the one with fewer statements
+    /// in flight ("The Power of Two Choices in Randomized Load Balancing", Mitzenmacher, 2001).
+    pub(super) fn choose(&self, needs: &[Need]) -> Option<Arc<Replica>> {
+        let is_meant = |replica: &&Arc<Replica>| {
+            let replayed = replica.replayed();
+            *replica.is_in.borrow() && needs.iter().any(|need| need.is_met(replayed))
+        };
+        let mut able: Vec<&Arc<Replica>> = self.all.iter().filter(is_meant).collect();
+        fastrand::shuffle(&mut able);
+        let chosen = able.into_iter().take(2);
+        let chosen = chosen.min_by_key(|replica| replica.server.lanes.counts().in_flight);
+        chosen.cloned()
+    }
+
+    /// Allows `most` connections to each from now on.
+    pub(super) fn allow(&self, most: usize) {
+        for replica in &self.all {
+            replica.server.allow(most);
+        }
+    }
+
+    /// Waits until there are no more connections to any than there may be. Cancel-safe.
+    pub(super) async fn are_kept(&self) {
+        for replica in &self.all {
+            replica.server.connections.places.are_kept().await;
+        }
+    }
+
+    /// Looks after idle connections to replicas.
+    pub(super) async fn tend(&self) {
+        for replica in &self.all {
+            // Whether one is there the next look says.
+            let _tended = replica.server.tend().await;
+        }
+    }
+
+    /// Notes that keys wait for a replica to go on, if they wait for that and not for the primary's word.
+    pub(super) fn wait_for(&self, mut needs: impl Iterator<Item = Need>) {
+        if needs.any(|need| need != Need::Primary) {
+            self.look_soon();
+        }
+    }
+
+    /// Shortens the pause before the next look.
+    pub(super) fn look_soon(&self) {
+        self.behind.notify_one();
+    }
+
+    /// Looks at the primary and at all replicas, each for a moment at most, and waits until it is time for the next look.
+    pub(super) async fn watch(&self, primary: &Server) {
+        self.look(primary).await;
+        sleep(LOOK_AGAIN).await;
+        let _asked_or_not = timeout(LOOK_EVERY, self.behind.notified()).await;
+    }
+
+    /// Samples the replicas and then the primary: only a later position of the primary shows that a replica is ahead.
+    async fn look(&self, primary: &Server) {
+        let found = join_all(self.all.iter().map(|replica| replica.look())).await;
+        let responding = || {
+            let responding = self
+                .all
+                .iter()
+                .enumerate()
+                .filter(|(at, _)| found[*at].is_some());
+            responding.map(|(at, replica)| {
+                (
+                    replica,
+                    misconfiguration(replica, found[..at].contains(&found[at])),
+                )
+            })
+        };
+        let judge_fallbacks = || {
+            for (replica, why) in responding() {
+                let mut seen = replica.seen.lock();
+                let is_fallback = why.is_none() && self.may_fall_back(replica, &mut seen);
+                replica.set_fallback(&mut seen, is_fallback);
+            }
+        };
+        if self.reachability().is_silent() {
+            // Loads may be waiting for a replica that has recovered, and the next sample will probably time out.
+            judge_fallbacks();
+        }
+        // An unreachable primary is no reason to exclude its replicas.
+        let _sampled = self.position(primary).await;
+        judge_fallbacks();
+        for (replica, why) in responding() {
+            let mut seen = replica.seen.lock();
+            let why = why
+                .map(str::to_owned)
+                .or_else(|| self.objection(replica, &seen));
+            replica.note(&mut seen, why);
+        }
+    }
+
+    /// Returns the primary's system identifier and insert position. First excludes each replica that could reach the
+    /// position without having the primary's data.
+    ///
+    /// # Errors
+    /// The primary does not answer, or is a former primary.
+    pub(super) async fn position(&self, primary: &Server) -> Result<(i64, Position), LoadError> {
+        let at = Instant::now();
+        let previous = self.primary.lock().clone();
+        let sample_of = |replica: &Arc<Replica>| replica.seen.lock().sample.clone();
+        let earlier: Vec<_> = self.all.iter().map(sample_of).collect();
+        let wal = self.sample_primary(primary).await?;
+        if let Some(previous) = previous
+            .as_ref()
+            .filter(|previous| !wal.continues(previous))
+        {
+            primary.timelines().discard_positions();
+            *self.ends.lock() = Ends::default();
+            if wal.has_lost_wal(previous) {
+                tracing::warn!(
+                    server = %primary.name,
+                    "the primary's WAL is shorter than before; if it was restored, run gcache cluster accept-restore to reset all groups"
+                );
+            }
+        }
+        self.ends.lock().seen(at, wal.flush_position());
+        *self.primary.lock() = Some(wal.clone());
+        for (replica, earlier) in self.all.iter().zip(earlier) {
+            let mut seen = replica.seen.lock();
+            if let Some((earlier, _)) = earlier {
+                seen.lineage.compare(&earlier, &wal, previous.as_ref());
+                if let Some(timeline) = seen.lineage.infer_timeline(&earlier, &wal) {
+                    let connections = &replica.server.connections;
+                    connections.infer_timeline(&earlier.identity.started, timeline);
+                }
+            }
+            let is_fallback = *replica.is_fallback.borrow();
+            if is_fallback && !self.may_fall_back(replica, &mut seen) {
+                replica.set_fallback(&mut seen, false);
+            }
+            let is_in = *replica.is_in.borrow();
+            if is_in && let Some(why) = self.objection(replica, &seen) {
+                replica.note(&mut seen, Some(why));
+            }
+        }
+        Ok((wal.identity.system_id, wal.inserted))
+    }
+
+    /// Why a replica must not be read, by its last sample. Updates its lag metric.
+    fn objection(&self, replica: &Replica, seen: &Seen) -> Option<String> {
+        let (wal, at) = seen.sample.as_ref()?;
+        let lag = self.ends.lock().lag(wal.replayed.lsn, *at);
+        if let Some([_, shown]) = replica.gauges.get() {
+            shown.set(lag.as_secs_f64());
+        }
+        let highest = replica.server.timelines().highest(wal.identity.system_id);
+        let primary = self.primary.lock();
+        let objection = seen.lineage.objection(wal, primary.as_ref(), highest);
+        objection.or_else(|| {
+            let limit = self.max_lag;
+            (lag > limit)
+                .then(|| format!("replication lag exceeds {limit:?} (origin.max_replica_lag)"))
+        })
+    }
+}
+
+fn history(identity: &Identity, position: Position) -> History {
+    History {
+        system_id: identity.system_id,
+        timeline: position.timeline,
+    }
+}
+
+/// Why a replica's URL must not be used. `is_duplicate`: an earlier URL leads to the same server.
+fn misconfiguration(replica: &Replica, is_duplicate: bool) -> Option<&'static str> {
+    if leads_anywhere(replica.server.place()) {
+        return Some(ANYWHERE);
+    }
+    is_duplicate.then_some("another replica URL points to the same server")
+}
+
+/// Why an address of several replicas is not read.
+const ANYWHERE: &str = "the address is a reader endpoint, so each connection may reach a different replica: \
+    list each replica by its own address";
+
+/// Whether this is a reader endpoint, as AWS names those of its clusters.
+fn leads_anywhere(place: &str) -> bool {
+    place.contains(".cluster-ro-")
+}
+
+impl Replica {
+    /// Takes a sample and returns the server's identity. Excludes the replica if that fails.
+    async fn look(&self) -> Option<Identity> {
+        match self.sample().await {
+            Ok(wal) => {
+                let (server, identity) = (&self.server, wal.identity.clone());
+                let history = history(&identity, wal.replayed);
+                server.timelines().observe_replica(history, server.place());
+                self.seen.lock().sample = Some((wal, Instant::now()));
+                Some(identity)
+            }
+            Err(error) => {
+                let mut seen = self.seen.lock();
+                self.set_fallback(&mut seen, false);
+                self.note(&mut seen, Some(error.message));
+                None
+            }
+        }
+    }
+
+    async fn sample(&self) -> Result<ReplicaWal, LoadError> {
+        let began = Instant::now();
+        let has_connection = *self.is_in.borrow() && !self.server.shares_connection();
+        let limit = if has_connection {
+            PATIENCE
+        } else {
+            self.server.answer_timeout(LOGIN_PATIENCE)
+        };
+        let sample = async |connection: &Connection| wal::replica(connection).await;
+        let sampled = timeout(limit, self.server.ask_aside(sample)).await;
+        if let Ok(Err(_)) = sampled {
+            // It may have been promoted. The next login reads its timeline.
+            self.server.leave_older(Instant::now());
+        }
+        sampled.unwrap_or_else(|_| {
+            if has_connection {
+                self.server.distrust(began);
+            }
+            let message = format!("the replica did not respond within {limit:?}");
+            Err(LoadError::new(LoadErrorKind::Timeout, message))
+        })
+    }
+
+    /// Excludes the replica for the reason `why`, or takes it into use if there is none.
+    fn note(&self, seen: &mut Seen, why: Option<String>) {
+        let server = &self.server.name;
+        seen.failures = 0;
+        match &why {
+            None if !*self.is_in.borrow() => tracing::info!(%server, "read replica in use"),
+            Some(why) if seen.why.as_ref() != Some(why) => {
+                tracing::warn!(%server, %why, "read replica not in use");
+            }
+            _ => {}
+        }
+        self.set_in(why.is_none());
+        seen.why = why;
+    }
+
+    fn set_in(&self, is_in: bool) {
+        if let Some([shown, _]) = self.gauges.get() {
+            shown.set(f64::from(u8::from(is_in)));
+        }
+        self.is_in
+            .send_if_modified(|known| std::mem::replace(known, is_in) != is_in);
+    }
+
+    /// Notes that a connection was lost or refused here. After a few it is left out until it was looked at.
+    pub(super) fn failed(&self) {
+        let mut seen = self.seen.lock();
+        seen.failures += 1;
+        if seen.failures >= FAILURES_MAX {
+            self.set_in(false);
+        }
+    }
+
+    /// Waits until it may not be read any more.
+    pub(super) async fn is_out(&self) {
+        let mut is_in = self.is_in.subscribe();
+        // The sender is ours, so that it is there.
+        let _out = is_in.wait_for(|is_in| !*is_in).await;
+    }
+
+    /// Returns how far it was when it was last looked at.
+    pub(super) fn replayed(&self) -> Position {
+        let seen = self.seen.lock();
+        let sample = seen.sample.as_ref();
+        sample.map_or_else(Position::default, |(wal, _)| wal.replayed)
+    }
+}
+
+/// Returns how far a replica has replayed. Whatever `connection` reads later is at least that recent.
+pub(super) async fn replayed(connection: &Connection) -> Result<Position, LoadError> {
+    Ok(wal::replica(connection).await?.replayed)
+}

@@ -1,0 +1,129 @@
+//! Tracks whether the primary is reachable, and which replicas may stand in for it.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::time::{Instant, timeout};
+
+use super::fallback::Comparison;
+use super::lineage::PrimaryWal;
+// A cycle with the parent module: this file holds more methods of its types.
+use super::{LOGIN_PATIENCE, Replica, Replicas, Seen, history, wal};
+use crate::cache::{LoadError, LoadErrorKind};
+use crate::origin::postgres::error::unavailable;
+use crate::origin::postgres::pool::server::Server;
+use crate::origin::postgres::replica::reachability::{Contact, Reachability};
+
+impl Replicas {
+    /// Reads the primary's WAL position, and records what the attempt shows about its reachability.
+    ///
+    /// # Errors
+    /// The primary does not answer, or is a former primary.
+    pub(super) async fn sample_primary(&self, primary: &Server) -> Result<PrimaryWal, LoadError> {
+        let (started, limit) = (Instant::now(), primary.answer_timeout(LOGIN_PATIENCE));
+        // A starting node delays its own logins, and a shared connection delays the query behind loads.
+        let may_log_in = primary.timelines().is_released() && primary.connections.places.most() > 0;
+        if may_log_in && limit == LOGIN_PATIENCE {
+            self.reachability.lock().begin(started);
+        }
+        let sampled = timeout(limit, query(primary)).await;
+        let contact = match (&sampled, primary.connections.is_rejected()) {
+            (Ok(Ok(_)), _) | (Ok(Err(_)), Some(true)) => Contact::Answered,
+            (Err(_), _) | (Ok(Err(_)), Some(false)) if may_log_in => Contact::Unreachable,
+            _ => Contact::Inconclusive,
+        };
+        self.reachability.lock().end(started, contact);
+        sampled.unwrap_or_else(|_| {
+            let message = format!("the primary did not report its WAL position within {limit:?}");
+            Err(LoadError::new(LoadErrorKind::Timeout, message))
+        })
+    }
+
+    /// Updates the [`reachability`](Self::reachability) alone.
+    pub(in crate::origin::postgres) async fn probe(&self, primary: &Server) {
+        let _recorded = self.sample_primary(primary).await;
+    }
+
+    pub(in crate::origin::postgres) fn reachability(&self) -> Reachability {
+        *self.reachability.lock()
+    }
+
+    /// Whether there is a sample of the primary to verify replicas against.
+    pub(in crate::origin::postgres) fn has_seen_primary(&self) -> bool {
+        self.primary.lock().is_some()
+    }
+
+    /// The replicas that may serve unfenced reads, the least busy first.
+    pub(in crate::origin::postgres) fn fallbacks(&self) -> Vec<Arc<Replica>> {
+        let usable = self
+            .all
+            .iter()
+            .filter(|replica| *replica.is_fallback.borrow());
+        let mut usable: Vec<_> = usable.cloned().collect();
+        fastrand::shuffle(&mut usable);
+        usable.sort_by_cached_key(|replica| replica.server.lanes.counts().in_flight);
+        usable
+    }
+
+    /// Whether any replica was fit for unfenced reads within `window` before `now`.
+    pub(in crate::origin::postgres) fn had_fallback(&self, now: Instant, window: Duration) -> bool {
+        let times = self
+            .all
+            .iter()
+            .filter_map(|replica| replica.seen.lock().fallback_at);
+        times
+            .max()
+            .is_some_and(|at| now.saturating_duration_since(at) < window)
+    }
+
+    /// Whether a replica is fit for unfenced reads, by its last sample and the primary's.
+    pub(super) fn may_fall_back(&self, replica: &Replica, seen: &mut Seen) -> bool {
+        let primary = self.primary.lock().clone();
+        let (Some((wal, at)), Some(primary)) = (&seen.sample, primary) else {
+            return false;
+        };
+        let (timelines, sampled_at) = (replica.server.timelines(), wal::sampled_at(&primary));
+        let lag = self.ends.lock().lag(wal.replayed.lsn, sampled_at.min(*at));
+        let comparison = Comparison {
+            is_sound: seen.lineage.is_sound(wal, &primary),
+            timeline: wal.replayed.timeline,
+            primary_timeline: primary.inserted.timeline,
+            highest_timeline: timelines.highest(wal.identity.system_id),
+            is_primary_superseded: timelines.valid_since() > sampled_at,
+            lag,
+            replayed_lsn: wal.replayed.lsn,
+            primary_flushed_lsn: primary.flushed,
+        };
+        seen.eligibility
+            .update(comparison, self.max_lag, Instant::now())
+    }
+}
+
+impl Replica {
+    pub(super) fn set_fallback(&self, seen: &mut Seen, is_fallback: bool) {
+        let was_fallback = self.is_fallback.send_replace(is_fallback);
+        if is_fallback || was_fallback {
+            seen.fallback_at = Some(Instant::now());
+        }
+    }
+
+    /// Waits until it is no longer fit for unfenced reads.
+    pub(in crate::origin::postgres) async fn is_no_fallback(&self) {
+        let mut is_fallback = self.is_fallback.subscribe();
+        // The sender lives as long as `self`.
+        let _unfit = is_fallback.wait_for(|is_fallback| !*is_fallback).await;
+    }
+}
+
+async fn query(primary: &Server) -> Result<PrimaryWal, LoadError> {
+    let sample = primary.ask_aside(async |connection| {
+        let wal = wal::primary(connection).await?;
+        if connection.is_superseded() {
+            return Err(unavailable("the database primary has changed"));
+        }
+        Ok(wal)
+    });
+    let wal = sample.await?;
+    primary.verify(history(&wal.identity, wal.inserted))?;
+    Ok(wal)
+}

@@ -1,0 +1,169 @@
+//! Loads for groups with `on_primary_down = "replica"`: keys that need an unreachable primary are read from a replica,
+//! regardless of their fences.
+
+use std::pin::{Pin, pin};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::time::{Instant, sleep};
+
+use crate::cache::{Fallback, LoadError, LoadErrorKind};
+use crate::origin::postgres::Shared;
+use crate::origin::postgres::error::unavailable;
+use crate::origin::postgres::query::batch::Landing;
+use crate::origin::postgres::query::load::Routing;
+use crate::origin::{FallbackLoad, LandMarked, Row};
+use crate::topology::model::group::Group;
+
+/// How often a load that waits for the primary has it probed, unless its silence limit calls for less.
+const PROBE_INTERVAL: Duration = Duration::from_millis(100);
+
+/// How often a failed load looks for the result of a probe.
+const RESULT_INTERVAL: Duration = Duration::from_millis(10);
+
+/// The silence after which old connections are closed. All groups share them, so a short deadline must not lower it.
+const CLOSE_AFTER_SILENCE: Duration = Duration::from_secs(2);
+
+/// How long loads wait for a server after the last usable replica was lost. It may have been promoted.
+const RETRY_WINDOW: Duration = Duration::from_millis(2_500);
+
+/// The pause between their attempts.
+const RETRY_INTERVAL: Duration = Duration::from_millis(100);
+
+/// Whether an unreachable server can cause this error.
+fn may_be_outage(error: &LoadError) -> bool {
+    matches!(
+        error.kind,
+        LoadErrorKind::Unavailable | LoadErrorKind::Timeout
+    )
+}
+
+impl Shared {
+    /// Implements [`Origin::load_with_fallback`](crate::origin::Origin::load_with_fallback).
+    pub(in crate::origin::postgres) async fn load_with_fallback(
+        self: &Arc<Self>,
+        load: FallbackLoad<'_>,
+        land: &mut LandMarked<'_>,
+    ) -> Result<(), LoadError> {
+        let routing = Routing {
+            needs: load.needs,
+            max_silence: Some(load.max_silence),
+        };
+        // Attempts do not overlap, so a row belongs to the current one.
+        let mark = Mutex::new(Fallback::None);
+        let mut land = |place: usize, row: Row| land(place, row, *mark.lock());
+        let landing = Landing::new(load.keys, &mut land);
+        let mut retry_until = None;
+        loop {
+            *mark.lock() = Fallback::None;
+            let error = match self.load_into(load.group, &landing, routing).await {
+                Err(error) if may_be_outage(&error) => error,
+                result => return result,
+            };
+            if self.confirm_outage(load.max_silence).await.is_none() {
+                return Err(error);
+            }
+            if let Some(since) = self.outage(CLOSE_AFTER_SILENCE) {
+                // The primary may return at another address, and each old connection would then hang one load.
+                self.primary.leave_older(since);
+            }
+            if !self.replicas.has_seen_primary() {
+                *mark.lock() = Fallback::Unverified;
+                landing.fail_rest(&error);
+                return Ok(());
+            }
+            *mark.lock() = Fallback::Replica;
+            match self.load_from_replicas(load.group, &landing).await {
+                Ok(()) => return Ok(()),
+                Err(cause) if !may_be_outage(&cause) => return Err(error),
+                Err(_) => {}
+            }
+            let now = Instant::now();
+            let is_late = now >= *retry_until.get_or_insert(now + RETRY_WINDOW);
+            if is_late || !self.replicas.had_fallback(now, RETRY_WINDOW) {
+                return Err(error);
+            }
+            self.replicas.look_soon();
+            sleep(RETRY_INTERVAL).await;
+        }
+    }
+
+    /// Tries each usable replica once, until all keys have a row.
+    async fn load_from_replicas(
+        self: &Arc<Self>,
+        group: &Group,
+        landing: &Landing<'_, '_>,
+    ) -> Result<(), LoadError> {
+        let mut error = unavailable("no read replica is usable");
+        for replica in self.replicas.fallbacks() {
+            match self.load_unfenced(group, landing, replica).await {
+                Ok(()) => return Ok(()),
+                Err(failure) => error = failure,
+            }
+            tracing::debug!(%error, "unfenced read from a replica failed");
+        }
+        Err(error)
+    }
+
+    /// Runs `work`, which needs the primary. With a `max_silence`, it is abandoned once the primary is unreachable.
+    pub(in crate::origin::postgres) async fn unless_primary_down<T>(
+        self: &Arc<Self>,
+        max_silence: Option<Duration>,
+        work: Pin<&mut impl Future<Output = Result<T, LoadError>>>,
+    ) -> Result<T, LoadError> {
+        let Some(max_silence) = max_silence else {
+            return work.await;
+        };
+        let outage = pin!(async {
+            while self.outage(max_silence).is_none() {
+                sleep(PROBE_INTERVAL.min(max_silence / 4)).await;
+                self.probe_primary();
+            }
+        });
+        tokio::select! {
+            // A login that is started and dropped would use up the circuit breaker's attempt.
+            biased;
+            () = outage => {
+                let cause = self.primary.connections.trouble();
+                Err(unavailable(cause.unwrap_or_else(|| "the database primary is not responding".to_owned())))
+            }
+            result = work => result,
+        }
+    }
+
+    /// After a failed load, waits until the primary answers or proves unreachable. Returns when the outage began.
+    async fn confirm_outage(self: &Arc<Self>, max_silence: Duration) -> Option<Instant> {
+        let failed_at = Instant::now();
+        loop {
+            let (primary, now) = (self.replicas.reachability(), Instant::now());
+            let outage = primary.outage(now, max_silence);
+            let is_late = now - failed_at > max_silence + PROBE_INTERVAL;
+            if outage.is_some() || primary.has_answered(failed_at) || is_late {
+                return outage;
+            }
+            self.probe_primary();
+            sleep(RESULT_INTERVAL).await;
+        }
+    }
+
+    fn outage(&self, max_silence: Duration) -> Option<Instant> {
+        let primary = self.replicas.reachability();
+        primary.outage(Instant::now(), max_silence)
+    }
+
+    /// Queries the primary in a task of its own, because abandoning the query would cost its connection. One probe runs
+    /// at a time, and ends within the query's timeout.
+    fn probe_primary(self: &Arc<Self>) {
+        if self.replicas.reachability().is_silent() || self.is_probing.swap(true, Ordering::AcqRel)
+        {
+            return;
+        }
+        let shared = Arc::clone(self);
+        tokio::spawn(async move {
+            shared.replicas.probe(&shared.primary).await;
+            shared.is_probing.store(false, Ordering::Release);
+        });
+    }
+}

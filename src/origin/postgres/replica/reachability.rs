@@ -1,0 +1,107 @@
+//! Decides from WAL position queries whether the primary is unreachable. No I/O.
+//!
+//! These queries have a connection of their own and read no table, so a primary that is slow or locked still answers them.
+
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+/// What one query has shown.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::origin::postgres) enum Contact {
+    /// The primary responded, if only by rejecting the login.
+    Answered,
+    /// The query timed out, or no current primary could be connected to.
+    Unreachable,
+    /// The query failed for another reason, such as a closed connection. The next one will tell.
+    Inconclusive,
+}
+
+/// What the queries so far have shown.
+#[derive(Clone, Copy, Debug, Default)]
+pub(in crate::origin::postgres) struct Reachability {
+    /// The start of the oldest query since the last response.
+    silent_since: Option<Instant>,
+    is_unreachable: bool,
+    /// The start of the latest query that was answered.
+    answered: Option<Instant>,
+}
+
+impl Reachability {
+    /// Records that a query was sent.
+    pub(in crate::origin::postgres) fn begin(&mut self, now: Instant) {
+        self.silent_since.get_or_insert(now);
+    }
+
+    /// Records the outcome of the query that began at `started`.
+    pub(in crate::origin::postgres) fn end(&mut self, started: Instant, contact: Contact) {
+        self.is_unreachable = contact == Contact::Unreachable;
+        if self.is_unreachable {
+            self.begin(started);
+        } else {
+            self.silent_since = None;
+        }
+        if contact == Contact::Answered {
+            self.answered = self.answered.max(Some(started));
+        }
+    }
+
+    /// When the outage began, if a query has failed or has been unanswered for `max_silence`.
+    pub(in crate::origin::postgres) fn outage(
+        &self,
+        now: Instant,
+        max_silence: Duration,
+    ) -> Option<Instant> {
+        let is_over_limit = |since: &Instant| now.saturating_duration_since(*since) >= max_silence;
+        self.silent_since
+            .filter(|since| self.is_unreachable || is_over_limit(since))
+    }
+
+    /// Whether a query that began at or after `since` was answered.
+    pub(in crate::origin::postgres) fn has_answered(&self, since: Instant) -> bool {
+        self.answered >= Some(since)
+    }
+
+    /// Whether another query would add nothing, because one is running or has failed.
+    pub(in crate::origin::postgres) fn is_silent(&self) -> bool {
+        self.silent_since.is_some()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const LIMIT: Duration = Duration::from_secs(1);
+
+    #[test]
+    fn silence_is_an_outage_from_the_oldest_unanswered_query_until_a_response() {
+        let (mut primary, start) = (Reachability::default(), Instant::now());
+        assert_eq!(primary.outage(start + 9 * LIMIT, LIMIT), None);
+        primary.begin(start);
+        primary.begin(start + LIMIT / 2);
+        assert_eq!(primary.outage(start + LIMIT / 2, LIMIT), None);
+        assert_eq!(primary.outage(start + LIMIT, LIMIT), Some(start));
+        primary.end(start, Contact::Answered);
+        assert_eq!(primary.outage(start + 9 * LIMIT, LIMIT), None);
+        assert!(primary.has_answered(start) && !primary.has_answered(start + LIMIT));
+    }
+
+    #[test]
+    fn a_failed_connection_is_an_outage_at_once_and_during_the_next_attempt() {
+        let (mut primary, start) = (Reachability::default(), Instant::now());
+        primary.end(start, Contact::Unreachable);
+        assert_eq!(primary.outage(start, LIMIT), Some(start));
+        primary.begin(start + LIMIT / 2);
+        assert_eq!(primary.outage(start + LIMIT / 2, LIMIT), Some(start));
+    }
+
+    #[test]
+    fn a_closed_connection_is_neither_an_outage_nor_a_response() {
+        let (mut primary, start) = (Reachability::default(), Instant::now());
+        primary.begin(start);
+        primary.end(start, Contact::Inconclusive);
+        assert_eq!(primary.outage(start + LIMIT, LIMIT), None);
+        assert!(!primary.has_answered(start) && !primary.is_silent());
+    }
+}

@@ -1,0 +1,173 @@
+//! The types of the key and the value that a statement returns, found out without running it.
+
+use postgres_types::{Kind, Type};
+use tokio_postgres::Row;
+
+use crate::cache::{LoadError, LoadErrorKind};
+use crate::origin::postgres::error::{bad_statement, of_statement};
+use crate::origin::postgres::pool::connections::Connection;
+use crate::origin::postgres::query::one_shot::Parameter;
+use crate::topology::model::keys::KeyType;
+
+/// The type of a column.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(in crate::origin::postgres) struct Column {
+    /// The type's own number in its database: a type that is made anew has another.
+    pub(in crate::origin::postgres) oid: u32,
+    /// Its name as people write it; that of the type that it restricts, if it is a domain.
+    pub(in crate::origin::postgres) name: String,
+    /// The same as one of PostgreSQL's own types, unless somebody has made it.
+    own: Option<Type>,
+    is_enum: bool,
+}
+
+/// The types of one column that somebody has made: what a domain restricts, and an array's element.
+const MADE: &str = "WITH RECURSIVE up (place, oid, depth) AS ( \
+       SELECT t.place, t.oid, 0 FROM unnest($1) WITH ORDINALITY AS t (oid, place) \
+       UNION ALL SELECT up.place, t.typbasetype, up.depth + 1 \
+         FROM up JOIN pg_catalog.pg_type t ON t.oid = up.oid WHERE t.typtype = 'd') \
+     SELECT DISTINCT ON (up.place) t.oid, t.typtype = 'e', \
+       coalesce((SELECT e.typname::text || '[]' FROM pg_catalog.pg_type e \
+         WHERE e.oid = t.typelem AND t.typcategory = 'A'), t.typname::text) \
+     FROM up JOIN pg_catalog.pg_type t ON t.oid = up.oid ORDER BY up.place, up.depth DESC";
+
+/// Returns the types of the `count` columns that `statement` returns for `keys`: those of the key, and the value's.
+///
+/// # Errors
+/// What is wrong with the statement, unless it is one SELECT of so many columns that can stand in another; or that
+/// PostgreSQL cannot be asked.
+pub(in crate::origin::postgres) async fn columns(
+    connection: &Connection,
+    statement: &str,
+    keys: &[Parameter<'_>],
+    count: usize,
+) -> Result<Vec<Column>, LoadError> {
+    let names: Vec<_> = (0..count).map(|at| format!("own_column_{at}")).collect();
+    let types = names
+        .iter()
+        .map(|name| format!("pg_catalog.pg_typeof(q.{name})::oid"));
+    // A row of NULLs has the types, and PostgreSQL need not run what is joined by what is never true.
+    let text = format!(
+        "SELECT ARRAY[{}], \
+         (SELECT count(*) FROM pg_catalog.jsonb_object_keys(pg_catalog.to_jsonb(ROW(q.*)))) \
+         FROM (SELECT 1) AS one LEFT JOIN (\n{statement}\n) AS q ({}) ON false",
+        types.collect::<Vec<_>>().join(", "),
+        names.join(", ")
+    );
+    let rows = connection.rows(&text, keys).await;
+    let rows = rows.map_err(|error| of_statement(&error))?;
+    let row = rows
+        .first()
+        .ok_or_else(|| bad_statement("failed to determine the statement's column types"))?;
+    let returned: i64 = row.get(1);
+    if usize::try_from(returned) != Ok(count) {
+        return Err(bad_statement(format!(
+            "the query returns {returned} columns; expected two: key and value"
+        )));
+    }
+    let oids: Vec<u32> = row.get(0);
+    let own: Option<Vec<Type>> = oids.iter().copied().map(Type::from_oid).collect();
+    if let Some(own) = own {
+        return Ok(own.into_iter().map(Column::own).collect());
+    }
+    let made = connection.rows(MADE, &[(&oids, Type::OID_ARRAY)]).await;
+    let made = made.map_err(|error| of_statement(&error))?;
+    if made.len() != oids.len() {
+        // Dropped between the two statements.
+        let message = "a column type changed while the statement was being checked";
+        return Err(LoadError::new(LoadErrorKind::Unavailable, message));
+    }
+    let columns = oids.iter().zip(&made);
+    Ok(columns.map(|(oid, row)| Column::made(*oid, row)).collect())
+}
+
+impl Column {
+    fn own(own: Type) -> Self {
+        Self {
+            oid: own.oid(),
+            name: match own.kind() {
+                Kind::Array(element) => format!("{}[]", element.name()),
+                _ => own.name().to_owned(),
+            },
+            own: Some(own),
+            is_enum: false,
+        }
+    }
+
+    fn made(oid: u32, row: &Row) -> Self {
+        Self {
+            oid,
+            name: row.get(2),
+            own: Type::from_oid(row.get(0)),
+            is_enum: row.get(1),
+        }
+    }
+
+    /// Returns what keys a column of this type holds; none if it cannot hold any.
+    ///
+    /// Not `char(n)`, whose values are equal to what does not look like them.
+    pub(in crate::origin::postgres) fn key_type(&self) -> Option<KeyType> {
+        match self.own.as_ref()? {
+            &Type::TEXT | &Type::VARCHAR | &Type::NAME => Some(KeyType::Text),
+            // A number that a column cannot hold is the key of no row, unless the group says otherwise.
+            &Type::INT2 | &Type::INT4 | &Type::INT8 => Some(KeyType::Bigint),
+            &Type::UUID => Some(KeyType::Uuid),
+            &Type::DATE => Some(KeyType::Date),
+            _ => None,
+        }
+    }
+
+    /// Returns what makes a value's bytes of a column of this type: nothing for those that are bytes.
+    ///
+    /// # Errors
+    /// That values of this type cannot be served.
+    pub(in crate::origin::postgres) fn value_cast(&self) -> Result<&'static str, LoadError> {
+        const TEXT_FORM: [Type; 22] = [
+            Type::TEXT,
+            Type::VARCHAR,
+            Type::BPCHAR,
+            Type::NAME,
+            Type::JSON,
+            Type::JSONB,
+            Type::INT2,
+            Type::INT4,
+            Type::INT8,
+            Type::OID,
+            Type::FLOAT4,
+            Type::FLOAT8,
+            Type::NUMERIC,
+            Type::BOOL,
+            Type::UUID,
+            Type::DATE,
+            Type::TIME,
+            Type::TIMETZ,
+            Type::TIMESTAMP,
+            Type::TIMESTAMPTZ,
+            Type::INTERVAL,
+            Type::XML,
+        ];
+        match &self.own {
+            Some(own) if *own == Type::BYTEA => Ok(""),
+            Some(own) if TEXT_FORM.contains(own) => Ok("::text"),
+            _ if self.is_enum => Ok("::text"),
+            _ => Err(bad_statement(format!(
+                "the value column has unsupported type {}; use a query that converts it to text or json",
+                self.name
+            ))),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_value_has_a_text_form_or_is_refused_by_name() {
+        let cast = |own| Column::own(own).value_cast();
+        assert_eq!(cast(Type::BYTEA), Ok(""));
+        assert_eq!(cast(Type::TIMESTAMPTZ), Ok("::text"));
+        let refused = cast(Type::INT4_ARRAY).unwrap_err();
+        assert!(refused.message.contains("type int4[];"), "{refused}");
+    }
+}

@@ -1,0 +1,130 @@
+//! Validates the key of an invalidation against the key types that loads use.
+//!
+//! Unless a group declares its key type, the types come from its latest plan. A node without a plan can still hold moved
+//! or copied entries, so it asks the database, but an invalidation must not depend on the response. It also asks
+//! before it rejects a key, because the key column's type may have changed.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::time::{Instant, timeout, timeout_at};
+use tokio_util::sync::CancellationToken;
+
+use crate::cache::LoadError;
+use crate::origin::keys::{bad_key, check_declared, declared_type, part_count};
+use crate::origin::postgres::Shared;
+use crate::origin::postgres::error::unavailable;
+use crate::origin::postgres::query::plan::Plan;
+use crate::topology::model::group::{Group, Source};
+use crate::topology::model::keys::{KeyType, check_parts, looks_misspelled};
+
+/// For how long after the start of a lookup keys wait for its result.
+const LOOKUP_WAIT: Duration = Duration::from_millis(500);
+
+/// The same for a key that looks misspelled while the types are unknown, which fails without a result.
+const SUSPECT_LOOKUP_WAIT: Duration = Duration::from_secs(5);
+
+/// The minimum time between two lookups for one group.
+const LOOKUP_INTERVAL: Duration = Duration::from_secs(5);
+
+/// The reason for rejecting a key that may be valid as text.
+const UNVERIFIED: &str = "the key looks like a non-canonical integer, UUID or date, and the group's key type \
+    could not be read from the database; use the canonical form, retry later, or set key_type";
+
+/// What a node knows about the key types of one group.
+#[derive(Default)]
+pub(in crate::origin::postgres) struct KeyTypes {
+    /// From the latest plan, even if that has been discarded.
+    known: Option<(Source, Vec<KeyType>)>,
+    /// The latest lookup, and the source that it is for.
+    lookup: Option<(Source, Lookup)>,
+}
+
+/// An attempt to make the group's plan, shared by all invalidations.
+#[derive(Clone)]
+struct Lookup {
+    started: Instant,
+    finished: CancellationToken,
+}
+
+impl Lookup {
+    /// Whether the next lookup may start.
+    fn has_expired(&self) -> bool {
+        self.finished.is_cancelled() && self.started.elapsed() >= LOOKUP_INTERVAL
+    }
+}
+
+impl KeyTypes {
+    /// Records the key types of a new plan.
+    pub(in crate::origin::postgres) fn learn(&mut self, source: &Source, plan: &Plan) {
+        self.lookup.take_if(|(of, _)| of != source);
+        self.known = Some((source.clone(), plan.key_types.clone()));
+    }
+
+    /// Checks a key; none if the types of this source are unknown.
+    fn check(&self, source: &Source, key: &[u8]) -> Option<Result<(), LoadError>> {
+        let (_, types) = self.known.as_ref().filter(|(of, _)| of == source)?;
+        Some(check_parts(types, key).map_err(bad_key))
+    }
+}
+
+impl Shared {
+    /// Implements [`Origin::check_key`](crate::origin::Origin::check_key).
+    pub(in crate::origin::postgres) async fn check_key(
+        self: &Arc<Self>,
+        group: &Group,
+        key: &[u8],
+    ) -> Result<(), LoadError> {
+        let source = &group.spec.source;
+        if declared_type(source).is_some() {
+            return check_declared(source, key);
+        }
+        let slot = self.plan_of(group.id);
+        let (lookup, is_known) = {
+            let mut types = slot.key_types.lock();
+            let is_known = match types.check(source, key) {
+                Some(Ok(())) => return Ok(()),
+                checked => checked.is_some(),
+            };
+            let latest = &mut types.lookup;
+            latest.take_if(|(of, lookup)| of != source || lookup.has_expired());
+            let (_, lookup) = latest.get_or_insert_with(|| (source.clone(), self.look_up(group)));
+            (lookup.clone(), is_known)
+        };
+        let is_suspect = !is_known && looks_misspelled(part_count(source), key);
+        let wait = if is_suspect {
+            SUSPECT_LOOKUP_WAIT
+        } else {
+            LOOKUP_WAIT
+        };
+        let _finished = timeout_at(lookup.started + wait, lookup.finished.cancelled()).await;
+        if let Some(checked) = slot.key_types.lock().check(source, key) {
+            return checked;
+        }
+        check_declared(source, key)?;
+        KeyType::Text.check(key).map_err(bad_key)?;
+        if is_suspect {
+            return Err(unavailable(UNVERIFIED));
+        }
+        Ok(())
+    }
+
+    /// Makes a new plan in a task of its own, because abandoning the attempt would cost its connection.
+    fn look_up(self: &Arc<Self>, group: &Group) -> Lookup {
+        let finished = CancellationToken::new();
+        let (shared, group, guard) = (
+            Arc::clone(self),
+            group.clone(),
+            finished.clone().drop_guard(),
+        );
+        tokio::spawn(async move {
+            let _guard = guard;
+            // The node's periodic group check reports failures.
+            let _planned = timeout(shared.timeout, shared.check(&group)).await;
+        });
+        Lookup {
+            started: Instant::now(),
+            finished,
+        }
+    }
+}
