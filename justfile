@@ -41,6 +41,12 @@ test *ARGS:
 test-extended: && simulations
     @exec tests/run --extended
 
+# Run the origin tests on PostgreSQL 18, or those of them that nextest's ARGS select
+test-postgres-18 *ARGS: tested
+    GCACHE_TEST_POSTGRES=18 GCACHE_TESTED="{{ tested_executable }}" \
+        cargo nextest run --locked --features simulation --test it -E 'test(/^postgres::/)' "$@"
+    cd ecs && GCACHE_TEST_POSTGRES=18 python3 -m unittest --quiet tool.preflight.test_database.ReaderSql
+
 # Run the simulations in the release profile, or those that ARGS select
 simulations *ARGS:
     @# The feature lets them make a driver's mistakes, to see that these are found.
@@ -107,7 +113,15 @@ ci-build-tests:
 
 # Everything in `ci` after `test`. `counts` runs alone: starved of CPU, it would count timeouts and split batches.
 [private]
-ci-rest: fmt-check tested counts oldest-release ci-lanes manual
+ci-rest: fmt-check tested counts oldest-release ci-lanes ci-last-lanes
+
+# The manual runs one command at a time and the origin tests mostly wait, so they share the machine.
+[private, parallel]
+ci-last-lanes: manual ci-postgres-18
+
+[private]
+ci-postgres-18:
+    just --no-deps test-postgres-18
 
 # Process tests mostly wait for timeouts. CPU-bound checks fill that time at the lowest priority, in one lane per Cargo
 # profile, because each profile has its own lock.

@@ -19,6 +19,9 @@ use super::wait::PATIENCE;
 const SCRIPT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/postgres");
 const PASSWORD: &str = "gcache";
 
+/// The variable that selects the server's major version. The script inherits it.
+const VERSION: &str = "GCACHE_TEST_POSTGRES";
+
 /// The files of a certificate and its key, as PEM. With these the server takes TLS only.
 #[derive(Clone, Debug)]
 pub(crate) struct Tls {
@@ -73,6 +76,11 @@ impl Postgres {
             frozen: false,
         };
         server.url = server.spawn("0");
+        if let Some(selected) = std::env::var(VERSION).ok().filter(|it| !it.is_empty()) {
+            let running = std::fs::read_to_string(server.dir.join("data/PG_VERSION"));
+            let running = running.expect("PostgreSQL records its major version");
+            assert_eq!(running.trim(), selected, "{VERSION} had no effect");
+        }
         server
     }
 
