@@ -1,15 +1,43 @@
 //! `gcache database-role`: makes the role that nodes read the database as.
 
-use super::args::DatabaseRole;
+use clap::Args as ClapArgs;
+
+use super::args::common::{Common, flag};
 use super::failure::Failure;
 use super::print::write;
 use super::setup::{Configured, configure};
-use crate::config::OriginUrl;
+use crate::config::{Flag, OriginUrl};
 use crate::origin::{Reader, make_reader};
 
 /// Where the role's name and password are: an argument would show the latter to everybody on the machine.
 const NAME: &str = "GCACHE_READER";
 const PASSWORD: &str = "GCACHE_READER_PASSWORD";
+
+/// `gcache database-role`.
+#[derive(Debug, ClapArgs)]
+pub(super) struct DatabaseRole {
+    /// PostgreSQL URL that connects as the owner of the tables
+    #[arg(long, value_name = "URL")]
+    pub(super) origin: Option<String>,
+    /// Comma-separated schemas whose tables the role can read
+    #[arg(
+        long,
+        value_name = "NAMES",
+        value_delimiter = ',',
+        default_value = "public"
+    )]
+    pub(super) schema: Vec<String>,
+    #[command(flatten)]
+    pub(super) common: Common,
+}
+
+impl DatabaseRole {
+    /// The settings that flags stand for.
+    pub(super) fn flags(&self) -> Vec<Flag> {
+        let own = flag("--origin", "origin.url", &self.origin);
+        self.common.flags().chain(own).collect()
+    }
+}
 
 pub(super) async fn make(args: &DatabaseRole) -> Result<(), Failure> {
     let Some(Configured { config, .. }) = configure(&args.common, args.flags(), None)? else {

@@ -1,4 +1,4 @@
-//! What callers ask the nodes for, and `gcache hotkeys`, which prints the keys that they want most.
+//! The nodes' estimates of demand, for `hotkeys`, `sizing` and `top`.
 //!
 //! Each node estimates it of the keys that it owns. The state says which nodes there are, so none that is up is forgotten.
 
@@ -8,11 +8,11 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use serde_json::{Value, json};
 
-use super::args::{Hotkeys, Reach};
+use super::args::Reach;
 use super::cluster_client::Cluster;
-use super::explain::named;
 use super::failure::Failure;
 use super::print::{print_json, table, write};
+use super::ring::explain::named;
 use crate::hash::KeyHash;
 use crate::ids::GroupId;
 use crate::rpc::explain;
@@ -140,47 +140,10 @@ impl Heard {
     }
 }
 
-pub(super) async fn hotkeys(args: Hotkeys) -> Result<(), Failure> {
-    let heard = Heard::of(&args.reach, args.group.as_deref(), args.top).await?;
-    let keys = heard.hottest(args.top);
-    let row = |key: &Value| {
-        json!({
-            "key": visible(key["key"].as_str().unwrap_or_default()),
-            "group": key["group"],
-            "owner": key["owner"],
-            "lookups/s": rate(&key["calls_per_second"]),
-            "group share": percent(&key["share_of_group"]),
-        })
-    };
-    let rows: Vec<Value> = keys.iter().map(row).collect();
-    let columns = ["group", "key", "lookups/s", "group share", "owner"];
-    let value = json!({ "keys": keys, "silent": heard.silent });
-    heard.print(&args.reach, &columns, &rows, &value)
-}
-
-/// A key for a terminal: what would move its cursor is written out.
-fn visible(key: &str) -> String {
-    let letter = |letter: char| match letter.is_control() {
-        true => letter.escape_default().to_string(),
-        false => letter.to_string(),
-    };
-    key.chars().map(letter).collect()
-}
-
 pub(super) fn rate(value: &Value) -> String {
     format!("{:.1}", value.as_f64().unwrap_or_default())
 }
 
 pub(super) fn percent(value: &Value) -> String {
     format!("{:.1} %", 100.0 * value.as_f64().unwrap_or_default())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_key_moves_no_cursor() {
-        assert_eq!(visible("user:ä\u{1b}[2J\n"), "user:ä\\u{1b}[2J\\n");
-    }
 }

@@ -1,5 +1,7 @@
 //! Why a command did not succeed, and which exit code says so.
 
+use crate::client::ClientError;
+
 /// Why a command did not succeed.
 #[derive(Debug)]
 pub(super) enum Failure {
@@ -20,5 +22,14 @@ impl Failure {
 impl From<anyhow::Error> for Failure {
     fn from(error: anyhow::Error) -> Self {
         Self::Failed(format!("{error:#}"))
+    }
+}
+
+impl From<ClientError> for Failure {
+    fn from(error: ClientError) -> Self {
+        match error {
+            ClientError::Url { .. } => Self::Usage(error.to_string()),
+            ClientError::NoAnswer { .. } => Self::Failed(error.to_string()),
+        }
     }
 }

@@ -1,10 +1,23 @@
 //! `gcache metrics`: the catalogue of metrics.
 
+use clap::Args as ClapArgs;
 use serde_json::{Value, json};
 
+use super::args::help::OUTPUT;
 use super::failure::Failure;
 use super::print::{print_json, table, write};
 use crate::metrics::catalogue::{Metric, all};
+
+/// `gcache metrics`.
+#[derive(Debug, ClapArgs)]
+pub(super) struct MetricsArgs {
+    /// List the metrics (the default action)
+    #[arg(long)]
+    list: bool,
+    /// Print JSON instead of text
+    #[arg(long, help_heading = OUTPUT)]
+    pub(super) json: bool,
+}
 
 /// Prints all metrics.
 pub(super) fn list(is_json: bool) -> Result<(), Failure> {

@@ -1,42 +1,32 @@
-//! The command line: what was typed, in `args`; what it means, here.
+//! The command line: one module per command with its arguments; `args` has the command list and shared flags.
 //!
 //! Exit codes: 0 done, 1 could not be done, 2 wrongly asked (flags, configuration). Nothing but the
 //! result goes to stdout.
 
 mod args;
-mod audit;
-mod balance;
 mod certs;
+mod cluster;
 mod cluster_client;
-mod commands;
-mod control;
-mod costs;
 mod database_role;
 mod demand;
-mod experiment;
-mod explain;
 mod failure;
-mod finalize;
-mod findings;
-mod groups;
+mod group;
+mod healthcheck;
+mod hotkeys;
 mod identity;
+mod key;
 mod loadgen;
-mod members;
 mod metrics;
 mod monitoring;
-mod operate;
-mod pause;
-mod plan;
 mod print;
-mod recover;
 mod redact;
-mod restore;
-mod samples;
+mod ring;
+mod scrape;
 mod security;
+mod serve;
 mod settings;
 mod setup;
 mod sizing;
-mod snapshot;
 mod top;
 
 use std::process::ExitCode;
@@ -44,9 +34,9 @@ use std::process::ExitCode;
 use clap::{ArgMatches, CommandFactory, FromArgMatches};
 
 use self::args::{Args, Command};
-use self::commands::DEV_CONFIG;
 use self::failure::Failure;
 use self::identity::{complete, on_loopback};
+use self::serve::dev::DEV_CONFIG;
 use self::setup::configure;
 use crate::net::Cores;
 
@@ -88,7 +78,7 @@ fn begin(command: Command) -> Result<(), Failure> {
                 let configured = run(1, complete(configured, true))?;
                 let workers = configured.config.process.workers;
                 serve(workers, |cores| {
-                    commands::node(configured, args.bootstrap, cores)
+                    serve::node::node(configured, args.bootstrap, cores)
                 })
             }
             None => Ok(()),
@@ -97,7 +87,9 @@ fn begin(command: Command) -> Result<(), Failure> {
             Some(configured) => {
                 let configured = run(1, complete(configured, false))?;
                 let workers = configured.config.process.workers;
-                serve(workers, |cores| commands::frontend(configured, cores))
+                serve(workers, |cores| {
+                    serve::frontend::frontend(configured, cores)
+                })
             }
             None => Ok(()),
         },
@@ -106,29 +98,29 @@ fn begin(command: Command) -> Result<(), Failure> {
                 on_loopback(&mut configured.config);
                 let configured = run(1, complete(configured, true))?;
                 let workers = configured.config.process.workers;
-                let dev = commands::dev(args.nodes, args.groups, configured);
+                let dev = serve::dev::dev(args.nodes, args.groups, configured);
                 run(workers, Box::pin(dev))
             }
             None => Ok(()),
         },
         Command::Loadgen(mut args) => match args.reports.take() {
-            Some(command) => experiment::reports(command),
+            Some(command) => loadgen::experiment::reports(command),
             None => run(0, loadgen::loadgen(*args)),
         },
-        Command::Get(args) => run(1, commands::get(args)),
-        Command::Del(args) => run(1, commands::del(args)),
-        Command::Cluster(command) => run(1, operate::cluster(command)),
-        Command::Ring(command) => run(1, operate::ring(command)),
-        Command::Group(command) => run(1, groups::group(command)),
+        Command::Get(args) => run(1, key::get(args)),
+        Command::Del(args) => run(1, key::del(args)),
+        Command::Cluster(command) => run(1, cluster::cluster(command)),
+        Command::Ring(command) => run(1, ring::ring(command)),
+        Command::Group(command) => run(1, group::group(command)),
         Command::Settings(command) => run(1, settings::settings(command)),
         Command::Top(args) => run(1, top::top(args)),
-        Command::Hotkeys(args) => run(1, demand::hotkeys(args)),
+        Command::Hotkeys(args) => run(1, hotkeys::hotkeys(args)),
         Command::Sizing(args) => run(1, sizing::sizing(args)),
         Command::Metrics(args) => metrics::list(args.json),
         Command::DatabaseRole(args) => run(1, database_role::make(&args)),
         Command::Monitoring(args) => monitoring::unpack(&args),
         Command::Certs(command) => certs::certs(&command),
-        Command::Healthcheck(args) => run(1, commands::healthcheck(args)),
+        Command::Healthcheck(args) => run(1, healthcheck::healthcheck(args)),
     }
 }
 

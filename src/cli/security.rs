@@ -39,7 +39,7 @@ impl From<SecurityError> for Failure {
 
 /// What an operator's command proves with who asks.
 #[derive(Debug, Default, Args)]
-pub(in crate::cli) struct Credentials {
+pub(super) struct Credentials {
     /// Operator TLS bundle: a file or env:NAME [env: GCACHE_TLS_BUNDLE]
     #[arg(long, value_name = "FILE", help_heading = CLUSTER)]
     tls_bundle: Option<String>,

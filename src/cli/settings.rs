@@ -3,9 +3,11 @@
 //! What may be set, within which bounds, is in [`crate::topology::model::timing`] and
 //! [`crate::topology::model::connections`]. All changes of one call are one command: they come together or not at all.
 
+use clap::Subcommand;
 use serde_json::{Value, json};
 
-use super::args::{Reach, SettingsCommand};
+use super::args::Reach;
+use super::args::help::examples;
 use super::cluster_client::Cluster;
 use super::failure::Failure;
 use super::print::{print_json, table, write};
@@ -15,6 +17,40 @@ use crate::topology::commands::{Command, SetTiming};
 use crate::topology::model::connections;
 use crate::topology::model::timing::{DOWN_AFTER, LEASE, Setting, Timing, mistakes, rule, shown};
 use crate::topology::state::State;
+
+#[derive(Debug, Subcommand)]
+pub(super) enum SettingsCommand {
+    /// Show the cluster-wide settings, their ranges and pending changes
+    #[command(after_help = examples(&["gcache settings show"]))]
+    Show {
+        #[command(flatten)]
+        reach: Reach,
+    },
+    /// Change cluster-wide settings
+    ///
+    /// All changes are committed together, or none is. Invalid values are all reported at once, with exit code 2. A
+    /// change to `lease` or `down_after` is refused if someone else changes them at the same time.
+    ///
+    /// The command returns once the change is committed. A longer `down_after` takes effect immediately; a shorter
+    /// one stays pending until all earlier leases have expired.
+    ///
+    /// `origin.connections` limits the total connections from all members to each origin server. It must be set in
+    /// a separate command.
+    #[command(after_help = examples(&[
+        "gcache settings set lease=5s down_after=8s --dry-run",
+        "gcache settings set origin.connections=60",
+    ]))]
+    Set {
+        /// Settings to change: lease and down_after, or origin.connections
+        #[arg(value_name = "KEY=VALUE", required = true)]
+        changes: Vec<String>,
+        /// Show the result without changing anything
+        #[arg(long)]
+        dry_run: bool,
+        #[command(flatten)]
+        reach: Reach,
+    },
+}
 
 pub(super) async fn settings(command: SettingsCommand) -> Result<(), Failure> {
     match command {

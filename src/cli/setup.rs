@@ -4,7 +4,7 @@ use std::io::Read;
 use std::path::Path;
 use std::sync::Arc;
 
-use super::args::Common;
+use super::args::common::Common;
 use super::failure::Failure;
 use super::print::write;
 use crate::config::{

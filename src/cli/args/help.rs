@@ -3,13 +3,13 @@
 //! A command's main flags have no heading, so clap lists them first, under "Options".
 
 pub(in crate::cli) const CLUSTER: &str = "Cluster connection";
-pub(super) const CONFIGURATION: &str = "Configuration";
-pub(super) const FRONTEND: &str = "Frontend connection";
-pub(super) const LOAD: &str = "Load model";
-pub(super) const NETWORK: &str = "Network";
+pub(in crate::cli) const CONFIGURATION: &str = "Configuration";
+pub(in crate::cli) const FRONTEND: &str = "Frontend connection";
+pub(in crate::cli) const LOAD: &str = "Load model";
+pub(in crate::cli) const NETWORK: &str = "Network";
 pub(in crate::cli) const OUTPUT: &str = "Output";
-pub(super) const TARGET: &str = "Target";
-pub(super) const VERIFICATION: &str = "Verification";
+pub(in crate::cli) const TARGET: &str = "Target";
+pub(in crate::cli) const VERIFICATION: &str = "Verification";
 
 /// The first line of a command's examples.
 pub(super) const EXAMPLES: &str = "Examples:";

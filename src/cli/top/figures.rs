@@ -7,7 +7,7 @@ use serde::Serialize;
 use super::groups::{GroupRow, group_rows};
 use super::rates::{Selection, Series};
 use super::roster::{Address, NODE, address};
-use super::scrape::Sample;
+use crate::cli::scrape::Sample;
 use crate::metrics::LOADED_KEYS;
 use crate::rpc::control_proto::Process;
 

@@ -3,13 +3,13 @@
 //! `sampler` scrapes the processes in the `roster`. `rates` compares two samples, and `figures` and `groups` aggregate
 //! the result. `views` formats it, `layout` fits it to the terminal, and `screen` handles keys and drawing.
 
+pub(super) mod args;
 mod figures;
 mod groups;
 mod layout;
 mod rates;
 mod roster;
 mod sampler;
-pub(in crate::cli) mod scrape;
 mod screen;
 mod views;
 
@@ -18,9 +18,9 @@ use std::io::IsTerminal;
 use serde_json::json;
 use tokio::time::sleep_until;
 
+use self::args::{Top, TopView};
 use self::sampler::Sampler;
 use self::views::Snapshot;
-use super::args::{Top, TopView};
 use super::cluster_client::Cluster;
 use super::failure::Failure;
 use super::print::{print_json, write};

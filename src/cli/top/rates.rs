@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::time::Duration;
 
 use super::roster::{Address, address};
-use super::scrape::{Sample, Scrape};
+use crate::cli::scrape::{Sample, Scrape};
 
 const LOOKUPS: &str = "gcache_node_calls_total";
 

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::scrape::Scrape;
+use crate::cli::scrape::Scrape;
 use crate::rpc::control_proto::Process;
 
 /// The role of a node in [`Process::role`].
@@ -93,8 +93,8 @@ impl Roster {
 
 #[cfg(test)]
 pub(super) mod tests {
-    use super::super::scrape::read;
     use super::*;
+    use crate::cli::scrape::read;
 
     /// A process on a host of the same name: a node if the name starts with `n`, otherwise a frontend.
     pub(in crate::cli::top) fn process(name: &str) -> Process {

@@ -11,11 +11,11 @@ use tokio::time::Instant;
 use super::figures::Figures;
 use super::rates::rates;
 use super::roster::{Roster, address};
-use super::scrape::{Scrape, scrape};
 use crate::cli::cluster_client::Cluster;
 use crate::cli::demand::Heard;
-use crate::cli::experiment::LOADGEN;
 use crate::cli::failure::Failure;
+use crate::cli::loadgen::experiment::LOADGEN;
+use crate::cli::scrape::{Scrape, scrape};
 use crate::rpc::control::process;
 use crate::topology::state::State;
 

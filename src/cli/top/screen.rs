@@ -11,10 +11,10 @@ use ratatui::{DefaultTerminal, Frame};
 use tokio::sync::{mpsc, watch};
 use tokio::time::sleep_until;
 
+use super::args::TopView;
 use super::layout::{Line, Tone};
 use super::sampler::Sampler;
 use super::views::Snapshot;
-use crate::cli::args::TopView;
 use crate::cli::failure::Failure;
 
 /// Terminal events waiting to be handled. The reader blocks when the queue is full.

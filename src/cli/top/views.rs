@@ -2,12 +2,12 @@
 
 use serde_json::Value;
 
+use super::args::TopView;
 use super::figures::{Figures, Row, Status};
 use super::groups::GroupRow;
 use super::layout::Column::{self, Label, Number, Text};
 use super::layout::{Line, TableRow, Tone, elide, table};
 use super::sampler::HotKeys;
-use crate::cli::args::TopView;
 use crate::cli::print::plain;
 
 /// The width of a process name outside the process tables.

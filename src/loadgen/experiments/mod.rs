@@ -8,7 +8,7 @@
 //! | `report` | Renders results | `scenario`, `analysis` |
 //! | `run` | Sends the load and executes the scenario | `scenario`, `analysis`, `driver` |
 //!
-//! `tests/house/experiments.rs` keeps these imports free of cycles. `cli::experiment` locates the cluster and creates
+//! `tests/house/experiments.rs` keeps these imports free of cycles. `cli::loadgen` locates the cluster and creates
 //! the scenario's groups.
 
 mod analysis;

@@ -1,0 +1,52 @@
+//! `gcache cluster accept-restore`: accepts a database that was deliberately returned to a lower timeline.
+
+use serde_json::json;
+
+use crate::cli::args::Reach;
+use crate::cli::cluster_client::Cluster;
+use crate::cli::failure::Failure;
+use crate::cli::print::{print_json, write};
+use crate::ids::Epoch;
+use crate::topology::commands::{Command, DatabaseCommand};
+use crate::topology::model::databases::DATABASES_VERSION;
+
+/// Returns once every node that holds a lease has forgotten its timelines and reset its groups.
+pub(super) async fn accept_restore(reach: &Reach) -> Result<(), Failure> {
+    let cluster = Cluster::of(reach).await?;
+    let state = cluster.state().await?;
+    check_version(state.version()).map_err(Failure::Failed)?;
+    let command = Command::Database(DatabaseCommand::AcceptRestore);
+    let epoch = Epoch(cluster.commit(&command).await?.epoch);
+    cluster.settle(epoch).await?;
+    let groups: Vec<&str> = state.groups().map(|group| &*group.name).collect();
+    if reach.json {
+        return print_json(&json!({ "epoch": epoch.0, "reset_groups": groups }));
+    }
+    let text = format!(
+        "accepted the restore at epoch {epoch}: nodes use the primary on its current timeline, and all groups \
+         were reset\n"
+    );
+    write(text.as_bytes(), false)
+}
+
+fn check_version(version: u32) -> Result<(), String> {
+    if version >= DATABASES_VERSION {
+        return Ok(());
+    }
+    Err(format!(
+        "accept-restore requires cluster version {DATABASES_VERSION}, but the cluster is at version {version}: run \
+         gcache cluster finalize first, or restart the nodes and run gcache group reset for each group"
+    ))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn before_finalize_the_error_names_both_remedies() {
+        assert_eq!(check_version(DATABASES_VERSION), Ok(()));
+        let error = check_version(DATABASES_VERSION - 1).unwrap_err();
+        assert!(error.contains("cluster finalize") && error.contains("restart"));
+    }
+}

@@ -1,0 +1,144 @@
+//! `gcache cluster finalize`: takes the newest version that every member knows into use.
+
+use serde_json::json;
+
+use crate::cli::args::Reach;
+use crate::cli::cluster_client::Cluster;
+use crate::cli::failure::Failure;
+use crate::cli::print::{print_json, write};
+use crate::topology::commands::{COMMAND_VERSION, Command, Finalize, UNFINALIZED_VERSION};
+use crate::topology::state::State;
+
+/// Takes the version of this executable into use, or only reports what that would do. What is so already is no
+/// failure.
+pub(super) async fn finalize(is_dry_run: bool, reach: &Reach) -> Result<(), Failure> {
+    let cluster = Cluster::of(reach).await?;
+    let state = cluster.state().await?;
+    let plan = plan(&state, COMMAND_VERSION).map_err(Failure::Failed)?;
+    if let (Some(version), false) = (plan, is_dry_run) {
+        let cluster_name = cluster.name().as_str().into();
+        let order = Finalize {
+            version,
+            cluster_name,
+        };
+        cluster.commit(&Command::Finalize(order)).await?;
+    }
+    if reach.json {
+        return print_json(&json!({
+            "version": COMMAND_VERSION,
+            "before": state.version(),
+            "dry_run": is_dry_run,
+            "was_so": plan.is_none(),
+        }));
+    }
+    let text = describe(plan, state.version(), is_dry_run);
+    write(format!("{text}\n").as_bytes(), false)
+}
+
+/// The version to take into use; none if it is in use. `own` is the highest that this executable knows.
+fn plan(state: &State, own: u32) -> Result<Option<u32>, String> {
+    let in_use = state.version();
+    if in_use > own {
+        return Err(format!(
+            "cluster version {in_use} is active, but this executable supports only versions up to {own}: use a newer release"
+        ));
+    }
+    if in_use == own || own <= UNFINALIZED_VERSION {
+        return Ok(None);
+    }
+    let older = state.members().filter(|member| member.version < own);
+    let older: Vec<String> = older
+        .map(|member| format!("{} supports up to {}", member.name, member.version))
+        .collect();
+    match older.is_empty() {
+        true => Ok(Some(own)),
+        false => Err(format!(
+            "not every member supports cluster version {own}: {}; upgrade these nodes first, or remove those that no longer exist",
+            older.join(", ")
+        )),
+    }
+}
+
+fn describe(plan: Option<u32>, in_use: u32, is_dry_run: bool) -> String {
+    match (plan, is_dry_run) {
+        (None, _) => format!("cluster version {in_use} is already active"),
+        (Some(version), true) => format!(
+            "every member supports cluster version {version}: finalize would upgrade from version {in_use}, and older \
+             executables, including frontends, would then be refused"
+        ),
+        (Some(version), false) => {
+            format!(
+                "cluster version {version} is active: older executables, including frontends, are refused from now on"
+            )
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::ids::{ClusterId, Incarnation, NodeId};
+    use crate::topology::commands::{Joiner, Resume};
+    use crate::topology::fixtures::named;
+    use crate::topology::state::Founding;
+
+    /// A cluster at version 2 whose second member knows `version`.
+    fn state(version: u32) -> State {
+        let first = Joiner {
+            version: 2,
+            ..named("a")
+        };
+        let mut state = State::found(Founding {
+            cluster: ClusterId(1),
+            supersedes: Vec::new(),
+            settings: first.settings.clone(),
+            first: first.clone(),
+        });
+        for (name, version) in [("b", version), ("c", version)] {
+            let joiner = Joiner {
+                version,
+                ..named(name)
+            };
+            state.apply(&Command::Join(joiner)).unwrap();
+        }
+        state
+    }
+
+    #[test]
+    fn a_version_is_taken_into_use_once_every_member_knows_it() {
+        let old = plan(&state(2), 3).unwrap_err();
+        assert!(
+            old.contains("a supports up to 2, b supports up to 2"),
+            "{old}"
+        );
+        assert_eq!(plan(&state(2), 2), Ok(None));
+        let mut upgraded = state(3);
+        let a = Joiner {
+            incarnation: Incarnation(2),
+            ..named("a")
+        };
+        let id = NodeId(1);
+        upgraded
+            .apply(&Command::Resume(Resume { id, node: a }))
+            .unwrap();
+        assert_eq!(plan(&upgraded, 3), Ok(Some(3)));
+        let order = Finalize {
+            version: 3,
+            cluster_name: "gcache".into(),
+        };
+        upgraded.apply(&Command::Finalize(order)).unwrap();
+        assert_eq!(plan(&upgraded, 3), Ok(None));
+        let later = plan(&state(3), 1).unwrap_err();
+        assert!(later.contains("use a newer release"), "{later}");
+    }
+
+    #[test]
+    fn what_is_done_is_described() {
+        assert_eq!(
+            describe(None, 3, true),
+            "cluster version 3 is already active"
+        );
+        assert!(describe(Some(3), 2, true).contains("would then be refused"));
+        assert!(describe(Some(3), 2, false).contains("are refused from now on"));
+    }
+}

@@ -1,0 +1,67 @@
+//! `gcache cluster members`: the member records and tombstones.
+
+use serde_json::{Value, json};
+
+use crate::cli::args::Reach;
+use crate::cli::cluster_client::Cluster;
+use crate::cli::failure::Failure;
+use crate::cli::print::{print_json, table, write};
+use crate::topology::model::member::{MemberRecord, Tombstone};
+use crate::topology::state::State;
+
+/// Prints everything that is known of every member, from the leader's state.
+pub(super) async fn members(reach: &Reach) -> Result<(), Failure> {
+    let state = Cluster::of(reach).await?.state().await?;
+    let members: Vec<_> = state.members().map(|record| row(&state, record)).collect();
+    if reach.json {
+        let tombstones: Vec<_> = state.tombstones().iter().map(grave).collect();
+        return print_json(&json!({
+            "cluster_id": state.cluster().to_string(),
+            "epoch": state.epoch().0,
+            "members": members,
+            "tombstones": tombstones,
+        }));
+    }
+    let columns = [
+        "id",
+        "name",
+        "status",
+        "role",
+        "zone",
+        "weight",
+        "host",
+        "raft_port",
+        "grpc_port",
+        "admin_port",
+        "incarnation",
+        "command_version",
+        "replaced_by",
+    ];
+    write(table(&columns, &members).as_bytes(), false)
+}
+
+fn row(state: &State, record: &MemberRecord) -> Value {
+    json!({
+        "id": record.id.0,
+        "name": &*record.name,
+        "status": record.status.to_string(),
+        "role": state.quorum().role_of(record.id),
+        "zone": record.zone.as_str(),
+        "weight": record.weight,
+        "host": &*record.host,
+        "raft_port": record.raft_port,
+        "grpc_port": record.grpc_port,
+        "admin_port": record.admin_port,
+        "incarnation": record.incarnation.0,
+        "command_version": record.version,
+        "replaced_by": record.replaced_by.map(|by| by.0),
+    })
+}
+
+fn grave(tombstone: &Tombstone) -> Value {
+    json!({
+        "id": tombstone.id.0,
+        "name": &*tombstone.name,
+        "incarnation": tombstone.incarnation.0,
+    })
+}

@@ -1,0 +1,144 @@
+//! `gcache cluster status`: the leader, the quorum and the members.
+
+use std::fmt::Write as _;
+
+use serde_json::{Value, json};
+
+use crate::cli::args::Reach;
+use crate::cli::cluster_client::{Cluster, Look, standing};
+use crate::cli::failure::Failure;
+use crate::cli::print::{plain, print_json, table, write};
+use crate::ids::NodeId;
+use crate::rpc::control_proto::StatusReply;
+use crate::topology::losses::{Losses, losses};
+use crate::topology::model::member::MemberRecord;
+use crate::topology::state::State;
+
+pub(super) async fn status(reach: &Reach) -> Result<(), Failure> {
+    let cluster = Cluster::of(reach).await?;
+    let look = cluster.look().await?;
+    let state = &look.state;
+    let asked = state
+        .members()
+        .map(async |member| standing(&cluster.target(&member.host, member.grpc_port)).await);
+    let standings = futures_util::future::join_all(asked).await;
+    let known = standings.iter().flatten().filter(|said| said.leader != 0);
+    // The latest term has the leader, if there is one.
+    let led = known.max_by_key(|said| said.term);
+    let led = led.filter(|_| look.old.is_none());
+    let leader = led.map(|said| NodeId(said.leader));
+    let answers = |id: NodeId| {
+        let all = state.members().zip(&standings);
+        let own = all.filter(|(member, _)| member.id == id);
+        own.into_iter().any(|(_, said)| said.is_some())
+    };
+    let losses = losses(state, answers);
+    let has_members = state.members().next().is_some();
+    let term = standings.iter().flatten().map(|said| said.term).max();
+    let answer = json!({
+        "cluster": state.cluster_name().map(|name| &**name),
+        "cluster_id": state.cluster().to_string(),
+        "epoch": state.epoch().0,
+        "term": term,
+        "leader": leader.and_then(|id| state.member(id)).map(|member| &*member.name),
+        "quorum": look.old.is_none() && has_members,
+        "paused": state.is_paused(),
+        "connections": state.shares_connections().then(|| state.connections()),
+        "databases": databases(state),
+        "may_be_old": look.json(),
+        "may_lose": { "voters": losses.voters, "lines": losses.lines },
+        "members": members(state, leader, &standings),
+    });
+    let shown = match reach.json {
+        true => print_json(&answer),
+        false => write(drawn(&look, &answer, &losses).as_bytes(), false),
+    };
+    shown?;
+    match look.old {
+        None if !has_members => Err(Failure::Failed(
+            "the cluster has no members yet: its first node is still bootstrapping".into(),
+        )),
+        None => Ok(()),
+        Some(old) => Err(Failure::Failed(old.to_string())),
+    }
+}
+
+/// The highest timeline of each database. The identifier is a string because it exceeds the precision of many parsers.
+fn databases(state: &State) -> Vec<Value> {
+    let known = state.databases().known.iter();
+    known
+        .map(|known| json!({ "system_identifier": known.system_id.to_string(), "timeline": known.timeline }))
+        .collect()
+}
+
+fn drawn(look: &Look, answer: &Value, losses: &Losses) -> String {
+    let mut text = look.mark();
+    for field in [
+        "cluster",
+        "cluster_id",
+        "epoch",
+        "term",
+        "leader",
+        "quorum",
+        "paused",
+        "connections",
+    ] {
+        let _infallible = writeln!(text, "{field:<11} {}", plain(&answer[field]));
+    }
+    for (line, name) in losses
+        .lines
+        .iter()
+        .zip(["resilience"].into_iter().chain(std::iter::repeat("")))
+    {
+        let _infallible = writeln!(text, "{name:<11} {line}");
+    }
+    text.push('\n');
+    let columns = [
+        "id",
+        "name",
+        "role",
+        "status",
+        "reachable",
+        "zone",
+        "host",
+        "partitions",
+        "connections",
+        "lag",
+        "tls",
+    ];
+    let mut members = answer["members"].as_array().cloned().unwrap_or_default();
+    for member in &mut members {
+        member["reachable"] = member["answers"].clone();
+    }
+    text.push_str(&table(&columns, &members));
+    text
+}
+
+fn members(state: &State, leader: Option<NodeId>, standings: &[Option<StatusReply>]) -> Vec<Value> {
+    // Of the nodes that answer, one has what is committed.
+    let commit = standings.iter().flatten().map(|said| said.commit).max();
+    let member = |(member, said): (&MemberRecord, &Option<StatusReply>)| {
+        let role = match leader == Some(member.id) {
+            true => "leader",
+            false => state.quorum().role_of(member.id),
+        };
+        let lag = said.as_ref().zip(commit);
+        let lag = lag.map(|(said, commit)| commit.saturating_sub(said.applied));
+        json!({
+            "name": &*member.name,
+            "id": member.id.0,
+            "role": role,
+            "status": member.status.to_string(),
+            "may_vote": !member.votes_last,
+            "answers": said.is_some(),
+            "zone": member.zone.as_str(),
+            "host": &*member.host,
+            "partitions": state.table().owned_by(member.id),
+            "connections": state.shares_connections().then_some(member.share.most),
+            "lag": lag,
+            // A node of an older release does not say.
+            "tls": said.as_ref().map(|said| said.tls.as_str()).filter(|mode| !mode.is_empty()),
+        })
+    };
+    state.members().zip(standings).map(member).collect()
+}

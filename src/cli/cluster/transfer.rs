@@ -1,0 +1,20 @@
+//! `gcache cluster transfer`: transfers Raft leadership.
+
+use serde_json::json;
+
+use crate::cli::args::Reach;
+use crate::cli::cluster_client::Cluster;
+use crate::cli::failure::Failure;
+use crate::cli::print::{print_json, write};
+
+pub(super) async fn transfer(name: &str, reach: &Reach) -> Result<(), Failure> {
+    let cluster = Cluster::of(reach).await?;
+    let state = cluster.state().await?;
+    let member = state.members().find(|member| *member.name == *name);
+    let member = member.ok_or_else(|| Failure::Failed(format!("member {name:?} not found")))?;
+    cluster.transfer(member.id).await?;
+    if reach.json {
+        return print_json(&json!({ "leader": name }));
+    }
+    write(format!("{name} is now the leader\n").as_bytes(), false)
+}

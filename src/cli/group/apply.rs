@@ -1,0 +1,239 @@
+//! `gcache group plan`, `apply` and `rollback`: computes and commits a new revision of the groups.
+
+use std::collections::BTreeSet;
+use std::fmt::Write as _;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use clap::Args as ClapArgs;
+use serde_json::{Value, json};
+
+use super::findings::{Findings, find};
+use crate::cli::args::Reach;
+use crate::cli::cluster_client::Cluster;
+use crate::cli::failure::Failure;
+use crate::cli::print::{print_json, table, write};
+use crate::cli::setup::groups_of;
+use crate::clock::unix_ms;
+use crate::ids::Epoch;
+use crate::telemetry::complain;
+use crate::topology::commands::{Command, SetGroups};
+use crate::topology::model::group::GroupSpec;
+use crate::topology::state::State;
+
+/// How a change ends that was made.
+const APPLIED: &str = "applied";
+
+#[derive(Debug, ClapArgs)]
+pub(in crate::cli) struct GroupFile {
+    /// Groups file: a path, - for stdin, or env:NAME for an environment variable
+    pub(super) file: PathBuf,
+    /// Remove groups that are not in the file
+    #[arg(long)]
+    pub(super) prune: bool,
+    /// Note to record with the revision
+    #[arg(long, default_value = "", hide_default_value = true)]
+    pub(super) note: String,
+    /// Skip validation against the origin
+    #[arg(long)]
+    pub(super) unchecked: bool,
+    #[command(flatten)]
+    pub(super) reach: Reach,
+}
+
+/// What a groups file would change.
+struct Difference {
+    upserts: Vec<(Arc<str>, GroupSpec)>,
+    removed: Vec<Arc<str>>,
+    /// Those of `upserts` whose statement the origin has not seen.
+    unseen: Vec<(Arc<str>, GroupSpec)>,
+    rows: Vec<Value>,
+    found: Findings,
+}
+
+fn difference(state: &State, wanted: Vec<(String, GroupSpec)>, is_pruned: bool) -> Difference {
+    let mut difference = Difference {
+        upserts: Vec::new(),
+        removed: Vec::new(),
+        unseen: Vec::new(),
+        rows: Vec::new(),
+        found: Findings::default(),
+    };
+    let named: BTreeSet<String> = wanted.iter().map(|(name, _)| name.clone()).collect();
+    for (name, spec) in wanted {
+        let known = state.groups().find(|group| *group.name == *name);
+        let change = match known {
+            Some(group) if group.spec == spec => "same",
+            Some(group) if group.spec.source == spec.source => "freshness",
+            Some(_) => "statement",
+            None => "new",
+        };
+        difference
+            .rows
+            .push(json!({ "group": name, "change": change }));
+        let name: Arc<str> = name.into();
+        if matches!(change, "new" | "statement") {
+            difference.unseen.push((name.clone(), spec.clone()));
+        }
+        if change != "same" {
+            difference.upserts.push((name, spec));
+        }
+    }
+    for group in state.groups().filter(|group| !named.contains(&*group.name)) {
+        let change = if is_pruned { "removed" } else { "kept" };
+        difference
+            .rows
+            .push(json!({ "group": &*group.name, "change": change }));
+        if is_pruned {
+            difference.removed.push(group.name.clone());
+        }
+    }
+    difference
+}
+
+pub(super) async fn change(args: &GroupFile, is_applied: bool) -> Result<(), Failure> {
+    let wanted = groups_of(&args.file)?;
+    let all = wanted
+        .iter()
+        .map(|(name, spec)| (name.as_str().into(), spec.clone()));
+    let all: Vec<(Arc<str>, GroupSpec)> = all.collect();
+    let cluster = Cluster::of(&args.reach).await?;
+    let state = cluster.state().await?;
+    let mut difference = difference(&state, wanted, args.prune);
+    if is_applied {
+        // An older node cannot decode newer group options, and its error does not name the remedy.
+        let command = Command::SetGroups(SetGroups {
+            expected: state.revision(),
+            upserts: difference.upserts.clone(),
+            removed: Vec::new(),
+            at_unix_ms: 0,
+            note: String::new(),
+        });
+        state
+            .check_members_support(&command)
+            .map_err(Failure::Failed)?;
+    }
+    let unseen = std::mem::take(&mut difference.unseen);
+    let asked = match (args.unchecked, is_applied) {
+        (true, _) => Vec::new(),
+        (false, true) => unseen,
+        (false, false) => all,
+    };
+    difference.found = find(&cluster, asked).await;
+    let errors = difference.found.errors;
+    if is_applied && errors == 0 {
+        return settle(&cluster, &state, difference, args.note.clone(), &args.reach).await;
+    }
+    let end = match (difference.is_empty(), is_applied) {
+        (true, _) => "nothing to change",
+        (false, true) => "refused, no changes applied",
+        (false, false) => "not applied",
+    };
+    let now = (state.revision(), state.epoch().0);
+    report(&difference, now, end, &args.reach)?;
+    match (errors, is_applied) {
+        (0, _) => Ok(()),
+        (_, true) => Err(Failure::Failed(format!(
+            "{}; no changes applied: fix the file, or pass --unchecked",
+            counted(errors)
+        ))),
+        (_, false) => Err(Failure::Failed(counted(errors))),
+    }
+}
+
+fn counted(errors: usize) -> String {
+    match errors {
+        1 => "validation against the origin found 1 error".into(),
+        errors => format!("validation against the origin found {errors} errors"),
+    }
+}
+
+impl Difference {
+    fn is_empty(&self) -> bool {
+        self.upserts.is_empty() && self.removed.is_empty()
+    }
+}
+
+/// Commits a difference as one revision, if there is one.
+async fn settle(
+    cluster: &Cluster,
+    state: &State,
+    mut difference: Difference,
+    note: String,
+    reach: &Reach,
+) -> Result<(), Failure> {
+    if difference.is_empty() {
+        let now = (state.revision(), state.epoch().0);
+        return report(&difference, now, "nothing to change", reach);
+    }
+    let command = Command::SetGroups(SetGroups {
+        expected: state.revision(),
+        upserts: std::mem::take(&mut difference.upserts),
+        removed: std::mem::take(&mut difference.removed),
+        at_unix_ms: unix_ms(),
+        note,
+    });
+    let epoch = Epoch(cluster.commit(&command).await?.epoch);
+    // It is committed whatever becomes of these: everybody knows it soon.
+    cluster.settle(epoch).await?;
+    note_late(cluster.reach(state, epoch).await);
+    let now = (state.revision() + 1, epoch.0);
+    report(&difference, now, APPLIED, reach)
+}
+
+/// Says how many frontends do not go by what was committed yet.
+fn note_late((reached, behind): (u64, u64)) {
+    if behind > 0 {
+        let all = reached + behind;
+        complain(&format!(
+            "gcache: {behind} of {all} frontends have not applied the change yet"
+        ));
+    }
+}
+
+fn report(
+    difference: &Difference,
+    now: (u64, u64),
+    end: &str,
+    reach: &Reach,
+) -> Result<(), Failure> {
+    let Difference { rows, found, .. } = difference;
+    let (revision, epoch) = now;
+    if reach.json {
+        return print_json(&json!({
+            "groups": rows,
+            "findings": found.rows,
+            "revision": revision,
+            "epoch": epoch,
+            "is_applied": end == APPLIED,
+        }));
+    }
+    let mut text = table(&["change", "group"], rows);
+    if !found.rows.is_empty() {
+        text.push('\n');
+        text.push_str(&table(&["severity", "group", "text"], &found.lines()));
+    }
+    let _infallible = writeln!(text, "\n{end}: revision {revision}, epoch {epoch}");
+    write(text.as_bytes(), false)
+}
+
+pub(super) async fn rollback(number: u64, reach: &Reach) -> Result<(), Failure> {
+    let cluster = Cluster::of(reach).await?;
+    let state = cluster.state().await?;
+    let known: Vec<_> = state.revisions().iter().map(|known| known.number).collect();
+    let revision = state
+        .revisions()
+        .iter()
+        .find(|known| known.number == number);
+    let revision = revision.ok_or_else(|| {
+        Failure::Failed(format!(
+            "revision {number} not found; available revisions: {known:?}"
+        ))
+    })?;
+    let wanted = revision.groups.iter();
+    let wanted = wanted.map(|(name, spec)| (name.to_string(), GroupSpec::clone(spec)));
+    let difference = difference(&state, wanted.collect(), true);
+    let note = format!("back to revision {number}");
+    // Not checked: the nodes have loaded by these statements before, and an operator who rolls back is in a hurry.
+    settle(&cluster, &state, difference, note, reach).await
+}

@@ -1,0 +1,93 @@
+//! `gcache group`: subcommands and dispatch.
+
+mod apply;
+pub(super) mod findings;
+mod history;
+mod list;
+mod reset;
+mod show;
+
+use clap::Subcommand;
+
+use self::apply::{GroupFile, change, rollback};
+use self::history::history;
+use self::list::list;
+use self::reset::reset;
+use self::show::show;
+use super::args::Reach;
+use super::args::help::examples;
+use super::failure::Failure;
+
+#[derive(Debug, Subcommand)]
+pub(super) enum GroupCommand {
+    /// Validate a groups file and preview its changes
+    ///
+    /// A node checks each group against the origin. The exit code is 1 if the origin cannot load one of them.
+    #[command(after_help = examples(&["gcache group plan groups.toml"]))]
+    Plan(GroupFile),
+    /// Apply a groups file as one revision
+    ///
+    /// Groups that are not in the file are kept unless --prune is set. New groups and changed statements are first
+    /// checked against the origin; if a check finds an error, nothing is applied.
+    ///
+    /// The command returns once no node serves the old definitions. It also waits briefly for connected frontends,
+    /// and warns if any have not applied the change.
+    #[command(after_help = examples(&[
+        "gcache group apply groups.toml",
+        "gcache group apply groups.toml --prune --note 'drop unused groups'",
+    ]))]
+    Apply(GroupFile),
+    /// List the groups
+    #[command(after_help = examples(&["gcache group list"]))]
+    List {
+        #[command(flatten)]
+        reach: Reach,
+    },
+    /// Show a group's settings
+    #[command(after_help = examples(&["gcache group show scores"]))]
+    Show {
+        /// Cache group
+        name: String,
+        #[command(flatten)]
+        reach: Reach,
+    },
+    /// List the retained revisions and their notes
+    #[command(after_help = examples(&["gcache group history"]))]
+    History {
+        #[command(flatten)]
+        reach: Reach,
+    },
+    /// Restore the groups of an earlier revision
+    ///
+    /// Creates a new revision and waits for it as `gcache group apply` does. Group IDs and generations never go
+    /// back, so values loaded by a different statement are invalidated.
+    #[command(after_help = examples(&["gcache group rollback 3"]))]
+    Rollback {
+        /// Revision number
+        number: u64,
+        #[command(flatten)]
+        reach: Reach,
+    },
+    /// Invalidate all cached values of a group
+    ///
+    /// The command returns once no node serves the old values.
+    #[command(after_help = examples(&["gcache group reset scores"]))]
+    Reset {
+        /// Cache group
+        name: String,
+        #[command(flatten)]
+        reach: Reach,
+    },
+}
+
+pub(super) async fn group(command: GroupCommand) -> Result<(), Failure> {
+    match command {
+        GroupCommand::Plan(args) => change(&args, false).await,
+        GroupCommand::Apply(args) => change(&args, true).await,
+        GroupCommand::List { reach } => list(&reach).await,
+        GroupCommand::Show { name, reach } => show(&name, &reach).await,
+        GroupCommand::History { reach } => history(&reach).await,
+        GroupCommand::Rollback { number, reach } => rollback(number, &reach).await,
+        GroupCommand::Reset { name, reach } => reset(&name, &reach).await,
+    }
+}

@@ -1,0 +1,24 @@
+//! `gcache group reset`: invalidates all cached values of a group.
+
+use serde_json::json;
+
+use crate::cli::args::Reach;
+use crate::cli::cluster_client::Cluster;
+use crate::cli::failure::Failure;
+use crate::cli::print::{print_json, write};
+use crate::ids::Epoch;
+use crate::topology::commands::{Command, GroupRef};
+
+pub(super) async fn reset(name: &str, reach: &Reach) -> Result<(), Failure> {
+    let cluster = Cluster::of(reach).await?;
+    // Finds the leader by a question that may be repeated.
+    cluster.state().await?;
+    let command = Command::ResetGroup(GroupRef::Name(name.into()));
+    let epoch = Epoch(cluster.commit(&command).await?.epoch);
+    cluster.settle(epoch).await?;
+    if reach.json {
+        return print_json(&json!({ "group": name, "epoch": epoch.0 }));
+    }
+    let text = format!("invalidated all cached values of {name} at epoch {epoch}\n");
+    write(text.as_bytes(), false)
+}

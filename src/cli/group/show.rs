@@ -1,0 +1,65 @@
+//! `gcache group show`: the definition of one group.
+
+use std::fmt::Write as _;
+
+use serde_json::json;
+
+use crate::cli::args::Reach;
+use crate::cli::cluster_client::Cluster;
+use crate::cli::failure::Failure;
+use crate::cli::print::{plain, print_json, write};
+use crate::config::show_duration;
+use crate::topology::model::group::{Source, TableValue};
+
+pub(super) async fn show(name: &str, reach: &Reach) -> Result<(), Failure> {
+    let state = Cluster::of(reach).await?.state().await?;
+    let group = state.groups().find(|group| *group.name == *name);
+    let group = group.ok_or_else(|| Failure::Failed(format!("group {name:?} does not exist")))?;
+    let answer = json!({
+        "name": name,
+        "id": group.id.0,
+        "generation": group.generation.0,
+        "source": source(&group.spec.source),
+        "content_type": group.spec.content_type,
+        "ttl": show_duration(group.spec.ttl),
+        "ttl_jitter": group.spec.ttl_jitter,
+        "stale": show_duration(group.spec.stale),
+        "stale_if_error": show_duration(group.spec.stale_if_error),
+        "negative_ttl": show_duration(group.spec.negative_ttl),
+        "error_ttl": show_duration(group.spec.error_ttl),
+        "max_value_bytes": group.spec.max_cached_bytes(),
+        "on_oversize": group.spec.on_oversize().name(),
+        "on_isolated": group.spec.on_isolated.name(),
+        "on_primary_down": group.spec.on_primary_down().name(),
+        "copies": group.spec.copies,
+        "max_age_ms": crate::ids::as_millis(group.spec.max_age),
+        "admission": group.spec.admission.name(),
+    });
+    if reach.json {
+        return print_json(&answer);
+    }
+    let mut text = String::new();
+    for (field, value) in answer.as_object().into_iter().flatten() {
+        let _infallible = writeln!(text, "{field:<16} {}", plain(value));
+    }
+    write(text.as_bytes(), false)
+}
+
+/// Returns where the rows are, in a line.
+fn source(source: &Source) -> String {
+    match source {
+        Source::Table {
+            table,
+            key_columns,
+            value,
+            ..
+        } => {
+            let value = match value {
+                TableValue::Column(name) => name,
+                TableValue::Row => "the row",
+            };
+            format!("{value} by {} of {table}", key_columns.join(", "))
+        }
+        Source::Query { statement, .. } => statement.clone(),
+    }
+}

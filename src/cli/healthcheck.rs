@@ -1,0 +1,91 @@
+//! `gcache healthcheck`: probes the admin port of a process.
+
+use std::net::{Ipv4Addr, SocketAddr};
+use std::time::Duration;
+
+use clap::Args as ClapArgs;
+use http::{Method, StatusCode};
+use tokio::time::timeout;
+
+use super::args::duration;
+use super::args::help::TARGET;
+use super::failure::Failure;
+use super::identity::address;
+use super::key::describe;
+use crate::client::{Bounds, OF_COMMANDS, ask_within};
+use crate::config::{Host, read_host};
+
+#[derive(Debug, ClapArgs)]
+pub(super) struct Healthcheck {
+    /// Check that the process is ready to serve
+    #[arg(long)]
+    pub(super) ready: bool,
+    /// Check that the process is alive and has been ready at least once
+    #[arg(long, conflicts_with = "ready")]
+    pub(super) started: bool,
+    /// Timeout for the check
+    #[arg(long, value_name = "TIME", default_value = "5s", value_parser = duration)]
+    pub(super) timeout: Duration,
+    /// The process's --host: an address, from-task-metadata, or auto, which uses GCACHE__PROCESS__HOST or the
+    /// process's default
+    #[arg(long, value_name = "IP", default_value = "auto", conflicts_with = "url", value_parser = host, help_heading = TARGET)]
+    pub(super) host: Host,
+    /// The process's admin port
+    #[arg(
+        long,
+        value_name = "PORT",
+        default_value_t = 2112,
+        conflicts_with = "url",
+        help_heading = TARGET
+    )]
+    pub(super) admin_port: u16,
+    /// Base URL of the admin port, instead of --host and --admin-port
+    #[arg(long, help_heading = TARGET)]
+    pub(super) url: Option<String>,
+}
+
+fn host(text: &str) -> Result<Host, String> {
+    read_host(text).map_err(|expects| format!("expected {expects}"))
+}
+
+pub(super) async fn healthcheck(args: Healthcheck) -> Result<(), Failure> {
+    let path = match (args.ready, args.started) {
+        (true, _) => "/readyz",
+        (false, true) => "/startedz",
+        (false, false) => "/livez",
+    };
+    let bounds = Bounds {
+        deadline: args.timeout,
+        ..OF_COMMANDS
+    };
+    let ask = async |base: &str| {
+        let url = format!("{}{path}", base.trim_end_matches('/'));
+        ask_within(Method::GET, &url, bounds).await
+    };
+    let asked = async {
+        if let Some(url) = &args.url {
+            return Ok(ask(url).await?);
+        }
+        // In a task a process may listen on either address.
+        if args.host == Host::Auto
+            && let Ok(answer) = ask(&format!(
+                "http://{}:{}",
+                Ipv4Addr::LOCALHOST,
+                args.admin_port
+            ))
+            .await
+        {
+            return Ok(answer);
+        }
+        let at = SocketAddr::new(address(args.host).await?, args.admin_port);
+        Ok::<_, Failure>(ask(&format!("http://{at}")).await?)
+    };
+    let answer = timeout(args.timeout, asked).await;
+    let answer = answer.map_err(|_| {
+        Failure::Failed(format!("health check timed out after {:?}", args.timeout))
+    })??;
+    if answer.status == StatusCode::OK {
+        return Ok(());
+    }
+    Err(Failure::Failed(describe(&answer)))
+}

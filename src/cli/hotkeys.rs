@@ -1,0 +1,58 @@
+//! `gcache hotkeys`: the most requested keys.
+
+use clap::Args as ClapArgs;
+use serde_json::{Value, json};
+
+use super::args::Reach;
+use super::demand::{Heard, percent, rate};
+use super::failure::Failure;
+
+/// `gcache hotkeys`.
+#[derive(Debug, ClapArgs)]
+pub(super) struct Hotkeys {
+    /// Cache group to report on [default: all groups]
+    #[arg(long, value_name = "NAME")]
+    pub(super) group: Option<String>,
+    /// Number of keys to list, 1 to 1000
+    #[arg(long, value_name = "N", default_value_t = 20, value_parser = clap::value_parser!(u32).range(1..=1000))]
+    pub(super) top: u32,
+    #[command(flatten)]
+    pub(super) reach: Reach,
+}
+
+pub(super) async fn hotkeys(args: Hotkeys) -> Result<(), Failure> {
+    let heard = Heard::of(&args.reach, args.group.as_deref(), args.top).await?;
+    let keys = heard.hottest(args.top);
+    let row = |key: &Value| {
+        json!({
+            "key": visible(key["key"].as_str().unwrap_or_default()),
+            "group": key["group"],
+            "owner": key["owner"],
+            "lookups/s": rate(&key["calls_per_second"]),
+            "group share": percent(&key["share_of_group"]),
+        })
+    };
+    let rows: Vec<Value> = keys.iter().map(row).collect();
+    let columns = ["group", "key", "lookups/s", "group share", "owner"];
+    let value = json!({ "keys": keys, "silent": heard.silent });
+    heard.print(&args.reach, &columns, &rows, &value)
+}
+
+/// A key for a terminal: what would move its cursor is written out.
+fn visible(key: &str) -> String {
+    let letter = |letter: char| match letter.is_control() {
+        true => letter.escape_default().to_string(),
+        false => letter.to_string(),
+    };
+    key.chars().map(letter).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_key_moves_no_cursor() {
+        assert_eq!(visible("user:ä\u{1b}[2J\n"), "user:ä\\u{1b}[2J\\n");
+    }
+}

@@ -1,0 +1,46 @@
+//! Finds the nodes and frontends that an experiment runs against.
+
+use http::Uri;
+
+use crate::cli::cluster_client::{Cluster, START_HINT};
+use crate::cli::failure::Failure;
+use crate::cli::loadgen::args::Loadgen;
+use crate::dev::manifest::{DEFAULT_URL, Manifest};
+
+/// Returns the cluster, and whether it is known to run a debug build. Fills in `args.urls` if none was given.
+///
+/// Without seeds, the nodes are those of the `gcache dev` behind the first URL, or else on that URL's host.
+pub(super) async fn locate(args: &mut Loadgen) -> Result<(Cluster, bool), Failure> {
+    let reach = args.experiment.reach();
+    let has_seeds = reach.given_seeds().is_some();
+    let dev = match args.urls.first() {
+        _ if has_seeds => None,
+        Some(url) => Manifest::fetch(url).await,
+        None => Manifest::find().await,
+    };
+    if args.urls.is_empty() {
+        let of_dev = dev.as_ref().map(|dev| format!("http://{}", dev.http));
+        args.urls.push(of_dev.unwrap_or_else(|| DEFAULT_URL.into()));
+    }
+    if has_seeds {
+        return Ok((Cluster::of(&reach).await?, false));
+    }
+    if let Some(dev) = &dev {
+        return Ok((Cluster::of_dev(&reach, dev).await?, dev.is_debug));
+    }
+    let url = &args.urls[0];
+    let parsed = url.parse::<Uri>().ok();
+    let host = parsed.as_ref().and_then(Uri::host).ok_or_else(|| {
+        Failure::Usage(format!(
+            "--url is {url:?}; expected a URL such as {DEFAULT_URL}"
+        ))
+    })?;
+    let cluster = Cluster::at(&reach, "the host of --url", host, None).await?;
+    match cluster.newest().await {
+        Ok(_) => Ok((cluster, false)),
+        Err(failure) => Err(Failure::Failed(format!(
+            "no gcache dev responds at {url}: {START_HINT} ({})",
+            failure.text()
+        ))),
+    }
+}

@@ -1,0 +1,394 @@
+//! `gcache loadgen --experiment`: from its flags to a run, and from its record to a report and an exit code.
+
+pub(in crate::cli) mod args;
+mod locate;
+mod metrics;
+mod reports;
+mod sight;
+
+use std::panic::AssertUnwindSafe;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::FutureExt;
+use http::Method;
+
+use self::args::{Driver as Wanted, Experiment};
+pub(in crate::cli) use self::metrics::LOADGEN;
+pub(in crate::cli) use self::reports::reports;
+use self::reports::{check, create, publish};
+use self::sight::Eyes;
+use super::args::Loadgen;
+use crate::cli::cluster_client::Cluster;
+use crate::cli::failure::Failure;
+use crate::cli::group::findings::find;
+use crate::cli::print::day_and_time;
+use crate::cli::security;
+use crate::client::{ClientError, OF_COMMANDS, send_text};
+use crate::clock::unix_ms;
+use crate::config::{SourceFile, read_groups, redact};
+use crate::ids::Epoch;
+use crate::loadgen::experiments::driver::{Driver, Kind};
+use crate::loadgen::experiments::scenario::spec::Spec;
+use crate::loadgen::experiments::{self, Place, Record, Results, Setting};
+use crate::net::raise_open_files;
+use crate::shutdown::{Shutdown, Signals};
+use crate::topology::commands::{Command, SetGroups};
+use crate::topology::model::group::GroupSpec;
+
+/// The folder of a local ECS, which its own commands find it by, too.
+const LOCAL_VARIABLE: &str = "GCACHE_ECS_LOCAL";
+
+/// How long nodes may take to count a new group, whose name may be known from before.
+const COUNTED_AFTER: Duration = Duration::from_secs(2);
+
+/// What an executable lacks that was built for comparisons.
+const NAIVE: &str = "without singleflight and without standbys";
+
+/// Groups as a revision has them.
+type Groups = Vec<(Arc<str>, GroupSpec)>;
+
+/// Carries an experiment out, and writes its report.
+pub(in crate::cli) async fn experiment(mut args: Loadgen) -> Result<(), Failure> {
+    let scenario = scenario(&args.experiment)?;
+    let driver = driver(&args.experiment)?;
+    let folder = folder(&mut args.experiment, &scenario.name);
+    let frontend = args.experiment.frontend_tls_bundle.take();
+    let (cluster, is_debug) = locate::locate(&mut args).await?;
+    let frontend = security::of_frontend(frontend, cluster.from().cluster.as_str())?;
+    let visitor = security::visitor(&args.visitor)?;
+    let folder = folder.map(create).transpose()?;
+    raise_open_files();
+    // From here on something may be left behind.
+    let mut signals = Signals::with_hangup().map_err(anyhow::Error::from)?;
+    let eyes = Arc::new(Eyes::new(cluster, frontend));
+    let (begun, members) = begin(&scenario, &eyes, args.experiment.note.take(), is_debug).await?;
+    let shown = metrics::show(&eyes, &begun).await;
+    let mut skipped = Vec::new();
+    let added = match &args.group {
+        Some(_) => Vec::new(),
+        None => add_groups(&eyes.cluster(), &scenario, &mut skipped).await?,
+    };
+    let group = match (args.group, added.is_empty()) {
+        (None, true) => Some(first_group(&eyes.cluster()).await?),
+        (given, _) => given,
+    };
+    let place = Place {
+        urls: args.urls,
+        visitor,
+        group,
+        key_format: args.key_format,
+    };
+    let setting = Setting {
+        place: &place,
+        cluster: &*eyes,
+        driver: driver.as_ref(),
+        live: &shown.live,
+    };
+    let mut runs = Runs::to(folder);
+    for number in 0..args.experiment.repeat {
+        if number > 0 {
+            let calm = tokio::select! {
+                calm = experiments::calm(&setting, members) => calm,
+                _ = signals.next() => break,
+            };
+            if let Err(failure) = calm {
+                runs.failures.push(failure.into());
+                break;
+            }
+        }
+        let record = Record {
+            skipped: skipped.clone(),
+            ..begun.clone()
+        };
+        if !runs.add(&scenario, &setting, record, &mut signals).await {
+            break;
+        }
+    }
+    // Whatever became of it, nothing is left behind.
+    if let Some(driver) = &driver {
+        let ended = driver.end().await.map_err(Failure::Failed);
+        runs.failures.extend(ended.err());
+    }
+    let removed = remove_groups(&eyes.cluster(), added).await;
+    runs.failures.extend(removed.err());
+    shown.end().await;
+    runs.end(args.experiment.upload.as_deref()).await
+}
+
+/// Where reports go; none if they are sent away: a task may have no file system to write to.
+fn folder(args: &mut Experiment, name: &str) -> Option<PathBuf> {
+    let given = args.out.take();
+    given.or_else(|| match args.upload {
+        Some(_) => None,
+        None => Some(format!("experiment-{name}").into()),
+    })
+}
+
+/// What came of an experiment, once or several times.
+struct Runs {
+    /// Where reports go.
+    folder: Option<PathBuf>,
+    records: Vec<Results>,
+    failures: Vec<Failure>,
+}
+
+impl Runs {
+    /// None yet.
+    fn to(folder: Option<PathBuf>) -> Self {
+        Self {
+            folder,
+            records: Vec::new(),
+            failures: Vec::new(),
+        }
+    }
+
+    /// Carries it out once more, into a record of what is known before. False if there is to be no other.
+    async fn add(
+        &mut self,
+        scenario: &Spec,
+        setting: &Setting<'_, Eyes>,
+        record: Record,
+        signals: &mut Signals,
+    ) -> bool {
+        let mut record = Results::from(record);
+        let running = until_signal(scenario, setting, &mut record, signals);
+        let ended = AssertUnwindSafe(running).catch_unwind().await;
+        let ended = ended.unwrap_or_else(|_| {
+            Err(Failure::Failed(
+                "the experiment panicked; see the message above".into(),
+            ))
+        });
+        let goes_on = ended.is_ok() && !record.is_interrupted;
+        self.failures.extend(ended.err());
+        if !record.verdicts.is_empty() {
+            self.records.push(record);
+        }
+        goes_on
+    }
+
+    /// Writes the reports, those of single runs too, and says what was refuted or went wrong.
+    async fn end(mut self, upload: Option<&str>) -> Result<(), Failure> {
+        if !self.records.is_empty() {
+            let results = publish(&self.records, self.folder.as_deref())?;
+            if let Some(url) = upload {
+                self.failures.extend(send(&results, url).await.err());
+            }
+            self.failures.extend(check(&results).err());
+        }
+        let failures: Vec<_> = self.failures.into_iter().map(Failure::text).collect();
+        match failures.is_empty() {
+            true => Ok(()),
+            false => Err(Failure::Failed(failures.join("; "))),
+        }
+    }
+}
+
+/// Sends a record to where whoever has started this can fetch it.
+async fn send(record: &Results, url: &str) -> Result<(), Failure> {
+    let sent = send_text(Method::PUT, url, record.json(), OF_COMMANDS).await;
+    let unsent = |error: ClientError| {
+        // The URL is a secret as long as its signature holds.
+        Failure::Failed(format!(
+            "--upload: {}",
+            error.to_string().replace(url, "URL")
+        ))
+    };
+    let answer = sent.map_err(unsent)?;
+    match answer.status.is_success() {
+        true => Ok(()),
+        false => Err(Failure::Failed(format!(
+            "--upload: {}: {}",
+            answer.status,
+            String::from_utf8_lossy(&answer.body)
+        ))),
+    }
+}
+
+fn scenario(args: &Experiment) -> Result<Spec, Failure> {
+    let scenario = match (&args.experiment, &args.scenario) {
+        (Some(name), _) => Spec::built_in(name).expect("its parser knows all names"),
+        (None, path) => {
+            let path = path.as_deref().unwrap_or(Path::new(""));
+            let failed = |reason| Failure::Usage(format!("{}: {reason}", path.display()));
+            let text = std::fs::read_to_string(path).map_err(|error| failed(error.to_string()))?;
+            Spec::read(&text).map_err(failed)?
+        }
+    };
+    let scenario = scenario.without(&args.without);
+    Ok(match args.quick {
+        true => scenario.quick(),
+        false => scenario,
+    })
+}
+
+fn driver(args: &Experiment) -> Result<Option<Driver>, Failure> {
+    let Some(wanted) = args.driver else {
+        return Ok(None);
+    };
+    let kind = match wanted {
+        Wanted::Manual => Kind::Manual,
+        Wanted::Local => match std::env::var_os(LOCAL_VARIABLE) {
+            Some(folder) => Kind::LocalEcs(PathBuf::from(folder).join("control.sock")),
+            None => Kind::Processes,
+        },
+        Wanted::Ecs if !args.yes => {
+            let lacks = "--driver ecs stops tasks in the cluster: pass --yes to confirm";
+            return Err(Failure::Usage(lacks.into()));
+        }
+        Wanted::Ecs => {
+            let name = args.cluster_name.clone();
+            let name = name.or_else(|| std::env::var(crate::config::NAME_VARIABLE).ok());
+            // As the stacks of ecs/ name it.
+            Kind::Ecs(format!("gcache-{}", name.unwrap_or_else(|| "dev".into())))
+        }
+    };
+    Ok(Some(Driver::new(kind)))
+}
+
+/// What is known before anything has happened, and how many members there are.
+async fn begin(
+    scenario: &Spec,
+    eyes: &Eyes,
+    note: Option<String>,
+    is_debug_cluster: bool,
+) -> Result<(Record, usize), Failure> {
+    let look = experiments::sight::Cluster::look(eyes).await;
+    let look = look.map_err(Failure::Failed)?;
+    let cores = std::thread::available_parallelism().map_or(1, usize::from);
+    let members = look.up().count();
+    let environment = [
+        ("gcache", env!("CARGO_PKG_VERSION").to_owned()),
+        ("nodes", members.to_string()),
+        ("cores here", cores.to_string()),
+    ];
+    // Reports are shared, so they must contain neither a URL's signature nor a database password.
+    let plain = |word: String| match word.split_once("?X-Amz-") {
+        Some((url, _)) => format!("{url}?…"),
+        None => match word.split_once('=').filter(|_| word.starts_with("--")) {
+            Some((flag, value)) => format!("{flag}={}", redact(value)),
+            None => redact(&word),
+        },
+    };
+    let words = std::env::args_os().map(|word| plain(word.to_string_lossy().into_owned()));
+    let naive = cfg!(feature = "naive").then(|| ("built", NAIVE.to_owned()));
+    let note = note.map(|note| ("note", note));
+    let environment = environment.into_iter().chain(naive).chain(note);
+    let environment = environment.map(|(name, value)| (name.to_owned(), value));
+    let mut record = Record {
+        experiment: scenario.name.clone(),
+        question: scenario.question.clone(),
+        began: day_and_time(unix_ms()).unwrap_or_default(),
+        command: words.collect::<Vec<_>>().join(" "),
+        environment: environment.collect(),
+        ..Record::default()
+    };
+    if is_debug_cluster || cfg!(debug_assertions) {
+        record.mark_debug_build();
+    }
+    Ok((record, members))
+}
+
+/// Runs to the end, or to an early one if a signal asks for it.
+async fn until_signal(
+    scenario: &Spec,
+    setting: &Setting<'_, Eyes>,
+    record: &mut Results,
+    signals: &mut Signals,
+) -> Result<(), Failure> {
+    let shutdown = Shutdown::new();
+    let mut running = Box::pin(experiments::run_spec(scenario, setting, record, &shutdown));
+    tokio::select! {
+        ended = running.as_mut() => return Ok(ended?),
+        _ = signals.next() => shutdown.begin(),
+    }
+    tokio::select! {
+        ended = running => Ok(ended?),
+        again = signals.next() => {
+            Err(Failure::Failed(format!("aborted by a second {again}: changes to the cluster may not have been reverted")))
+        }
+    }
+}
+
+/// Adds the groups of a scenario, and waits until frontends know them. None if the origin cannot make up such rows.
+async fn add_groups(
+    cluster: &Cluster,
+    scenario: &Spec,
+    skipped: &mut Vec<String>,
+) -> Result<Vec<Arc<str>>, Failure> {
+    let groups = read_groups(SourceFile {
+        name: &scenario.name,
+        text: &scenario.groups,
+    })?;
+    let groups = groups.into_iter().map(|(name, spec)| (name.into(), spec));
+    let groups: Groups = groups.collect();
+    let names: Vec<Arc<str>> = groups.iter().map(|(name, _)| name.clone()).collect();
+    let state = cluster.state().await?;
+    for (name, spec) in &groups {
+        let known = state.groups().find(|group| group.name == *name);
+        if known.is_some_and(|group| group.spec != *spec) {
+            return Err(Failure::Failed(format!(
+                "the experiment would replace the existing group {name:?}: pass --group and --key-format"
+            )));
+        }
+    }
+    let found = find(cluster, groups.clone()).await;
+    if found.errors > 0 {
+        let reason = "the origin cannot generate rows: using an existing group, which may lack the requested keys";
+        skipped.push(reason.into());
+        return Ok(Vec::new());
+    }
+    if let Err(failure) = set_groups(cluster, groups, Vec::new()).await {
+        // It may have been committed all the same.
+        let _removed = remove_groups(cluster, names).await;
+        return Err(failure);
+    }
+    // Nodes show again within a second what they had counted of a group of this name.
+    tokio::time::sleep(COUNTED_AFTER).await;
+    Ok(names)
+}
+
+async fn remove_groups(cluster: &Cluster, names: Vec<Arc<str>>) -> Result<(), Failure> {
+    if names.is_empty() {
+        return Ok(());
+    }
+    let named = names.join(", ");
+    let removed = set_groups(cluster, Vec::new(), names).await;
+    removed.map_err(|failure| {
+        Failure::Failed(format!(
+            "failed to remove the experiment's groups {named}: {}",
+            failure.text()
+        ))
+    })
+}
+
+async fn set_groups(
+    cluster: &Cluster,
+    upserts: Groups,
+    removed: Vec<Arc<str>>,
+) -> Result<(), Failure> {
+    let state = cluster.state().await?;
+    let command = Command::SetGroups(SetGroups {
+        expected: state.revision(),
+        upserts,
+        removed,
+        at_unix_ms: unix_ms(),
+        note: "an experiment".into(),
+    });
+    let supported = state.check_members_support(&command);
+    supported.map_err(Failure::Failed)?;
+    let epoch = Epoch(cluster.commit(&command).await?.epoch);
+    cluster.settle(epoch).await?;
+    cluster.reach(&state, epoch).await;
+    Ok(())
+}
+
+/// The first group that the cluster has.
+async fn first_group(cluster: &Cluster) -> Result<String, Failure> {
+    let state = cluster.state().await?;
+    let first = state.groups().next().map(|group| group.name.to_string());
+    first.ok_or_else(|| {
+        Failure::Failed("the cluster has no groups: create one with gcache group apply".into())
+    })
+}

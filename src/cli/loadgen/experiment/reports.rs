@@ -1,0 +1,101 @@
+//! Prints and saves the reports of experiments, and the commands that read them: `compare`, `render` and `merge`.
+
+use std::path::{Path, PathBuf};
+
+use super::args::Reports;
+use crate::cli::failure::Failure;
+use crate::cli::print::write;
+use crate::loadgen::experiments::report::{compare_results, headline, markdown_of, save_results};
+use crate::loadgen::experiments::{Results, merge_results};
+use crate::telemetry::complain;
+
+/// Runs a command on existing reports.
+pub(in crate::cli) fn reports(command: Reports) -> Result<(), Failure> {
+    match command {
+        Reports::Compare { runs } => {
+            let named = |run: &PathBuf| Ok((run.display().to_string(), read(run)?));
+            let runs: Result<Vec<_>, Failure> = runs.iter().map(named).collect();
+            write(compare_results(&runs?).as_bytes(), false)
+        }
+        Reports::Render { run } => {
+            let results = read(&run)?;
+            save_results(&results, &run)?;
+            write(markdown_of(&results).as_bytes(), false)
+        }
+        Reports::Merge { out, runs } => check(&publish(&read_runs(&runs, &out)?, Some(&out))?),
+    }
+}
+
+/// Merges at least one run and prints the report. Saves it in `folder`, and each of several runs in `folder/run-N`.
+pub(super) fn publish(runs: &[Results], folder: Option<&Path>) -> Result<Results, Failure> {
+    if let Some(folder) = folder.filter(|_| runs.len() > 1) {
+        for (number, run) in (1..).zip(runs) {
+            save_results(run, &create(folder.join(format!("run-{number}")))?)?;
+        }
+    }
+    let results = merge_results(runs);
+    write(markdown_of(&results).as_bytes(), false)?;
+    if let Some(folder) = folder {
+        save_results(&results, &create(folder.to_owned())?)?;
+        complain(&format!(
+            "\n{}\nreport written to {}/report.html",
+            headline(&results),
+            folder.display()
+        ));
+    }
+    Ok(results)
+}
+
+/// Fails if a hypothesis was refuted.
+pub(super) fn check(results: &Results) -> Result<(), Failure> {
+    if results.is_refuted() {
+        return Err(Failure::Failed(
+            "at least one hypothesis was refuted".into(),
+        ));
+    }
+    Ok(())
+}
+
+/// Creates a report directory if it is missing.
+pub(super) fn create(folder: PathBuf) -> Result<PathBuf, Failure> {
+    let failed = |error| Failure::Failed(format!("--out: {}: {error}", folder.display()));
+    std::fs::create_dir_all(&folder).map_err(failed)?;
+    Ok(folder)
+}
+
+fn read(run: &Path) -> Result<Results, Failure> {
+    let path = run.join("report.json");
+    let failed = |reason: String| Failure::Usage(format!("{}: {reason}", path.display()));
+    let text = std::fs::read_to_string(&path).map_err(|error| failed(error.to_string()))?;
+    serde_json::from_str(&text).map_err(|error| failed(error.to_string()))
+}
+
+/// Reads single runs of one scenario, to be merged into `out`.
+fn read_runs(folders: &[PathBuf], out: &Path) -> Result<Vec<Results>, Failure> {
+    let identity = |run: &Results| {
+        let verdicts = run.verdicts.iter();
+        let claims: Vec<_> = verdicts
+            .map(|it| (it.hypothesis.clone(), it.threshold.clone()))
+            .collect();
+        (run.experiment.clone(), claims, run.details.len())
+    };
+    let mut runs: Vec<Results> = Vec::new();
+    for folder in folders {
+        let run = read(folder)?;
+        let problem = if run.environment.iter().any(|(name, _)| name == "runs") {
+            "is already merged: pass its run-N directories"
+        } else if runs
+            .first()
+            .is_some_and(|first| identity(first) != identity(&run))
+        {
+            "has other hypotheses than the first run: pass runs of one scenario"
+        } else if folder.canonicalize().ok() == out.canonicalize().ok() {
+            "would be overwritten: pass another --out"
+        } else {
+            runs.push(run);
+            continue;
+        };
+        return Err(Failure::Usage(format!("{} {problem}", folder.display())));
+    }
+    Ok(runs)
+}

@@ -1,0 +1,278 @@
+//! What an experiment sees of a cluster: its state, and the metrics of its nodes.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use parking_lot::Mutex;
+
+use crate::cli::cluster_client::Cluster;
+use crate::cli::failure::Failure;
+use crate::cli::scrape::{Sample, Scrape, scrape};
+use crate::clock::unix_ms;
+use crate::ids::NodeId;
+use crate::loadgen::experiments::ring::keys_by_partition;
+use crate::loadgen::experiments::sight::{self, Figures, Look, Node};
+use crate::loadgen::experiments::totals::Counters;
+use crate::metrics::{CACHE_ENTRIES, LOADED_KEYS, NODE_CALLS};
+use crate::net::Caller;
+use crate::rpc::control::{commit, process, shown};
+use crate::rpc::control_proto::commit_reply::Outcome;
+use crate::security::Security;
+use crate::topology::commands::Command;
+use crate::topology::model::member::{MemberRecord, MemberStatus};
+use crate::topology::state::State;
+use crate::topology::view::View;
+
+/// How long a member may take to show its state: one that is frozen must not hold everybody up.
+const PATIENCE: Duration = Duration::from_millis(400);
+
+/// How long one may take to commit a change: without the others it waits for them.
+const COMMIT_PATIENCE: Duration = Duration::from_secs(5);
+
+/// What the last bucket of a histogram, which has no bound, is taken for.
+const LONGEST_SECONDS: f64 = 3600.0;
+
+/// Outcomes that are no look-ups, or were asked again elsewhere.
+const NO_LOOKUPS: [&str; 4] = ["deleted", "expired", "not-owner", "refused"];
+
+/// A cluster that is looked at again and again.
+pub(super) struct Eyes {
+    cluster: Cluster,
+    /// As whom nodes are asked for values, where that is another.
+    frontend: Option<Security>,
+    /// The last state: its members are asked next, since all seeds may be gone by then.
+    last: Mutex<Option<State>>,
+    /// How many of the keys are in each partition.
+    keys: Vec<u32>,
+}
+
+impl Eyes {
+    pub(super) fn new(cluster: Cluster, frontend: Option<Security>) -> Self {
+        Self {
+            cluster,
+            frontend,
+            last: Mutex::new(None),
+            keys: keys_by_partition(),
+        }
+    }
+
+    /// The cluster, where its members are now.
+    pub(super) fn cluster(&self) -> Cluster {
+        let last = self.last.lock();
+        let last = last.as_ref();
+        self.cluster
+            .at_members_of(last.expect("whoever has eyes looks first"))
+    }
+
+    /// The newest state that any member shows.
+    async fn state(&self) -> Result<State, String> {
+        let known = self.last.lock().clone();
+        let members = known.iter().flat_map(State::members);
+        let targets: Vec<_> = members
+            .map(|member| self.cluster.target(&member.host, member.grpc_port))
+            .collect();
+        let asked = targets.iter().map(|target| shown(target, PATIENCE));
+        let states = join_all(asked).await.into_iter().flatten();
+        let newest = match states.max_by_key(State::epoch) {
+            Some(newest) => newest,
+            None => {
+                let found = self.cluster.newest().await;
+                found.map_err(Failure::text)?
+            }
+        };
+        *self.last.lock() = Some(newest.clone());
+        Ok(newest)
+    }
+}
+
+impl sight::Cluster for Eyes {
+    async fn frontends(&self) -> usize {
+        let Ok(state) = self.state().await else {
+            return 0;
+        };
+        let processes = self.cluster.processes(&state).await;
+        let frontends = processes.iter().filter(|it| it.role == "frontend");
+        let names: BTreeSet<_> = frontends.map(|it| (&it.host, it.admin_port)).collect();
+        names.len()
+    }
+
+    async fn commits(&self, node: &str) -> bool {
+        let last = self.last.lock().clone();
+        let members = last.iter().flat_map(State::members);
+        let Some(member) = members.into_iter().find(|member| *member.name == *node) else {
+            return false;
+        };
+        let target = self.cluster.target(&member.host, member.grpc_port);
+        // The ring is not paused: nothing would move else.
+        let nothing = Command::SetPaused(false).encode();
+        let reply = commit(&target, nothing, COMMIT_PATIENCE).await;
+        reply.is_ok_and(|reply| matches!(reply.outcome, Some(Outcome::Committed(_))))
+    }
+
+    async fn view(&self) -> Result<(View, Caller), String> {
+        let view = self.state().await?.view();
+        let view = view.map_err(|error| error.to_string())?;
+        let mut from = self.cluster.from();
+        if let Some(frontend) = &self.frontend {
+            from.security = frontend.clone();
+        }
+        Ok((view, from))
+    }
+
+    async fn look(&self) -> Result<Look, String> {
+        let state = self.state().await?;
+        let unix_ms = unix_ms() as f64;
+        let mut seen = BTreeSet::new();
+        // The nodes of `dev` share one port.
+        let processes = state.members().map(process);
+        let processes = processes.filter(|it| seen.insert((it.host.clone(), it.admin_port)));
+        let scrapes = join_all(processes.map(scrape)).await;
+        Ok(Look {
+            unix_ms,
+            ..look(&state, &scrapes, &self.keys)
+        })
+    }
+}
+
+fn look(state: &State, scrapes: &[Scrape], keys: &[u32]) -> Look {
+    let mut owned: BTreeMap<NodeId, u32> = BTreeMap::new();
+    for ((_, assignment), keys) in state.table().iter().zip(keys) {
+        if let Some(owner) = assignment.owner {
+            *owned.entry(owner).or_default() += keys;
+        }
+    }
+    let is_up =
+        |member: &MemberRecord| matches!(member.status, MemberStatus::Up | MemberStatus::Leaving);
+    let share = |member: &MemberRecord| match member.status {
+        MemberStatus::Up => f64::from(member.weight),
+        _ => 0.0,
+    };
+    let all: f64 = state.members().map(share).sum();
+    let partitions = state.table().iter().len() as f64;
+    let node = |member: &MemberRecord| {
+        let at = (member.host.to_string(), u32::from(member.admin_port));
+        let mut scrapes = scrapes.iter();
+        let said = scrapes.find(|it| (it.process.host.clone(), it.process.admin_port) == at);
+        Node {
+            name: member.name.to_string(),
+            zone: member.zone.as_str().to_owned(),
+            host: member.host.to_string(),
+            port: member.grpc_port,
+            is_up: is_up(member),
+            owned: state.table().owned_by(member.id),
+            fair: partitions * share(member) / all.max(1.0),
+            keys: owned.get(&member.id).copied().unwrap_or(0).into(),
+            figures: said.and_then(|said| figures(&said.samples, &member.name)),
+        }
+    };
+    Look {
+        unix_ms: 0.0,
+        epoch: state.epoch().0,
+        is_moving: state.table().is_moving(),
+        nodes: state.members().map(node).collect(),
+    }
+}
+
+/// The figures of one node in an exposition, which several may share; none if it says nothing.
+fn figures(samples: &[Sample], node: &str) -> Option<Figures> {
+    let is_own = |sample: &&Sample| ["", node].contains(&sample.label("node"));
+    let named = |name: &'static str| {
+        let of_name = samples.iter().filter(move |sample| sample.name == name);
+        of_name.filter(is_own)
+    };
+    // The nodes of `dev` share a process and an origin, whose series have no node label. Only the first node reports
+    // these, so that a sum over all nodes counts them once.
+    let infos = samples
+        .iter()
+        .filter(|it| it.name == "gcache_process_info" && it.label("role") != "frontend");
+    let is_first = infos.map(|it| it.label("node")).min() == Some(node);
+    let values = |name| {
+        let counted = named(name).filter(|it| is_first || it.label("node") == node);
+        counted.map(|sample| sample.value)
+    };
+    let sum = |name| values(name).sum::<f64>();
+    let most = |name| values(name).fold(0.0, f64::max);
+    named("gcache_process_info").next()?;
+    let lookups = named(NODE_CALLS).filter(|it| !NO_LOOKUPS.contains(&it.label("outcome")));
+    let evicted = named("gcache_cache_removed_entries_total");
+    let evicted = evicted.filter(|sample| sample.label("cause") == "evicted");
+    let mut loaded_keys: BTreeMap<String, f64> = BTreeMap::new();
+    for sample in named(LOADED_KEYS) {
+        *loaded_keys
+            .entry(sample.label("group").to_owned())
+            .or_default() += sample.value;
+    }
+    let waits = named("gcache_origin_connection_wait_seconds_bucket");
+    let mut waits: Vec<(f64, f64)> = waits
+        .filter_map(|sample| Some((sample.label("le").parse::<f64>().ok()?, sample.value)))
+        .map(|(bound, count)| (bound.min(LONGEST_SECONDS), count))
+        .collect();
+    waits.sort_by(|(one, _), (other, _)| one.total_cmp(other));
+    let leads = sum("gcache_raft_leader_info") > 0.0;
+    Some(Figures {
+        counters: Counters {
+            calls: sum("gcache_origin_load_seconds_count"),
+            keys: loaded_keys.values().sum(),
+            call_seconds: sum("gcache_origin_load_seconds_sum"),
+            evicted: evicted.map(|sample| sample.value).sum(),
+            entries: sum(CACHE_ENTRIES),
+        },
+        lookups: lookups.map(|sample| sample.value).sum(),
+        loaded_keys,
+        cpu_seconds: sum("process_cpu_seconds_total"),
+        started: named("process_start_time_seconds").map(|it| it.value).sum(),
+        epoch: sum("gcache_topology_epoch") as u64,
+        // A shared process also holds the frontend's connections, so its memory is not that of the nodes.
+        resident_bytes: named("process_resident_memory_bytes")
+            .filter(|it| it.label("node") == node)
+            .map(|it| it.value)
+            .sum(),
+        unfinished: sum("gcache_cache_flights") + sum("gcache_cache_waiters"),
+        connections: most("gcache_origin_open_connections"),
+        max_connections: most("gcache_origin_max_connections"),
+        waits,
+        leads_in: leads.then(|| sum("gcache_raft_current_term") as u64),
+        voters: (sum("gcache_raft_voters"), sum("gcache_raft_active_voters")),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cli::scrape::read;
+
+    #[test]
+    fn series_that_nodes_share_are_counted_once() {
+        let samples = read(
+            "gcache_process_info{node=\"frontend\",role=\"frontend\"} 1\n\
+            gcache_process_info{node=\"n2\"} 1\ngcache_process_info{node=\"n1\"} 1\n\
+            gcache_origin_open_connections{server=\"p\"} 4\n",
+        );
+        let connections = ["n1", "n2"].map(|node| figures(&samples, node).unwrap().connections);
+        assert_eq!(connections, [4.0, 0.0]);
+    }
+
+    #[test]
+    fn the_figures_of_one_node_are_found_among_those_of_others() {
+        let text = "gcache_process_info{node=\"n1\"} 1\ngcache_process_info{node=\"n2\"} 1\n\
+            gcache_node_calls_total{node=\"n1\",group=\"a\",outcome=\"hit\"} 5\n\
+            gcache_node_calls_total{node=\"n1\",group=\"a\",outcome=\"deleted\"} 9\n\
+            gcache_node_calls_total{node=\"n2\",group=\"a\",outcome=\"hit\"} 70\n\
+            gcache_origin_loaded_keys_total{node=\"n1\",group=\"a\",outcome=\"found\"} 2\n\
+            gcache_origin_loaded_keys_total{node=\"n1\",group=\"a\",outcome=\"absent\"} 1\n\
+            gcache_origin_open_connections{node=\"n1\",server=\"p\"} 4\n\
+            gcache_origin_open_connections{node=\"n1\",server=\"r\"} 6\n\
+            gcache_origin_connection_wait_seconds_bucket{node=\"n1\",le=\"1\"} 3\n\
+            gcache_origin_connection_wait_seconds_bucket{node=\"n1\",le=\"0.01\"} 2\n\
+            gcache_raft_leader_info{node=\"n1\"} 1\ngcache_raft_current_term{node=\"n1\"} 8\n";
+        let samples = read(text);
+        let found = figures(&samples, "n1").unwrap();
+        assert_eq!((found.lookups, found.connections), (5.0, 6.0));
+        assert_eq!((found.counters.keys, found.loaded_keys["a"]), (3.0, 3.0));
+        assert_eq!(found.waits, [(0.01, 2.0), (1.0, 3.0)]);
+        assert_eq!(found.leads_in, Some(8));
+        assert_eq!(figures(&samples, "n2").unwrap().leads_in, None);
+        assert_eq!(figures(&samples, "n3"), None);
+    }
+}

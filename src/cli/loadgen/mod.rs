@@ -1,0 +1,166 @@
+//! `gcache loadgen`: from its flags to a run, and from its report to an exit code.
+
+pub(super) mod args;
+pub(super) mod experiment;
+
+use std::path::Path;
+
+use self::args::Loadgen;
+use self::experiment::experiment;
+use super::failure::Failure;
+use super::print::write;
+use super::security;
+use super::setup::{groups_of, open_origin};
+use crate::config::{self, Layers};
+use crate::dev::manifest::DEFAULT_URL;
+use crate::ids::{Epoch, Generation, GroupId};
+use crate::loadgen::plan::{Options, Plan};
+use crate::loadgen::{self, Client, Outcome, Run, Timeline, Truth};
+use crate::net::raise_open_files;
+use crate::shutdown::{Shutdown, Signals};
+use crate::topology::model::group::Group;
+use crate::topology::model::rules::MAX_VALUE_BYTES;
+
+pub(super) async fn loadgen(mut args: Loadgen) -> Result<(), Failure> {
+    if args.experiment.is_wanted() {
+        return Box::pin(experiment(args)).await;
+    }
+    if args.urls.is_empty() {
+        args.urls.push(DEFAULT_URL.into());
+    }
+    let truth = truth(&args)?;
+    if let Some(path) = &args.json {
+        check_folder("--json", path)?;
+    }
+    if let Some(path) = &args.timeline {
+        check_folder("--timeline", path)?;
+    }
+    let (json, timeline) = (args.json.clone(), args.timeline.clone());
+    let visitor = security::visitor(&args.visitor)?;
+    let client = if args.failover {
+        Client::Failover
+    } else {
+        Client::NoRetries
+    };
+    let plan = plan(args, truth.is_some())?;
+    if let Some(Truth { origin, group }) = &truth {
+        let checked = origin.check(group).await;
+        checked.map_err(|error| Failure::Failed(format!("--verify-with: {error}")))?;
+    }
+    let timeline = timeline.map(|path| open_timeline(&path)).transpose()?;
+    raise_open_files();
+    let run = Run {
+        plan,
+        visitor,
+        client,
+        truth,
+        timeline,
+        shutdown: Shutdown::new(),
+    };
+    let outcome = until_signal(run).await?;
+    write(outcome.to_string().as_bytes(), false)?;
+    if let Some(path) = &json {
+        loadgen::save_json(&outcome, path)?;
+    }
+    outcome
+        .report
+        .failure()
+        .map_or(Ok(()), |reason| Err(Failure::Failed(reason)))
+}
+
+/// Runs to the end, or to an early one if a signal asks for it.
+async fn until_signal(run: Run) -> Result<Outcome, Failure> {
+    let mut signals = Signals::catch().map_err(anyhow::Error::from)?;
+    let shutdown = run.shutdown.clone();
+    let mut running = Box::pin(run.execute());
+    tokio::select! {
+        report = running.as_mut() => return Ok(report?),
+        _ = signals.next() => shutdown.begin(),
+    }
+    tokio::select! {
+        report = running => Ok(report?),
+        again = signals.next() => {
+            Err(Failure::Failed(format!("aborted by a second {again}")))
+        }
+    }
+}
+
+fn plan(args: Loadgen, verifies: bool) -> Result<Plan, Failure> {
+    Plan::new(Options {
+        urls: args.urls,
+        group: args.group.unwrap_or_default(),
+        keys: args.keys.unwrap_or_default(),
+        key_format: args.key_format,
+        distribution: args.distribution,
+        rate_per_second: args.rate,
+        arrivals: args.arrivals,
+        max_connections: args.max_connections,
+        connections: args.connections,
+        duration: args.duration,
+        warmup: args.warmup,
+        timeout: args.timeout,
+        seed: args.seed,
+        verifies,
+    })
+    .map_err(|error| Failure::Usage(error.to_string()))
+}
+
+/// Returns where to look up what should have been served; none if nobody asked.
+fn truth(args: &Loadgen) -> Result<Option<Truth>, Failure> {
+    let (Some(url), Some(path)) = (&args.verify_with, &args.groups) else {
+        return Ok(None);
+    };
+    let groups = groups_of(path)?;
+    let group = args.group.as_deref().unwrap_or_default();
+    let names: Vec<_> = groups.iter().map(|(name, _)| name.as_str()).collect();
+    let lacks = format!(
+        "--group: {} has no group {group:?}; it defines {}",
+        path.display(),
+        names.join(", ")
+    );
+    let found = groups.into_iter().find(|(name, _)| name == group);
+    let (name, spec) = found.ok_or(Failure::Usage(lacks))?;
+    let origin = open_origin("--verify-with", url, &bounds()?, "gcache/loadgen")?;
+    Ok(Some(Truth {
+        origin,
+        group: Group {
+            // The cluster's number is not needed: the origin goes by the table.
+            id: GroupId(1),
+            name: name.into(),
+            generation: Generation(1),
+            copies_since: Epoch(0),
+            spec,
+        },
+    }))
+}
+
+/// Returns how the database may be asked: as a node would, by the environment and the defaults.
+fn bounds() -> Result<config::Config, Failure> {
+    let mut loaded = config::load(&Layers {
+        file: None,
+        environment: std::env::vars_os().collect(),
+        sets: Vec::new(),
+        flags: Vec::new(),
+    })?;
+    // The cluster may send larger values than the default allows.
+    loaded.config.pipeline.max_message.0 = MAX_VALUE_BYTES;
+    Ok(loaded.config)
+}
+
+fn open_timeline(path: &Path) -> Result<Timeline, Failure> {
+    let failed = |error| Failure::Failed(format!("--timeline: {}: {error}", path.display()));
+    Timeline::create(path).map_err(failed)
+}
+
+/// Fails if `path` cannot be a file: a mistyped one is reported before a long run and not after it.
+fn check_folder(flag: &str, path: &Path) -> Result<(), Failure> {
+    let folder = path.parent().filter(|folder| *folder != Path::new(""));
+    let folder = folder.unwrap_or(Path::new("."));
+    if folder.is_dir() && path.file_name().is_some() && !path.is_dir() {
+        return Ok(());
+    }
+    Err(Failure::Usage(format!(
+        "{flag}: {} is not a valid file path: specify a file in an existing directory",
+        path.display()
+    )))
+}

@@ -1,0 +1,121 @@
+//! `gcache frontend`: runs an HTTP frontend.
+
+use std::net::Ipv4Addr;
+
+use clap::Args as ClapArgs;
+
+use super::process::Process;
+use crate::admin::Asked;
+use crate::cli::args::common::{Cluster, Common, flag};
+use crate::cli::args::help::NETWORK;
+use crate::cli::failure::Failure;
+use crate::cli::security;
+use crate::cli::setup::{Configured, bind, name, require};
+use crate::clock::Clock;
+use crate::config::{Config, Flag, NodeAddress, SEED_PORT, Seed};
+use crate::frontend;
+use crate::net::Cores;
+use crate::rpc::control_proto;
+use crate::security::Role;
+
+#[derive(Debug, ClapArgs)]
+pub(in crate::cli) struct Frontend {
+    #[command(flatten)]
+    cluster: Cluster,
+    /// HTTP port [default: 9999]
+    #[arg(long, value_name = "PORT", help_heading = NETWORK)]
+    port: Option<String>,
+    #[command(flatten)]
+    pub(in crate::cli) common: Common,
+}
+
+impl Frontend {
+    /// The settings that flags stand for.
+    pub(in crate::cli) fn flags(&self) -> Vec<Flag> {
+        let own = flag("--port", "frontend.port", &self.port);
+        self.common
+            .flags()
+            .chain(self.cluster.flags())
+            .chain(own)
+            .collect()
+    }
+}
+
+/// The seeds of a frontend: without any it looks at its own address, where `gcache node` beside it listens by default.
+fn seeds_of_frontend(config: &Config) -> Vec<Seed> {
+    if !config.cluster.seeds.is_empty() {
+        return config.cluster.seeds.clone();
+    }
+    let beside = NodeAddress {
+        host: match config.process.address() {
+            any if any.is_unspecified() => Ipv4Addr::LOCALHOST.to_string(),
+            own => own.to_string(),
+        },
+        port: SEED_PORT,
+    };
+    tracing::warn!(node = %beside, "no seeds configured, looking for a node on this frontend's host");
+    vec![Seed::At(beside)]
+}
+
+pub(in crate::cli) async fn frontend(configured: Configured, cores: Cores) -> Result<(), Failure> {
+    let Configured { config, lost } = configured;
+    require(&config, false)?;
+    let security = security::of_process(&config, Role::Frontend)?;
+    let entrance = security::entrance(&config)?;
+    let listener = bind(
+        &config,
+        config.frontend.port,
+        "HTTP (--port)",
+        config.frontend.backlog,
+    )?;
+    let process = Process::begin(&config, &lost, &cores)?;
+    security.keep(&process.registry, &process.shutdown);
+    let address = listener.local_addr().map_err(anyhow::Error::from)?;
+    tracing::info!(%address, "frontend started");
+    let capacity = config.process.capacity.word();
+    process.registry.describe_process(
+        "frontend",
+        config.process.zone(),
+        (capacity, security.mode()),
+    );
+    let frontend = frontend::start(
+        &config,
+        frontend::Parts {
+            listener,
+            cores,
+            views: frontend::Views::Followed {
+                seeds: seeds_of_frontend(&config),
+                own: described(&config),
+            },
+            security,
+            entrance,
+            registry: process.registry.clone(),
+            clock: Clock::start(),
+            shutdown: process.shutdown.clone(),
+        },
+    );
+    let asked = Asked {
+        who: format!("frontend {}", name(&config)),
+        ready: frontend.ready,
+        targets: None,
+    };
+    let delay = config
+        .frontend
+        .drain_delay
+        .unwrap_or_else(security::drain_delay);
+    let leave = frontend.drainer.drain(delay);
+    process.run(&config, asked, leave).await
+}
+
+/// What a frontend tells nodes of itself.
+fn described(config: &Config) -> control_proto::Process {
+    let address = config.process.address();
+    let host = (!address.is_unspecified()).then(|| address.to_string());
+    control_proto::Process {
+        name: name(config),
+        role: "frontend".into(),
+        zone: config.process.zone().into(),
+        host: host.unwrap_or_default(),
+        admin_port: config.process.admin_port.into(),
+    }
+}

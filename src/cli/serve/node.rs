@@ -1,0 +1,114 @@
+//! `gcache node`: runs a cache node.
+
+use clap::Args as ClapArgs;
+
+use super::control;
+use super::process::Process;
+use crate::admin::Asked;
+use crate::cli::args::common::{Cluster, Common, flag};
+use crate::cli::args::help::NETWORK;
+use crate::cli::failure::Failure;
+use crate::cli::security;
+use crate::cli::setup::{Configured, bind, origin, require};
+use crate::clock::Clock;
+use crate::config::Flag;
+use crate::net::{BACKLOG, Cores};
+use crate::node;
+use crate::security::Role;
+
+#[derive(Debug, ClapArgs)]
+pub(in crate::cli) struct Node {
+    /// Origin to load values from: a postgres:// URL, or memory:FILE for rows from a file
+    #[arg(long, value_name = "URL")]
+    origin: Option<String>,
+    /// Directory for persistent Raft state; nodes can share one
+    #[arg(long, value_name = "DIR")]
+    data_dir: Option<String>,
+    #[command(flatten)]
+    cluster: Cluster,
+    /// Node name, from-hostname, or from-task-metadata for the ECS task ID [default: from-hostname]
+    #[arg(long, value_name = "NAME")]
+    id: Option<String>,
+    /// Memory budget for cached entries, such as 1GiB, or auto [default: 256MiB]
+    #[arg(long, value_name = "SIZE")]
+    memory: Option<String>,
+    /// Bootstrap a new cluster if no seed belongs to one. Needed if the nodes share no data directory, or if a DNS
+    /// seed resolves only to this node. Use it on one node only, and only once
+    #[arg(long)]
+    pub(in crate::cli) bootstrap: bool,
+    /// gRPC port [default: 8001]
+    #[arg(long, value_name = "PORT", help_heading = NETWORK)]
+    grpc_port: Option<String>,
+    /// Raft port [default: 7000]
+    #[arg(long, value_name = "PORT", help_heading = NETWORK)]
+    raft_port: Option<String>,
+    #[command(flatten)]
+    pub(in crate::cli) common: Common,
+}
+
+impl Node {
+    /// The settings that flags stand for.
+    pub(in crate::cli) fn flags(&self) -> Vec<Flag> {
+        let own = [
+            flag("--id", "process.id", &self.id),
+            flag("--data-dir", "cluster.data_dir", &self.data_dir),
+            flag("--grpc-port", "node.grpc_port", &self.grpc_port),
+            flag("--raft-port", "node.raft_port", &self.raft_port),
+            flag("--memory", "node.memory", &self.memory),
+            flag("--origin", "origin.url", &self.origin),
+        ];
+        self.common
+            .flags()
+            .chain(self.cluster.flags())
+            .chain(own.into_iter().flatten())
+            .collect()
+    }
+}
+
+pub(in crate::cli) async fn node(
+    configured: Configured,
+    is_founder: bool,
+    cores: Cores,
+) -> Result<(), Failure> {
+    let Configured { config, lost } = configured;
+    require(&config, true)?;
+    control::check(&config)?;
+    let security = security::of_process(&config, Role::Node)?;
+    let origin = origin(&config)?.expect("required above");
+    let listener = bind(
+        &config,
+        config.node.grpc_port,
+        "gRPC (--grpc-port)",
+        BACKLOG,
+    )?;
+    let address = listener.local_addr().map_err(anyhow::Error::from)?;
+    let control = control::parts(&config, address.port(), is_founder, security.clone())?;
+    let (name, zone) = (control.own.name.clone(), control.own.zone.clone());
+    let process = Process::begin(&config, &lost, &cores)?;
+    security.keep(&process.registry, &process.shutdown);
+    tracing::info!(node = %name, %address, origin = %origin.describe(), "node started");
+    let capacity = config.process.capacity.word();
+    process
+        .registry
+        .describe_process("node", zone.as_str(), (capacity, security.mode()));
+    origin.register(&process.registry);
+    let node = node::start(
+        &config,
+        node::Parts {
+            place: node::Place::Agreed(Box::new(control)),
+            listener,
+            cores,
+            origin,
+            registry: process.registry.clone(),
+            clock: Clock::start(),
+            shutdown: process.shutdown.clone(),
+        },
+    );
+    let asked = Asked {
+        who: format!("node {name}"),
+        ready: node.ready,
+        targets: node.targets,
+    };
+    let leave = node.leaver.leave(config.node.leave_timeout);
+    process.run(&config, asked, leave).await
+}

@@ -1,0 +1,108 @@
+//! The admin port, signal handling and shutdown of a long-running process.
+
+use crate::admin::{self, Asked};
+use crate::cli::failure::Failure;
+use crate::cli::setup::name;
+use crate::config::Config;
+use crate::machine;
+use crate::metrics::Registry;
+use crate::net::{BACKLOG, Cores, listen, raise_open_files};
+use crate::shutdown::{Shutdown, Signals};
+use crate::telemetry::LostLines;
+
+/// What every long-running process has: metrics, the admin port, and an end.
+pub(super) struct Process {
+    pub(super) registry: Registry,
+    admin: tokio::net::TcpListener,
+    pub(super) shutdown: Shutdown,
+    signals: Signals,
+}
+
+impl Process {
+    pub(super) fn begin(config: &Config, lost: &LostLines, cores: &Cores) -> Result<Self, Failure> {
+        raise_open_files();
+        let signals = Signals::catch().map_err(anyhow::Error::from)?;
+        let process = &config.process;
+        let admin = process.admin_host.unwrap_or_else(|| process.address());
+        let admin = listen(
+            (admin, process.admin_port).into(),
+            "metrics (--admin-port)",
+            BACKLOG,
+        )
+        .map_err(|error| Failure::Failed(error.to_string()))?;
+        let registry = Registry::new().labelled("node", &name(config));
+        lost.register(&registry);
+        let shutdown = Shutdown::new();
+        // Timers are late where requests are.
+        machine::watch(&registry, &cores.everywhere(&shutdown));
+        Ok(Self {
+            registry,
+            admin,
+            shutdown,
+            signals,
+        })
+    }
+
+    /// Serves the admin port until a signal, then leaves and ends every task within the grace.
+    pub(super) async fn run(
+        self,
+        config: &Config,
+        asked: Asked,
+        leave: impl Future<Output = ()>,
+    ) -> Result<(), Failure> {
+        let Self {
+            registry,
+            admin,
+            shutdown,
+            signals,
+        } = self;
+        let serving = admin::run(admin, registry, asked, shutdown.clone());
+        shutdown.spawn_critical("admin port", serving);
+        end(config, signals, &shutdown, leave).await
+    }
+}
+
+/// Waits for a signal, then until the process has left what it is part of, then for every task.
+pub(super) async fn end(
+    config: &Config,
+    mut signals: Signals,
+    shutdown: &Shutdown,
+    leave: impl Future<Output = ()>,
+) -> Result<(), Failure> {
+    let is_asked = tokio::select! {
+        signal = signals.next() => {
+            tracing::info!(signal, "shutting down");
+            true
+        }
+        () = shutdown.begun() => false,
+    };
+    let stopped = async {
+        if is_asked {
+            leave.await;
+        }
+        shutdown.finish(config.process.shutdown_grace).await
+    };
+    let ended = tokio::select! {
+        ended = stopped => ended,
+        again = signals.next() => {
+            return Err(Failure::Failed(format!("graceful shutdown aborted by a second {again}")));
+        }
+    };
+    if ended {
+        tracing::info!("stopped");
+    } else {
+        tracing::warn!(grace = ?config.process.shutdown_grace, "shutdown grace period expired with work in progress");
+    }
+    if let Some(failed) = shutdown.failure() {
+        return Err(Failure::Failed(format!(
+            "stopped after a fatal error: {failed}"
+        )));
+    }
+    if !is_asked {
+        let why = "see the log output for the cause";
+        return Err(Failure::Failed(format!(
+            "stopped after a fatal error: {why}"
+        )));
+    }
+    Ok(())
+}

@@ -1,0 +1,245 @@
+//! `gcache sizing`: what hit ratio callers would have with more or less memory, and what that would cost.
+//!
+//! Each node estimates it of the keys that it owns.
+
+mod costs;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::{Path, PathBuf};
+
+use clap::Args as ClapArgs;
+use futures_util::future::join_all;
+use serde_json::{Value, json};
+
+use self::costs::{Machine, Size, costs};
+use super::args::Reach;
+use super::demand::{Heard, percent, rate};
+use super::failure::Failure;
+use super::print::{table, write};
+use super::scrape::{Scrape, scrape};
+use crate::config::{ByteSize, Prices};
+use crate::rpc::control::process;
+use crate::rpc::proto::DemandReply;
+
+/// `gcache sizing`.
+#[derive(Debug, ClapArgs)]
+pub(super) struct Sizing {
+    /// Cache group to report on [default: all groups]
+    #[arg(long, value_name = "NAME")]
+    pub(super) group: Option<String>,
+    /// Add the hourly cost of nodes and database at each size, using built-in list prices or a FILE in the format
+    /// of grafana/prometheus/prices.yml
+    #[arg(long, value_name = "FILE", num_args = 0..=1)]
+    pub(super) prices: Option<Option<PathBuf>>,
+    #[command(flatten)]
+    pub(super) reach: Reach,
+}
+
+/// Prints them for each group, and the costs for all together.
+pub(super) async fn sizing(args: Sizing) -> Result<(), Failure> {
+    let heard = Heard::of(&args.reach, args.group.as_deref(), 0).await?;
+    let weights = heard.answers.iter().map(|(member, _)| member.weight);
+    let mebibytes: u64 = weights.map(u64::from).sum();
+    let merged = merge(heard.answers.iter().map(|(_, answer)| answer));
+    let groups: Vec<Value> = merged
+        .iter()
+        .map(|(group, (calls, sizes))| {
+            let size = |(times, (hits, loads)): &(f64, (f64, f64))| {
+                json!({
+                    "times_memory": times,
+                    "memory_bytes": (mebibytes << 20) as f64 * times,
+                    "hit_ratio": hits / calls,
+                    "loads_per_second": loads,
+                })
+            };
+            json!({
+                "group": heard.name(*group),
+                "calls_per_second": calls,
+                "sizes": sizes.iter().map(size).collect::<Vec<Value>>(),
+            })
+        })
+        .collect();
+    let row = |group: &Value, size: &Value| {
+        let bytes = size["memory_bytes"].as_f64().unwrap_or_default();
+        json!({
+            "group": group["group"],
+            "lookups/s": rate(&group["calls_per_second"]),
+            "memory": format!("{}{}", ByteSize(bytes as u64), if size["times_memory"] == 1.0 { " (now)" } else { "" }),
+            "hit ratio": percent(&size["hit_ratio"]),
+            "loads/s": rate(&size["loads_per_second"]),
+        })
+    };
+    let rows = groups.iter().flat_map(|group| {
+        let sizes = group["sizes"].as_array().into_iter().flatten();
+        sizes.map(move |size| row(group, size))
+    });
+    let rows: Vec<Value> = rows.collect();
+    let columns = ["group", "lookups/s", "memory", "hit ratio", "loads/s"];
+    let mut value = json!({ "groups": groups, "silent": heard.silent });
+    let costs = match &args.prices {
+        None => Vec::new(),
+        Some(file) => {
+            let prices = prices(file.as_deref())?;
+            costs(
+                &prices,
+                &machines(&heard).await?,
+                &together(merged.values()),
+            )
+        }
+    };
+    if args.prices.is_some() {
+        value["costs"] = json!(costs);
+    }
+    heard.print(&args.reach, &columns, &rows, &value)?;
+    match args.reach.json || costs.is_empty() {
+        true => Ok(()),
+        false => {
+            let text = format!("\n{}", table(&costs::COLUMNS, &costs::rows(&costs)));
+            write(text.as_bytes(), false)
+        }
+    }
+}
+
+/// The prices in a file; without one those that this release knows.
+fn prices(file: Option<&Path>) -> Result<Prices, Failure> {
+    let Some(path) = file else {
+        return Ok(Prices::ours());
+    };
+    let failed = |reason: String| Failure::Usage(format!("--prices: {}: {reason}", path.display()));
+    let text = std::fs::read_to_string(path).map_err(|error| failed(error.to_string()))?;
+    Prices::read(&text).map_err(failed)
+}
+
+/// What the nodes run on that answer, as their metrics say.
+async fn machines(heard: &Heard) -> Result<Vec<Machine>, Failure> {
+    // The nodes of `dev` share one process.
+    let mut seen = BTreeSet::new();
+    let members = heard.answers.iter().map(|(member, _)| process(member));
+    let members = members.filter(|it| seen.insert((it.host.clone(), it.admin_port)));
+    let scrapes = join_all(members.map(scrape)).await;
+    let machine = |scrape: &Scrape| {
+        let value = |name: &str| {
+            let found = scrape.samples.iter().find(|sample| sample.name == name);
+            found.map(|sample| sample.value)
+        };
+        let mut infos = scrape.samples.iter();
+        let info = infos.find(|sample| sample.name == "gcache_process_info")?;
+        Some(Machine {
+            cores: value("gcache_process_cpu_limit_cores")?,
+            memory_bytes: value("gcache_process_memory_limit_bytes")?,
+            is_spot: info.label("capacity") == "spot",
+        })
+    };
+    let found: Vec<Machine> = scrapes.iter().filter_map(machine).collect();
+    match found.len() == scrapes.len() {
+        true => Ok(found),
+        false => Err(Failure::Failed(format!(
+            "--prices: {} of {} nodes did not report their CPU and memory limits: check that their admin port (default 2112) is reachable",
+            scrapes.len() - found.len(),
+            scrapes.len()
+        ))),
+    }
+}
+
+/// All groups together, by size.
+fn together<'a>(groups: impl Iterator<Item = &'a Sizes>) -> Vec<Size> {
+    let mut all: Vec<Size> = Vec::new();
+    for (calls, sizes) in groups {
+        for (times, (hits, loads)) in sizes {
+            let place = all.partition_point(|size| size.times_memory < *times);
+            if all
+                .get(place)
+                .is_none_or(|size| size.times_memory != *times)
+            {
+                let times_memory = *times;
+                all.insert(
+                    place,
+                    Size {
+                        times_memory,
+                        ..Size::default()
+                    },
+                );
+            }
+            let size = &mut all[place];
+            size.calls_per_second += calls;
+            size.hits_per_second += hits;
+            size.loads_per_second += loads;
+        }
+    }
+    all
+}
+
+/// What one group is asked for each second, and how many of these calls are hits and how many keys are loaded with so many
+/// times the memory.
+type Sizes = (f64, Vec<(f64, (f64, f64))>);
+
+/// The sums over all nodes, by group; the smallest memory first. Groups that nobody asks for are left out.
+fn merge<'a>(answers: impl Iterator<Item = &'a DemandReply>) -> BTreeMap<u32, Sizes> {
+    let mut groups: BTreeMap<u32, Sizes> = BTreeMap::new();
+    for group in answers.flat_map(|answer| &answer.groups) {
+        let calls = group.calls_per_second;
+        let (sum, sizes) = groups.entry(group.group).or_default();
+        *sum += calls;
+        for size in &group.sizes {
+            let times = size.times_memory;
+            let place = sizes.partition_point(|(known, _)| *known < times);
+            if sizes.get(place).is_none_or(|(known, _)| *known != times) {
+                sizes.insert(place, (times, (0.0, 0.0)));
+            }
+            let (hits, loads) = &mut sizes[place].1;
+            *hits += calls * size.hit_ratio;
+            *loads += calls * size.load_ratio;
+        }
+    }
+    groups.retain(|_, (calls, _)| *calls > 0.0);
+    groups
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::rpc::proto::{GroupDemand, SizeEstimate};
+
+    fn answer(calls_per_second: f64, ratios: [f64; 2]) -> DemandReply {
+        let size = |(times_memory, hit_ratio)| SizeEstimate {
+            times_memory,
+            hit_ratio,
+            load_ratio: 1.0 - hit_ratio,
+        };
+        let group = GroupDemand {
+            group: 1,
+            calls_per_second,
+            sizes: [1.0, 0.5].into_iter().zip(ratios).map(size).collect(),
+        };
+        DemandReply {
+            groups: vec![group],
+            keys: Vec::new(),
+        }
+    }
+
+    #[test]
+    fn a_busy_node_counts_for_more_than_an_idle_one() {
+        let answers = [answer(90.0, [0.9, 0.5]), answer(10.0, [0.4, 0.1])];
+        let merged = merge(answers.iter());
+        let (calls, sizes) = &merged[&1];
+        assert_eq!(*calls, 100.0);
+        let hits: Vec<_> = sizes
+            .iter()
+            .map(|(times, (hits, _))| (*times, *hits))
+            .collect();
+        assert_eq!(hits, [(0.5, 46.0), (1.0, 85.0)]);
+        assert!(merge([answer(0.0, [0.0, 0.0])].iter()).is_empty());
+    }
+
+    #[test]
+    fn groups_are_added_up_by_size() {
+        let group = |calls, hits| (calls, vec![(0.5, (hits / 2.0, 1.0)), (1.0, (hits, 0.5))]);
+        let all = together([group(10.0, 8.0), group(30.0, 20.0)].iter());
+        let hits: Vec<_> = all
+            .iter()
+            .map(|size| (size.calls_per_second, size.hits_per_second))
+            .collect();
+        assert_eq!(hits, [(40.0, 14.0), (40.0, 28.0)]);
+        assert_eq!(all[0].loads_per_second, 2.0);
+    }
+}

@@ -1,0 +1,42 @@
+//! The arguments of `gcache top`.
+
+use std::time::Duration;
+
+use clap::{Args as ClapArgs, ValueEnum};
+
+use crate::cli::args::Reach;
+use crate::config::parse_duration;
+
+/// `gcache top`.
+#[derive(Debug, ClapArgs)]
+pub(in crate::cli) struct Top {
+    /// Print one interval and exit (implied by --json)
+    #[arg(long)]
+    pub(in crate::cli) once: bool,
+    /// Refresh interval, 1s to 1m
+    #[arg(long, value_name = "TIME", default_value = "2s", value_parser = read_interval)]
+    pub(in crate::cli) every: Duration,
+    /// View to start with, or to print
+    #[arg(long, value_name = "VIEW", value_enum, default_value = "processes")]
+    pub(in crate::cli) view: TopView,
+    #[command(flatten)]
+    pub(in crate::cli) reach: Reach,
+}
+
+/// A view of `gcache top`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub(in crate::cli) enum TopView {
+    /// Nodes and frontends
+    Processes,
+    /// Cache groups
+    Groups,
+    /// The most requested keys
+    #[value(alias = "hotkeys", alias = "hot-keys")]
+    Keys,
+}
+
+fn read_interval(text: &str) -> Result<Duration, String> {
+    let bounds = Duration::from_secs(1)..=Duration::from_secs(60);
+    let read = parse_duration(text).filter(|it| bounds.contains(it));
+    read.ok_or_else(|| "expected a duration from 1s to 1m".into())
+}
