@@ -10,10 +10,13 @@
 //!
 //! Pure: whether the table exists is for the origin to find out. Called by `cli` and the roles.
 
+mod query;
+
 use std::time::Duration;
 
 use toml::de::DeValue;
 
+use self::query::Query;
 use super::ConfigError;
 use super::document::{Document, Fields, describe};
 use super::place::SourceFile;
@@ -22,12 +25,13 @@ use super::rule::{Count, Rule, Share, Size, Span, Text};
 use super::value::{ByteSize, Given};
 use crate::topology::model::group::{
     Admission, GroupSpec, MAX_COPIES, MAX_KEY_COLUMNS, OnIsolated, OnOversize, OnPrimaryDown,
-    Source, TableValue,
+    Selection, Source, TableValue,
 };
 use crate::topology::model::keys::KeyType;
+use crate::topology::model::names::{TableName, parse_column, spelling};
 use crate::topology::model::rules::{
-    MAX_ERROR_TTL, MAX_GROUPS, MAX_TTL, MAX_TTL_JITTER, MAX_VALUE_BYTES, MIN_ERROR_TTL, MIN_TTL,
-    is_content_type, is_group_name, is_identifier, is_statement, is_table,
+    MAX_COLUMNS, MAX_ERROR_TTL, MAX_GROUPS, MAX_TTL, MAX_TTL_JITTER, MAX_VALUE_BYTES,
+    MIN_ERROR_TTL, MIN_TTL, are_distinct, is_content_type, is_group_name, needs_extended_syntax,
 };
 
 const GROUP_NAME: &str = "1 to 64 characters (a-z, 0-9, \"_\" and \"-\"), starting with a letter";
@@ -54,29 +58,43 @@ const MAX_VALUE: Size = Size {
 };
 
 const IDENTIFIER: Text<String> = Text {
-    expects: "an identifier of 1 to 63 characters (a-z, A-Z, 0-9 and \"_\") that does not start with a digit",
-    read: |text| is_identifier(text).then(|| text.to_owned()),
-    write: String::clone,
+    expects: "a column name of 1 to 63 bytes; put a name with punctuation in double quotes, as in '\"cost (net)\"'",
+    read: parse_column,
+    write: |name| spelling(name),
 };
 
-/// The columns of a key that has several.
-struct KeyColumns;
+/// A list of at most `max` different columns.
+struct Columns {
+    max: usize,
+}
 
-impl Rule for KeyColumns {
+const KEY_COLUMNS: Columns = Columns {
+    max: MAX_KEY_COLUMNS,
+};
+const COLUMNS: Columns = Columns { max: MAX_COLUMNS };
+
+impl Rule for Columns {
     type Out = Vec<String>;
 
     fn read(&self, given: &Given) -> Option<Vec<String>> {
         let Given::Texts(names) = given else {
             return None;
         };
-        let is_new =
-            |(at, name): (usize, &String)| is_identifier(name) && !names[..at].contains(name);
-        let are_right = names.iter().enumerate().all(is_new);
-        (are_right && (1..=MAX_KEY_COLUMNS).contains(&names.len())).then(|| names.clone())
+        let names = names.iter().map(|name| parse_column(name));
+        let names: Vec<String> = names.collect::<Option<_>>()?;
+        are_distinct(&names, self.max).then_some(names)
     }
 
     fn expects(&self) -> String {
-        format!("an array of 1 to {MAX_KEY_COLUMNS} distinct identifiers")
+        format!("an array of 1 to {} distinct column names", self.max)
+    }
+
+    fn syntax_hint(&self, given: &Given) -> Option<&'static str> {
+        let Given::Texts(names) = given else {
+            return None;
+        };
+        let is_malformed = names.iter().any(|name| parse_column(name).is_none());
+        is_malformed.then_some(IDENTIFIER.expects)
     }
 
     fn show(&self, value: &Vec<String>) -> String {
@@ -91,15 +109,9 @@ const VALUE: Text<TableValue> = Text {
 };
 
 const TABLE: Text<String> = Text {
-    expects: "TABLE or SCHEMA.TABLE, each an identifier of 1 to 63 characters (a-z, A-Z, 0-9 and \"_\") that does \
-              not start with a digit; for other names, use a query",
-    read: |text| is_table(text).then(|| text.to_owned()),
-    write: String::clone,
-};
-
-const STATEMENT: Text<String> = Text {
-    expects: "a SELECT that returns key and value, with the array of keys $1 as its only parameter",
-    read: statement,
+    expects: "TABLE or SCHEMA.TABLE, each name of 1 to 63 bytes; put a name with punctuation in double quotes, as in \
+              'public.\"orders.2024\"'",
+    read: |text| TableName::parse(text).map(|name| name.to_string()),
     write: String::clone,
 };
 
@@ -228,10 +240,7 @@ fn read_group(mut fields: Fields<'_, '_>, mistakes: &mut Mistakes) -> Option<Gro
     let source = read_source(&mut fields, mistakes);
     let is_json = matches!(
         &source,
-        Some(Source::Table {
-            value: TableValue::Row,
-            ..
-        })
+        Some(Source::Table { value, .. }) if !matches!(value.selection(), Selection::Column(_))
     );
     let usual = match is_json {
         true => "application/json",
@@ -274,6 +283,8 @@ fn read_group(mut fields: Fields<'_, '_>, mistakes: &mut Mistakes) -> Option<Gro
         max_age: max_age?,
         admission: admission?,
     };
+    let is_extended = needs_extended_syntax(&spec.source);
+    let spec = spec.with_extended_syntax(is_extended);
     Some(spec.with_on_primary_down(on_primary_down?))
 }
 
@@ -281,7 +292,7 @@ fn read_group(mut fields: Fields<'_, '_>, mistakes: &mut Mistakes) -> Option<Gro
 fn read_source(fields: &mut Fields<'_, '_>, mistakes: &mut Mistakes) -> Option<Source> {
     let key_type = fields.maybe("key_type", &KEY_TYPE, mistakes);
     if fields.has("query") {
-        let statement = fields.required("query", &STATEMENT, mistakes);
+        let statement = fields.required("query", &Query, mistakes);
         for field in TABLE_FIELDS {
             fields.refuse(field, "expected a query or a table, not both", mistakes);
         }
@@ -303,7 +314,7 @@ fn read_source(fields: &mut Fields<'_, '_>, mistakes: &mut Mistakes) -> Option<S
     let key_columns = if fields.has("key_columns") {
         let right = "expected key_column or key_columns, not both";
         fields.refuse("key_column", right, mistakes);
-        let columns = fields.required("key_columns", &KeyColumns, mistakes);
+        let columns = fields.required("key_columns", &KEY_COLUMNS, mistakes);
         if columns.as_ref().is_some_and(|columns| columns.len() > 1) {
             let right = "each column of a composite key has its own type";
             fields.refuse("key_type", right, mistakes);
@@ -314,15 +325,7 @@ fn read_source(fields: &mut Fields<'_, '_>, mistakes: &mut Mistakes) -> Option<S
         let column = fields.required("key_column", &IDENTIFIER, mistakes);
         column.map(|column| vec![column])
     };
-    let value = if fields.has("value") {
-        let right = "expected value_column or value, not both";
-        fields.refuse("value_column", right, mistakes);
-        fields.required("value", &VALUE, mistakes)
-    } else {
-        fields.know("value");
-        let column = fields.required("value_column", &IDENTIFIER, mistakes);
-        column.map(TableValue::Column)
-    };
+    let value = read_value(fields, mistakes);
     fields.know("query");
     Some(Source::Table {
         table: table?,
@@ -332,20 +335,35 @@ fn read_source(fields: &mut Fields<'_, '_>, mistakes: &mut Mistakes) -> Option<S
     })
 }
 
+/// Reads which columns of a table make up the value.
+fn read_value(fields: &mut Fields<'_, '_>, mistakes: &mut Mistakes) -> Option<TableValue> {
+    if fields.has("columns") {
+        let right = "expected value_column or columns, not both";
+        fields.refuse("value_column", right, mistakes);
+        let row = fields.maybe("value", &VALUE, mistakes);
+        let columns = fields.required("columns", &COLUMNS, mistakes);
+        return row.and(columns).map(|names| TableValue::columns(&names));
+    }
+    fields.know("columns");
+    if fields.has("value") {
+        let right = "expected value_column or value, not both";
+        fields.refuse("value_column", right, mistakes);
+        return fields.required("value", &VALUE, mistakes);
+    }
+    fields.know("value");
+    let column = fields.required("value_column", &IDENTIFIER, mistakes);
+    column.map(TableValue::Column)
+}
+
 /// The fields that say where a table's rows are.
-const TABLE_FIELDS: [&str; 5] = [
+const TABLE_FIELDS: [&str; 6] = [
     "table",
     "key_column",
     "key_columns",
     "value_column",
     "value",
+    "columns",
 ];
-
-/// A statement without what may end it; none if it cannot be one over the array `$1`.
-fn statement(text: &str) -> Option<String> {
-    let text = text.trim().trim_end_matches(';').trim_end();
-    is_statement(text).then(|| text.to_owned())
-}
 
 #[cfg(test)]
 mod tests {
@@ -386,50 +404,33 @@ mod tests {
     }
 
     #[test]
-    fn nothing_but_an_identifier_comes_near_a_statement() {
-        for text in ["a", "_", "Ab_9", &"x".repeat(63)] {
-            assert!(is_identifier(text), "{text}");
-        }
-        for text in [
-            "",
-            "9a",
-            "a b",
-            "a\"b",
-            "a;--",
-            "é",
-            "a.b",
-            "a\n",
-            &"x".repeat(64),
+    fn only_sources_that_older_nodes_refuse_need_version_11() {
+        for (source, is_extended) in [
+            (r#"table='"Camel"', key_column='"Id"', value='row'"#, false),
+            ("query='SELECT $1; -- costs $5'", false),
+            ("query='SELECT $1 -- costs $5'", true),
+            ("table='Order Items', key_column='k', value='row'", true),
+            ("table='t', key_columns=['k', 'größe'], value='row'", true),
+            ("table='t', key_column='k', value_column='a.b'", true),
+            ("table='t', key_column='k', columns=['k']", true),
         ] {
-            assert!(!is_identifier(text), "{text}");
-        }
-        for text in ["a.b.c", ".a", "a.", "a. b"] {
-            assert!((TABLE.read)(text).is_none(), "{text}");
+            let groups = read(&format!("groups.a = {{ ttl='1s', {source} }}")).unwrap();
+            let spec = &groups[0].1;
+            assert_eq!(spec.has_extended_syntax(), is_extended, "{source}");
+            assert_eq!(crate::topology::model::rules::wrong_field(spec), None);
         }
     }
 
     #[test]
-    fn a_query_has_the_keys_as_its_one_parameter() {
-        let query = "SELECT k, v FROM t WHERE k = ANY($1)";
-        for text in [
-            query,
-            &format!("  {query} ;\n"),
-            &format!("{query} AND $1 IS NOT NULL"),
-        ] {
-            let read = statement(text).unwrap();
-            assert!(read.starts_with("SELECT") && !read.ends_with(';'), "{read}");
-        }
-        for text in [
-            "",
-            ";",
-            "SELECT 1",
-            "SELECT $2",
-            "SELECT $1, $2",
-            "SELECT $11",
-            "a\0$1",
-        ] {
-            assert_eq!(statement(text), None, "{text:?}");
-        }
+    fn a_column_list_selects_a_json_object() {
+        let group = "[groups.a]\ntable='t'\nkey_column='k'\nttl='1s'\ncolumns=['v', '\"a,b\"']\n";
+        let groups = read(group).unwrap();
+        assert_eq!(read(&format!("{group}value='row'")).unwrap(), groups);
+        let Source::Table { value, .. } = &groups[0].1.source else {
+            panic!("not a table");
+        };
+        assert_eq!(value.selection(), Selection::Columns(vec!["v", "a,b"]));
+        assert_eq!(groups[0].1.content_type, "application/json");
     }
 
     #[test]
@@ -469,7 +470,7 @@ mod tests {
             ("key_columns=[]\nvalue=\"row\"", "an empty array"),
             (
                 "key_columns=[\"a\", \"a\"]\nvalue=\"row\"",
-                "distinct identifiers",
+                "distinct column names",
             ),
             ("key_columns=\"a, b\"\nvalue=\"row\"", "an array of 1 to 8"),
             (
@@ -478,6 +479,15 @@ mod tests {
             ),
             (
                 "key_column=\"a\"\nvalue=\"row\"\nvalue_column=\"v\"",
+                "not both",
+            ),
+            ("key_column='a'\ncolumns=[]", "an empty array"),
+            (
+                "key_column='a'\ncolumns=['b', '\"b\"']",
+                "distinct column names",
+            ),
+            (
+                "key_column='a'\ncolumns=['b']\nvalue_column='b'",
                 "not both",
             ),
             ("key_column=\"a\"\nvalue=\"v\"", "the whole row as JSON"),

@@ -9,7 +9,8 @@ use crate::cli::cluster_client::Cluster;
 use crate::cli::failure::Failure;
 use crate::cli::print::{plain, print_json, write};
 use crate::config::show_duration;
-use crate::topology::model::group::{Source, TableValue};
+use crate::topology::model::group::{Selection, Source};
+use crate::topology::model::names::spelling;
 
 pub(super) async fn show(name: &str, reach: &Reach) -> Result<(), Failure> {
     let state = Cluster::of(reach).await?.state().await?;
@@ -20,6 +21,7 @@ pub(super) async fn show(name: &str, reach: &Reach) -> Result<(), Failure> {
         "id": group.id.0,
         "generation": group.generation.0,
         "source": source(&group.spec.source),
+        "columns": columns(&group.spec.source),
         "content_type": group.spec.content_type,
         "ttl": show_duration(group.spec.ttl),
         "ttl_jitter": group.spec.ttl_jitter,
@@ -45,6 +47,17 @@ pub(super) async fn show(name: &str, reach: &Reach) -> Result<(), Failure> {
     write(text.as_bytes(), false)
 }
 
+/// The group's `columns` list, if it has one.
+fn columns(source: &Source) -> Option<Vec<&str>> {
+    let Source::Table { value, .. } = source else {
+        return None;
+    };
+    match value.selection() {
+        Selection::Columns(names) => Some(names),
+        Selection::Column(_) | Selection::Row => None,
+    }
+}
+
 /// Returns where the rows are, in a line.
 fn source(source: &Source) -> String {
     match source {
@@ -54,11 +67,16 @@ fn source(source: &Source) -> String {
             value,
             ..
         } => {
-            let value = match value {
-                TableValue::Column(name) => name,
-                TableValue::Row => "the row",
+            let value = match value.selection() {
+                Selection::Column(name) => spelling(name),
+                Selection::Row => "the row".to_owned(),
+                Selection::Columns(names) => {
+                    let names: Vec<_> = names.into_iter().map(spelling).collect();
+                    format!("the columns ({})", names.join(", "))
+                }
             };
-            format!("{value} by {} of {table}", key_columns.join(", "))
+            let keys: Vec<_> = key_columns.iter().map(|name| spelling(name)).collect();
+            format!("{value} by {} of {table}", keys.join(", "))
         }
         Source::Query { statement, .. } => statement.clone(),
     }

@@ -27,11 +27,12 @@ use crate::topology::model::member::{MemberStatus, Zone};
 /// [`Command::LowerDown`]. 4: tables with several key columns or with whole rows as values, and keys that are a day
 /// or a number of less than 64 bits. 5: [`Command::SetConnections`] and [`Command::ShareConnections`]. 6: [`GroupSpec::max_age`]
 /// and [`Command::Audited`]. 7: [`GroupSpec::admission`]. 8: groups with `on_oversize = "refuse"`.
-/// 9: [`Command::Database`]. 10: groups with `on_primary_down = "replica"`.
+/// 9: [`Command::Database`]. 10: groups with `on_primary_down = "replica"`. 11: groups with `columns`, with names
+/// that are not plain ASCII identifiers or with `$2` in a query's comments and strings; UUID keys are normalized.
 ///
 /// An executable that is one release older must be able to follow until the operator says otherwise. So
 /// commands above [`UNFINALIZED_VERSION`] are used only once the cluster is finalized at their version.
-pub const COMMAND_VERSION: u32 = 10;
+pub const COMMAND_VERSION: u32 = 11;
 
 /// Commands up to this version are used as soon as every member knows them, without the operator's word: the
 /// oldest release that later ones live with knows them.
@@ -458,6 +459,9 @@ impl Command {
 
 /// The lowest version whose executables know all fields that a group uses.
 fn version_of(spec: &GroupSpec) -> u32 {
+    if spec.has_extended_syntax() {
+        return 11;
+    }
     if spec.on_primary_down() == OnPrimaryDown::Replica {
         return 10;
     }

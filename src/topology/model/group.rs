@@ -42,8 +42,8 @@ pub struct GroupSpec {
     pub negative_ttl: Duration,
     /// How long a failed load is remembered before the origin is asked again: 100 ms to 1 s.
     pub error_ttl: Duration,
-    /// The largest value that is cached. The top two bits are not part of the size: they are set for
-    /// `on_oversize = "refuse"` and `on_primary_down = "replica"`.
+    /// The largest value that is cached. The top three bits are not part of the size: they are set for
+    /// `on_oversize = "refuse"`, `on_primary_down = "replica"` and a source that needs command version 11.
     pub max_value_bytes: u64,
     /// What a node answers while it may have been replaced without knowing it.
     pub on_isolated: OnIsolated,
@@ -62,8 +62,11 @@ const REFUSE_OVERSIZE: u64 = 1 << 63;
 /// The bit that selects [`OnPrimaryDown::Replica`], for the same reason.
 const READ_REPLICA: u64 = 1 << 62;
 
+/// The bit behind [`GroupSpec::has_extended_syntax`].
+const EXTENDED_SYNTAX: u64 = 1 << 61;
+
 /// The bits that hold the size.
-const SIZE_MASK: u64 = READ_REPLICA - 1;
+const SIZE_MASK: u64 = EXTENDED_SYNTAX - 1;
 
 impl GroupSpec {
     /// The size of the largest value that is cached.
@@ -94,6 +97,23 @@ impl GroupSpec {
         match choice {
             OnPrimaryDown::Fail => self.max_value_bytes &= !READ_REPLICA,
             OnPrimaryDown::Replica => self.max_value_bytes |= READ_REPLICA,
+        }
+        self
+    }
+
+    /// Whether the source is validated by the rules of command version 11, which allow a column list, any name, and
+    /// `$2` in a query's comments and strings.
+    ///
+    /// This is stored, not derived, so that an older log entry with such a source is still refused when it is replayed.
+    pub(crate) fn has_extended_syntax(&self) -> bool {
+        self.max_value_bytes & EXTENDED_SYNTAX != 0
+    }
+
+    /// Returns the spec with [`has_extended_syntax`](Self::has_extended_syntax) set to `is_extended`.
+    pub(crate) fn with_extended_syntax(mut self, is_extended: bool) -> Self {
+        self.max_value_bytes &= !EXTENDED_SYNTAX;
+        if is_extended {
+            self.max_value_bytes |= EXTENDED_SYNTAX;
         }
         self
     }
@@ -218,10 +238,48 @@ pub const MAX_KEY_COLUMNS: usize = 8;
 /// What of a table's row is its value.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum TableValue {
-    /// One column.
+    /// One column. Text that starts with NUL is instead the `columns` list of a group, with a NUL before each name.
     Column(String),
     /// All columns, as a JSON object.
     Row,
+}
+
+/// Precedes each name of a column list in [`TableValue::Column`]. No name contains it, and a new variant would break
+/// exhaustive matches in programs that use the released enum.
+const LIST_SEPARATOR: char = '\0';
+
+/// The columns that make up a table group's value. Names are unquoted.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Selection<'a> {
+    /// One column, as text or bytes.
+    Column(&'a str),
+    /// All columns, as a JSON object.
+    Row,
+    /// These columns in this order, as a JSON object.
+    Columns(Vec<&'a str>),
+}
+
+impl TableValue {
+    /// The value of a group with a `columns` list, which must not be empty.
+    pub(crate) fn columns(names: &[String]) -> Self {
+        let mut list = String::new();
+        for name in names {
+            list.push(LIST_SEPARATOR);
+            list.push_str(name);
+        }
+        Self::Column(list)
+    }
+
+    /// Decodes the value. Match on this, not on the variants, which do not distinguish a column list.
+    pub(crate) fn selection(&self) -> Selection<'_> {
+        match self {
+            Self::Row => Selection::Row,
+            Self::Column(text) => match text.strip_prefix(LIST_SEPARATOR) {
+                Some(list) => Selection::Columns(list.split(LIST_SEPARATOR).collect()),
+                None => Selection::Column(text),
+            },
+        }
+    }
 }
 
 /// The rows behind a group.
@@ -229,7 +287,7 @@ pub enum TableValue {
 pub enum Source {
     /// One table, looked up by one column or by several.
     Table {
-        /// `table` or `schema.table`.
+        /// `table` or `schema.table`. A part that is not a plain ASCII identifier is in double quotes, as in SQL.
         table: String,
         /// The columns that hold the key: 1 to [`MAX_KEY_COLUMNS`]. Of several, a key has a part for each: see
         /// [`parts`](super::keys::parts).

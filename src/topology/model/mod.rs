@@ -8,6 +8,7 @@ pub(crate) mod databases;
 pub mod group;
 pub mod keys;
 pub mod member;
+pub(crate) mod names;
 pub mod partitions;
 pub mod quorum;
 pub mod rules;

@@ -3,10 +3,12 @@
 //! `config` checks its input by them, and `apply` checks every command by them again. So a changed limit
 //! changes the effect of old entries of the log: it needs a new command version.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
-use crate::topology::model::group::{GroupSpec, MAX_COPIES, MAX_KEY_COLUMNS, Source, TableValue};
-use crate::topology::model::keys::KeyType;
+use crate::topology::model::group::{GroupSpec, MAX_COPIES, MAX_KEY_COLUMNS, Selection, Source};
+// An import cycle: names are parsed within the limits here, and a stored name must parse.
+use crate::topology::model::names::TableName;
 
 /// The longest name of a process, member or zone: the limit for one label of a DNS name.
 pub(crate) const MAX_NAME_BYTES: usize = 63;
@@ -22,6 +24,9 @@ pub(crate) const MAX_GROUP_NAME_BYTES: usize = 64;
 
 /// The longest identifier that PostgreSQL keeps.
 pub(crate) const MAX_IDENTIFIER_BYTES: usize = 63;
+
+/// The most names in a `columns` list: PostgreSQL's limit for a table.
+pub(crate) const MAX_COLUMNS: usize = 1_600;
 
 /// The longest content type, which is sent with every answer.
 pub(crate) const MAX_CONTENT_TYPE_BYTES: usize = 256;
@@ -79,8 +84,7 @@ pub(crate) fn is_group_name(text: &str) -> bool {
             .all(|byte| allowed(byte) || matches!(byte, b'_' | b'-'))
 }
 
-/// Whether `text` is `^[A-Za-z_][A-Za-z0-9_]{0,62}$`. Identifiers cannot be bound as parameters, so no other
-/// text may become part of a statement.
+/// Whether `text` is `^[A-Za-z_][A-Za-z0-9_]{0,62}$`, the only names before command version 11.
 pub(crate) fn is_identifier(text: &str) -> bool {
     text.len() <= MAX_IDENTIFIER_BYTES
         && text.starts_with(|first: char| first.is_ascii_alphabetic() || first == '_')
@@ -89,8 +93,13 @@ pub(crate) fn is_identifier(text: &str) -> bool {
             .all(|byte| byte.is_ascii_alphanumeric() || byte == b'_')
 }
 
+/// Whether PostgreSQL accepts `name` as a quoted identifier without truncating it.
+pub(crate) fn is_quotable(name: &str) -> bool {
+    (1..=MAX_IDENTIFIER_BYTES).contains(&name.len()) && !name.contains('\0')
+}
+
 /// Whether `text` is `table` or `schema.table`.
-pub(crate) fn is_table(text: &str) -> bool {
+fn is_table(text: &str) -> bool {
     let parts = text
         .split_once('.')
         .map_or([None, Some(text)], |(schema, table)| {
@@ -112,13 +121,18 @@ pub(crate) fn is_content_type(text: &str) -> bool {
         && text.trim() == text
 }
 
-/// Whether `text` can be a statement over the array `$1`, without a semicolon at its end.
+/// Whether `text` can be a statement over the array `$1`, without a semicolon at its end. This rule, from before
+/// command version 11, takes `$2` for a parameter even in a comment or string.
 pub(crate) fn is_statement(text: &str) -> bool {
+    is_statement_text(text) && parameters(text).eq(["1"])
+}
+
+/// Whether `text` is trimmed, within the size limit and free of NUL.
+fn is_statement_text(text: &str) -> bool {
     !text.is_empty()
         && text.trim().trim_end_matches(';').trim_end() == text
         && text.len() <= MAX_STATEMENT_BYTES
         && !text.contains('\0')
-        && parameters(text).eq(["1"])
 }
 
 /// The different parameters that `text` mentions, without their `$`.
@@ -136,38 +150,63 @@ fn parameters(text: &str) -> impl Iterator<Item = &str> {
     numbers.into_iter()
 }
 
-/// Whether these are different columns, as many as a key may have. Only a single one has a type by itself.
-fn are_key_columns(names: &[String], key_type: Option<KeyType>) -> bool {
-    let is_new = |(at, name): (usize, &String)| is_identifier(name) && !names[..at].contains(name);
-    (1..=MAX_KEY_COLUMNS).contains(&names.len())
-        && names.iter().enumerate().all(is_new)
-        && (names.len() == 1 || key_type.is_none())
+/// Whether there are 1 to `max` names, all different.
+pub(crate) fn are_distinct<T: Ord>(names: &[T], max: usize) -> bool {
+    (1..=max).contains(&names.len()) && names.iter().collect::<BTreeSet<_>>().len() == names.len()
 }
 
-/// The first field of `spec` that the groups file does not allow, if any.
-pub(crate) fn wrong_field(spec: &GroupSpec) -> Option<&'static str> {
-    let source = match &spec.source {
+/// Whether `source` is valid only with [`GroupSpec::has_extended_syntax`].
+pub(crate) fn needs_extended_syntax(source: &Source) -> bool {
+    wrong_source_field(source, false).is_some()
+}
+
+/// The first invalid field of a source, by the rules of command version 11 if `is_extended`.
+fn wrong_source_field(source: &Source, is_extended: bool) -> Option<&'static str> {
+    let is_column: fn(&str) -> bool = if is_extended {
+        is_quotable
+    } else {
+        is_identifier
+    };
+    match source {
         Source::Table {
             table,
             key_columns,
             value,
             key_type,
-        } => [
-            ("table", is_table(table)),
-            ("key_column", are_key_columns(key_columns, *key_type)),
-            (
-                "value_column",
-                match value {
-                    TableValue::Column(name) => is_identifier(name),
-                    TableValue::Row => true,
-                },
-            ),
-        ],
-        Source::Query {
-            statement,
-            key_type: _,
-        } => [("query", is_statement(statement)), ("", true), ("", true)],
-    };
+        } => {
+            let is_canonical =
+                || TableName::parse(table).is_some_and(|name| name.to_string() == *table);
+            if !(is_table(table) || is_extended && is_canonical()) {
+                return Some("table");
+            }
+            // Only a single key column has a declared type.
+            let is_key = are_distinct(key_columns, MAX_KEY_COLUMNS)
+                && key_columns.iter().all(|name| is_column(name))
+                && (key_columns.len() == 1 || key_type.is_none());
+            if !is_key {
+                return Some("key_column");
+            }
+            match value.selection() {
+                Selection::Row => None,
+                Selection::Column(name) => (!is_column(name)).then_some("value_column"),
+                Selection::Columns(_) if !is_extended => Some("value_column"),
+                Selection::Columns(names) => {
+                    let is_list = are_distinct(&names, MAX_COLUMNS)
+                        && names.iter().all(|name| is_column(name));
+                    (!is_list).then_some("columns")
+                }
+            }
+        }
+        // The groups file and PostgreSQL check the other parameters, so that no SQL lexer is part of these rules.
+        Source::Query { statement, .. } if is_extended => {
+            (!(is_statement_text(statement) && statement.contains("$1"))).then_some("query")
+        }
+        Source::Query { statement, .. } => (!is_statement(statement)).then_some("query"),
+    }
+}
+
+/// The first field of `spec` that the groups file does not allow, if any.
+pub(crate) fn wrong_field(spec: &GroupSpec) -> Option<&'static str> {
     let is_window = |window: Duration| window <= MAX_TTL;
     // Minus zero equals zero and has other bits, so it would be another state.
     let is_jitter =
@@ -186,9 +225,6 @@ pub(crate) fn wrong_field(spec: &GroupSpec) -> Option<&'static str> {
         ("copies", (1..=MAX_COPIES).contains(&spec.copies)),
         ("max_age", spec.max_age <= MAX_TTL),
     ];
-    let wrong = source
-        .into_iter()
-        .chain(others)
-        .find(|(_, is_right)| !is_right);
-    wrong.map(|(field, _)| field)
+    let wrong = others.into_iter().find(|(_, is_right)| !is_right);
+    wrong_source_field(&spec.source, spec.has_extended_syntax()).or(wrong.map(|(field, _)| field))
 }

@@ -8,7 +8,7 @@ use std::time::Duration;
 use super::error::{DecodeError, bad};
 use super::pb;
 use crate::topology::model::group::{
-    Admission, GroupSpec, OnIsolated, OnOversize, OnPrimaryDown, Source, TableValue,
+    Admission, GroupSpec, OnIsolated, OnOversize, OnPrimaryDown, Selection, Source, TableValue,
 };
 use crate::topology::model::keys::KeyType;
 
@@ -17,7 +17,7 @@ pub(super) fn spec_to_wire(name: &str, spec: &GroupSpec) -> pb::GroupSpec {
     let ns = |duration: Duration| u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX);
     pb::GroupSpec {
         name: name.to_owned(),
-        source: Some(source_to_wire(&spec.source)),
+        source: Some(source_to_wire(spec)),
         content_type: spec.content_type.clone(),
         ttl_ns: ns(spec.ttl),
         ttl_jitter_bits: spec.ttl_jitter.to_bits(),
@@ -35,6 +35,7 @@ pub(super) fn spec_to_wire(name: &str, spec: &GroupSpec) -> pb::GroupSpec {
         is_lru: spec.admission == Admission::Lru,
         refuses_oversize: spec.on_oversize() == OnOversize::Refuse,
         falls_back_to_replica: spec.on_primary_down() == OnPrimaryDown::Replica,
+        has_extended_syntax: spec.has_extended_syntax(),
     }
 }
 
@@ -70,27 +71,38 @@ pub(super) fn spec(wire: pb::GroupSpec) -> Result<(Arc<str>, GroupSpec), DecodeE
             false => Admission::Auto,
         },
     };
-    Ok((wire.name.into(), spec.with_on_primary_down(on_primary_down)))
+    let spec = spec
+        .with_on_primary_down(on_primary_down)
+        .with_extended_syntax(wire.has_extended_syntax);
+    Ok((wire.name.into(), spec))
 }
 
-fn source_to_wire(source: &Source) -> pb::group_spec::Source {
-    match source {
+fn source_to_wire(spec: &GroupSpec) -> pb::group_spec::Source {
+    match &spec.source {
         Source::Table {
             table,
             key_columns,
             value,
             key_type,
-        } => pb::group_spec::Source::Table(pb::TableSource {
-            table: table.clone(),
-            key_column: key_columns.first().cloned().unwrap_or_default(),
-            further_key_columns: key_columns.iter().skip(1).cloned().collect(),
-            value_column: match value {
-                TableValue::Column(name) => name.clone(),
-                TableValue::Row => String::new(),
-            },
-            is_whole_row: *value == TableValue::Row,
-            key_type: key_type_to_wire(*key_type),
-        }),
+        } => {
+            let (value_column, columns) = match (value, value.selection()) {
+                (_, Selection::Columns(names)) if spec.has_extended_syntax() => (
+                    String::new(),
+                    names.into_iter().map(str::to_owned).collect(),
+                ),
+                (TableValue::Column(name), _) => (name.clone(), Vec::new()),
+                (TableValue::Row, _) => (String::new(), Vec::new()),
+            };
+            pb::group_spec::Source::Table(pb::TableSource {
+                table: table.clone(),
+                key_column: key_columns.first().cloned().unwrap_or_default(),
+                further_key_columns: key_columns.iter().skip(1).cloned().collect(),
+                value_column,
+                columns,
+                is_whole_row: *value == TableValue::Row,
+                key_type: key_type_to_wire(*key_type),
+            })
+        }
         Source::Query {
             statement,
             key_type,
@@ -109,9 +121,12 @@ fn source(wire: pb::group_spec::Source) -> Result<Source, DecodeError> {
             key_columns: std::iter::once(table.key_column)
                 .chain(table.further_key_columns)
                 .collect(),
-            value: match table.is_whole_row {
-                true => TableValue::Row,
-                false => TableValue::Column(table.value_column),
+            value: if table.is_whole_row {
+                TableValue::Row
+            } else if table.columns.is_empty() {
+                TableValue::Column(table.value_column)
+            } else {
+                TableValue::columns(&table.columns)
             },
         }),
         pb::group_spec::Source::Query(query) => Ok(Source::Query {

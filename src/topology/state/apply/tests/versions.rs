@@ -4,7 +4,7 @@ use super::*;
 use crate::ids::{Incarnation, NodeId};
 use crate::topology::commands::{Finalize, Joiner, Resume, SetGroups, SetVoting};
 use crate::topology::fixtures::founding;
-use crate::topology::model::group::{OnOversize, OnPrimaryDown};
+use crate::topology::model::group::{GroupSpec, OnOversize, OnPrimaryDown, Source, TableValue};
 use crate::topology::state::Founding;
 
 /// A cluster in which version 2 is in use, and whose members but the last know version 3.
@@ -78,6 +78,51 @@ fn reads_from_a_replica_wait_for_version_10_and_survive_encoding() {
     assert!(state.may_use(&command).is_err());
     state.apply(&finalize(10, "gcache")).unwrap();
     assert_eq!(state.may_use(&command), Ok(()));
+}
+
+#[test]
+fn column_lists_and_quoted_names_wait_for_version_11_and_stay_invalid_in_older_entries() {
+    let columns = Source::Table {
+        table: "t".into(),
+        key_columns: vec!["k".into()],
+        value: TableValue::columns(&["k".into(), "a b".into()]),
+        key_type: None,
+    };
+    let query = crate::topology::fixtures::query_spec("SELECT $1 -- costs $5");
+    for (source, field) in [
+        (columns, "value_column"),
+        (Source::table("\"a b\"", "k", "v"), "table"),
+        (Source::table("t", "größe", "v"), "key_column"),
+        (query.source.clone(), "query"),
+    ] {
+        let spec = GroupSpec {
+            source,
+            ..query.clone()
+        };
+        let [older, newer] = [false, true].map(|is_extended| {
+            let spec = spec.clone().with_extended_syntax(is_extended);
+            let command = Command::SetGroups(SetGroups {
+                expected: 0,
+                upserts: vec![("a".into(), spec)],
+                removed: Vec::new(),
+                at_unix_ms: 0,
+                note: String::new(),
+            });
+            assert_eq!(Command::decode(&command.encode()).unwrap(), command);
+            command
+        });
+        let mut state = cluster(1);
+        resume(&mut state, 1, 11);
+        state.apply(&finalize(10, "gcache")).unwrap();
+        let (needs, in_use) = (11, 10);
+        let refusal = Refusal::NotFinalized { needs, in_use };
+        assert_eq!(state.apply(&newer), Err(refusal));
+        state.apply(&finalize(11, "gcache")).unwrap();
+        let group = "a".into();
+        assert_eq!(state.apply(&older), Err(Refusal::BadGroup { group, field }));
+        state.apply(&newer).unwrap();
+        assert_eq!(State::decode(&state.encode()).unwrap(), state);
+    }
 }
 
 /// The order to take a version into use in the cluster of this name.

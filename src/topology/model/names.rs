@@ -1,0 +1,146 @@
+//! Table and column names: their spelling in groups files, in the replicated state and in SQL. Pure.
+//!
+//! A name is case-sensitive whether or not it is quoted. Quotes are needed only for punctuation, and a quote within
+//! them is doubled, as in SQL.
+
+use std::fmt;
+
+use super::rules::{is_identifier, is_quotable};
+
+/// A table's name as the catalog has it, without quotes.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct TableName {
+    /// `None` leaves the schema to the role's `search_path`.
+    pub(crate) schema: Option<String>,
+    pub(crate) name: String,
+}
+
+impl TableName {
+    /// Parses `TABLE` or `SCHEMA.TABLE`, where each part may be quoted.
+    pub(crate) fn parse(text: &str) -> Option<Self> {
+        let (first, rest) = split_name(text)?;
+        if rest.is_empty() {
+            return Some(Self {
+                schema: None,
+                name: first,
+            });
+        }
+        let (name, rest) = split_name(rest.strip_prefix('.')?)?;
+        rest.is_empty().then_some(Self {
+            schema: Some(first),
+            name,
+        })
+    }
+
+    /// The name in the `table` of a [`Source`](super::group::Source). Text that does not parse is taken literally.
+    pub(crate) fn of(table: &str) -> Self {
+        Self::parse(table).unwrap_or_else(|| Self {
+            schema: None,
+            name: table.to_owned(),
+        })
+    }
+
+    /// The name for a statement or for `to_regclass`, with every part quoted.
+    pub(crate) fn sql(&self) -> String {
+        self.join(quote_identifier)
+    }
+
+    fn join(&self, spell: fn(&str) -> String) -> String {
+        let parts = self.schema.iter().chain([&self.name]);
+        parts.map(|part| spell(part)).collect::<Vec<_>>().join(".")
+    }
+}
+
+/// The canonical spelling, which the replicated state stores.
+impl fmt::Display for TableName {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.join(spelling))
+    }
+}
+
+/// Quotes any name for use in SQL.
+pub(crate) fn quote_identifier(name: &str) -> String {
+    format!("\"{}\"", name.replace('"', "\"\""))
+}
+
+/// How a groups file spells `name`: quoted, unless it is a plain ASCII identifier.
+pub(crate) fn spelling(name: &str) -> String {
+    if is_identifier(name) {
+        name.to_owned()
+    } else {
+        quote_identifier(name)
+    }
+}
+
+/// Parses a column name. A dot needs no quotes, because it cannot be a separator here.
+pub(crate) fn parse_column(text: &str) -> Option<String> {
+    if text.starts_with('"') {
+        let (name, rest) = split_name(text)?;
+        return rest.is_empty().then_some(name);
+    }
+    is_bare(text).then(|| text.to_owned())
+}
+
+/// Splits off the first name of a dotted list.
+fn split_name(text: &str) -> Option<(String, &str)> {
+    let Some(mut rest) = text.strip_prefix('"') else {
+        let (name, rest) = text.split_at(text.find('.').unwrap_or(text.len()));
+        return is_bare(name).then(|| (name.to_owned(), rest));
+    };
+    let mut name = String::new();
+    loop {
+        let (part, after) = rest.split_once('"')?;
+        name.push_str(part);
+        let Some(after) = after.strip_prefix('"') else {
+            return is_quotable(&name).then_some((name, after));
+        };
+        name.push('"');
+        rest = after;
+    }
+}
+
+/// Whether a name needs no quotes. Other punctuation more likely means that the text is an expression or a list.
+fn is_bare(name: &str) -> bool {
+    let is_allowed = |c: char| {
+        c.is_ascii_alphanumeric() || "_$-. ".contains(c) || !(c.is_ascii() || c.is_control())
+    };
+    is_quotable(name) && name.trim() == name && name.chars().all(is_allowed)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_table_name_has_one_stored_spelling() {
+        for (text, stored, sql) in [
+            ("Camel", "Camel", r#""Camel""#),
+            (r#""Camel""#, "Camel", r#""Camel""#),
+            (r#""App".user"#, "App.user", r#""App"."user""#),
+            ("Order Items", r#""Order Items""#, r#""Order Items""#),
+            ("größe.2024", r#""größe"."2024""#, r#""größe"."2024""#),
+            (r#"s."a.b""#, r#"s."a.b""#, r#""s"."a.b""#),
+            (r#""a"";--""#, r#""a"";--""#, r#""a"";--""#),
+        ] {
+            let name = TableName::parse(text).unwrap();
+            assert_eq!((name.to_string(), name.sql()), (stored.into(), sql.into()));
+            assert_eq!(TableName::parse(stored), Some(name));
+        }
+    }
+
+    #[test]
+    fn malformed_names_are_refused() {
+        let long = "é".repeat(32);
+        for text in [
+            "", "\"\"", "\"a", "a\"", "\"a\"b", "a;--", "a, b", " a", "a\n", "\"a\0\"", &long,
+        ] {
+            assert_eq!(TableName::parse(text), None, "{text:?}");
+            assert_eq!(parse_column(text), None, "{text:?}");
+        }
+        for text in ["a.b.c", ".a", "a.", "a. b"] {
+            assert_eq!(TableName::parse(text), None, "{text:?}");
+        }
+        assert_eq!(parse_column("a.b").as_deref(), Some("a.b"));
+        assert_eq!(parse_column("\"a\".\"b\""), None);
+    }
+}
