@@ -77,7 +77,11 @@ pub(crate) fn metrics_use_every_component(files: &[File]) -> Vec<String> {
 const CATALOGUE: &str = "src/metrics/catalogue/";
 
 /// What reads the metrics of other processes, by the names that Prometheus' text has.
-const READERS: [&str; 3] = ["src/cli/top/", "src/cli/experiment/", "src/cli/sizing.rs"];
+const READERS: [&str; 3] = [
+    "src/cli/top/",
+    "src/cli/loadgen/experiment/",
+    "src/cli/sizing/",
+];
 
 fn is_reader(file: &File) -> bool {
     READERS.iter().any(|folder| file.path.starts_with(folder))
