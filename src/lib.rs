@@ -50,11 +50,15 @@ pub mod ownership;
 
 pub mod config;
 
+mod escape;
+
 #[cfg(any(test, feature = "fuzz"))]
 mod property;
 
 // Adapters.
 pub mod clock;
+
+mod file;
 
 pub mod security;
 

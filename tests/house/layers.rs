@@ -15,6 +15,7 @@ const LAYERS: [(&str, &[&str]); 7] = [
             "ownership",
             "membership",
             "config",
+            "escape",
             "property",
         ],
     ),
@@ -36,6 +37,7 @@ const LAYERS: [(&str, &[&str]); 7] = [
             "trace",
             "shutdown",
             "clock",
+            "file",
             "net",
             "security",
         ],
@@ -50,11 +52,12 @@ const LAYERS: [(&str, &[&str]); 7] = [
 ];
 
 /// Adapters that any adapter may use, each with the reason: it wraps one thing that all adapters do.
-const FOUNDATIONS: [(&str, &str); 6] = [
+const FOUNDATIONS: [(&str, &str); 7] = [
     (
         "aws",
         "every AWS client finds its region and credentials the same way",
     ),
+    ("file", "every input file is read with a size limit"),
     ("clock", "one monotonic origin per process"),
     (
         "security",
