@@ -7,7 +7,7 @@ use super::failure::Failure;
 use super::print::write;
 use super::setup::{Configured, configure};
 use crate::config::{Flag, OriginUrl};
-use crate::origin::{Reader, make_reader};
+use crate::origin::{Reader, ReaderAccess, provision_reader};
 
 /// Where the role's name and password are: an argument would show the latter to everybody on the machine.
 const NAME: &str = "GCACHE_READER";
@@ -60,21 +60,39 @@ pub(super) async fn make(args: &DatabaseRole) -> Result<(), Failure> {
         name: read(NAME)?,
         password: read(PASSWORD)?,
     };
-    let made = make_reader(url, &config.origin, &reader, &args.schema).await;
-    let hidden = made.map_err(|why| {
+    let access = provision_reader(url, &config.origin, &reader, &args.schema).await;
+    let access = access.map_err(|why| {
         Failure::Failed(format!(
             "failed to create or update role {:?}: {why}",
             reader.name
         ))
     })?;
-    let schemas = args.schema.join(", ");
-    let name = &reader.name;
-    let mut told = format!("granted {name} read-only access to the tables in {schemas}\n");
-    if !hidden.is_empty() {
-        let hidden = hidden.join(", ");
-        told.push_str(&format!(
-            "no access to {hidden}: their owner must grant it\n"
+    let report = report(&reader.name, &args.schema, &access);
+    write(report.as_bytes(), true)
+}
+
+fn report(role: &str, schemas: &[String], access: &ReaderAccess) -> String {
+    let ReaderAccess {
+        tables,
+        unreadable,
+        warnings,
+    } = access;
+    let schemas = schemas.join(", ");
+    let mut lines = Vec::new();
+    if unreadable.is_empty() {
+        lines.push(format!(
+            "granted {role} read-only access to the tables in {schemas}"
+        ));
+    } else {
+        let readable = tables - unreadable.len();
+        lines.push(format!(
+            "granted {role} read-only access to {readable} of the {tables} tables in {schemas}"
+        ));
+        lines.push(format!(
+            "no access to {}: their owners must grant SELECT on the table and USAGE on its schema",
+            unreadable.join(", ")
         ));
     }
-    write(told.as_bytes(), false)
+    lines.extend(warnings.iter().map(|text| format!("warning: {text}")));
+    lines.join("\n")
 }

@@ -13,6 +13,7 @@ mod timelines;
 #[cfg(any(test, feature = "fuzz"))]
 pub(crate) use self::postgres::fuzz;
 pub use self::postgres::role::{Reader, make_reader};
+pub(crate) use self::postgres::role::{ReaderAccess, provision_reader};
 
 use std::future::Future;
 use std::path::Path;

@@ -1,16 +1,28 @@
-//! Makes the role that nodes read the database as: it may select from the tables of some schemas, and nothing else.
+//! Creates or updates the read-only role of the nodes, and checks what it can then do.
+
+mod login;
 
 use std::time::Duration;
 
 use postgres_protocol::password::scram_sha_256;
+use postgres_types::Type;
 use tokio::time::timeout;
+use tokio_postgres::{Client, Error, Transaction};
 
+use self::login::{connect, describe};
 use super::pool::tls;
-use super::url::{self, Place};
+use super::url;
 use crate::config;
+use crate::topology::model::names::quote_identifier;
 
-/// For the log-in and all statements.
-const PATIENCE: Duration = Duration::from_secs(30);
+/// For all statements together.
+const STATEMENTS_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// PostgreSQL truncates longer names, which could then name another role.
+const MAX_NAME_BYTES: usize = 63;
+
+const CONFLICT: &str = include_str!("role/conflict.sql");
+const WARNINGS: &str = include_str!("role/warnings.sql");
 
 /// A role by its name, and what it logs in with.
 #[derive(Clone)]
@@ -21,112 +33,215 @@ pub struct Reader {
     pub password: String,
 }
 
-/// Makes the role, or gives it its password and rights anew, as `section` says who we are.
+/// What the role can do after the grants, according to the server.
+#[derive(Debug)]
+pub(crate) struct ReaderAccess {
+    /// The number of tables and views in the schemas.
+    pub(crate) tables: usize,
+    /// Those of them that the role cannot read.
+    pub(crate) unreadable: Vec<String>,
+    pub(crate) warnings: Vec<String>,
+}
+
+/// Creates the role or resets its password, and grants it SELECT on the tables of `schemas`. Connects with the
+/// credentials in `url` and `section`.
 ///
-/// Tables that the same owner makes later are readable at once; those of other owners once this is done again. Returns the
-/// tables that we may not grant, because they are others'.
+/// Tables that the same owner creates later are readable at once; those of other owners after another call. Returns the
+/// tables that the role cannot read.
 ///
 /// # Errors
-/// Why not, in words without a secret.
+/// The cause, without secrets. An existing role that owns objects or can write is refused and left unchanged.
 pub async fn make_reader(
     url: &config::PostgresUrl,
     section: &config::Origin,
     reader: &Reader,
     schemas: &[String],
 ) -> Result<Vec<String>, String> {
-    let mut address = url::parse(url.expose()).map_err(|error| error.to_string())?;
-    let config = &mut address.config;
-    for Place { host, port, .. } in &address.places {
-        match host {
-            tokio_postgres::config::Host::Tcp(name) => config.host(name),
-            tokio_postgres::config::Host::Unix(path) => config.host_path(path),
-        };
-        config.port(*port);
+    let access = provision_reader(url, section, reader, schemas).await?;
+    Ok(access.unreadable)
+}
+
+/// As [`make_reader`], with the full report.
+pub(crate) async fn provision_reader(
+    url: &config::PostgresUrl,
+    section: &config::Origin,
+    reader: &Reader,
+    schemas: &[String],
+) -> Result<ReaderAccess, String> {
+    check_name("role", &reader.name)?;
+    for schema in schemas {
+        check_name("schema", schema)?;
     }
+    let address = url::parse(url.expose()).map_err(|error| error.to_string())?;
+    let tls = tls::connector(&address.tls).map_err(|error| error.to_string())?;
+    let mut config = address.config.clone();
     if let Some(user) = &section.user {
         config.user(user);
     }
     if let Some(password) = &section.password {
         config.password(password.expose());
     }
-    let tls = tls::connector(&address.tls).map_err(|error| error.to_string())?;
-    let made = async {
-        let (client, connection) = config.connect(tls).await?;
-        let connection = tokio::spawn(connection);
-        let done = async {
-            client.batch_execute(&statements(reader, schemas)).await?;
-            let hidden = client.query(HIDDEN, &[&reader.name, &schemas]).await?;
-            Ok(hidden.iter().map(|row| row.get(0)).collect())
-        };
-        let done: Result<_, tokio_postgres::Error> = done.await;
-        drop(client);
-        let _ended = connection.await;
-        done
-    };
-    match timeout(PATIENCE, made).await {
-        Ok(Ok(hidden)) => Ok(hidden),
-        Ok(Err(error)) => Err(match error.as_db_error() {
-            Some(said) => said.message().to_owned(),
-            None => error.to_string(),
-        }),
-        Err(_) => Err(format!("the database did not respond within {PATIENCE:?}")),
+    let mut session = connect(&config, &address.places, &tls).await?;
+    let applied = apply(&mut session.client, reader, schemas);
+    let applied = timeout(STATEMENTS_TIMEOUT, applied).await.map_err(|_| {
+        format!(
+            "the database did not finish within {STATEMENTS_TIMEOUT:?}, so the outcome is unknown; \
+             check for transactions that hold locks, and run the command again"
+        )
+    })?;
+    session.close().await;
+    let Applied {
+        database,
+        mut access,
+    } = applied.map_err(|error| error.to_string())?;
+
+    // Only a login covers pg_hba.conf, VALID UNTIL and CONNECTION LIMIT. Nodes may be allowed where this host is not.
+    config.user(&reader.name).password(&reader.password);
+    config.dbname(&database);
+    match connect(&config, &address.places, &tls).await {
+        Ok(session) => session.close().await,
+        Err(cause) => {
+            let warning = format!("a test login as the role failed: {cause}");
+            access.warnings.push(warning);
+        }
     }
+    Ok(access)
 }
 
-/// The tables that a role cannot read.
-const HIDDEN: &str = "SELECT oid::regclass::text FROM pg_class WHERE relkind IN ('r', 'p', 'v', 'm', 'f') \
-    AND (SELECT nspname::text FROM pg_namespace WHERE oid = relnamespace) = ANY($2) AND NOT has_table_privilege($1, oid, 'SELECT') ORDER BY 1";
-
-/// All in one transaction, as the server runs what comes in one message.
-fn statements(reader: &Reader, schemas: &[String]) -> String {
-    let (role, text) = (identifier(&reader.name), literal(&reader.name));
-    let digest = literal(&scram_sha_256(reader.password.as_bytes()));
-    let mut all = format!(
-        "DO $$ BEGIN IF NOT EXISTS (SELECT FROM pg_roles WHERE rolname = {text}) THEN CREATE ROLE {role}; END IF; END $$;\n\
-         ALTER ROLE {role} LOGIN NOCREATEDB NOCREATEROLE PASSWORD {digest};\n\
-         ALTER ROLE {role} SET default_transaction_read_only = on;\n"
-    );
-    for schema in schemas {
-        let schema = identifier(schema);
-        let name = literal(&schema);
-        all.push_str(&format!(
-            "GRANT USAGE ON SCHEMA {schema} TO {role};\n\
-             DO $$ DECLARE each regclass; BEGIN \
-             FOR each IN SELECT oid FROM pg_class WHERE relnamespace = {name}::regnamespace AND relkind IN ('r', 'p', 'v', 'm', 'f') LOOP \
-             BEGIN EXECUTE format('GRANT SELECT ON %s TO %I', each, {text}); \
-             EXCEPTION WHEN insufficient_privilege THEN NULL; END; END LOOP; END $$;\n\
-             ALTER DEFAULT PRIVILEGES IN SCHEMA {schema} GRANT SELECT ON TABLES TO {role};\n"
+fn check_name(what: &str, name: &str) -> Result<(), String> {
+    if name.is_empty() || name.len() > MAX_NAME_BYTES || name.contains(char::is_control) {
+        return Err(format!(
+            "a {what} name must have 1 to {MAX_NAME_BYTES} bytes and no control characters"
         ));
     }
-    all
+    Ok(())
 }
 
-fn identifier(name: &str) -> String {
-    format!("\"{}\"", name.replace('"', "\"\""))
+struct Applied {
+    database: String,
+    access: ReaderAccess,
 }
 
-/// Whatever `standard_conforming_strings` is.
-fn literal(text: &str) -> String {
-    let text = text.replace('\\', "\\\\").replace('\'', "''");
-    format!("E'{text}'")
+#[derive(Debug, thiserror::Error)]
+enum ApplyError {
+    #[error("{}", describe(.0))]
+    Database(#[from] Error),
+    #[error("nothing was changed, because the role {0}")]
+    Conflict(String),
+    #[error(
+        "the role is set up but cannot connect; the owner of the database must run: GRANT CONNECT ON DATABASE {} TO {}",
+        quote_identifier(.database),
+        quote_identifier(.role)
+    )]
+    NoConnect { database: String, role: String },
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn names_are_quoted_and_the_password_is_not_there() {
-        let reader = Reader {
-            name: "it's \"me\"".into(),
-            password: "secret".into(),
-        };
-        let all = statements(&reader, &["public".into()]);
-        assert!(all.contains("rolname = E'it''s \"me\"'"), "{all}");
-        assert!(all.contains("TO \"it's \"\"me\"\"\";"), "{all}");
-        assert!(
-            all.contains("SCRAM-SHA-256$") && !all.contains("secret"),
-            "{all}"
-        );
+/// Makes all changes in one transaction.
+async fn apply(
+    client: &mut Client,
+    reader: &Reader,
+    schemas: &[String],
+) -> Result<Applied, ApplyError> {
+    let transaction = client.transaction().await?;
+    // Compiling these catalog queries takes longer than running them.
+    transaction
+        .batch_execute("SET LOCAL search_path = pg_catalog, pg_temp; SET LOCAL jit = off")
+        .await?;
+    let role = reader.name.as_str();
+    if let Some(conflict) = select(&transaction, CONFLICT, role).await?.pop() {
+        return Err(ApplyError::Conflict(conflict));
     }
+    create_or_update(&transaction, reader).await?;
+    let database = transaction
+        .query_one("SELECT current_database()::text", &[])
+        .await?
+        .get::<_, String>(0);
+    grant(&transaction, role, &database, schemas).await?;
+    let access = inspect(&transaction, role, schemas).await?;
+    const CAN_CONNECT: &str =
+        "SELECT '' WHERE has_database_privilege($1::name, current_database(), 'CONNECT')";
+    let can_connect = !select(&transaction, CAN_CONNECT, role).await?.is_empty();
+    // Also without CONNECT, which can be granted only to a role that exists.
+    transaction.commit().await?;
+    if !can_connect {
+        let role = role.to_owned();
+        return Err(ApplyError::NoConnect { database, role });
+    }
+    Ok(Applied { database, access })
+}
+
+/// Runs a query that takes a role's name and returns one text column.
+async fn select(
+    transaction: &Transaction<'_>,
+    query: &str,
+    role: &str,
+) -> Result<Vec<String>, Error> {
+    let rows = transaction
+        .query_typed(query, &[(&role, Type::TEXT)])
+        .await?;
+    Ok(rows.iter().map(|row| row.get(0)).collect())
+}
+
+async fn create_or_update(transaction: &Transaction<'_>, reader: &Reader) -> Result<(), Error> {
+    const EXISTS: &str = "SELECT '' FROM pg_roles WHERE rolname::text = $1";
+    let is_new = select(transaction, EXISTS, &reader.name).await?.is_empty();
+    let verb = if is_new { "CREATE" } else { "ALTER" };
+    let role = quote_identifier(&reader.name);
+    // Base64, digits and separators: nothing to escape.
+    let digest = scram_sha_256(reader.password.as_bytes());
+    // No NOCREATEDB: since PostgreSQL 16, only a role with an attribute may mention it.
+    let statements = format!(
+        "{verb} ROLE {role} LOGIN PASSWORD '{digest}';
+         ALTER ROLE {role} SET default_transaction_read_only = on"
+    );
+    transaction.batch_execute(&statements).await
+}
+
+/// The tables and views in the schemas `$1`.
+const TABLES: &str = "FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace \
+    WHERE c.relkind IN ('r', 'p', 'v', 'm', 'f') AND n.nspname::text = ANY($1)";
+
+/// Grants what the session may. PostgreSQL only warns about a database or schema that it may not grant.
+async fn grant(
+    transaction: &Transaction<'_>,
+    role: &str,
+    database: &str,
+    schemas: &[String],
+) -> Result<(), Error> {
+    let (role, database) = (quote_identifier(role), quote_identifier(database));
+    let mut statements = vec![format!("GRANT CONNECT ON DATABASE {database} TO {role}")];
+    for schema in schemas {
+        let schema = quote_identifier(schema);
+        statements.push(format!(
+            "GRANT USAGE ON SCHEMA {schema} TO {role};
+             ALTER DEFAULT PRIVILEGES IN SCHEMA {schema} GRANT SELECT ON TABLES TO {role}"
+        ));
+    }
+    // ON ALL TABLES would fail as a whole on one table of another owner.
+    let grantable = format!(
+        "SELECT c.oid::regclass::text {TABLES} AND has_table_privilege(c.oid, 'SELECT WITH GRANT OPTION')"
+    );
+    for row in transaction.query(&grantable, &[&schemas]).await? {
+        let table: &str = row.get(0);
+        statements.push(format!("GRANT SELECT ON {table} TO {role}"));
+    }
+    transaction.batch_execute(&statements.join(";\n")).await
+}
+
+async fn inspect(
+    transaction: &Transaction<'_>,
+    role: &str,
+    schemas: &[String],
+) -> Result<ReaderAccess, Error> {
+    let query = format!(
+        "SELECT c.oid::regclass::text, has_table_privilege($2::name, c.oid, 'SELECT') \
+         AND has_schema_privilege($2::name, n.oid, 'USAGE') {TABLES} ORDER BY 1"
+    );
+    let rows = transaction.query(&query, &[&schemas, &role]).await?;
+    let unreadable = rows.iter().filter(|row| !row.get::<_, bool>(1));
+    Ok(ReaderAccess {
+        tables: rows.len(),
+        unreadable: unreadable.map(|row| row.get(0)).collect(),
+        warnings: select(transaction, WARNINGS, role).await?,
+    })
 }
