@@ -21,6 +21,9 @@ MAX_IDENTIFIER_BYTES = 63
 # Secrets Manager's limit, which applies to the CA file and to the groups file.
 MAX_SECRET_BYTES = 65536
 
+# The checks of `gcache database-role`.
+ROLE_QUERIES = parameters.ECS.parent / "src" / "origin" / "postgres" / "role"
+
 RDS_BUNDLE = parameters.ECS / "image" / "rds.pem"
 
 # The values of sslrootcert in nodes.yaml.
@@ -226,9 +229,11 @@ BEGIN
            WHERE relnamespace = 'public'::regnamespace AND relkind IN ('r', 'p', 'v', 'm', 'f') LOOP
     BEGIN
       EXECUTE format('GRANT SELECT ON %s TO %I', t, {literal(role)});
-    EXCEPTION WHEN insufficient_privilege THEN
-      RAISE WARNING 'skipped %: only its owner can grant it', t;
+    EXCEPTION WHEN insufficient_privilege THEN NULL;
     END;
+    IF NOT has_table_privilege({literal(role)}::name, t, 'SELECT') THEN
+      RAISE WARNING 'skipped %: only its owner can grant it', t;
+    END IF;
   END LOOP;
 END """
     return f"""-- All present and future tables of the schema public. With --groups, only the cached ones.
@@ -280,11 +285,53 @@ def group_grants(role: str, file: str) -> Iterator[str]:
         yield f"-- Group {json.dumps(name)}\n{grants}"
 
 
+def role_query(name: str) -> str:
+    """One of ROLE_QUERIES as a literal, without its comments. Its parameter is the role's name."""
+    lines = (ROLE_QUERIES / f"{name}.sql").read_text().splitlines()
+    return literal("\n".join(line for line in lines if not line.lstrip().startswith("--")))
+
+
+def refuse_conflict(role: str) -> str:
+    return "-- Stops if the role exists and owns objects or can write.\n" + block(f"""
+DECLARE conflict text;
+BEGIN
+  EXECUTE {role_query("conflict")}
+  INTO conflict USING {literal(role)}::text;
+  IF conflict IS NOT NULL THEN
+    RAISE EXCEPTION 'nothing was changed, because the role %', conflict;
+  END IF;
+END """)
+
+
+def report_access(role: str) -> str:
+    """PostgreSQL does not fail a GRANT on a database or schema that this session may not grant."""
+    return "-- Reports what the role still cannot read, and what it can write.\n" + block(f"""
+DECLARE reader text := {literal(role)}; message text;
+BEGIN
+  IF NOT has_database_privilege(reader::name, current_database(), 'CONNECT') THEN
+    RAISE WARNING '%', format('the role cannot connect; the owner of the database must run: '
+                              'GRANT CONNECT ON DATABASE %I TO %I', current_database(), reader);
+  END IF;
+  FOR message IN
+    SELECT DISTINCT format('the role cannot use a schema; its owner must run: GRANT USAGE ON SCHEMA %s TO %I',
+                           relnamespace::regnamespace, reader)
+    FROM pg_class, aclexplode(relacl) WHERE grantee = quote_ident(reader)::regrole
+    AND NOT has_schema_privilege(grantee, relnamespace, 'USAGE')
+  LOOP
+    RAISE WARNING '%', message;
+  END LOOP;
+  FOR message IN EXECUTE {role_query("warnings")}
+  USING reader LOOP
+    RAISE WARNING '%', message;
+  END LOOP;
+END """)
+
+
 def reader_sql(values: Mapping[str, str], groups_file: str | None = None, role: str = DEFAULT_ROLE) -> str:
     """A script that creates a read-only role without a password, or brings its grants up to date. Needs no AWS.
 
     The role can read the tables of `groups_file`, or else the schema public. The script needs CREATEROLE and the
-    ownership of those tables, but no superuser.
+    ownership of those tables, but no superuser. It refuses an existing role that owns objects or can write.
     """
     name = identifier(check_name("role name", role))
     database = values.get("DatabaseName", "")
@@ -300,8 +347,10 @@ END """
     parts = [
         f"-- Run this in {place} as the owner of its tables. The first run also needs CREATEROLE.\n"
         "-- Run it again to grant access to new tables.\nBEGIN;",
+        refuse_conflict(role),
         block(setup),
         *(group_grants(role, groups_file) if groups_file else [schema_grants(role)]),
+        report_access(role),
         "COMMIT;",
         f"-- Then set a password, in psql with: \\password {name}\n"
         f"-- Store it in the secret DatabaseSecretArn as: {json.dumps({'username': role, 'password': '...'})}",

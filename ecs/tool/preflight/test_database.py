@@ -143,6 +143,35 @@ class ReaderSql(unittest.TestCase):
         self.assertEqual(self.readable("reader"), ["Items", "it's $$ odd", "order", "shown"])
         self.psql("SELECT FROM private")
 
+    def test_a_role_that_can_write_is_refused(self):
+        self.psql("""CREATE ROLE app LOGIN; GRANT DELETE ON foreign_table TO app;
+                     CREATE ROLE migrations; CREATE SCHEMA staging AUTHORIZATION migrations""")
+        for role, reason in (
+            ("app", "has the DELETE privilege on foreign_table"),
+            ("migrations", "owns schema staging"),
+            ("owner", "is the role that this session is connected as"),
+        ):
+            self.assertRaisesRegex(AssertionError, f"nothing was changed, because the role {reason}", self.apply, role)
+        self.assertEqual(self.psql("SELECT has_table_privilege('app', 'private', 'SELECT')"), "f\n")
+
+    def test_missing_access_is_reported(self):
+        self.psql("""CREATE DATABASE other; REVOKE CONNECT ON DATABASE other FROM PUBLIC;
+                     CREATE ROLE guest CREATEROLE; GRANT CONNECT ON DATABASE other TO guest""")
+        said = self.psql(f"""\\connect other
+            REVOKE ALL ON SCHEMA public FROM PUBLIC; GRANT ALL ON SCHEMA public TO guest;
+            CREATE TABLE lent (id int); GRANT SELECT ON lent TO guest;
+            SET SESSION AUTHORIZATION guest;
+            CREATE TABLE tenants (id int); ALTER TABLE tenants ENABLE ROW LEVEL SECURITY;
+            {database.reader_sql(VALUES, None, "limited")}""")
+        self.assertIn("must run: GRANT CONNECT ON DATABASE other TO limited", said)
+        self.assertIn("must run: GRANT USAGE ON SCHEMA public TO limited", said)
+        self.assertIn("skipped lent", said)
+        said = self.psql(f"""\\connect other
+            GRANT USAGE ON SCHEMA public TO limited;
+            SET SESSION AUTHORIZATION guest;
+            {database.reader_sql(VALUES, None, "limited")}""")
+        self.assertIn("row-level security applies to tenants: ", said)
+
     def test_invalid_role_names(self):
         for role in ("", "a" * 64, "a\nDROP TABLE private;"):
             self.assertRaisesRegex(Lacking, "invalid role name", database.reader_sql, VALUES, None, role)
