@@ -1,19 +1,28 @@
 //! The embedded origin: rows in memory, with a latency and faults to order, so that a laptop without
 //! PostgreSQL has a slow database to cache.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use parking_lot::RwLock;
+use futures_util::FutureExt;
+use futures_util::future::Shared;
+use parking_lot::Mutex;
 
 use super::keys::check_declared;
-use super::rows::Tables;
-use super::{BoxFuture, Land, Origin};
+use super::rows::{Index, Projection, Table, Tables};
+use super::{BoxFuture, Finding, Land, Origin};
 use crate::cache::{LoadError, LoadErrorKind};
-use crate::topology::model::group::{Group, Source, TableValue};
-use crate::topology::model::keys::joined;
+use crate::topology::model::group::{Group, Selection, Source};
+use crate::topology::model::names::TableName;
+
+/// A table with more rows is indexed on a blocking thread.
+const MAX_INLINE_ROWS: usize = 10_000;
+
+const DUPLICATE_KEYS: &str =
+    "several rows have the same key, which returns 502 unless their values are equal";
 
 /// How the embedded origin misbehaves. All zero: not at all.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
@@ -28,17 +37,23 @@ pub struct Faults {
     pub hang_ratio: f64,
 }
 
-/// Which column holds what, per group source: built at a group's first load.
-type Index = HashMap<Bytes, Option<Bytes>>;
+/// An index that is built once, even if the loads that wait for it time out.
+type SharedIndex = Shared<BoxFuture<'static, Result<Arc<Index>, LoadError>>>;
 
-/// A table, the columns of its key, and its value.
-type Name = (String, Vec<String>, Option<String>);
+/// A group's source, resolved against the file.
+struct Lookup<'a> {
+    name: &'a str,
+    table: &'a Arc<Table>,
+    key_columns: Vec<usize>,
+    projection: Projection,
+}
 
 /// Rows in memory.
 pub struct Memory {
-    tables: Tables,
+    tables: BTreeMap<String, Arc<Table>>,
     faults: Faults,
-    indexes: RwLock<HashMap<Name, std::sync::Arc<Index>>>,
+    /// By table and key columns. Each is built at its first use.
+    indexes: Mutex<HashMap<(String, Vec<usize>), SharedIndex>>,
     calls: AtomicU64,
 }
 
@@ -52,10 +67,16 @@ impl Memory {
     /// An origin with these tables.
     #[must_use]
     pub fn new(tables: Tables, faults: Faults) -> Self {
+        for (name, table) in &tables {
+            for warning in &table.warnings {
+                tracing::warn!(table = ?name, "origin rows: {warning}");
+            }
+        }
+        let tables = tables.into_iter();
         Self {
-            tables,
+            tables: tables.map(|(name, it)| (name, Arc::new(it))).collect(),
             faults,
-            indexes: RwLock::default(),
+            indexes: Mutex::default(),
             calls: AtomicU64::new(0),
         }
     }
@@ -66,7 +87,7 @@ impl Memory {
         self.calls.load(Ordering::Relaxed)
     }
 
-    fn index(&self, source: &Source) -> Result<std::sync::Arc<Index>, LoadError> {
+    fn resolve(&self, source: &Source) -> Result<Lookup<'_>, LoadError> {
         let Source::Table {
             table,
             key_columns,
@@ -79,63 +100,64 @@ impl Memory {
                     .into(),
             ));
         };
-        let value = match value {
-            TableValue::Column(name) => Some(name.clone()),
-            TableValue::Row => None,
+        let (name, table) = self.table(table)?;
+        let position = |column: &str| position(name, table, column);
+        let text = |column: &str| check_utf8(name, table, position(column)?);
+        let key_columns = key_columns.iter().map(|column| text(column));
+        let key_columns = key_columns.collect::<Result<_, _>>()?;
+        let projection = match value.selection() {
+            Selection::Column(column) => Projection::Column(position(column)?),
+            Selection::Columns(columns) => {
+                Projection::Object(columns.into_iter().map(text).collect::<Result<_, _>>()?)
+            }
+            Selection::Row => {
+                let names = table.columns.iter().map(|column| &column.name);
+                let sorted: BTreeMap<_, usize> = names.zip(0..).collect();
+                let columns = sorted.into_values().map(|at| check_utf8(name, table, at));
+                Projection::Object(columns.collect::<Result<_, _>>()?)
+            }
         };
-        let name = (table.clone(), key_columns.clone(), value);
-        if let Some(index) = self.indexes.read().get(&name) {
-            return Ok(std::sync::Arc::clone(index));
-        }
-        let index = std::sync::Arc::new(self.build(&name)?);
-        self.indexes
-            .write()
-            .insert(name, std::sync::Arc::clone(&index));
-        Ok(index)
+        Ok(Lookup {
+            name,
+            table,
+            key_columns,
+            projection,
+        })
     }
 
-    /// The first row of a key wins, as a lookup by primary key has but one.
-    fn build(&self, (table, keys, value): &Name) -> Result<Index, LoadError> {
-        let plain = table.rsplit('.').next().unwrap_or(table);
-        let rows = self
-            .tables
-            .get(table)
-            .or_else(|| self.tables.get(plain))
-            .ok_or_else(|| {
-                let mut known: Vec<_> = self.tables.keys().map(String::as_str).collect();
-                known.sort_unstable();
-                refuse(format!(
-                    "table {:?} does not exist; available tables: {}",
-                    table,
-                    known.join(", ")
-                ))
-            })?;
-        let place = |column: &str| {
-            rows.columns
-                .iter()
-                .position(|name| name == column)
-                .ok_or_else(|| {
-                    refuse(format!(
-                        "table {:?} has no column {column:?}; available columns: {}",
-                        table,
-                        rows.columns.join(", ")
-                    ))
-                })
+    /// Finds a table by its exact name, or else as the only one that differs in case and punctuation, as the file
+    /// `My-Rows.csv` does from `my_rows`.
+    fn table(&self, wanted: &str) -> Result<(&str, &Arc<Table>), LoadError> {
+        let plain = TableName::of(wanted).name;
+        let fold = |name: &str| {
+            let name = name.to_lowercase();
+            name.replace(|it: char| !it.is_alphanumeric(), "_")
         };
-        let keys: Result<Vec<_>, _> = keys.iter().map(|key| place(key)).collect();
-        let (keys, value) = (keys?, value.as_deref().map(place).transpose()?);
-        let mut index = Index::with_capacity(rows.rows.len());
-        for row in &rows.rows {
-            let cells = keys.iter().map(|key| row.get(*key)?.as_ref());
-            if let Some(cells) = cells.collect::<Option<Vec<_>>>() {
-                let value = match value {
-                    Some(value) => row.get(value).cloned().flatten(),
-                    None => Some(as_json(&rows.columns, row)),
-                };
-                index.entry(key_of(&cells)).or_insert(value);
-            }
-        }
-        Ok(index)
+        let similar = || {
+            let folded = fold(&plain);
+            let mut similar = self.tables.iter().filter(|(name, _)| fold(name) == folded);
+            similar.next().filter(|_| similar.next().is_none())
+        };
+        let found = self.tables.get_key_value(wanted);
+        let found = found.or_else(|| self.tables.get_key_value(&plain));
+        let (name, table) = found.or_else(similar).ok_or_else(|| {
+            let known: Vec<_> = self.tables.keys().map(String::as_str).collect();
+            refuse(format!(
+                "table {plain:?} does not exist; available tables: {}",
+                known.join(", ")
+            ))
+        })?;
+        Ok((name, table))
+    }
+
+    fn index(&self, lookup: &Lookup<'_>) -> SharedIndex {
+        let id = (lookup.name.to_owned(), lookup.key_columns.clone());
+        let mut indexes = self.indexes.lock();
+        let index = indexes.entry(id).or_insert_with_key(|(name, key_columns)| {
+            let built = build_index(name.clone(), Arc::clone(lookup.table), key_columns.clone());
+            built.boxed().shared()
+        });
+        index.clone()
     }
 
     async fn misbehave(&self) -> Result<(), LoadError> {
@@ -166,29 +188,46 @@ fn refuse(message: String) -> LoadError {
     LoadError::new(LoadErrorKind::BadStatement, message)
 }
 
-/// The key of a row whose key columns hold these.
-fn key_of(cells: &[&Bytes]) -> Bytes {
-    match cells {
-        [only] => Bytes::clone(only),
-        cells => {
-            let texts: Vec<_> = cells
-                .iter()
-                .map(|cell| String::from_utf8_lossy(cell))
-                .collect();
-            joined(texts.iter().map(|text| &**text)).into()
-        }
+fn position(name: &str, table: &Table, column: &str) -> Result<usize, LoadError> {
+    let names = || table.columns.iter().map(|column| &column.name);
+    names().position(|name| name == column).ok_or_else(|| {
+        let known: Vec<_> = names().map(|name| format!("{name:?}")).collect();
+        // The warnings come first, because a long message is truncated.
+        let warnings: String = table.warnings.iter().map(|it| format!("{it}; ")).collect();
+        refuse(format!(
+            "table {name:?} has no column {column:?}; {warnings}available columns: {}",
+            known.join(", ")
+        ))
+    })
+}
+
+/// Returns `position` if that column can be a key or part of a JSON object.
+fn check_utf8(name: &str, table: &Table, position: usize) -> Result<usize, LoadError> {
+    let column = &table.columns[position];
+    match column.invalid_line {
+        None => Ok(position),
+        Some(line) => Err(refuse(format!(
+            "line {line} of table {name:?} is not valid UTF-8 in column {:?}; save the file as UTF-8 text",
+            column.name
+        ))),
     }
 }
 
-/// A row as a JSON object. What the file does not hold is null.
-fn as_json(columns: &[String], row: &[Option<Bytes>]) -> Bytes {
-    let cells = columns.iter().enumerate().map(|(at, name)| {
-        let cell = row.get(at).and_then(Option::as_ref);
-        let cell = cell.map(|cell| String::from_utf8_lossy(cell).into_owned());
-        (name.clone(), cell.into())
-    });
-    let object: serde_json::Map<_, serde_json::Value> = cells.collect();
-    serde_json::Value::Object(object).to_string().into()
+async fn build_index(
+    name: String,
+    table: Arc<Table>,
+    key_columns: Vec<usize>,
+) -> Result<Arc<Index>, LoadError> {
+    let index = if table.row_count <= MAX_INLINE_ROWS {
+        Index::build(&table, key_columns)?
+    } else {
+        let built = tokio::task::spawn_blocking(move || Index::build(&table, key_columns)).await;
+        built.map_err(|error| LoadError::new(LoadErrorKind::Internal, error.to_string()))??
+    };
+    if index.has_duplicates {
+        tracing::warn!(table = ?name, "origin rows: {DUPLICATE_KEYS}");
+    }
+    Ok(Arc::new(index))
 }
 
 impl Origin for Memory {
@@ -201,11 +240,11 @@ impl Origin for Memory {
         Box::pin(async move {
             self.calls.fetch_add(1, Ordering::Relaxed);
             self.misbehave().await?;
-            let index = self.index(&group.spec.source)?;
+            let lookup = self.resolve(&group.spec.source)?;
+            let index = self.index(&lookup).await?;
             let row = |key: &Bytes| {
                 check_declared(&group.spec.source, key)?;
-                // A database's NULL: the row exists and has nothing to serve.
-                Ok(index.get(key).cloned().flatten())
+                index.get(lookup.table, key, &lookup.projection)
             };
             let rows = keys.iter().map(row).enumerate();
             rows.for_each(|(place, row)| land(place, row));
@@ -214,11 +253,27 @@ impl Origin for Memory {
     }
 
     fn check<'a>(&'a self, group: &'a Group) -> BoxFuture<'a, Result<(), LoadError>> {
-        Box::pin(async move { self.index(&group.spec.source).map(|_| ()) })
+        Box::pin(async move {
+            let lookup = self.resolve(&group.spec.source)?;
+            self.index(&lookup).await.map(|_| ())
+        })
+    }
+
+    fn inspect<'a>(&'a self, group: &'a Group) -> BoxFuture<'a, Result<Vec<Finding>, LoadError>> {
+        Box::pin(async move {
+            let lookup = match self.resolve(&group.spec.source) {
+                Ok(lookup) => lookup,
+                Err(error) => return Finding::of(Err(error)),
+            };
+            let index = self.index(&lookup).await?;
+            let warnings = lookup.table.warnings.iter().map(String::as_str);
+            let warnings = warnings.chain(index.has_duplicates.then_some(DUPLICATE_KEYS));
+            Ok(warnings.map(Finding::warning).collect())
+        })
     }
 
     fn describe(&self) -> String {
-        let rows: usize = self.tables.values().map(|table| table.rows.len()).sum();
+        let rows: usize = self.tables.values().map(|table| table.row_count).sum();
         format!("the embedded origin with {rows} rows")
     }
 }

@@ -1,23 +1,26 @@
-//! Reads the embedded origin's rows: a CSV file with a header line, or JSON lines.
+//! Reads the embedded origin's rows from a CSV, TSV or JSON Lines file.
 //!
-//! A file is one table, named like the file without its ending. In JSON lines a field `"table"` may
-//! name another, so that one file can hold several.
+//! A file is one table, named like the file without its extension. In JSON Lines a field `"table"` may name another,
+//! so that one file can hold several.
+
+mod delimited;
+#[cfg(any(test, feature = "fuzz"))]
+pub(crate) mod fuzz;
+mod index;
+mod json_lines;
+mod table;
+#[cfg(test)]
+mod tests;
 
 use std::collections::HashMap;
 use std::path::Path;
 
-use bytes::Bytes;
+pub(super) use self::index::{Index, Projection};
+pub use self::table::Table;
+use crate::file;
 
-/// A file larger than this is not meant for memory.
+/// A larger file is refused before it is read.
 const MAX_FILE_BYTES: u64 = 1 << 30;
-
-/// One table: the names of its columns and its rows, column by column.
-#[derive(Clone, Debug, Default)]
-pub struct Table {
-    pub(super) columns: Vec<String>,
-    /// A row has a cell per column; none where JSON had `null` or lacked the field.
-    pub(super) rows: Vec<Vec<Option<Bytes>>>,
-}
 
 /// Tables by name.
 pub type Tables = HashMap<String, Table>;
@@ -45,38 +48,64 @@ pub enum RowsError {
     },
 }
 
-/// Reads `path`, by its ending: `.csv`, `.jsonl` or `.ndjson`.
+/// A parser's error, which lacks the path.
+#[derive(Debug)]
+struct LineError {
+    line: u64,
+    reason: String,
+}
+
+impl LineError {
+    fn in_file(self, path: &str) -> RowsError {
+        RowsError::Line {
+            path: path.to_owned(),
+            line: self.line,
+            reason: self.reason,
+        }
+    }
+}
+
+/// Reads `path` according to its extension, in any case: `.csv`, `.tsv`, `.jsonl` or `.ndjson`.
 ///
 /// # Errors
 /// [`RowsError`], with the line.
 pub fn read(path: &Path) -> Result<Tables, RowsError> {
     let name = path.display().to_string();
-    let fail = |reason: String| RowsError::File {
+    let fail = |reason: &dyn std::fmt::Display| RowsError::File {
         path: name.clone(),
-        reason,
+        reason: reason.to_string(),
     };
-    let size = std::fs::metadata(path)
-        .map_err(|error| fail(error.to_string()))?
-        .len();
-    if size > MAX_FILE_BYTES {
-        return Err(fail(format!(
-            "the file is {size} bytes; the limit for the embedded origin is {MAX_FILE_BYTES}"
-        )));
-    }
-    let text = std::fs::read(path).map_err(|error| fail(error.to_string()))?;
-    let table = path
-        .file_stem()
-        .and_then(|stem| stem.to_str())
-        .unwrap_or("rows");
-    match path.extension().and_then(|ending| ending.to_str()) {
-        Some("csv") => csv_rows(&name, table, &text),
-        Some("jsonl" | "ndjson") => match std::str::from_utf8(&text) {
-            Ok(text) => json_rows(&name, table, text),
-            Err(error) => Err(fail(format!("the file is not valid UTF-8: {error}"))),
-        },
-        _ => Err(fail(
-            "the file extension must be .csv, .jsonl or .ndjson".into(),
-        )),
+    let table = path.file_stem().and_then(|stem| stem.to_str());
+    let table = table.unwrap_or("rows");
+    let extension = path.extension().unwrap_or_default().to_ascii_lowercase();
+    let parsed = match extension.to_str() {
+        Some(extension @ ("csv" | "tsv")) => {
+            let text = read_delimited(path).map_err(|error| fail(&error))?;
+            let parsed = delimited::parse(&text, (extension == "tsv").then_some(b'\t'));
+            parsed.map(|rows| Tables::from([(table.to_owned(), rows)]))
+        }
+        Some("jsonl" | "ndjson") => {
+            let text = file::read_text(path, MAX_FILE_BYTES).map_err(|error| fail(&error))?;
+            json_lines::parse(&text, table)
+        }
+        _ => {
+            return Err(fail(
+                &"the file extension must be .tsv, .csv, .jsonl or .ndjson",
+            ));
+        }
+    };
+    parsed.map_err(|error| error.in_file(&name))
+}
+
+/// Decodes only UTF-16: a value column may hold any bytes.
+fn read_delimited(path: &Path) -> std::io::Result<Vec<u8>> {
+    let bytes = file::read_bytes(path, MAX_FILE_BYTES)?;
+    match bytes.as_slice() {
+        // UTF-16, UTF-32 or gzip. The error names those that cannot be decoded.
+        [0xff, 0xfe, ..] | [0xfe, 0xff, ..] | [0, ..] | [_, 0, ..] | [0x1f, 0x8b, ..] => {
+            file::decode(bytes).map(String::into_bytes)
+        }
+        _ => Ok(bytes),
     }
 }
 
@@ -85,114 +114,7 @@ pub fn read(path: &Path) -> Result<Tables, RowsError> {
 /// # Errors
 /// [`RowsError`], with the line.
 pub fn from_csv(table: &str, text: &str) -> Result<Tables, RowsError> {
-    csv_rows("embedded rows", table, text.as_bytes())
-}
-
-fn csv_rows(path: &str, table: &str, text: &[u8]) -> Result<Tables, RowsError> {
-    let fail = |error: csv::Error| RowsError::Line {
-        path: path.to_owned(),
-        line: error.position().map_or(1, csv::Position::line),
-        reason: error.to_string(),
-    };
-    let mut reader = csv::Reader::from_reader(text);
-    let columns = reader
-        .headers()
-        .map_err(fail)?
-        .iter()
-        .map(str::to_owned)
-        .collect();
-    let mut rows = Vec::new();
-    for record in reader.byte_records() {
-        let record = record.map_err(fail)?;
-        rows.push(
-            record
-                .iter()
-                .map(|cell| Some(Bytes::copy_from_slice(cell)))
-                .collect(),
-        );
-    }
-    Ok(HashMap::from([(table.to_owned(), Table { columns, rows })]))
-}
-
-fn json_rows(path: &str, default_table: &str, text: &str) -> Result<Tables, RowsError> {
-    let mut tables = Tables::new();
-    for (index, line) in text.lines().enumerate() {
-        if line.trim().is_empty() {
-            continue;
-        }
-        let fail = |reason: String| RowsError::Line {
-            path: path.to_owned(),
-            line: index as u64 + 1,
-            reason,
-        };
-        let mut object: serde_json::Map<String, serde_json::Value> = serde_json::from_str(line)
-            .map_err(|error| fail(format!("not a JSON object: {error}")))?;
-        let table = match object.remove("table") {
-            None => default_table.to_owned(),
-            Some(serde_json::Value::String(name)) => name,
-            Some(other) => return Err(fail(format!("\"table\" must be a string, not {other}"))),
-        };
-        add(tables.entry(table).or_default(), object);
-    }
-    Ok(tables)
-}
-
-fn add(table: &mut Table, object: serde_json::Map<String, serde_json::Value>) {
-    let mut row = vec![None; table.columns.len()];
-    for (name, value) in object {
-        let cell = match value {
-            serde_json::Value::Null => None,
-            serde_json::Value::String(text) => Some(Bytes::from(text)),
-            other => Some(Bytes::from(other.to_string())),
-        };
-        if let Some(place) = table.columns.iter().position(|column| *column == name) {
-            row[place] = cell;
-        } else {
-            table.columns.push(name);
-            row.push(cell);
-        }
-    }
-    table.rows.push(row);
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn csv_keeps_quotes_commas_and_newlines() {
-        let tables = from_csv("t", "name,score\n\"a,b\",\"1\n2\"\n").unwrap();
-        assert_eq!(
-            tables["t"].rows,
-            [[Some("a,b".into()), Some("1\n2".into())]]
-        );
-    }
-
-    #[test]
-    fn a_short_csv_line_is_named() {
-        let error = from_csv("t", "name,score\nTom,1\nAnn\n")
-            .unwrap_err()
-            .to_string();
-        assert!(
-            error.starts_with("origin rows: embedded rows:3:"),
-            "{error}"
-        );
-    }
-
-    #[test]
-    fn json_lines_may_hold_several_tables_and_uneven_rows() {
-        let text =
-            "{\"k\":\"a\",\"v\":1}\n\n{\"table\":\"other\",\"k\":true}\n{\"k\":\"b\",\"w\":null}\n";
-        let tables = json_rows("x.jsonl", "x", text).unwrap();
-        assert_eq!(tables["x"].columns, ["k", "v", "w"]);
-        assert_eq!(tables["x"].rows[0], [Some("a".into()), Some("1".into())]);
-        assert_eq!(tables["other"].rows, [[Some("true".into())]]);
-        let error = json_rows("x.jsonl", "x", "{}\n[1]\n")
-            .unwrap_err()
-            .to_string();
-        assert!(
-            error.starts_with("origin rows: x.jsonl:2: not a JSON object"),
-            "{error}"
-        );
-    }
+    let rows = delimited::parse(text.as_bytes(), None);
+    let rows = rows.map_err(|error| error.in_file("embedded rows"))?;
+    Ok(Tables::from([(table.to_owned(), rows)]))
 }

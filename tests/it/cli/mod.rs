@@ -4,6 +4,7 @@ mod bad_address;
 mod bad_input;
 mod client_commands;
 mod dev;
+mod file_origin;
 mod find_dev;
 mod loadgen;
 mod shutdown;

@@ -1,0 +1,262 @@
+//! Parses CSV and TSV: finds the delimiter, and rejects quoting that would lose data. Pure.
+
+use std::collections::HashSet;
+
+use csv::ByteRecord;
+
+use super::LineError;
+use super::table::{Builder, Cell, Full, MAX_COLUMNS, Table};
+
+/// The delimiters that a header is searched for.
+const DELIMITERS: [u8; 4] = *b",;\t|";
+
+const BYTE_ORDER_MARK: &[u8] = b"\xef\xbb\xbf";
+
+/// Parses a file with a header line. A `sep=` line overrides `delimiter`; without either, the header decides.
+pub(super) fn parse(text: &[u8], delimiter: Option<u8>) -> Result<Table, LineError> {
+    let text = without_marks(text);
+    let (declared, text) = split_sep_line(text);
+    let text = without_marks(text);
+    if let Some(delimiter) = declared.or(delimiter) {
+        return parse_with(text, delimiter);
+    }
+    let mut parsed: Option<(u8, Table)> = None;
+    let mut first_error = None;
+    for delimiter in candidates(text) {
+        match (parse_with(text, delimiter), parsed.take()) {
+            (Ok(table), None) => parsed = Some((delimiter, table)),
+            (Ok(table), Some(earlier)) => return ambiguous([earlier, (delimiter, table)]),
+            (Err(error), earlier) => {
+                first_error.get_or_insert(error);
+                parsed = earlier;
+            }
+        }
+    }
+    match (parsed, first_error) {
+        (Some((_, table)), _) => Ok(table),
+        (None, Some(error)) => Err(error),
+        (None, None) => parse_with(text, b','),
+    }
+}
+
+/// Chooses between two delimiters that both fit every line. Only the comma has precedence.
+fn ambiguous(readings: [(u8, Table); 2]) -> Result<Table, LineError> {
+    let [first, second] = [readings[0].0, readings[1].0].map(char::from);
+    let reason = format!(
+        "the delimiter is ambiguous, because both {first:?} and {second:?} fit every line; \
+         declare it in a first line such as sep=;"
+    );
+    match readings
+        .into_iter()
+        .find(|(delimiter, _)| *delimiter == b',')
+    {
+        Some((_, mut table)) => {
+            table.warnings.push(format!("{reason} (using ',')"));
+            Ok(table)
+        }
+        None => Err(LineError { line: 1, reason }),
+    }
+}
+
+fn without_marks(mut text: &[u8]) -> &[u8] {
+    while let Some(rest) = text.strip_prefix(BYTE_ORDER_MARK) {
+        text = rest;
+    }
+    text
+}
+
+fn is_line_end(byte: u8) -> bool {
+    byte == b'\r' || byte == b'\n'
+}
+
+/// Splits off Excel's `sep=;` line. Its line end stays, so that line numbers do not change.
+fn split_sep_line(text: &[u8]) -> (Option<u8>, &[u8]) {
+    let end = text.iter().position(|byte| is_line_end(*byte));
+    let (line, rest) = text.split_at(end.unwrap_or(text.len()));
+    let line = match line {
+        [b'"', quoted @ .., b'"'] => quoted,
+        line => line,
+    };
+    match line.split_at_checked(4) {
+        // A spreadsheet pads the line to the number of columns.
+        Some((prefix, [delimiter, padding @ ..]))
+            if prefix.eq_ignore_ascii_case(b"sep=")
+                && delimiter.is_ascii()
+                && *delimiter != b'"'
+                && padding.iter().all(|byte| [*delimiter, b' '].contains(byte)) =>
+        {
+            (Some(*delimiter), rest)
+        }
+        _ => (None, text),
+    }
+}
+
+/// The delimiters outside quotes in the header: a comma first, then the most frequent.
+fn candidates(text: &[u8]) -> Vec<u8> {
+    let mut counts = DELIMITERS.map(|delimiter| (delimiter, 0_usize));
+    let (mut is_quoted, mut may_quote, mut is_blank) = (false, true, true);
+    for &byte in text {
+        if byte == b'"' && (is_quoted || may_quote) {
+            (is_quoted, may_quote) = (!is_quoted, true);
+        } else if !is_quoted {
+            if is_line_end(byte) && !is_blank {
+                break;
+            }
+            for (delimiter, count) in &mut counts {
+                *count = if is_line_end(byte) {
+                    0
+                } else {
+                    *count + usize::from(byte == *delimiter)
+                };
+            }
+            may_quote = is_line_end(byte) || DELIMITERS.contains(&byte);
+        }
+        is_blank &= byte.is_ascii_whitespace();
+    }
+    counts.sort_by_key(|&(delimiter, count)| (delimiter != b',', std::cmp::Reverse(count)));
+    let found = counts.into_iter().filter(|(_, count)| *count > 0);
+    found.map(|(delimiter, _)| delimiter).collect()
+}
+
+/// Converts ascending offsets to line numbers. The `csv` crate's own are off after CR and after empty lines.
+struct Lines<'a> {
+    text: &'a [u8],
+    offset: usize,
+    line: u64,
+}
+
+impl<'a> Lines<'a> {
+    fn new(text: &'a [u8]) -> Self {
+        Self {
+            text,
+            offset: 0,
+            line: 1,
+        }
+    }
+
+    /// The line of the first byte at or after `offset` that is not a line end.
+    fn at(&mut self, offset: usize) -> u64 {
+        while let Some(&byte) = self.text.get(self.offset) {
+            if self.offset >= offset && !is_line_end(byte) {
+                break;
+            }
+            self.offset += 1;
+            let is_crlf = byte == b'\r' && self.text.get(self.offset) == Some(&b'\n');
+            self.line += u64::from(is_line_end(byte) && !is_crlf);
+        }
+        self.line
+    }
+}
+
+/// Rejects what the `csv` crate accepts: an unclosed quote, text after a closing quote, and any number of fields.
+fn check_syntax(text: &[u8], delimiter: u8) -> Result<(), LineError> {
+    let fail = |offset: usize, reason: &str| LineError {
+        line: Lines::new(text).at(offset),
+        reason: reason.to_owned(),
+    };
+    let find = |from: usize, is_wanted: &dyn Fn(u8) -> bool| {
+        let found = text[from..].iter().position(|byte| is_wanted(*byte));
+        found.map(|distance| from + distance)
+    };
+    let (mut start, mut fields) = (0, 1);
+    while start < text.len() {
+        // Past the quoted part, in which a doubled quote closes and reopens it.
+        let mut rest = start;
+        while text.get(rest) == Some(&b'"') {
+            let close = find(rest + 1, &|byte| byte == b'"');
+            rest = 1 + close.ok_or_else(|| fail(start, "a quoted field has no closing quote"))?;
+        }
+        let end = find(rest, &|byte| byte == delimiter || is_line_end(byte));
+        let end = end.unwrap_or(text.len());
+        if rest > start && !text[rest..end].trim_ascii().is_empty() {
+            let reason = "a quoted field has no closing quote, or has text after it; \
+                          quote the whole field, and write a quote inside it as \"\"";
+            return Err(fail(start, reason));
+        }
+        fields = if text.get(end) == Some(&delimiter) {
+            fields + 1
+        } else {
+            1
+        };
+        if fields > MAX_COLUMNS {
+            return Err(fail(start, &Full::Columns.to_string()));
+        }
+        start = end + 1;
+    }
+    Ok(())
+}
+
+fn parse_with(text: &[u8], delimiter: u8) -> Result<Table, LineError> {
+    check_syntax(text, delimiter)?;
+    let mut reader = csv::ReaderBuilder::new()
+        .delimiter(delimiter)
+        .has_headers(false)
+        .flexible(true)
+        .from_reader(text);
+    let (mut builder, mut record) = (Builder::default(), ByteRecord::new());
+    let mut lines = Lines::new(text);
+    loop {
+        let line = lines.at(reader.position().byte() as usize);
+        let fail = |reason: String| LineError { line, reason };
+        let read = reader.read_byte_record(&mut record);
+        if !read.map_err(|error| fail(error.to_string()))? {
+            break;
+        }
+        let width = builder.columns.len();
+        if record.len() == width {
+            add_row(&mut builder, &record, line).map_err(|full| fail(full.to_string()))?;
+        } else if record.as_slice().trim_ascii().is_empty() {
+            continue;
+        } else if width == 0 {
+            add_header(&mut builder, &record).map_err(fail)?;
+        } else {
+            return Err(fail(format!(
+                "the header has {width} fields separated by {:?}, but this row has {}",
+                char::from(delimiter),
+                record.len()
+            )));
+        }
+    }
+    let mut table = builder.finish();
+    table.warnings = warnings(&table);
+    Ok(table)
+}
+
+fn add_header(builder: &mut Builder, record: &ByteRecord) -> Result<(), String> {
+    for name in record {
+        let name = std::str::from_utf8(name)
+            .map_err(|_| "the header is not valid UTF-8; save the file as UTF-8 text")?;
+        builder.add_column(name);
+    }
+    Ok(())
+}
+
+fn add_row(builder: &mut Builder, record: &ByteRecord, line: u64) -> Result<(), Full> {
+    for (column, bytes) in record.iter().enumerate() {
+        if std::str::from_utf8(bytes).is_err() {
+            builder.columns[column].invalid_line.get_or_insert(line);
+        }
+        builder.push(Cell {
+            column,
+            is_json: false,
+            bytes,
+        })?;
+    }
+    builder.end_row()
+}
+
+fn warnings(table: &Table) -> Vec<String> {
+    let lines = table.columns.iter().filter_map(|it| it.invalid_line);
+    let invalid = lines.min().map(|line| {
+        format!(
+            "line {line} is not valid UTF-8; unless that is intended, save the file as UTF-8 text"
+        )
+    });
+    let mut seen = HashSet::new();
+    let mut names = table.columns.iter().map(|column| column.name.as_str());
+    let repeated = names.find(|name| !name.is_empty() && !seen.insert(*name));
+    let repeated = repeated.map(|name| {
+        format!("the header has several columns named {name:?}, and only one is served; rename the others")
+    });
+    invalid.into_iter().chain(repeated).collect()
+}
