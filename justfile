@@ -339,7 +339,7 @@ ecs-tool *ARGS:
 infra-check *ARGS:
     "$HOME/.cache/gcache/tools/ecs/bin/cfn-lint" --regions us-east-1 eu-central-1 ap-southeast-2 -- ecs/*.yaml
     cd ecs && "$HOME/.cache/gcache/tools/ecs/bin/python" -m check "$@"
-    cd ecs && "$HOME/.cache/gcache/tools/ecs/bin/python" -m unittest --quiet check.tests check.test_models local.tests local.test_health local.test_launch tool.tests
+    cd ecs && "$HOME/.cache/gcache/tools/ecs/bin/python" -m unittest --quiet check.tests check.test_exposition check.test_models local.tests local.test_health local.test_launch tool.tests
     "$HOME/.cache/gcache/tools/ecs/bin/python" -m unittest discover --quiet --start-directory grafana/exporter/tests
 
 # Test deployments on the local ECS under load: a new database, an existing one, and an update of the previous release

@@ -14,6 +14,8 @@ from local import where
 from local.ask import call
 from tool import aws
 
+from .exposition import parse
+
 # The hit ratio counts in windows of so many seconds.
 WINDOW = 5
 
@@ -48,8 +50,7 @@ def tasks(*services, ends=False, env="local"):
 def metrics(address):
     """What a node says of its part; nothing if it does not answer."""
     code, text = call("get", f"http://{address}:2112/metrics")
-    names = "gcache_raft_leader_info|gcache_raft_active_voters|gcache_raft_voters|gcache_node_owned_partitions|process_cpu_seconds_total"
-    return {name: float(value) for name, value in re.findall(rf"^({names})(?:{{[^}}]*}})? (\S+)$", text, re.M)} if code == 0 else {}
+    return {sample.name: sample.value for sample in parse(text)} if code == 0 else {}
 
 
 class Watch:

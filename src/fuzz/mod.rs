@@ -3,6 +3,7 @@
 //! The tests below check every property on a fixed sequence of inputs. `tests/fuzz/` runs the same properties under
 //! libFuzzer. This module exists only in tests and with the `fuzz` feature, and is not a stable API.
 
+mod exposition;
 mod settings;
 mod state;
 
@@ -19,6 +20,7 @@ const TARGETS: [(&str, &[&[Property]]); 6] = [
             frontend::fuzz::PROPERTIES,
             http::fuzz::PROPERTIES,
             trace::fuzz::PROPERTIES,
+            exposition::PROPERTIES,
         ],
     ),
     ("keys", &[origin::fuzz::KEYS]),
@@ -46,6 +48,7 @@ const TARGETS: [(&str, &[&[Property]]); 6] = [
             settings::PROPERTIES,
             security::fuzz::BUNDLES,
             origin::fuzz::CREDENTIALS,
+            origin::rows::fuzz::PROPERTIES,
         ],
     ),
 ];

@@ -7,12 +7,14 @@
 //! - `catalogue`: every metric with its type, its labels and its meaning. What is not in it cannot be registered.
 //! - `histogram`: distributions and totals of seconds, cheap enough for the hit path; `text` shows them.
 //! - `by_group`: handles for each cache group; `gone` leaves out those that were removed.
+//! - `sample`: parses the metrics of other processes.
 
 mod by_group;
 pub mod catalogue;
 mod gone;
 mod histogram;
 pub mod page;
+pub(crate) mod sample;
 mod text;
 
 use std::sync::Arc;

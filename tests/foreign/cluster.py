@@ -3,13 +3,16 @@
 import json
 import os
 import pathlib
-import re
 import subprocess
 import sys
 import time
 import urllib.request
 
 ROOT = pathlib.Path(__file__).resolve().parents[2]
+sys.path.append(str(ROOT / "ecs"))
+
+from check.exposition import parse  # noqa: E402 (needs the path above)
+
 NODES = {"n1": "127.77.0.1", "n2": "127.77.0.2", "n3": "127.77.0.3"}
 FRONTEND = ("127.77.0.4", 9999)
 HTTP = "http://{}:{}".format(*FRONTEND)
@@ -128,7 +131,8 @@ class Cluster:
         for host in NODES.values():
             with urllib.request.urlopen(f"http://{host}:2112/metrics", timeout=5) as response:
                 metrics = response.read().decode()
-            total += int(re.search(r'^gcache_node_copied_entries_total\{.*"kept".*\} (\d+)', metrics, re.M)[1])
+            copied = [it for it in parse(metrics) if it.name == "gcache_node_copied_entries_total"]
+            total += int(next(it.value for it in copied if "kept" in it.labels.values()))
         return total
 
     def stop(self):

@@ -185,13 +185,11 @@ async fn idle(nodes: &Processes) -> anyhow::Result<Vec<String>> {
 
 /// The leader's own histogram: the bounds that so many of its commits are within.
 fn leaders_view(metrics: &str) -> String {
-    let bucket = |line: &str| -> Option<(f64, f64)> {
-        let rest = line.strip_prefix("gcache_raft_commit_seconds_bucket{")?;
-        let (labels, count) = rest.rsplit_once("} ")?;
-        let bound = labels.rsplit_once("le=\"")?.1.trim_end_matches('"');
-        Some((bound.parse().ok()?, count.parse().ok()?))
-    };
-    let buckets: Vec<_> = metrics.lines().filter_map(bucket).collect();
+    let buckets = crate::testkit::metrics::parse(metrics)
+        .filter(|it| it.name == "gcache_raft_commit_seconds_bucket");
+    let buckets: Vec<(f64, f64)> = buckets
+        .filter_map(|it| Some((it.label("le").parse().ok()?, it.value)))
+        .collect();
     let all = buckets.last().map_or(0.0, |(_, count)| *count);
     let within = |share: f64| {
         let bucket = buckets.iter().find(|(_, count)| *count >= all * share);

@@ -8,6 +8,7 @@ use http::Method;
 use tokio::time::{Instant, sleep};
 
 use crate::client::{Bounds, ask_within};
+use crate::metrics::sample::parse;
 use crate::metrics::{CACHE_ENTRIES, CACHE_MEMORY, LOADED_KEYS, NODE_CALLS};
 use crate::topology::model::member::MemberRecord;
 
@@ -86,21 +87,15 @@ async fn look(members: &[&MemberRecord]) -> Vec<Option<Sample>> {
 
 /// The counts of one member in an exposition, which in `gcache dev` is of all of them.
 fn read(text: &str, member: &str) -> Sample {
-    let sum = |name: &str, label: Option<String>| -> f64 {
-        let own = format!("node=\"{member}\"");
-        let samples = text.lines().filter_map(|line| {
-            let (shown, value) = line.strip_prefix(name)?.rsplit_once(' ')?;
-            let is_it = shown.is_empty() || (shown.starts_with('{') && shown.ends_with('}'));
-            let is_own = !shown.contains("node=\"") || shown.contains(&own);
-            let has = label.as_ref().is_none_or(|label| shown.contains(label));
-            (is_it && is_own && has).then(|| value.parse::<f64>().ok())?
+    let is_own = |node: &str| node.is_empty() || node == member;
+    let own: Vec<_> = parse(text).filter(|it| is_own(it.label("node"))).collect();
+    let sum = |name: &str, outcome: Option<&str>| -> f64 {
+        let series = own.iter().filter(|it| {
+            it.name == name && outcome.is_none_or(|outcome| it.label("outcome") == outcome)
         });
-        samples.sum()
+        series.map(|it| it.value).sum()
     };
-    let calls = |outcome: &&str| {
-        let label = format!("outcome=\"{outcome}\"");
-        sum(NODE_CALLS, Some(label))
-    };
+    let calls = |outcome: &&str| sum(NODE_CALLS, Some(*outcome));
     let hits: f64 = HITS.iter().map(calls).sum();
     let misses: f64 = MISSES.iter().map(calls).sum();
     Sample {
