@@ -64,7 +64,7 @@ fn difference(state: &State, wanted: Vec<(String, GroupSpec)>, is_pruned: bool) 
         let known = state.groups().find(|group| *group.name == *name);
         let change = match known {
             Some(group) if group.spec == spec => "same",
-            Some(group) if group.spec.source == spec.source => "freshness",
+            Some(group) if group.spec.has_same_source(&spec) => "freshness",
             Some(_) => "statement",
             None => "new",
         };
@@ -100,18 +100,8 @@ pub(super) async fn change(args: &GroupFile, is_applied: bool) -> Result<(), Fai
     let cluster = Cluster::of(&args.reach).await?;
     let state = cluster.state().await?;
     let mut difference = difference(&state, wanted, args.prune);
-    if is_applied {
-        // An older node cannot decode newer group options, and its error does not name the remedy.
-        let command = Command::SetGroups(SetGroups {
-            expected: state.revision(),
-            upserts: difference.upserts.clone(),
-            removed: Vec::new(),
-            at_unix_ms: 0,
-            note: String::new(),
-        });
-        state
-            .check_members_support(&command)
-            .map_err(Failure::Failed)?;
+    if !difference.is_empty() {
+        check_accepted(&state, &difference, &args.note, is_applied)?;
     }
     let unseen = std::mem::take(&mut difference.unseen);
     let asked = match (args.unchecked, is_applied) {
@@ -139,6 +129,32 @@ pub(super) async fn change(args: &GroupFile, is_applied: bool) -> Result<(), Fai
         ))),
         (_, false) => Err(Failure::Failed(counted(errors))),
     }
+}
+
+/// Fails if the cluster would refuse the change. For a change that is applied, the leader has the last word.
+fn check_accepted(
+    state: &State,
+    difference: &Difference,
+    note: &str,
+    is_applied: bool,
+) -> Result<(), Failure> {
+    let command = Command::SetGroups(SetGroups {
+        expected: state.revision(),
+        upserts: difference.upserts.clone(),
+        removed: difference.removed.clone(),
+        at_unix_ms: unix_ms(),
+        note: note.to_owned(),
+    });
+    // An older node cannot decode newer group options, and its error does not name the remedy.
+    state
+        .check_members_support(&command)
+        .map_err(Failure::Failed)?;
+    if !is_applied && let Err(refusal) = state.clone().apply(&command) {
+        return Err(Failure::Failed(format!(
+            "group apply would be refused: {refusal}"
+        )));
+    }
+    Ok(())
 }
 
 fn counted(errors: usize) -> String {

@@ -45,13 +45,14 @@ async fn what_needs_a_newer_version_waits_until_all_nodes_have_it() {
     assert!(is_named, "{refused:?}");
 
     for node in 0..3 {
-        let refused = grown.operate(&["group", "apply", "new.toml"]).await;
-        assert_eq!(refused.code, Some(1), "{}", refused.stderr);
-        assert!(
-            refused.stderr.contains("upgrade all nodes first"),
-            "{}",
-            refused.stderr
-        );
+        for action in ["plan", "apply"] {
+            let refused = grown.operate(&["group", action, "new.toml"]).await;
+            assert_eq!(refused.code, Some(1), "{}", refused.stderr);
+            assert!(
+                refused.stderr.contains("upgrade all nodes first"),
+                "{refused:?}"
+            );
+        }
         let old = grown.nodes[node].take().expect("it runs");
         old.signal(SIGTERM);
         assert_eq!(old.ended().await.code, Some(0));
@@ -187,11 +188,13 @@ async fn upgrade_from(commit: &str, version: u32) {
         }
     })
     .await;
-    let early = grown.operate(&["group", "apply", "strict.toml"]).await;
-    assert!(
-        early.stderr.contains("gcache cluster finalize"),
-        "{early:?}"
-    );
+    for action in ["plan", "apply"] {
+        let early = grown.operate(&["group", action, "strict.toml"]).await;
+        assert!(
+            early.stderr.contains("gcache cluster finalize"),
+            "{early:?}"
+        );
+    }
     let finalized = grown.json(&["cluster", "finalize"]).await;
     assert_eq!(finalized["version"], COMMAND_VERSION);
     assert_eq!(finalized["was_so"], false);
