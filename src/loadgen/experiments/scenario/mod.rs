@@ -7,6 +7,7 @@ pub mod action;
 pub(crate) mod measure;
 pub(crate) mod operation;
 mod parts;
+mod ranges;
 mod released;
 pub(crate) mod run_measure;
 pub(crate) mod spec;

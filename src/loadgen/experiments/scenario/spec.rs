@@ -6,6 +6,7 @@ use super::action::Action;
 use super::measure::Metric;
 use super::operation::Operation;
 use super::parts::{Price, Stage, Wave, Whose, Workload};
+use super::ranges;
 
 const BUILT_IN: &[(&str, &str)] = &[
     ("scaling", include_str!("../scenarios/scaling.toml")),
@@ -109,6 +110,14 @@ pub(crate) struct PhaseSpec {
 }
 
 impl PhaseSpec {
+    fn validate_ranges(&self) -> Result<(), String> {
+        ranges::seconds("seconds", self.seconds)?;
+        ranges::seconds("hold_seconds", self.hold_seconds.into())?;
+        self.load
+            .as_ref()
+            .map_or(Ok(()), |load| ranges::load(load.rate, load.keys))
+    }
+
     /// The action as reports and `after` name it; empty without one.
     pub(crate) fn action(&self) -> String {
         self.operation
@@ -176,6 +185,13 @@ impl HypothesisSpec {
             .any(f64::is_nan)
         {
             "a bound must be a number"
+        } else if !self.has_upper_bound() && self.at_least.is_none() {
+            "expected a bound: at_most, below or at_least"
+        } else if self.at_least.is_some_and(|least| {
+            self.at_most.is_some_and(|most| least > most)
+                || self.below.is_some_and(|below| least >= below)
+        }) {
+            "no value satisfies both bounds"
         } else {
             return Ok(());
         };
@@ -223,6 +239,7 @@ impl Spec {
         if scenario.load.is_none() && !scenario.phases.is_empty() {
             return Err("phases require a [load] section".into());
         }
+        scenario.validate_ranges()?;
         scenario.validate_failovers()?;
         scenario.validate_commands()?;
         scenario
@@ -230,6 +247,29 @@ impl Spec {
             .iter()
             .try_for_each(HypothesisSpec::validate)?;
         Ok(scenario)
+    }
+
+    fn validate_ranges(&self) -> Result<(), String> {
+        let named = |kind: &str, what: &str, checked: Result<(), String>| {
+            checked.map_err(|reason| format!("{kind} {what:?}: {reason}"))
+        };
+        if let Some(load) = &self.load {
+            ranges::load(load.rate, load.keys).map_err(|reason| format!("[load]: {reason}"))?;
+        }
+        for phase in &self.phases {
+            named("phase", &phase.what, phase.validate_ranges())?;
+        }
+        for wave in &self.waves {
+            named("wave", &wave.what, ranges::wave(wave))?;
+        }
+        for workload in &self.workloads {
+            named("workload", &workload.what, ranges::workload(workload))?;
+        }
+        for stage in &self.stages {
+            named("stage", &stage.what, ranges::stage(stage))?;
+        }
+        ranges::seconds("direct_seconds", self.direct_seconds.unwrap_or(0))?;
+        ranges::price(&self.price).map_err(|reason| format!("[price]: {reason}"))
     }
 
     fn validate_failovers(&self) -> Result<(), String> {
