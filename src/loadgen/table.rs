@@ -2,6 +2,8 @@
 
 use std::fmt::{self, Display, Formatter};
 
+use bytesize::ByteSize;
+
 use super::failures::FailureCount;
 use super::report::{Latency, Outcome, Planned, Report};
 use super::verify::Verification;
@@ -48,7 +50,7 @@ impl Display for Report {
             line(f, "sent late", lag)?;
         }
         line(f, "connects", format_args!("{}", self.connects))?;
-        line(f, "bodies", Bytes(self.body_bytes))?;
+        line(f, "bodies", ByteSize(self.body_bytes))?;
         let from = match self.plan.pacing {
             "open" => "from the scheduled send time to the end of the response",
             _ => "service time: from sending the request to the end of the response",
@@ -229,22 +231,6 @@ impl Display for Micros {
     }
 }
 
-struct Bytes(u64);
-
-impl Display for Bytes {
-    fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
-        let mut amount = self.0 as f64;
-        for unit in ["bytes", "KiB", "MiB", "GiB"] {
-            if amount < 1024.0 {
-                let digits = usize::from(unit != "bytes");
-                return write!(f, "{amount:.digits$} {unit}");
-            }
-            amount /= 1024.0;
-        }
-        write!(f, "{amount:.1} TiB")
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use std::time::Duration;
@@ -307,9 +293,6 @@ open loop: 1000 requests/s, even; zipf:0.99 over 1000 keys of scores at http://1
 
     #[test]
     fn amounts_are_shown_in_units_that_people_read() {
-        for (amount, shown) in [(0, "0 bytes"), (1536, "1.5 KiB"), (3 << 30, "3.0 GiB")] {
-            assert_eq!(Bytes(amount).to_string(), shown);
-        }
         for (us, shown) in [(999, "999 µs"), (1500, "1.50 ms"), (12_000_000, "12.0 s")] {
             assert_eq!(Micros(us).to_string(), shown);
         }

@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
+use bytesize::ByteSize;
 use clap::Args as ClapArgs;
 use serde_json::{Value, json};
 
@@ -16,6 +17,7 @@ use crate::cli::print::{print_json, table, write};
 use crate::hash::PARTITIONS;
 use crate::ids::NodeId;
 use crate::topology::model::member::MemberRecord;
+use crate::topology::model::rules::{MAX_NAME_BYTES, is_name};
 use crate::topology::moves::forecast::{Change, Forecast, Impossible, Share};
 use crate::topology::state::State;
 
@@ -47,10 +49,21 @@ fn join(text: &str) -> Result<Change, String> {
         return Err("expected at most NAME:ZONE:WEIGHT".into());
     }
     Ok(Change::Join {
-        name: name.to_owned(),
-        zone: zone.map(str::to_owned),
+        name: checked_name("member", name)?,
+        zone: zone.map(|zone| checked_name("zone", zone)).transpose()?,
         weight,
     })
+}
+
+/// Refuses a name that no node could start with.
+fn checked_name(kind: &str, text: &str) -> Result<String, String> {
+    if is_name(text) {
+        return Ok(text.to_owned());
+    }
+    Err(format!(
+        "invalid {kind} name: expected 1 to {MAX_NAME_BYTES} lowercase letters, digits, '.' and '-', \
+         starting and ending with a letter or digit"
+    ))
 }
 
 #[expect(clippy::unnecessary_wraps, reason = "what a parser of arguments gives")]
@@ -274,19 +287,11 @@ fn row(member: &Value) -> Value {
     })
 }
 
-/// Bytes in the unit that people read, with three digits or so; a dash for none.
+/// A rounded size; a dash for none.
 fn size(bytes: &Value) -> String {
-    const UNITS: [&str; 5] = ["B", "KiB", "MiB", "GiB", "TiB"];
-    let Some(mut left) = bytes.as_f64() else {
-        return "-".to_owned();
-    };
-    let mut unit = 0;
-    while left >= 1024.0 && unit + 1 < UNITS.len() {
-        left /= 1024.0;
-        unit += 1;
-    }
-    let digits = usize::from(unit > 0 && left < 100.0);
-    format!("{left:.digits$} {}", UNITS[unit])
+    bytes
+        .as_u64()
+        .map_or_else(|| "-".to_owned(), |bytes| ByteSize(bytes).to_string())
 }
 
 #[cfg(test)]
@@ -305,7 +310,7 @@ mod tests {
         assert_eq!(join("n4:a"), Ok(joined("n4", Some("a"), None)));
         assert_eq!(join("n4::512"), Ok(joined("n4", None, Some(512))));
         assert_eq!(weight("n1=2"), Ok(Change::Weight("n1".into(), 2)));
-        for wrong in ["", ":a", "n4:a:b", "n4:a:1:2"] {
+        for wrong in ["", ":a", "n4:a:b", "n4:a:1:2", "N4", "n 4", "n4:a_b"] {
             assert!(join(wrong).is_err(), "{wrong}");
         }
         assert!(weight("n1").is_err() && weight("n1=-1").is_err());
@@ -317,7 +322,7 @@ mod tests {
             (0, "0 B"),
             (1023, "1023 B"),
             (1536, "1.5 KiB"),
-            (300 << 20, "300 MiB"),
+            (300 << 20, "300.0 MiB"),
         ] {
             assert_eq!(size(&json!(bytes)), shown);
         }

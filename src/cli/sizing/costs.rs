@@ -1,8 +1,9 @@
 //! What a cluster costs an hour with more or less memory, nodes and database together. Pure.
 
+use bytesize::ByteSize;
 use serde_json::{Value, json};
 
-use crate::config::{ByteSize, Prices};
+use crate::config::Prices;
 
 /// What one node runs on.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -23,7 +24,7 @@ pub(super) struct Size {
 
 /// The heads of [`rows`].
 pub(super) const COLUMNS: [&str; 7] = [
-    "memory",
+    "task memory",
     "hit ratio",
     "loads/s",
     "nodes $/h",
@@ -31,6 +32,10 @@ pub(super) const COLUMNS: [&str; 7] = [
     "total $/h",
     "$ per million lookups",
 ];
+
+/// Printed below the table, because this memory differs from the cache memory in the table above it.
+pub(super) const NOTE: &str = "TASK MEMORY is what the nodes are priced by: the sum of their container memory limits.\n\
+    A node without a limit counts with all the memory of its machine.";
 
 /// What each size costs, for programs.
 pub(super) fn costs(prices: &Prices, machines: &[Machine], sizes: &[Size]) -> Vec<Value> {
@@ -74,7 +79,7 @@ pub(super) fn rows(costs: &[Value]) -> Vec<Value> {
             false => format!(" ({})", marks.join(", ")),
         };
         json!({
-            "memory": format!("{}{marks}", ByteSize(number(cost, "memory_bytes") as u64)),
+            "task memory": format!("{}{marks}", ByteSize(number(cost, "memory_bytes") as u64)),
             "hit ratio": format!("{:.1} %", 100.0 * number(cost, "hit_ratio")),
             "loads/s": format!("{:.1}", number(cost, "loads_per_second")),
             "nodes $/h": format!("{:.3}", number(cost, "nodes_usd_per_hour")),
@@ -115,7 +120,7 @@ mod tests {
         let total = |cost: &Value| (cost["usd_per_hour"].as_f64().unwrap() * 1e4).round() / 1e4;
         let totals: Vec<f64> = costs.iter().map(total).collect();
         assert_eq!(totals, [0.1, 0.088, 0.0996]);
-        assert_eq!(rows(&costs)[1]["memory"], "2GiB (now, cheapest)");
-        assert_eq!(rows(&costs)[0]["memory"], "1GiB");
+        assert_eq!(rows(&costs)[1]["task memory"], "2.0 GiB (now, cheapest)");
+        assert_eq!(rows(&costs)[0]["task memory"], "1.0 GiB");
     }
 }

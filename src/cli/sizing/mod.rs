@@ -18,8 +18,12 @@ use super::failure::Failure;
 use super::print::{table, write};
 use super::scrape::{Scrape, scrape};
 use crate::config::{ByteSize, Prices};
+use crate::file::read_text;
 use crate::rpc::control::process;
 use crate::rpc::proto::DemandReply;
+
+/// The size limit for a price file.
+const PRICES_MAX_BYTES: u64 = 1 << 20;
 
 /// `gcache sizing`.
 #[derive(Debug, ClapArgs)]
@@ -37,6 +41,11 @@ pub(super) struct Sizing {
 
 /// Prints them for each group, and the costs for all together.
 pub(super) async fn sizing(args: Sizing) -> Result<(), Failure> {
+    let prices = args
+        .prices
+        .as_ref()
+        .map(|file| prices(file.as_deref()))
+        .transpose()?;
     let heard = Heard::of(&args.reach, args.group.as_deref(), 0).await?;
     let weights = heard.answers.iter().map(|(member, _)| member.weight);
     let mebibytes: u64 = weights.map(u64::from).sum();
@@ -64,7 +73,7 @@ pub(super) async fn sizing(args: Sizing) -> Result<(), Failure> {
         json!({
             "group": group["group"],
             "lookups/s": rate(&group["calls_per_second"]),
-            "memory": format!("{}{}", ByteSize(bytes as u64), if size["times_memory"] == 1.0 { " (now)" } else { "" }),
+            "cache memory": format!("{}{}", ByteSize(bytes as u64), if size["times_memory"] == 1.0 { " (now)" } else { "" }),
             "hit ratio": percent(&size["hit_ratio"]),
             "loads/s": rate(&size["loads_per_second"]),
         })
@@ -74,18 +83,11 @@ pub(super) async fn sizing(args: Sizing) -> Result<(), Failure> {
         sizes.map(move |size| row(group, size))
     });
     let rows: Vec<Value> = rows.collect();
-    let columns = ["group", "lookups/s", "memory", "hit ratio", "loads/s"];
+    let columns = ["group", "lookups/s", "cache memory", "hit ratio", "loads/s"];
     let mut value = json!({ "groups": groups, "silent": heard.silent });
-    let costs = match &args.prices {
+    let costs = match &prices {
         None => Vec::new(),
-        Some(file) => {
-            let prices = prices(file.as_deref())?;
-            costs(
-                &prices,
-                &machines(&heard).await?,
-                &together(merged.values()),
-            )
-        }
+        Some(prices) => costs(prices, &machines(&heard).await?, &together(merged.values())),
     };
     if args.prices.is_some() {
         value["costs"] = json!(costs);
@@ -94,8 +96,8 @@ pub(super) async fn sizing(args: Sizing) -> Result<(), Failure> {
     match args.reach.json || costs.is_empty() {
         true => Ok(()),
         false => {
-            let text = format!("\n{}", table(&costs::COLUMNS, &costs::rows(&costs)));
-            write(text.as_bytes(), false)
+            let table = table(&costs::COLUMNS, &costs::rows(&costs));
+            write(format!("\n{table}\n{}", costs::NOTE).as_bytes(), true)
         }
     }
 }
@@ -106,7 +108,7 @@ fn prices(file: Option<&Path>) -> Result<Prices, Failure> {
         return Ok(Prices::ours());
     };
     let failed = |reason: String| Failure::Usage(format!("--prices: {}: {reason}", path.display()));
-    let text = std::fs::read_to_string(path).map_err(|error| failed(error.to_string()))?;
+    let text = read_text(path, PRICES_MAX_BYTES).map_err(|error| failed(error.to_string()))?;
     Prices::read(&text).map_err(failed)
 }
 

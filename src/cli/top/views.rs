@@ -1,5 +1,6 @@
 //! Formats the headline and the tables of `gcache top`. Pure.
 
+use bytesize::ByteSize;
 use serde_json::Value;
 
 use super::args::TopView;
@@ -270,7 +271,7 @@ fn keys(hot_keys: &HotKeys, width: usize) -> Vec<Line> {
     }
     let row = |key: &Value| TableRow {
         cells: vec![
-            plain(&key["key"]),
+            key["key"].as_str().unwrap_or(UNKNOWN).to_owned(),
             plain(&key["group"]),
             number(key["calls_per_second"].as_f64().unwrap_or_default()),
             percent(key["share_of_group"].as_f64()),
@@ -303,14 +304,7 @@ fn count(value: f64) -> String {
 }
 
 fn bytes(value: f64) -> String {
-    let (kib, mib) = (value / 1024.0, value / 1024.0 / 1024.0);
-    if kib < 9_999.5 {
-        format!("{:.0}K", kib.ceil())
-    } else if mib < 9_999.5 {
-        format!("{mib:.0}M")
-    } else {
-        format!("{:.0}G", mib / 1024.0)
-    }
+    ByteSize(value as u64).display().iec_short().to_string()
 }
 
 fn percent(ratio: Option<f64>) -> String {

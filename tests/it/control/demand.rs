@@ -58,6 +58,12 @@ async fn operators_see_the_hottest_key_and_what_other_sizes_would_do() {
     };
     let table = start(&["sizing"]).ended().await.stdout;
     assert!(table.contains("768MiB (now)"), "{table}");
+    let table = start(&["sizing", "--prices"]).ended().await.stdout;
+    assert!(table.contains("CACHE MEMORY"), "{table}");
+    let (_, costs) = table.split_once("\nTASK MEMORY").expect("a table of costs");
+    let now = costs.lines().find(|line| line.contains("(now"));
+    let size = now.and_then(|line| line.split(' ').next()).expect("a row");
+    assert!(size.parse::<f64>().is_ok_and(|it| it < 1024.0), "{table}");
     let unknown = start(&["hotkeys", "--group", "nothing"]).ended().await;
     assert_eq!(unknown.code, Some(1));
     assert!(
