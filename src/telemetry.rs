@@ -9,8 +9,11 @@ use std::sync::Arc;
 use metrics::Counter;
 use parking_lot::Mutex;
 use tracing_subscriber::EnvFilter;
-use tracing_subscriber::fmt::MakeWriter;
+use tracing_subscriber::field::RecordFields;
+use tracing_subscriber::fmt::format::{DefaultFields, Writer};
+use tracing_subscriber::fmt::{FormatFields, MakeWriter};
 
+use crate::escape;
 use crate::metrics::Registry;
 
 /// The filter directive cannot be read.
@@ -87,6 +90,21 @@ impl<'a> MakeWriter<'a> for Stderr {
     }
 }
 
+/// Keeps the message and fields of a text log on one line, with control characters escaped.
+struct EscapedFields;
+
+impl<'writer> FormatFields<'writer> for EscapedFields {
+    fn format_fields<R: RecordFields>(
+        &self,
+        mut writer: Writer<'writer>,
+        fields: R,
+    ) -> std::fmt::Result {
+        let mut text = String::new();
+        DefaultFields::new().format_fields(Writer::new(&mut text), fields)?;
+        writer.write_str(&escape::line(&text))
+    }
+}
+
 /// Starts logging to stderr with the filter `directive`, as text or as one JSON object a line.
 ///
 /// A second call in one process changes nothing, so that tests may each call it.
@@ -109,14 +127,18 @@ pub fn start(directive: &str, json: bool) -> Result<LostLines, BadFilter> {
     let _already = if json {
         builder.json().flatten_event(true).try_init()
     } else {
-        builder.with_ansi(io::stderr().is_terminal()).try_init()
+        builder
+            .with_ansi(io::stderr().is_terminal())
+            .fmt_fields(EscapedFields)
+            .try_init()
     };
     Ok(lost)
 }
 
-/// Writes one line to stderr, or loses it: `eprintln!` would panic where nobody reads.
+/// Writes one line to stderr, or loses it: `eprintln!` would panic where nobody reads. Control characters other than
+/// line feeds and tabs are escaped.
 pub fn complain(text: &str) {
-    let _lost = writeln!(io::stderr().lock(), "{text}");
+    let _lost = writeln!(io::stderr().lock(), "{}", escape::text(text));
 }
 
 #[cfg(test)]

@@ -25,7 +25,7 @@ pub(super) async fn hotkeys(args: Hotkeys) -> Result<(), Failure> {
     let keys = heard.hottest(args.top);
     let row = |key: &Value| {
         json!({
-            "key": visible(key["key"].as_str().unwrap_or_default()),
+            "key": key["key"],
             "group": key["group"],
             "owner": key["owner"],
             "lookups/s": rate(&key["calls_per_second"]),
@@ -36,23 +36,4 @@ pub(super) async fn hotkeys(args: Hotkeys) -> Result<(), Failure> {
     let columns = ["group", "key", "lookups/s", "group share", "owner"];
     let value = json!({ "keys": keys, "silent": heard.silent });
     heard.print(&args.reach, &columns, &rows, &value)
-}
-
-/// A key for a terminal: what would move its cursor is written out.
-fn visible(key: &str) -> String {
-    let letter = |letter: char| match letter.is_control() {
-        true => letter.escape_default().to_string(),
-        false => letter.to_string(),
-    };
-    key.chars().map(letter).collect()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_key_moves_no_cursor() {
-        assert_eq!(visible("user:ä\u{1b}[2J\n"), "user:ä\\u{1b}[2J\\n");
-    }
 }

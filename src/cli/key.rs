@@ -10,7 +10,7 @@ use http::Method;
 use super::args::help::FRONTEND;
 use super::args::{Visitor, duration};
 use super::failure::Failure;
-use super::print::write;
+use super::print::{write, write_raw};
 use super::security;
 use crate::client::{Answer, Bounds, OF_COMMANDS, ask_as, key_url};
 
@@ -52,7 +52,11 @@ pub(super) struct Del {
 
 pub(super) async fn get(args: Get) -> Result<(), Failure> {
     let answer = request(Method::GET, &args.url, &args.group, args.key.as_bytes(), "").await?;
-    write(&answer.body, std::io::stdout().is_terminal())
+    if std::io::stdout().is_terminal() {
+        write(&answer.body, true)
+    } else {
+        write_raw(&answer.body)
+    }
 }
 
 pub(super) async fn del(args: Del) -> Result<(), Failure> {

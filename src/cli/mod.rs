@@ -38,6 +38,7 @@ use self::failure::Failure;
 use self::identity::{complete, on_loopback};
 use self::serve::dev::DEV_CONFIG;
 use self::setup::configure;
+use crate::escape;
 use crate::net::Cores;
 
 /// Runs the process's command line and says how the process should end.
@@ -53,6 +54,10 @@ pub fn main() -> ExitCode {
         Err(error) if error.use_stderr() && std::env::args_os().any(|word| word == "--json") => {
             return end(Failure::Usage(error.to_string()), true);
         }
+        // The parser prints a value parser's message as it is.
+        Err(error) if error.use_stderr() && has_unprintable_argument() => {
+            return end(Failure::Usage(error.to_string()), false);
+        }
         // Help, too.
         Err(error) => error.exit(),
     };
@@ -60,6 +65,10 @@ pub fn main() -> ExitCode {
         Ok(()) => ExitCode::SUCCESS,
         Err(failure) => end(failure, wants_json(&matches)),
     }
+}
+
+fn has_unprintable_argument() -> bool {
+    std::env::args_os().any(|word| word.to_string_lossy().contains(escape::is_unprintable))
 }
 
 /// Whether the command was given `--json`.
@@ -171,7 +180,9 @@ fn end(failure: Failure, as_json: bool) -> ExitCode {
     };
     let text = redact::message(text);
     crate::telemetry::complain(&match as_json {
-        true => serde_json::json!({ "error": text, "exit_code": code }).to_string(),
+        true => {
+            escape::serialized(&serde_json::json!({ "error": text, "exit_code": code }).to_string())
+        }
         false => format!("gcache: {text}"),
     });
     ExitCode::from(code)

@@ -1,21 +1,28 @@
 //! What operators' commands print: tables for people, JSON for programs.
+//!
+//! Everything but [`write_raw`] escapes control characters, so callers pass text as it is.
 
 use std::io::Write;
 
 use serde_json::Value;
 
 use super::failure::Failure;
+use crate::escape;
 
-/// Writes a result to stdout, with a line's end if a person reads it.
+/// Writes text to stdout, followed by a line feed if `newline` is set. Of the control characters, only line feeds
+/// and tabs are not escaped; pass values through [`plain`] to keep them on one line.
 pub(super) fn write(result: &[u8], newline: bool) -> Result<(), Failure> {
+    let mut text = escape::text(&String::from_utf8_lossy(result));
+    if newline {
+        text.push('\n');
+    }
+    write_raw(text.as_bytes())
+}
+
+/// Writes bytes to stdout unchanged, for output that another program reads.
+pub(super) fn write_raw(bytes: &[u8]) -> Result<(), Failure> {
     let mut out = std::io::stdout().lock();
-    let written = out.write_all(result).and_then(|()| {
-        if newline {
-            out.write_all(b"\n")
-        } else {
-            Ok(())
-        }
-    });
+    let written = out.write_all(bytes);
     match written.and_then(|()| out.flush()) {
         // A reader that had enough, such as head, is no failure.
         Err(error) if error.kind() == std::io::ErrorKind::BrokenPipe => Ok(()),
@@ -27,7 +34,7 @@ pub(super) fn write(result: &[u8], newline: bool) -> Result<(), Failure> {
 
 /// Prints JSON, with a line's end.
 pub(super) fn print_json(value: &Value) -> Result<(), Failure> {
-    write(format!("{value:#}\n").as_bytes(), false)
+    write_raw(escape::serialized(&format!("{value:#}\n")).as_bytes())
 }
 
 /// A moment as people and programs read it (RFC 3339); none where it is not known.
@@ -64,12 +71,12 @@ pub(super) fn table(columns: &[&str], rows: &[Value]) -> String {
     text
 }
 
-/// A value without quotes; a dash for none.
+/// A value on one line, escaped and without quotes; a dash for none.
 pub(super) fn plain(value: &Value) -> String {
     match value {
         Value::Null => "-".into(),
-        Value::String(text) => text.clone(),
-        other => other.to_string(),
+        Value::String(text) => escape::line(text),
+        other => escape::serialized(&other.to_string()),
     }
 }
 

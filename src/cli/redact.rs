@@ -3,6 +3,7 @@
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 
 use crate::config::{HIDDEN, redact, redact_rejected};
+use crate::escape;
 
 /// An argument that contains one of these may be followed by a secret that the shell has split off.
 const SECRET_WORDS: [&str; 5] = ["password", "token", "bundle", "key", "://"];
@@ -14,7 +15,7 @@ fn arguments() -> Vec<String> {
         .collect()
 }
 
-/// Redacts the argument or value that a parser error quotes.
+/// Redacts and escapes the argument or value that a parser error quotes.
 pub(super) fn parser_error(mut error: clap::Error) -> clap::Error {
     let kind = match error.kind() {
         ErrorKind::UnknownArgument => ContextKind::InvalidArg,
@@ -28,7 +29,7 @@ pub(super) fn parser_error(mut error: clap::Error) -> clap::Error {
     let shown = if is_stray && follows_secret(given, &arguments()) {
         HIDDEN.to_owned()
     } else {
-        redact_rejected(given)
+        escape::line(&redact_rejected(given))
     };
     if shown != *given {
         error.insert(kind, ContextValue::String(shown));

@@ -1,16 +1,14 @@
 //! How an experiment goes, on stderr: a line for each thing that happens.
 
-use std::io::{IsTerminal, stderr};
+use std::io::{IsTerminal, Write as _, stderr};
 
 use crate::telemetry::complain;
 
 /// Tells people who watch.
 pub(crate) fn note(text: &str) {
     // Load may have left half a line.
-    let erase = if stderr().is_terminal() {
-        "\r\x1b[K"
-    } else {
-        ""
-    };
-    complain(&format!("{erase}{text}"));
+    if stderr().is_terminal() {
+        let _lost = stderr().write_all(b"\r\x1b[K");
+    }
+    complain(text);
 }

@@ -20,7 +20,7 @@ pub(crate) fn markdown_of(results: &Results) -> String {
         "# {}: {}\n\n{}\n{}\n",
         escape(&results.experiment),
         escape(&summary::headline(results)),
-        escape(&results.question),
+        paragraph(&results.question),
         hypotheses::tally(results),
     );
     if let Some(chart) = summary::chart(results) {
@@ -50,7 +50,7 @@ pub(crate) fn markdown_of(results: &Results) -> String {
 fn write_section(text: &mut String, section: &Section) {
     let _infallible = write!(text, "\n## {}\n\n", section.title);
     if !section.note.is_empty() {
-        let _infallible = write!(text, "{}\n\n", escape(&section.note));
+        let _infallible = write!(text, "{}\n\n", paragraph(&section.note));
     }
     *text += &table(&section.headers, &section.rows);
 }
@@ -67,14 +67,24 @@ fn row(cells: &[impl AsRef<str>]) -> String {
     format!("| {} |\n", cells.join(" | "))
 }
 
-/// Keeps text from being read as markup. A `<` before a space cannot start a tag, and stays as it is.
+/// Keeps text from being read as inline markup. Characters that are harmless in their position stay as they are,
+/// because the report is also read in a terminal.
 fn escape(text: &str) -> String {
     let mut escaped = String::new();
     let text = printable(text);
-    let mut characters = text.chars().peekable();
-    while let Some(character) = characters.next() {
-        let starts_tag = character == '<' && characters.peek() != Some(&' ');
-        if starts_tag || "\\|`*[".contains(character) {
+    for (index, character) in text.char_indices() {
+        let (before, after) = (&text[..index], &text[index + character.len_utf8()..]);
+        let is_markup = match character {
+            '\\' | '|' | '`' | '*' | '[' | '~' => true,
+            '<' => !after.starts_with(' '),
+            '&' => after.starts_with(|c: char| c == '#' || c.is_ascii_alphabetic()),
+            '_' => {
+                !(before.ends_with(char::is_alphanumeric)
+                    && after.starts_with(char::is_alphanumeric))
+            }
+            _ => false,
+        };
+        if is_markup {
             escaped.push('\\');
         }
         escaped.push(character);
@@ -82,9 +92,46 @@ fn escape(text: &str) -> String {
     escaped
 }
 
+/// Like [`escape`], for text that starts a line, where it could also open a heading, list, quote or code block.
+fn paragraph(text: &str) -> String {
+    let text = escape(text);
+    let text = text.trim_start();
+    let rest = text.trim_start_matches(|c: char| c.is_ascii_digit());
+    let number = &text[..text.len() - rest.len()];
+    let opens_block = if number.is_empty() {
+        rest.starts_with(['#', '>', '-', '+', '='])
+    } else {
+        rest.starts_with(". ") || rest.starts_with(") ")
+    };
+    if opens_block {
+        format!("{number}\\{rest}")
+    } else {
+        text.to_owned()
+    }
+}
+
 /// A code delimiter of at least `minimum` backticks that does not occur in `code`.
 fn backticks(code: &str, minimum: usize) -> String {
     let runs = code.split(|character| character != '`');
     let longest = runs.map(str::len).max().unwrap_or(0);
     "`".repeat(minimum.max(longest + 1))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn text_opens_no_markup() {
+        for (text, expected) in [
+            ("<b>a|b</b>\n\u{202e}c", r"\<b>a\|b\</b>  c"),
+            ("_a_ ~b~ &lt;", r"\_a\_ \~b\~ \&lt;"),
+            ("max_age < 1 & more", "max_age < 1 & more"),
+            ("    # a", r"\# a"),
+            ("12. a", r"12\. a"),
+            ("1.5 s", "1.5 s"),
+        ] {
+            assert_eq!(paragraph(text), expected);
+        }
+    }
 }

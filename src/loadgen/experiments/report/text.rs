@@ -62,9 +62,9 @@ pub(super) fn short_name(name: &str) -> &str {
     name.get(..NAME_BYTES_MAX).unwrap_or(name)
 }
 
-/// Replaces control characters, so that text can neither start a line nor control a terminal.
+/// Replaces control characters and bidirectional overrides, so that text can neither start a line nor control a terminal.
 pub(super) fn printable(text: &str) -> String {
-    text.replace(char::is_control, " ")
+    text.replace(crate::escape::is_unprintable, " ")
 }
 
 /// Breaks text at spaces into lines of at most `width` characters. A longer word gets a line of its own.
