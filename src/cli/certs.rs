@@ -13,6 +13,7 @@ use super::failure::Failure;
 use super::print::write;
 use crate::clock::calendar;
 use crate::config::{is_name, parse_duration, read_cluster_name, redact_path};
+use crate::file::{SECRET_MAX_BYTES, read_text};
 use crate::net::DEFAULT_CLUSTER;
 use crate::security::{Bundles, Role, Step, issue, new_bundles, rotate};
 
@@ -131,7 +132,7 @@ pub(super) fn certs(command: &CertsCommand) -> Result<(), Failure> {
         CertsCommand::Rotate(Existing { folder, life }) => {
             let read = Role::ALL.map(|role| {
                 let path = file(folder, role);
-                let text = std::fs::read_to_string(&path);
+                let text = read_text(&path, SECRET_MAX_BYTES);
                 text.map(|text| (role, text))
                     .map_err(|error| failed(&path, &error))
             });
@@ -141,7 +142,7 @@ pub(super) fn certs(command: &CertsCommand) -> Result<(), Failure> {
             next(step)
         }
         CertsCommand::Issue(args) => {
-            let bundle = std::fs::read_to_string(&args.bundle);
+            let bundle = read_text(&args.bundle, SECRET_MAX_BYTES);
             let bundle = bundle.map_err(|error| {
                 let path = redact_path(&args.bundle);
                 Failure::Failed(format!("cannot read bundle {path}: {error}"))

@@ -1,6 +1,5 @@
 //! From flags and files to what a role is started with. Every mistake found here is a usage error.
 
-use std::io::Read;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -11,7 +10,6 @@ use crate::config::{
     self, Config, ConfigError, Flag, Layers, Loaded, LogFormat, OriginUrl, ProcessId, SourceFile,
     load, read_groups,
 };
-use crate::identity;
 use crate::machine::cache_bytes;
 use crate::net::listen;
 use crate::node::settings::transport_limit;
@@ -19,6 +17,10 @@ use crate::origin::memory::Faults;
 use crate::origin::{self, Origin};
 use crate::telemetry::LostLines;
 use crate::topology::model::group::GroupSpec;
+use crate::{escape, file, identity};
+
+/// The size limit for configuration and groups files. Their parser applies the same limit to text from other sources.
+pub(super) const TOML_MAX_BYTES: u64 = 256 << 10;
 
 impl From<ConfigError> for Failure {
     fn from(error: ConfigError) -> Self {
@@ -59,7 +61,7 @@ pub(super) fn configure(
     };
     let Loaded { config, printed } = load(&layers)?;
     if common.print_config {
-        write(printed.as_bytes(), false)?;
+        write(escape::serialized(&printed).as_bytes(), false)?;
         return Ok(None);
     }
     let json = match config.process.log_format {
@@ -73,7 +75,7 @@ pub(super) fn configure(
 }
 
 fn read(path: &Path) -> Result<String, Failure> {
-    std::fs::read_to_string(path)
+    file::read_text(path, TOML_MAX_BYTES)
         .map_err(|error| Failure::Usage(format!("cannot read {}: {error}", path.display())))
 }
 
@@ -87,9 +89,6 @@ pub(super) fn checked_groups(
     Ok(groups)
 }
 
-/// The most that is read of groups on stdin.
-const GROUPS_MAX: u64 = 16 << 20;
-
 /// The groups that a file describes, or stdin if the path is `-`, or the variable of the environment in `env:NAME`: in an
 /// ECS task there is no shell that would write a file.
 pub(super) fn groups_of(path: &Path) -> Result<Vec<(String, GroupSpec)>, Failure> {
@@ -99,10 +98,10 @@ pub(super) fn groups_of(path: &Path) -> Result<Vec<(String, GroupSpec)>, Failure
             std::env::var(variable).map_err(|error| Failure::Usage(format!("{name}: {error}")))?
         }
         None if name == "-" => {
-            let mut text = String::new();
-            let read = std::io::stdin().take(GROUPS_MAX).read_to_string(&mut text);
-            read.map_err(|error| Failure::Usage(format!("cannot read stdin: {error}")))?;
-            text
+            let bytes = file::read_limited(std::io::stdin(), TOML_MAX_BYTES);
+            bytes
+                .and_then(file::decode)
+                .map_err(|error| Failure::Usage(format!("cannot read stdin: {error}")))?
         }
         None => read(path)?,
     };

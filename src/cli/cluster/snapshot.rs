@@ -12,7 +12,11 @@ use crate::cli::args::Reach;
 use crate::cli::cluster_client::Cluster;
 use crate::cli::failure::Failure;
 use crate::cli::print::{fields, print_json, write};
+use crate::file::read_bytes;
 use crate::topology::state::{State, snapshot_file};
+
+/// The size limit for a snapshot file, which is above the largest state that nodes exchange.
+const SNAPSHOT_MAX_BYTES: u64 = 32 << 20;
 
 /// The arguments of `cluster snapshot`.
 #[derive(Debug, ClapArgs)]
@@ -71,7 +75,7 @@ fn taken(file: &Path) -> Failure {
 
 /// The state in the file `path`.
 pub(super) fn read(path: &Path) -> Result<State, Failure> {
-    let file = std::fs::read(path)
+    let file = read_bytes(path, SNAPSHOT_MAX_BYTES)
         .map_err(|error| Failure::Usage(format!("cannot read {}: {error}", path.display())))?;
     snapshot_file::decode(&file).map_err(|error| {
         Failure::Failed(format!("cannot use snapshot {}: {error}", path.display()))

@@ -56,6 +56,9 @@ pub(in crate::cli) struct Experiment {
     /// Report directory [default: experiment-NAME, or none with --upload]
     #[arg(long, value_name = "DIR")]
     pub(in crate::cli) out: Option<PathBuf>,
+    /// Port for the experiment's live metrics; 0 selects a free port [default: 2112, or a free port if that is in use]
+    #[arg(long, value_name = "PORT")]
+    pub(in crate::cli) admin_port: Option<u16>,
     /// Node addresses for experiments [env: GCACHE_SEEDS] [default: the gcache dev at --url, or the host of --url]
     #[arg(long, value_name = "HOST[:PORT],…", help_heading = CLUSTER)]
     pub(in crate::cli) seeds: Option<String>,

@@ -1,15 +1,17 @@
 //! Where Prometheus finds the metrics of an experiment: at a port of this process, which nodes list beside their own.
 
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, UdpSocket};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::stream;
+use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::sight::Eyes;
 use crate::admin::{self, Asked, Readiness};
+use crate::cli::failure::Failure;
 use crate::loadgen::experiments::{Live, Record};
 use crate::metrics::Registry;
 use crate::net::listen;
@@ -20,7 +22,7 @@ use crate::shutdown::Shutdown;
 /// The role that it has in what nodes list.
 pub(in crate::cli) const LOADGEN: &str = "loadgen";
 
-/// That of every process. Another one is taken if it is in use: Prometheus learns it.
+/// The default port. If it is in use, a free one is taken, which Prometheus discovers.
 const PORT: u16 = 2112;
 
 const BACKLOG: u32 = 16;
@@ -58,26 +60,28 @@ impl Shown {
     }
 }
 
-/// Shows the experiment of `record` from now on. Without a port it goes on unseen.
-pub(super) async fn show(eyes: &Arc<Eyes>, record: &Record) -> Shown {
+/// Serves the metrics of the experiment of `record`. Fails if the given `port` cannot be bound; without a given port,
+/// the experiment runs even if no port is available.
+pub(super) async fn show(
+    eyes: &Arc<Eyes>,
+    record: &Record,
+    port: Option<u16>,
+) -> Result<Shown, Failure> {
     let registry = Registry::new().labelled("node", LOADGEN);
     let live = Live::new(registry.clone(), record);
     let (scraped, last_scrape) = watch::channel(None);
     registry.on_scrape(move || scraped.send(Some(Instant::now())).is_ok());
     let shutdown = Shutdown::new();
-    let host = own_address(eyes);
-    let bound = [PORT, 0].into_iter().find_map(|port| {
-        let host = host?;
-        let bound = listen((host, port).into(), "metrics", BACKLOG).ok()?;
-        let port = bound.local_addr().ok()?.port();
-        Some((bound, host, port))
-    });
-    let Some((listener, host, port)) = bound else {
-        return Shown {
+    let bound = match port {
+        Some(port) => Some(bind(eyes, port)?),
+        None => bind(eyes, PORT).or_else(|_| bind(eyes, 0)).ok(),
+    };
+    let Some((listener, address)) = bound else {
+        return Ok(Shown {
             live,
             last_scrape,
             shutdown,
-        };
+        });
     };
     let asked = Asked {
         who: LOADGEN.into(),
@@ -89,8 +93,8 @@ pub(super) async fn show(eyes: &Arc<Eyes>, record: &Record) -> Shown {
         name: LOADGEN.into(),
         role: LOADGEN.into(),
         zone: String::new(),
-        host: host.to_string(),
-        admin_port: port.into(),
+        host: address.ip().to_string(),
+        admin_port: address.port().into(),
     };
     let (eyes, stop) = (Arc::clone(eyes), shutdown.clone());
     shutdown.spawn(async move {
@@ -99,11 +103,22 @@ pub(super) async fn show(eyes: &Arc<Eyes>, record: &Record) -> Shown {
             () = stop.begun() => {}
         }
     });
-    Shown {
+    Ok(Shown {
         live,
         last_scrape,
         shutdown,
-    }
+    })
+}
+
+/// Listens on the address by which nodes reach this process.
+fn bind(eyes: &Eyes, port: u16) -> Result<(TcpListener, SocketAddr), Failure> {
+    let host = own_address(eyes).ok_or_else(|| {
+        Failure::Failed("--admin-port: no local address has a route to the nodes".into())
+    })?;
+    let listener = listen((host, port).into(), "metrics (--admin-port)", BACKLOG)
+        .map_err(|error| Failure::Failed(error.to_string()))?;
+    let address = listener.local_addr().map_err(anyhow::Error::from)?;
+    Ok((listener, address))
 }
 
 /// Tells one node after the other of this process, for as long as each of them listens. It never says by which topology it

@@ -28,6 +28,7 @@ use crate::cli::security;
 use crate::client::{ClientError, OF_COMMANDS, send_text};
 use crate::clock::unix_ms;
 use crate::config::{SourceFile, read_groups, redact};
+use crate::file::read_text;
 use crate::ids::Epoch;
 use crate::loadgen::experiments::driver::{Driver, Kind};
 use crate::loadgen::experiments::scenario::spec::Spec;
@@ -45,6 +46,9 @@ const COUNTED_AFTER: Duration = Duration::from_secs(2);
 
 /// What an executable lacks that was built for comparisons.
 const NAIVE: &str = "without singleflight and without standbys";
+
+/// The size limit for a scenario file, which includes a groups file.
+const SCENARIO_MAX_BYTES: u64 = 1 << 20;
 
 /// Groups as a revision has them.
 type Groups = Vec<(Arc<str>, GroupSpec)>;
@@ -64,7 +68,7 @@ pub(in crate::cli) async fn experiment(mut args: Loadgen) -> Result<(), Failure>
     let mut signals = Signals::with_hangup().map_err(anyhow::Error::from)?;
     let eyes = Arc::new(Eyes::new(cluster, frontend));
     let (begun, members) = begin(&scenario, &eyes, args.experiment.note.take(), is_debug).await?;
-    let shown = metrics::show(&eyes, &begun).await;
+    let shown = metrics::show(&eyes, &begun, args.experiment.admin_port).await?;
     let mut skipped = Vec::new();
     let added = match &args.group {
         Some(_) => Vec::new(),
@@ -212,7 +216,8 @@ fn scenario(args: &Experiment) -> Result<Spec, Failure> {
         (None, path) => {
             let path = path.as_deref().unwrap_or(Path::new(""));
             let failed = |reason| Failure::Usage(format!("{}: {reason}", path.display()));
-            let text = std::fs::read_to_string(path).map_err(|error| failed(error.to_string()))?;
+            let text =
+                read_text(path, SCENARIO_MAX_BYTES).map_err(|error| failed(error.to_string()))?;
             Spec::read(&text).map_err(failed)?
         }
     };

@@ -5,9 +5,13 @@ use std::path::{Path, PathBuf};
 use super::args::Reports;
 use crate::cli::failure::Failure;
 use crate::cli::print::write;
+use crate::file::read_text;
 use crate::loadgen::experiments::report::{compare_results, headline, markdown_of, save_results};
 use crate::loadgen::experiments::{Results, merge_results};
 use crate::telemetry::complain;
+
+/// The size limit for a `report.json`. Those of the built-in experiments are below 1 MiB.
+const REPORT_MAX_BYTES: u64 = 32 << 20;
 
 /// Runs a command on existing reports.
 pub(in crate::cli) fn reports(command: Reports) -> Result<(), Failure> {
@@ -66,7 +70,7 @@ pub(super) fn create(folder: PathBuf) -> Result<PathBuf, Failure> {
 fn read(run: &Path) -> Result<Results, Failure> {
     let path = run.join("report.json");
     let failed = |reason: String| Failure::Usage(format!("{}: {reason}", path.display()));
-    let text = std::fs::read_to_string(&path).map_err(|error| failed(error.to_string()))?;
+    let text = read_text(&path, REPORT_MAX_BYTES).map_err(|error| failed(error.to_string()))?;
     serde_json::from_str(&text).map_err(|error| failed(error.to_string()))
 }
 
