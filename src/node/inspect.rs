@@ -12,6 +12,7 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout_at};
 use tonic::Status;
 
+use super::settings::transport_limit;
 use crate::cache::{LoadError, LoadErrorKind};
 use crate::config::Config;
 use crate::ids::{Epoch, Generation, GroupId};
@@ -37,11 +38,13 @@ pub(super) struct Inspector {
     patience: Duration,
     /// How long all groups of a request may take together.
     deadline: Duration,
+    /// The largest value that this node can send to a frontend.
+    transport_bytes: u64,
     queue: Arc<Semaphore>,
     turn: Arc<Mutex<()>>,
 }
 
-/// The longest time for all groups of a request. The command line (`cli/findings`) waits half a minute for
+/// The longest time for all groups of a request. The command line (`cli/group/findings`) waits half a minute for
 /// the reply, and the findings must reach it by then.
 const DEADLINE_MAX: Duration = Duration::from_secs(20);
 
@@ -54,6 +57,7 @@ impl Inspector {
             runtime: Handle::current(),
             patience: config.origin.timeout,
             deadline: config.node.max_deadline.min(DEADLINE_MAX),
+            transport_bytes: transport_limit(config) as u64,
             queue: Arc::new(Semaphore::new(1 + MAX_QUEUED)),
             turn: Arc::default(),
         }
@@ -112,6 +116,7 @@ impl Inspector {
         }
         let lacks_replicas =
             group.spec.on_primary_down() == OnPrimaryDown::Replica && !self.origin.has_replicas();
+        let max_value_bytes = group.spec.max_cached_bytes();
         match timeout_at(until, self.inspect(group)).await {
             Ok(Ok(findings)) => checked.findings = findings.into_iter().map(to_wire).collect(),
             Ok(Err(error)) => checked.unchecked = error.message,
@@ -120,6 +125,14 @@ impl Inspector {
         if lacks_replicas {
             let text =
                 "on_primary_down = \"replica\" has no effect, because origin.replicas is empty";
+            checked.findings.push(to_wire(Finding::warning(text)));
+        }
+        if max_value_bytes > self.transport_bytes {
+            let text = format!(
+                "max_value_bytes is {max_value_bytes}, but pipeline.max_message limits values to {} bytes, and larger \
+                 ones return 413: lower max_value_bytes, or raise pipeline.max_message on all nodes and frontends",
+                self.transport_bytes
+            );
             checked.findings.push(to_wire(Finding::warning(text)));
         }
         checked
