@@ -102,6 +102,28 @@ impl Rule for Columns {
     }
 }
 
+/// A subset of these key columns, read as one bit per column.
+struct UuidColumns<'a>(&'a [String]);
+
+impl Rule for UuidColumns<'_> {
+    type Out = u8;
+
+    fn read(&self, given: &Given) -> Option<u8> {
+        KEY_COLUMNS.read(given)?.iter().try_fold(0, |bits, name| {
+            let position = self.0.iter().position(|key| key == name)?;
+            Some(bits | (1 << position))
+        })
+    }
+
+    fn expects(&self) -> String {
+        "an array of distinct names from key_columns".to_owned()
+    }
+
+    fn show(&self, value: &u8) -> String {
+        value.to_string()
+    }
+}
+
 const VALUE: Text<TableValue> = Text {
     expects: "\"row\" for the whole row as JSON (use value_column for a single column)",
     read: |text| (text == "row").then_some(TableValue::Row),
@@ -238,6 +260,7 @@ fn read_document(document: &Document<'_>, mistakes: &mut Mistakes) -> Vec<(Strin
 /// Reads one group; `None` if it has a mistake.
 fn read_group(mut fields: Fields<'_, '_>, mistakes: &mut Mistakes) -> Option<GroupSpec> {
     let source = read_source(&mut fields, mistakes);
+    let uuid_columns = read_uuid_columns(&mut fields, source.as_ref(), mistakes);
     let is_json = matches!(
         &source,
         Some(Source::Table { value, .. }) if !matches!(value.selection(), Selection::Column(_))
@@ -284,7 +307,9 @@ fn read_group(mut fields: Fields<'_, '_>, mistakes: &mut Mistakes) -> Option<Gro
         admission: admission?,
     };
     let is_extended = needs_extended_syntax(&spec.source);
-    let spec = spec.with_extended_syntax(is_extended);
+    let spec = spec
+        .with_extended_syntax(is_extended)
+        .with_uuid_columns(uuid_columns?);
     Some(spec.with_on_primary_down(on_primary_down?))
 }
 
@@ -333,6 +358,25 @@ fn read_source(fields: &mut Fields<'_, '_>, mistakes: &mut Mistakes) -> Option<S
         value: value?,
         key_type: key_type?,
     })
+}
+
+/// Reads which parts of a composite key are UUIDs. `source` is `None` if it has a mistake.
+fn read_uuid_columns(
+    fields: &mut Fields<'_, '_>,
+    source: Option<&Source>,
+    mistakes: &mut Mistakes,
+) -> Option<u8> {
+    match source {
+        Some(Source::Table { key_columns, .. }) if key_columns.len() > 1 => {
+            return fields.optional("uuid_columns", &UuidColumns(key_columns), 0, mistakes);
+        }
+        Some(_) => {
+            let right = "it applies to composite keys; for a single key, use key_type = \"uuid\"";
+            fields.refuse("uuid_columns", right, mistakes);
+        }
+        None => fields.know("uuid_columns"),
+    }
+    Some(0)
 }
 
 /// Reads which columns of a table make up the value.
@@ -480,6 +524,14 @@ mod tests {
             (
                 "key_column=\"a\"\nvalue=\"row\"\nvalue_column=\"v\"",
                 "not both",
+            ),
+            (
+                "key_column='a'\nuuid_columns=['a']\nvalue='row'",
+                "use key_type",
+            ),
+            (
+                "key_columns=['a', 'b']\nuuid_columns=['c']\nvalue='row'",
+                "names from key_columns",
             ),
             ("key_column='a'\ncolumns=[]", "an empty array"),
             (

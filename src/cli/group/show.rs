@@ -9,7 +9,7 @@ use crate::cli::cluster_client::Cluster;
 use crate::cli::failure::Failure;
 use crate::cli::print::{plain, print_json, write};
 use crate::config::show_duration;
-use crate::topology::model::group::{Selection, Source};
+use crate::topology::model::group::{GroupSpec, Selection, Source};
 use crate::topology::model::names::spelling;
 
 pub(super) async fn show(name: &str, reach: &Reach) -> Result<(), Failure> {
@@ -22,6 +22,7 @@ pub(super) async fn show(name: &str, reach: &Reach) -> Result<(), Failure> {
         "generation": group.generation.0,
         "source": source(&group.spec.source),
         "columns": columns(&group.spec.source),
+        "uuid_columns": uuid_columns(&group.spec),
         "content_type": group.spec.content_type,
         "ttl": show_duration(group.spec.ttl),
         "ttl_jitter": group.spec.ttl_jitter,
@@ -56,6 +57,17 @@ fn columns(source: &Source) -> Option<Vec<&str>> {
         Selection::Columns(names) => Some(names),
         Selection::Column(_) | Selection::Row => None,
     }
+}
+
+/// The group's `uuid_columns` list, if it has one.
+fn uuid_columns(spec: &GroupSpec) -> Option<Vec<&String>> {
+    let Source::Table { key_columns, .. } = &spec.source else {
+        return None;
+    };
+    let bits = spec.uuid_columns();
+    let listed = key_columns.iter().enumerate();
+    let listed = listed.filter(|(at, _)| bits & (1 << at) != 0);
+    (bits != 0).then(|| listed.map(|(_, name)| name).collect())
 }
 
 /// Returns where the rows are, in a line.

@@ -27,8 +27,9 @@ use crate::topology::model::member::{MemberStatus, Zone};
 /// [`Command::LowerDown`]. 4: tables with several key columns or with whole rows as values, and keys that are a day
 /// or a number of less than 64 bits. 5: [`Command::SetConnections`] and [`Command::ShareConnections`]. 6: [`GroupSpec::max_age`]
 /// and [`Command::Audited`]. 7: [`GroupSpec::admission`]. 8: groups with `on_oversize = "refuse"`.
-/// 9: [`Command::Database`]. 10: groups with `on_primary_down = "replica"`. 11: groups with `columns`, with names
-/// that are not plain ASCII identifiers or with `$2` in a query's comments and strings; UUID keys are normalized.
+/// 9: [`Command::Database`]. 10: groups with `on_primary_down = "replica"`. 11: groups with `columns` or
+/// `uuid_columns`, with names that are not plain ASCII identifiers or with `$2` in a query's comments and strings;
+/// UUID keys are normalized.
 ///
 /// An executable that is one release older must be able to follow until the operator says otherwise. So
 /// commands above [`UNFINALIZED_VERSION`] are used only once the cluster is finalized at their version.
@@ -459,7 +460,7 @@ impl Command {
 
 /// The lowest version whose executables know all fields that a group uses.
 fn version_of(spec: &GroupSpec) -> u32 {
-    if spec.has_extended_syntax() {
+    if spec.has_extended_syntax() || spec.uuid_columns() != 0 {
         return 11;
     }
     if spec.on_primary_down() == OnPrimaryDown::Replica {

@@ -42,8 +42,8 @@ pub struct GroupSpec {
     pub negative_ttl: Duration,
     /// How long a failed load is remembered before the origin is asked again: 100 ms to 1 s.
     pub error_ttl: Duration,
-    /// The largest value that is cached. The top three bits are not part of the size: they are set for
-    /// `on_oversize = "refuse"`, `on_primary_down = "replica"` and a source that needs command version 11.
+    /// The largest value that is cached. The top 11 bits are not part of the size: they hold `on_oversize`,
+    /// `on_primary_down`, `uuid_columns`, and whether the source needs command version 11.
     pub max_value_bytes: u64,
     /// What a node answers while it may have been replaced without knowing it.
     pub on_isolated: OnIsolated,
@@ -65,8 +65,11 @@ const READ_REPLICA: u64 = 1 << 62;
 /// The bit behind [`GroupSpec::has_extended_syntax`].
 const EXTENDED_SYNTAX: u64 = 1 << 61;
 
+/// The position of the eight bits behind [`GroupSpec::uuid_columns`].
+const UUID_COLUMNS_SHIFT: u32 = 53;
+
 /// The bits that hold the size.
-const SIZE_MASK: u64 = EXTENDED_SYNTAX - 1;
+const SIZE_MASK: u64 = (1 << UUID_COLUMNS_SHIFT) - 1;
 
 impl GroupSpec {
     /// The size of the largest value that is cached.
@@ -99,6 +102,40 @@ impl GroupSpec {
             OnPrimaryDown::Replica => self.max_value_bytes |= READ_REPLICA,
         }
         self
+    }
+
+    /// The `uuid_columns` of a composite key: bit `i` is set if key column `i` is listed.
+    #[inline]
+    pub(crate) fn uuid_columns(&self) -> u8 {
+        (self.max_value_bytes >> UUID_COLUMNS_SHIFT).to_le_bytes()[0]
+    }
+
+    /// Returns the spec with these [`uuid_columns`](Self::uuid_columns).
+    pub(crate) fn with_uuid_columns(mut self, bits: u8) -> Self {
+        self.max_value_bytes &= !(u64::from(u8::MAX) << UUID_COLUMNS_SHIFT);
+        self.max_value_bytes |= u64::from(bits) << UUID_COLUMNS_SHIFT;
+        self
+    }
+
+    /// The parts of a key that are declared as UUIDs, by `key_type` or `uuid_columns`: bit `i` for part `i`.
+    #[inline]
+    pub(crate) fn uuid_parts(&self) -> u8 {
+        match self.source {
+            Source::Table {
+                key_type: Some(KeyType::Uuid),
+                ..
+            }
+            | Source::Query {
+                key_type: KeyType::Uuid,
+                ..
+            } => 1,
+            _ => self.uuid_columns(),
+        }
+    }
+
+    /// Whether both specs map the same keys to the same values, so that cached entries stay valid.
+    pub(crate) fn has_same_source(&self, other: &Self) -> bool {
+        self.source == other.source && self.uuid_columns() == other.uuid_columns()
     }
 
     /// Whether the source is validated by the rules of command version 11, which allow a column list, any name, and

@@ -213,7 +213,13 @@ pub(crate) fn wrong_field(spec: &GroupSpec) -> Option<&'static str> {
         spec.ttl_jitter.is_sign_positive() && (0.0..=MAX_TTL_JITTER).contains(&spec.ttl_jitter);
     let is_error_ttl = (MIN_ERROR_TTL..=MAX_ERROR_TTL).contains(&spec.error_ttl);
     let is_max_value = (1..=MAX_VALUE_BYTES).contains(&spec.max_cached_bytes());
+    let composite_parts = match &spec.source {
+        Source::Table { key_columns, .. } if key_columns.len() > 1 => key_columns.len(),
+        _ => 0,
+    };
+    let uuid_span = u8::BITS - spec.uuid_columns().leading_zeros();
     let others = [
+        ("uuid_columns", uuid_span as usize <= composite_parts),
         ("content_type", is_content_type(&spec.content_type)),
         ("ttl", (MIN_TTL..=MAX_TTL).contains(&spec.ttl)),
         ("ttl_jitter", is_jitter),

@@ -173,7 +173,7 @@ fn upsert(
     };
     let at = next_epoch(state);
     let group = group_mut(state, id);
-    if group.spec.source != spec.source {
+    if !group.spec.has_same_source(spec) {
         group.generation = next_generation(group)?;
     }
     if group.spec.copies != spec.copies {

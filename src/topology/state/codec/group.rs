@@ -36,6 +36,7 @@ pub(super) fn spec_to_wire(name: &str, spec: &GroupSpec) -> pb::GroupSpec {
         refuses_oversize: spec.on_oversize() == OnOversize::Refuse,
         falls_back_to_replica: spec.on_primary_down() == OnPrimaryDown::Replica,
         has_extended_syntax: spec.has_extended_syntax(),
+        uuid_columns: spec.uuid_columns().into(),
     }
 }
 
@@ -73,6 +74,7 @@ pub(super) fn spec(wire: pb::GroupSpec) -> Result<(Arc<str>, GroupSpec), DecodeE
     };
     let spec = spec
         .with_on_primary_down(on_primary_down)
+        .with_uuid_columns(u8::try_from(wire.uuid_columns).map_err(|_| bad("uuid_columns"))?)
         .with_extended_syntax(wire.has_extended_syntax);
     Ok((wire.name.into(), spec))
 }

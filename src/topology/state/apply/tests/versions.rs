@@ -125,6 +125,42 @@ fn column_lists_and_quoted_names_wait_for_version_11_and_stay_invalid_in_older_e
     }
 }
 
+#[test]
+fn uuid_columns_wait_for_version_11_and_a_change_invalidates_the_group() {
+    let mut spec = crate::topology::fixtures::table_spec("t", 60);
+    spec.source = Source::Table {
+        table: "t".into(),
+        key_columns: vec!["a".into(), "b".into()],
+        value: TableValue::Row,
+        key_type: None,
+    };
+    let set = |expected, bits| {
+        Command::SetGroups(SetGroups {
+            expected,
+            upserts: vec![("a".into(), spec.clone().with_uuid_columns(bits))],
+            removed: Vec::new(),
+            at_unix_ms: 0,
+            note: String::new(),
+        })
+    };
+    let mut state = cluster(1);
+    resume(&mut state, 1, 11);
+    state.apply(&finalize(10, "gcache")).unwrap();
+    state.apply(&set(0, 0)).unwrap();
+    assert!(state.may_use(&set(1, 0b10)).is_err());
+    state.apply(&finalize(11, "gcache")).unwrap();
+    let (group, field) = ("a".into(), "uuid_columns");
+    assert_eq!(
+        state.apply(&set(1, 0b100)),
+        Err(Refusal::BadGroup { group, field })
+    );
+    state.apply(&set(1, 0b10)).unwrap();
+    let state = State::decode(&state.encode()).unwrap();
+    let group = state.groups().next().unwrap();
+    assert_eq!((group.spec.uuid_parts(), group.generation.0), (0b10, 2));
+    assert_eq!(group.spec.max_cached_bytes(), spec.max_cached_bytes());
+}
+
 /// The order to take a version into use in the cluster of this name.
 fn finalize(version: u32, name: &str) -> Command {
     Command::Finalize(Finalize {
