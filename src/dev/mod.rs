@@ -373,8 +373,27 @@ impl World<'_> {
 /// the nodes' logs are.
 #[must_use]
 pub fn banner(origin: &str, addresses: &Addresses, sample: Option<&str>, data: &str) -> String {
+    banner_with_examples(origin, addresses, sample.as_slice(), data)
+}
+
+/// As [`banner`], with a command for each of several `GROUP/KEY` paths.
+pub(crate) fn banner_with_examples(
+    origin: &str,
+    addresses: &Addresses,
+    paths: &[&str],
+    data: &str,
+) -> String {
     let Addresses { http, admin, nodes } = addresses;
-    let path = sample.unwrap_or("{group}/{key}");
+    let path = paths.first().copied().unwrap_or("{group}/{key}");
+    let mut others = String::new();
+    if paths.len() > 1 {
+        others.push_str("Other groups (`gcache group list` shows all):\n");
+        let commands = paths[1..].iter();
+        others.extend(
+            commands.map(|path| ["  curl http://", &http.to_string(), "/v1/", path, "\n"].concat()),
+        );
+        others.push('\n');
+    }
     let plural = if nodes.len() == 1 { "" } else { "s" };
     let seeds = nodes.iter().take(SEEDS_SHOWN).map(SocketAddr::to_string);
     let seeds = seeds.collect::<Vec<_>>().join(",");
@@ -392,7 +411,7 @@ Try:
   curl -i -X DELETE http://{http}/v1/{path}    # invalidate the key
   gcache cluster status --seeds {seeds}    # show the members and the Raft leader
 
-Ctrl-C stops the cluster.
+{others}Ctrl-C stops the cluster.
 ",
         count = nodes.len(),
     )

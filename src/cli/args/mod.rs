@@ -49,10 +49,14 @@ pub(super) enum Command {
     /// `gcache node`, each with its own gRPC and Raft ports on loopback. Three of them are voters, or one if there
     /// are fewer than three. The cluster serves sample rows unless --origin is set.
     ///
+    /// With --tables or --all-tables, it serves the groups that `gcache group init` generates, and prints curl
+    /// commands with keys from the database.
+    ///
     /// Operator commands and experiments find this cluster without flags. To run a second one, change both --port
     /// and --admin-port. Then pass the --seeds shown at startup to operator commands, and its --url to experiments.
     #[command(after_help = examples(&[
         "gcache dev",
+        "gcache dev --origin postgres://localhost/app --tables users,orders",
         "gcache dev --origin postgres://localhost/app --groups groups.toml --data-dir data",
         "gcache dev --port 9998 --admin-port 2113",
     ]))]

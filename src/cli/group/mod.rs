@@ -3,6 +3,7 @@
 mod apply;
 pub(super) mod findings;
 mod history;
+pub(super) mod init;
 mod list;
 mod reset;
 mod show;
@@ -11,6 +12,7 @@ use clap::Subcommand;
 
 use self::apply::{GroupFile, change, rollback};
 use self::history::history;
+use self::init::{Init, init};
 use self::list::list;
 use self::reset::reset;
 use self::show::show;
@@ -20,6 +22,15 @@ use super::failure::Failure;
 
 #[derive(Debug, Subcommand)]
 pub(super) enum GroupCommand {
+    /// Generate a groups file from a database's catalog
+    ///
+    /// Prints a group that serves whole rows as JSON for each table with a key, most-read tables first, and lists
+    /// what was skipped and why. Columns that look like secrets are left out. No cluster is needed, and no row is read.
+    #[command(after_help = examples(&[
+        "gcache group init --origin postgres://localhost/app",
+        "gcache group init --origin postgres://localhost/app users orders --unique-keys --foreign-keys",
+    ]))]
+    Init(Box<Init>),
     /// Validate a groups file and preview its changes
     ///
     /// A node checks each group against the origin. The exit code is 1 if the origin cannot load one of them.
@@ -82,6 +93,7 @@ pub(super) enum GroupCommand {
 
 pub(super) async fn group(command: GroupCommand) -> Result<(), Failure> {
     match command {
+        GroupCommand::Init(args) => Box::pin(init(&args)).await,
         GroupCommand::Plan(args) => change(&args, false).await,
         GroupCommand::Apply(args) => change(&args, true).await,
         GroupCommand::List { reach } => list(&reach).await,

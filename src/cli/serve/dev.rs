@@ -9,15 +9,17 @@ use super::process::end;
 use crate::cli::args::common::{Common, flag};
 use crate::cli::args::help::NETWORK;
 use crate::cli::failure::Failure;
+use crate::cli::group::init::{self, GENERATED};
 use crate::cli::print::write;
 use crate::cli::security;
 use crate::cli::setup::{Configured, checked_groups, faults, origin};
 use crate::clock::unix_ms;
-use crate::config::{Flag, OriginUrl, SourceFile, read_groups};
+use crate::config::{Config, Flag, OriginUrl, SourceFile, read_groups};
 use crate::dev::{self, MAX_NODES};
 use crate::net::raise_open_files;
 use crate::raft::latch::Root;
 use crate::shutdown::{Shutdown, Signals};
+use crate::topology::model::group::GroupSpec;
 
 /// What `dev` uses where nothing was given.
 pub(in crate::cli) const DEV_CONFIG: SourceFile<'_> = SourceFile {
@@ -39,9 +41,8 @@ pub(in crate::cli) struct Dev {
     /// Origin to use instead of the sample rows: a postgres:// URL, or memory:FILE for rows from a file
     #[arg(long, value_name = "URL")]
     origin: Option<String>,
-    /// Groups file to use instead of the sample group; changes are applied as one revision
-    #[arg(long, value_name = "FILE")]
-    pub(in crate::cli) groups: Option<PathBuf>,
+    #[command(flatten)]
+    pub(in crate::cli) groups: GroupSource,
     /// Directory for Raft state, which keeps the cluster and its groups across restarts, even on other ports.
     /// Without it, the state is deleted on exit
     #[arg(long, value_name = "DIR")]
@@ -54,6 +55,68 @@ pub(in crate::cli) struct Dev {
     port: Option<String>,
     #[command(flatten)]
     pub(in crate::cli) common: Common,
+}
+
+/// Flags that replace the sample group.
+#[derive(Debug, ClapArgs)]
+pub(in crate::cli) struct GroupSource {
+    /// Groups file to use instead of the sample group; changes are applied as one revision
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["tables", "all_tables"])]
+    groups: Option<PathBuf>,
+    /// Comma-separated tables or views of --origin to serve, as TABLE or SCHEMA.TABLE
+    #[arg(long, value_name = "NAMES", conflicts_with = "all_tables", help_heading = GENERATED)]
+    tables: Vec<String>,
+    /// Serve every table of --origin that has a key
+    #[arg(long, help_heading = GENERATED)]
+    all_tables: bool,
+    #[command(flatten)]
+    options: init::Options,
+}
+
+/// The groups that the flags ask for.
+#[derive(Default)]
+struct OwnGroups {
+    specs: Option<Vec<(String, GroupSpec)>>,
+    /// Existing keys, as `GROUP/KEY`.
+    examples: Vec<String>,
+}
+
+impl GroupSource {
+    /// Reads the groups file, or generates groups from the catalog.
+    async fn load(&self, config: &Config) -> Result<OwnGroups, Failure> {
+        if self.tables.is_empty() && !self.all_tables {
+            if self.options != init::Options::default() {
+                let reason = "the flags for generated groups need --tables or --all-tables";
+                return Err(Failure::Usage(reason.into()));
+            }
+            let specs = self
+                .groups
+                .as_deref()
+                .map(|path| checked_groups(config, path));
+            return Ok(OwnGroups {
+                specs: specs.transpose()?,
+                ..OwnGroups::default()
+            });
+        }
+        let names = self.tables.iter().flat_map(|list| init::split_list(list));
+        let names: Vec<String> = names.collect();
+        if names.is_empty() && !self.all_tables {
+            let reason = "--tables is empty: name tables, or pass --all-tables";
+            return Err(Failure::Usage(reason.into()));
+        }
+        let catalog = init::open_catalog(config)?;
+        let draft = init::generate(&catalog, &names, &self.options).await?;
+        draft.print_summary();
+        let groups = draft.groups().iter();
+        Ok(OwnGroups {
+            specs: Some(
+                groups
+                    .map(|it| (it.name.clone(), it.spec.clone()))
+                    .collect(),
+            ),
+            examples: init::examples::paths(&catalog, &draft).await,
+        })
+    }
 }
 
 impl Dev {
@@ -73,22 +136,22 @@ impl Dev {
 
 pub(in crate::cli) async fn dev(
     nodes: u16,
-    groups: Option<PathBuf>,
+    groups: GroupSource,
     configured: Configured,
 ) -> Result<(), Failure> {
     let Configured { config, lost } = configured;
     security::check_dev(&config)?;
-    let own_groups = groups.map(|path| checked_groups(&config, &path));
-    let (own_groups, own_origin) = (own_groups.transpose()?, origin(&config)?);
+    let OwnGroups { specs, examples } = groups.load(&config).await?;
+    let own_origin = origin(&config)?;
     let kept = config.cluster.data_dir.clone();
-    let is_sample = own_groups.is_none() && own_origin.is_none();
-    let groups = match own_groups {
+    let is_sample = specs.is_none() && own_origin.is_none();
+    let groups = match specs {
         Some(groups) => groups,
         None if matches!(config.origin.url, Some(OriginUrl::Postgres(_))) => {
             // Those of an earlier start are still there, and the sample is in no database.
             let Some(true) = kept.as_deref().map(has_cluster).transpose()? else {
                 let reason =
-                    "no cache groups defined: pass --groups FILE with the groups for this database";
+                    "no cache groups defined: pass --groups FILE, --tables NAMES or --all-tables";
                 return Err(Failure::Usage(reason.to_owned()));
             };
             Vec::new()
@@ -133,8 +196,9 @@ pub(in crate::cli) async fn dev(
             }),
         };
     };
-    let sample = is_sample.then_some(DEV_SAMPLE);
-    let banner = dev::banner(&origin_name, &addresses, sample, &folder.to_string());
+    let paths = examples.iter().map(String::as_str);
+    let paths: Vec<_> = paths.chain(is_sample.then_some(DEV_SAMPLE)).collect();
+    let banner = dev::banner_with_examples(&origin_name, &addresses, &paths, &folder.to_string());
     write(banner.as_bytes(), false)?;
     end(&config, signals, &shutdown, async {}).await
 }

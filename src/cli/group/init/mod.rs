@@ -1,0 +1,152 @@
+//! `gcache group init`: generates groups from a database's catalog. `gcache dev --tables` uses the same groups.
+
+mod draft;
+pub(in crate::cli) mod examples;
+mod foreign_key;
+mod group_names;
+mod propose;
+mod secrets;
+mod select;
+mod toml_text;
+
+use clap::Args as ClapArgs;
+
+pub(in crate::cli) use self::draft::Draft;
+use self::propose::{Proposal, Proposer};
+pub(in crate::cli) use self::select::split_list;
+use crate::cli::args::common::{Common, flag};
+use crate::cli::failure::Failure;
+use crate::cli::print::write;
+use crate::cli::setup::{Configured, configure};
+use crate::config::{Config, OriginUrl, parse_duration, show_duration};
+use crate::origin::catalog::{Catalog, Kind};
+use crate::telemetry::complain;
+use crate::topology::model::rules::{MAX_TTL, MIN_TTL};
+
+/// The help heading of [`Options`].
+pub(in crate::cli) const GENERATED: &str = "Generated groups";
+
+#[derive(Debug, ClapArgs)]
+pub(in crate::cli) struct Init {
+    /// Tables or views, as TABLE or SCHEMA.TABLE [default: all]
+    #[arg(value_name = "TABLE")]
+    tables: Vec<String>,
+    /// PostgreSQL URL, preferably with the role that the nodes use
+    #[arg(long, value_name = "URL")]
+    origin: Option<String>,
+    #[command(flatten)]
+    options: Options,
+    #[command(flatten)]
+    common: Common,
+}
+
+/// Flags that shape the generated groups.
+#[derive(Debug, Default, PartialEq, Eq, ClapArgs)]
+pub(in crate::cli) struct Options {
+    /// Comma-separated schemas to take tables from [default: all]
+    #[arg(long, value_name = "NAMES", value_delimiter = ',', help_heading = GENERATED)]
+    schema: Vec<String>,
+    /// Add a group for each unique key
+    #[arg(long, help_heading = GENERATED)]
+    unique_keys: bool,
+    /// Add a group for each indexed foreign key, which serves the matching rows as a JSON array
+    #[arg(long, help_heading = GENERATED)]
+    foreign_keys: bool,
+    /// Also serve columns whose names suggest secrets, such as password_hash
+    #[arg(long, help_heading = GENERATED)]
+    include_secrets: bool,
+    /// Time to live of cached values [default: 60s]
+    #[arg(long, value_name = "DURATION", value_parser = ttl, help_heading = GENERATED)]
+    ttl: Option<String>,
+}
+
+/// Returns a valid `ttl` in its canonical spelling.
+fn ttl(text: &str) -> Result<String, &'static str> {
+    let ttl = parse_duration(text).filter(|ttl| (MIN_TTL..=MAX_TTL).contains(ttl));
+    ttl.map(show_duration)
+        .ok_or("expected a duration from 10ms to 30d, such as 90s")
+}
+
+pub(super) async fn init(args: &Init) -> Result<(), Failure> {
+    let origin = flag("--origin", "origin.url", &args.origin);
+    let flags = args.common.flags().chain(origin).collect();
+    let Some(Configured { config, .. }) = configure(&args.common, flags, None)? else {
+        return Ok(());
+    };
+    let catalog = open_catalog(&config)?;
+    let draft = generate(&catalog, &args.tables, &args.options).await?;
+    write(draft.file(&catalog.describe()).as_bytes(), false)?;
+    draft.print_summary();
+    Ok(())
+}
+
+impl Draft {
+    /// Prints the summary to stderr.
+    pub(in crate::cli) fn print_summary(&self) {
+        for line in self.summary() {
+            complain(&format!("gcache: {line}"));
+        }
+    }
+}
+
+/// The catalog of the database in `origin.url`.
+pub(in crate::cli) fn open_catalog(config: &Config) -> Result<Catalog, Failure> {
+    let Some(OriginUrl::Postgres(url)) = &config.origin.url else {
+        let reason = "groups are generated from a PostgreSQL database: pass --origin postgres://HOST/DATABASE";
+        return Err(Failure::Usage(reason.into()));
+    };
+    Catalog::open(url, &config.origin)
+        .map_err(|error| Failure::Usage(format!("origin.url: {error}")))
+}
+
+/// Generates groups for the tables in `names`, or for all tables if it is empty. Fails if that yields no group.
+pub(in crate::cli) async fn generate(
+    catalog: &Catalog,
+    names: &[String],
+    options: &Options,
+) -> Result<Draft, Failure> {
+    let tables = catalog.tables().await;
+    let mut tables = tables
+        .map_err(|error| Failure::Failed(format!("{}: {}", catalog.describe(), error.message)))?;
+    let selected = select::select(&tables, names, &options.schema).map_err(Failure::Usage)?;
+    let views = selected.iter().map(|at| &tables[*at]);
+    let views = views.filter(|table| table.kind == Kind::View);
+    let views: Vec<u32> = views.map(|view| view.oid).collect();
+    let mut view_error = None;
+    if !views.is_empty() {
+        view_error = catalog.add_view_keys(&mut tables, &views).await.err();
+    }
+    let view_error = view_error.map(|error| error.message);
+    let mut proposer = Proposer::new(&tables, options, !names.is_empty(), view_error);
+    let mut draft = Draft::default();
+    // A check that cannot be completed is only a warning in `group plan`. Further ones would also wait in vain.
+    let mut can_check = true;
+    for proposal in selected
+        .iter()
+        .flat_map(|at| proposer.propose(&tables[*at]))
+    {
+        let group = match proposal {
+            Proposal::Group(group) => group,
+            Proposal::Skipped(skipped) => {
+                draft.skip(skipped);
+                continue;
+            }
+        };
+        let mut error = None;
+        if group.needs_check && can_check && draft.has_room_for(&group) {
+            let checked = catalog.first_error(&group.spec).await;
+            can_check = checked.is_ok();
+            error = checked.ok().flatten();
+        }
+        match error {
+            Some(reason) => draft.skip(group.into_skipped(reason)),
+            None => draft.add(*group),
+        }
+    }
+    if draft.groups().is_empty() {
+        let mut lines = vec![format!("found no table to cache in {}", catalog.describe())];
+        lines.extend(draft.skipped_summary());
+        return Err(Failure::Failed(lines.join("\n")));
+    }
+    Ok(draft)
+}

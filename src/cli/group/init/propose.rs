@@ -1,0 +1,451 @@
+//! Decides which groups a table gets, and writes each as TOML. Pure.
+
+use std::collections::{BTreeSet, HashMap};
+
+use super::Options;
+use super::foreign_key::Lookup;
+use super::group_names::GroupNames;
+use super::secrets::is_secret;
+use super::toml_text::{array_field, comment, field};
+use crate::config::{SourceFile, read_groups};
+use crate::origin::catalog::{Column, Index, Kind, RowSecurity, Table};
+use crate::topology::model::group::{GroupSpec, MAX_KEY_COLUMNS};
+use crate::topology::model::keys::KeyType;
+use crate::topology::model::names::spelling;
+
+const DEFAULT_TTL: &str = "60s";
+
+/// A group, or the reason for the lack of one.
+pub(super) enum Proposal {
+    Group(Box<Generated>),
+    Skipped(Skipped),
+}
+
+/// A generated group.
+pub(in crate::cli) struct Generated {
+    pub(in crate::cli) name: String,
+    /// What `text` parses to.
+    pub(in crate::cli) spec: GroupSpec,
+    /// The table, with the key unless this is its main group.
+    pub(super) subject: String,
+    /// Its section of the groups file.
+    pub(super) text: String,
+    /// The secret-looking columns that it omits.
+    pub(super) omitted_secrets: Vec<String>,
+    /// A query for existing keys; `None` if they look like secrets.
+    pub(super) sample_statement: Option<String>,
+    /// Whether the catalog alone cannot show that `group plan` accepts it.
+    pub(super) needs_check: bool,
+}
+
+/// A table or key without a group.
+pub(super) struct Skipped {
+    pub(super) subject: String,
+    pub(super) reason: String,
+    /// Whether nothing is lost, as for a partition that is served through its parent.
+    pub(super) is_routine: bool,
+}
+
+impl Generated {
+    pub(super) fn into_skipped(self, reason: String) -> Skipped {
+        Skipped {
+            subject: self.subject,
+            reason,
+            is_routine: false,
+        }
+    }
+}
+
+/// A key of a table, and what a lookup by it returns.
+struct Key<'a> {
+    columns: Vec<&'a Column>,
+    role: Role,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Role {
+    /// The key of the table's main group.
+    Main,
+    /// Another key with at most one row.
+    Unique,
+    /// A foreign key with any number of rows.
+    Foreign,
+}
+
+/// Proposes groups for the tables of one database.
+pub(super) struct Proposer<'a> {
+    tables: HashMap<u32, &'a Table>,
+    names: GroupNames,
+    options: &'a Options,
+    /// Whether the user named the tables, which includes partitions and tables of extensions.
+    is_explicit: bool,
+    /// Why the keys of views could not be read.
+    view_error: Option<String>,
+}
+
+impl<'a> Proposer<'a> {
+    pub(super) fn new(
+        tables: &'a [Table],
+        options: &'a Options,
+        is_explicit: bool,
+        view_error: Option<String>,
+    ) -> Self {
+        Self {
+            tables: tables.iter().map(|table| (table.oid, table)).collect(),
+            names: GroupNames::new(tables),
+            options,
+            is_explicit,
+            view_error,
+        }
+    }
+
+    /// Returns the main group of `table`, then those for its other keys.
+    pub(super) fn propose(&mut self, table: &Table) -> Vec<Proposal> {
+        let name = table.qualified_name().to_string();
+        if let Some(reason) = self.routine_reason(table) {
+            return vec![Proposal::Skipped(Skipped {
+                subject: name,
+                reason,
+                is_routine: true,
+            })];
+        }
+        if let Some(reason) = obstacle(table) {
+            return vec![skipped(name, reason.to_owned())];
+        }
+        let main = main_key(table).map(|columns| Key {
+            columns,
+            role: Role::Main,
+        });
+        let mut proposals = vec![match &main {
+            Some(key) => self.group(table, key, name.clone()),
+            None => skipped(name.clone(), self.no_key_reason(table)),
+        }];
+        let mut seen: Vec<BTreeSet<i16>> = Vec::new();
+        seen.extend(main.map(|key| key.columns.iter().map(|it| it.number).collect()));
+        for (numbers, role) in self.other_keys(table) {
+            let set: BTreeSet<i16> = numbers.iter().copied().collect();
+            let Some(columns) = table.columns_at(numbers).filter(|_| !seen.contains(&set)) else {
+                continue;
+            };
+            seen.push(set);
+            let subject = format!("{name} by {}", column_list(&columns));
+            let problem = key_problem(&columns).or_else(|| {
+                (role == Role::Foreign).then(|| foreign_key_problem(table, &columns))?
+            });
+            proposals.push(match problem {
+                Some(reason) => skipped(subject, reason),
+                None => self.group(table, &Key { columns, role }, subject),
+            });
+        }
+        if self.options.unique_keys && has_unusable_unique_index(table) {
+            let reason = "a partial or expression index needs a query that repeats its condition";
+            proposals.push(skipped(format!("a unique index of {name}"), reason.into()));
+        }
+        proposals
+    }
+
+    /// Why a table that the user did not name needs no group.
+    fn routine_reason(&self, table: &Table) -> Option<String> {
+        if self.is_explicit {
+            return None;
+        }
+        if table.is_from_extension {
+            return Some("belongs to an extension".to_owned());
+        }
+        // The partitions of a table without a key can have keys of their own.
+        let root = self.tables.get(&table.root?)?;
+        let is_covered = main_key(root).is_some() || main_key(table).is_none();
+        is_covered.then(|| format!("partition of {}", root.qualified_name()))
+    }
+
+    fn no_key_reason(&self, table: &Table) -> String {
+        let mut keys = unique_keys(table).filter_map(|index| table.columns_at(&index.columns));
+        if let Some(problem) = keys.find_map(|key| key_problem(&key)) {
+            return problem;
+        }
+        let cause = match (table.kind, &self.view_error) {
+            (Kind::View, Some(error)) => {
+                return format!("failed to determine the view's key: {error}");
+            }
+            (Kind::View, None) => "view whose key cannot be determined",
+            (Kind::Foreign, _) => "foreign table, which declares no key",
+            (Kind::MaterializedView, _) => {
+                "materialized view without a unique index on plain columns"
+            }
+            (Kind::Table, _) => "no primary key or unique index on plain columns",
+        };
+        format!("{cause}; write a group whose key_column identifies a row")
+    }
+
+    /// The keys that the options ask for. A foreign key that is unique has one row.
+    fn other_keys<'t>(&self, table: &'t Table) -> Vec<(&'t [i16], Role)> {
+        let mut keys: Vec<(&[i16], Role)> = Vec::new();
+        if self.options.unique_keys {
+            keys.extend(unique_keys(table).map(|index| (&index.columns[..], Role::Unique)));
+        }
+        if self.options.foreign_keys {
+            for key in &table.foreign_keys {
+                let is_unique = unique_keys(table).any(|index| is_same_set(&index.columns, key));
+                keys.push((
+                    key,
+                    if is_unique {
+                        Role::Unique
+                    } else {
+                        Role::Foreign
+                    },
+                ));
+            }
+        }
+        keys
+    }
+
+    /// Writes a group and parses it, so that the groups file's own rules decide whether it is valid.
+    fn group(&mut self, table: &Table, key: &Key<'_>, subject: String) -> Proposal {
+        let name = match key.role {
+            Role::Main => self.names.of_table(table),
+            Role::Unique | Role::Foreign => self.names.by_key(table, &key.columns),
+        };
+        // A client that sends a secret as the key already has it.
+        let is_key = |column: &Column| key.columns.iter().any(|it| it.number == column.number);
+        let is_sensitive = |column: &Column| is_secret(column) && !is_key(column);
+        let readable = table.columns.iter().filter(|column| column.is_readable);
+        let secrets: Vec<_> = readable.clone().filter(|it| is_sensitive(it)).collect();
+        let omits_secrets = !self.options.include_secrets;
+        let served = readable.filter(|column| !(omits_secrets && is_sensitive(column)));
+        let served: Vec<_> = served.collect();
+        let columns = (served.len() < table.columns.len()).then_some(&served[..]);
+
+        let mut text = format!("\n{}", comment(&heading(table, key, &subject)));
+        if !secrets.is_empty() {
+            let action = if omits_secrets { "left out" } else { "served" };
+            text += &comment(&format!(
+                "Possible secrets, {action}: {}",
+                column_list(&secrets)
+            ));
+        }
+        text.extend(notes(table, key).iter().map(|note| comment(note)));
+        text += &format!("[groups.{name}]\n");
+        text += &match key.role {
+            Role::Main | Role::Unique => row_source(table, &key.columns, columns),
+            Role::Foreign => array_source(table, &key.columns, columns),
+        };
+        text += &field("ttl", self.options.ttl.as_deref().unwrap_or(DEFAULT_TTL));
+        let file = SourceFile {
+            name: "generated group",
+            text: &text,
+        };
+        let spec = match read_groups(file) {
+            Ok(mut groups) => groups.remove(0).1,
+            Err(error) => {
+                let mistakes: Vec<_> = error.mistakes().iter().map(ToString::to_string).collect();
+                return skipped(subject, mistakes.join("; "));
+            }
+        };
+        let has_secret_key = key.columns.iter().any(|column| is_secret(column));
+        let omitted = secrets.iter().filter(|_| omits_secrets);
+        Proposal::Group(Box::new(Generated {
+            name,
+            spec,
+            subject,
+            text,
+            omitted_secrets: omitted.map(|column| spelling(&column.name)).collect(),
+            sample_statement: table
+                .sample_statement(&key.columns)
+                .filter(|_| !has_secret_key),
+            needs_check: table.kind == Kind::View
+                || table.row_security != RowSecurity::Off
+                || key
+                    .columns
+                    .iter()
+                    .any(|column| column.builtin_type().is_none()),
+        }))
+    }
+}
+
+fn skipped(subject: String, reason: String) -> Proposal {
+    Proposal::Skipped(Skipped {
+        subject,
+        reason,
+        is_routine: false,
+    })
+}
+
+/// Why no row of `table` can be read.
+fn obstacle(table: &Table) -> Option<&'static str> {
+    if !table.has_schema_usage {
+        Some("no USAGE privilege on its schema")
+    } else if !table.columns.is_empty() && !table.columns.iter().any(|it| it.is_readable) {
+        Some("no SELECT privilege")
+    } else if table.row_security == RowSecurity::HidesAll {
+        Some("row-level security hides every row from this role; add a SELECT policy for it")
+    } else if !table.is_populated {
+        Some("materialized view without data; run REFRESH MATERIALIZED VIEW")
+    } else {
+        None
+    }
+}
+
+/// The unique indexes that cover all rows, the primary key first.
+fn unique_keys(table: &Table) -> impl Iterator<Item = &Index> {
+    let indexes = table.indexes.iter();
+    let mut unique: Vec<_> = indexes
+        .filter(|it| it.is_unique && !it.is_partial)
+        .collect();
+    unique.sort_by_key(|index| !index.is_primary);
+    unique.into_iter()
+}
+
+fn has_unusable_unique_index(table: &Table) -> bool {
+    let mut unique = table.indexes.iter().filter(|index| index.is_unique);
+    unique.any(|index| index.is_partial || index.columns.contains(&0))
+}
+
+/// The primary key if it is usable, or else the usable unique key that reaches the most rows.
+fn main_key(table: &Table) -> Option<Vec<&Column>> {
+    let keys =
+        unique_keys(table).filter_map(|index| Some((index, table.columns_at(&index.columns)?)));
+    let usable = keys.filter(|(_, key)| key_problem(key).is_none());
+    let best = usable.min_by_key(|(index, key)| (!index.is_primary, is_nullable(key), key.len()));
+    best.map(|(_, key)| key)
+}
+
+fn is_nullable(key: &[&Column]) -> bool {
+    key.iter().any(|column| column.is_nullable)
+}
+
+fn is_same_set(a: &[i16], b: &[i16]) -> bool {
+    a.iter().collect::<BTreeSet<_>>() == b.iter().collect()
+}
+
+/// Why these columns cannot be a group's key.
+fn key_problem(key: &[&Column]) -> Option<String> {
+    if key.len() > MAX_KEY_COLUMNS {
+        return Some(format!(
+            "the key has {} columns; the limit is {MAX_KEY_COLUMNS}",
+            key.len()
+        ));
+    }
+    key.iter().find_map(|column| {
+        let name = spelling(&column.name);
+        if column.is_readable {
+            column.key_text().is_none().then(|| {
+                let type_name = &column.type_name;
+                format!("key column {name} has unsupported type {type_name}; write a query that casts it to text")
+            })
+        } else {
+            Some(format!("no SELECT privilege on key column {name}"))
+        }
+    })
+}
+
+fn foreign_key_problem(table: &Table, key: &[&Column]) -> Option<String> {
+    let numbers: Vec<i16> = key.iter().map(|column| column.number).collect();
+    let is_indexed = table.indexes.iter().any(|index| {
+        let prefix = index.columns.get(..numbers.len());
+        !index.is_partial && prefix.is_some_and(|prefix| is_same_set(prefix, &numbers))
+    });
+    if !is_indexed {
+        Some("the foreign key has no index, so every miss would scan the table".to_owned())
+    } else if key
+        .iter()
+        .any(|it| it.type_name == "citext" || !it.is_deterministic)
+    {
+        Some(
+            "the foreign key is case-insensitive, so its rows have no single key to invalidate"
+                .to_owned(),
+        )
+    } else {
+        None
+    }
+}
+
+fn column_list(columns: &[&Column]) -> String {
+    let names: Vec<_> = columns
+        .iter()
+        .map(|column| spelling(&column.name))
+        .collect();
+    names.join(", ")
+}
+
+/// The first comment of a group.
+fn heading(table: &Table, key: &Key<'_>, subject: &str) -> String {
+    match (key.role, table.kind) {
+        (Role::Foreign, _) => {
+            format!("{subject}: a JSON array of the matching rows, or 404 if there are none")
+        }
+        (Role::Unique, _) => subject.to_owned(),
+        (Role::Main, Kind::View) => format!("{subject}: view, with the key of its table"),
+        (Role::Main, Kind::MaterializedView) => {
+            format!("{subject}: materialized view, scans: {}", table.scans)
+        }
+        (Role::Main, _) => format!("{subject}, scans: {}", table.scans),
+    }
+}
+
+/// What makes a group serve less than all of its table.
+fn notes(table: &Table, key: &Key<'_>) -> Vec<String> {
+    let mut notes = Vec::new();
+    let denied: Vec<_> = table.columns.iter().filter(|it| !it.is_readable).collect();
+    if !denied.is_empty() {
+        notes.push(format!(
+            "No SELECT privilege, left out: {}",
+            column_list(&denied)
+        ));
+    }
+    if table.row_security != RowSecurity::Off {
+        notes.push(
+            "Row-level security is enabled: every client gets the rows that gcache's role can see."
+                .to_owned(),
+        );
+    }
+    if table.is_inherited && key.role != Role::Foreign {
+        notes.push(
+            "Other tables inherit from it: a key that occurs in several of them returns 502."
+                .to_owned(),
+        );
+    }
+    if key.role == Role::Main && table.kind == Kind::Table && is_nullable(&key.columns) {
+        notes.push("The key is nullable: rows without one cannot be looked up.".to_owned());
+    }
+    notes
+}
+
+fn spellings<'c>(columns: &'c [&Column]) -> impl Iterator<Item = String> + 'c {
+    columns.iter().map(|column| spelling(&column.name))
+}
+
+/// The source fields of a group that serves one row per key.
+fn row_source(table: &Table, key: &[&Column], columns: Option<&[&Column]>) -> String {
+    let mut uuids = key.to_vec();
+    uuids.retain(|column| column.builtin_type() == Some("uuid"));
+    let mut text = field("table", &table.qualified_name().to_string());
+    if let [only] = key {
+        text += &field("key_column", &spelling(&only.name));
+        if !uuids.is_empty() {
+            text += &field("key_type", KeyType::Uuid.name());
+        }
+    } else {
+        text += &array_field("key_columns", spellings(key));
+        if !uuids.is_empty() {
+            text += &array_field("uuid_columns", spellings(&uuids));
+        }
+    }
+    text += &field("value", "row");
+    text.extend(columns.map(|columns| array_field("columns", spellings(columns))));
+    text
+}
+
+/// The source fields of a group that serves all rows of a foreign key.
+fn array_source(table: &Table, key: &[&Column], columns: Option<&[&Column]>) -> String {
+    let order = main_key(table).filter(|key| !is_nullable(key));
+    let lookup = Lookup {
+        table,
+        key,
+        columns,
+        order: order.as_deref().unwrap_or_default(),
+    };
+    let key_type = lookup.native_type().unwrap_or(KeyType::Text);
+    field("query", &lookup.query())
+        + &field("key_type", key_type.name())
+        + &field("content_type", "application/json")
+}

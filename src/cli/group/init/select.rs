@@ -1,0 +1,152 @@
+//! Resolves the table names that a user typed, and orders tables by their read statistics. Pure.
+
+use std::cmp::Reverse;
+
+use crate::origin::catalog::Table;
+use crate::topology::model::names::TableName;
+
+/// The least similarity, from 0 to 1, at which a table is suggested for an unknown name.
+const MIN_SIMILARITY: f64 = 0.6;
+
+/// Splits a list at the commas outside double quotes, and drops empty items.
+pub(in crate::cli) fn split_list(list: &str) -> impl Iterator<Item = String> {
+    let mut is_quoted = false;
+    let items = list.split(move |c| {
+        is_quoted ^= c == '"';
+        c == ',' && !is_quoted
+    });
+    let items = items.map(str::trim).filter(|item| !item.is_empty());
+    items.map(str::to_owned)
+}
+
+/// Returns the positions of the tables in `names`, or of all tables, most-read first. `schemas`, unless it is empty,
+/// restricts both.
+///
+/// # Errors
+/// One line for each name that is unknown or ambiguous.
+pub(super) fn select(
+    tables: &[Table],
+    names: &[String],
+    schemas: &[String],
+) -> Result<Vec<usize>, String> {
+    let has_tables = |schema: &String| tables.iter().any(|table| table.schema == *schema);
+    if let Some(schema) = schemas.iter().find(|schema| !has_tables(schema)) {
+        return Err(format!("schema {schema:?} does not exist or has no tables"));
+    }
+    let mut selected: Vec<usize> = (0..tables.len()).collect();
+    selected.retain(|at| schemas.is_empty() || schemas.contains(&tables[*at].schema));
+    if !names.is_empty() {
+        let found: Vec<_> = names
+            .iter()
+            .map(|name| find(tables, &selected, name))
+            .collect();
+        let errors: Vec<_> = found.iter().filter_map(|it| it.clone().err()).collect();
+        if !errors.is_empty() {
+            return Err(errors.join("\n"));
+        }
+        selected = found.into_iter().flatten().collect();
+    }
+    selected.sort_by_key(|at| {
+        let table = &tables[*at];
+        (Reverse(table.scans), &table.schema, &table.name)
+    });
+    selected.dedup();
+    Ok(selected)
+}
+
+/// Finds a table by its exact name, or else ignoring case. The `search_path` decides between schemas.
+fn find(tables: &[Table], candidates: &[usize], text: &str) -> Result<usize, String> {
+    let wanted = TableName::of(text);
+    let tests: [fn(&str, &str) -> bool; 2] = [|a, b| a == b, |a, b| a.eq_ignore_ascii_case(b)];
+    for is_same in tests {
+        let is_match = |table: &Table| {
+            let schema = wanted.schema.as_ref();
+            is_same(&table.name, &wanted.name) && schema.is_none_or(|it| is_same(&table.schema, it))
+        };
+        let mut found = candidates.to_vec();
+        found.retain(|at| is_match(&tables[*at]));
+        if found.iter().any(|at| tables[*at].is_visible) {
+            found.retain(|at| tables[*at].is_visible);
+        }
+        match found[..] {
+            [] => {}
+            [only] => return Ok(only),
+            [first, second, ..] => {
+                let [first, second] = [first, second].map(|at| tables[at].qualified_name());
+                return Err(format!(
+                    "table {text:?} is ambiguous: write its full name, such as {first} or {second}"
+                ));
+            }
+        }
+    }
+    if text.contains(',') {
+        return Err(format!(
+            "table {text:?} does not exist; pass each table as a separate argument"
+        ));
+    }
+    let similarity = |table: &Table| {
+        let to = |name: &str| strsim::normalized_damerau_levenshtein(&table.name, name);
+        to(&wanted.name).max(to(text))
+    };
+    // The comparison is quadratic, and no name is that long.
+    let comparable = candidates.iter().filter(|_| text.len() <= 128);
+    let scored = comparable.map(|at| (similarity(&tables[*at]), &tables[*at]));
+    let nearest = scored.max_by(|a, b| a.0.total_cmp(&b.0));
+    Err(match nearest.filter(|it| it.0 >= MIN_SIMILARITY) {
+        Some((_, table)) => {
+            let name = table.qualified_name();
+            format!("table {text:?} does not exist; did you mean {name}?")
+        }
+        None => format!("table {text:?} does not exist"),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn tables() -> Vec<Table> {
+        let rows = [
+            ("public", "users", 1),
+            ("audit", "users", 9),
+            ("public", "Orders", 5),
+            ("a", "log", 0),
+            ("b", "log", 0),
+            ("public", "x.y", 0),
+        ];
+        let tables = rows.map(|(schema, name, scans)| Table {
+            schema: schema.into(),
+            name: name.into(),
+            scans,
+            is_visible: schema == "public",
+            ..Table::default()
+        });
+        tables.into()
+    }
+
+    fn named(list: &str) -> Result<Vec<usize>, String> {
+        select(&tables(), &split_list(list).collect::<Vec<_>>(), &[])
+    }
+
+    #[test]
+    fn tables_are_found_as_typed_and_ordered_by_scans() {
+        assert_eq!(named(""), Ok(vec![1, 2, 0, 3, 4, 5]));
+        assert_eq!(named("users, orders,audit.users,users,"), Ok(vec![1, 2, 0]));
+        assert_eq!(named("\"x.y\""), Ok(vec![5]));
+        let audit = select(&tables(), &["users".into()], &["audit".into()]);
+        assert_eq!(audit, Ok(vec![1]));
+    }
+
+    #[test]
+    fn an_unknown_or_ambiguous_name_is_explained() {
+        for (list, words) in [
+            ("Ordres", "did you mean public.Orders?"),
+            ("x.y", "did you mean public.\"x.y\"?"),
+            ("log", "such as a.log or b.log"),
+            ("\"a,b\"", "does not exist"),
+        ] {
+            let error = named(list).unwrap_err();
+            assert!(error.contains(words), "{error}");
+        }
+    }
+}

@@ -1,0 +1,196 @@
+//! Reads a database's tables, keys and statistics, from which `gcache group init` generates groups.
+
+mod table;
+
+use std::collections::HashMap;
+use std::time::Duration;
+
+use postgres_types::Type;
+use tokio::time::timeout;
+use tokio_postgres::Row;
+
+pub(crate) use self::table::{Column, Index, Kind, RowSecurity, Table};
+use super::error::{of_catalog, unavailable};
+use super::query::one_shot::Parameter;
+use super::{OpenError, Postgres};
+use crate::cache::LoadError;
+use crate::config;
+use crate::ids::{Epoch, Generation, GroupId};
+use crate::origin::Origin;
+use crate::topology::model::group::{Group, GroupSpec};
+use crate::topology::model::keys::joined;
+
+/// The time limit of a catalog query.
+const CATALOG_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// The time limit of a query for sample keys.
+const SAMPLE_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Time beyond a statement's limit for connecting, and for the server to report the timeout.
+const GRACE: Duration = Duration::from_secs(10);
+
+/// Access to a database's catalog, with the credentials, TLS and pooler settings of a node.
+pub(crate) struct Catalog {
+    origin: Postgres,
+}
+
+/// An output column of a view that is a column of the view's only table.
+struct ViewColumn {
+    number: i16,
+    table: u32,
+    table_column: i16,
+}
+
+impl Catalog {
+    /// Connects on first use.
+    ///
+    /// # Errors
+    /// The URL, or a file that it or `section` names, is invalid.
+    pub(crate) fn open(
+        url: &config::PostgresUrl,
+        section: &config::Origin,
+    ) -> Result<Self, OpenError> {
+        let origin = Postgres::open(url, section, "gcache/group-init", 0)?;
+        Ok(Self { origin })
+    }
+
+    /// The database's URL without credentials.
+    pub(crate) fn describe(&self) -> String {
+        self.origin.describe()
+    }
+
+    /// Returns all tables and views outside the system schemas, in no particular order.
+    ///
+    /// # Errors
+    /// The database is unreachable or the query failed.
+    pub(crate) async fn tables(&self) -> Result<Vec<Table>, LoadError> {
+        let rows = self.rows(include_str!("tables.sql"), &[], CATALOG_TIMEOUT);
+        let rows = rows.await?;
+        let tables = rows.iter().map(|row| serde_json::from_str(row.get(0)));
+        let mut tables: Vec<Table> = tables
+            .collect::<Result<_, _>>()
+            .map_err(|error| unavailable(format!("unexpected catalog contents: {error}")))?;
+        let mut partition_scans = HashMap::<u32, u64>::new();
+        for table in &tables {
+            if let Some(root) = table.root {
+                *partition_scans.entry(root).or_default() += table.scans;
+            }
+        }
+        for table in &mut tables {
+            table.scans += partition_scans.get(&table.oid).unwrap_or(&0);
+        }
+        Ok(tables)
+    }
+
+    /// Gives each of the `views` that selects from a single table the unique indexes whose columns it exposes.
+    ///
+    /// # Errors
+    /// The database is unreachable, or one of the views or their tables is locked.
+    pub(crate) async fn add_view_keys(
+        &self,
+        tables: &mut [Table],
+        views: &[u32],
+    ) -> Result<(), LoadError> {
+        let parameters: [Parameter<'_>; 1] = [(&views, Type::OID_ARRAY)];
+        let rows = self.rows(include_str!("views.sql"), &parameters, CATALOG_TIMEOUT);
+        let mut outputs = HashMap::<u32, Vec<ViewColumn>>::new();
+        for row in rows.await?.iter().filter(|row| row.get::<_, i16>(3) > 0) {
+            outputs.entry(row.get(0)).or_default().push(ViewColumn {
+                number: row.get(1),
+                table: row.get(2),
+                table_column: row.get(3),
+            });
+        }
+        let positions: HashMap<u32, usize> = tables.iter().map(|it| it.oid).zip(0..).collect();
+        for (view, columns) in outputs {
+            if let (Some(&view), Some(&table)) =
+                (positions.get(&view), positions.get(&columns[0].table))
+                && tables[table].kind == Kind::Table
+            {
+                tables[view].indexes = exposed_indexes(&tables[table], &columns);
+                tables[view].is_inherited = tables[table].is_inherited;
+                if tables[table].row_security != RowSecurity::Off {
+                    tables[view].row_security = RowSecurity::On;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the first error that `gcache group plan` reports for `spec`, if any.
+    ///
+    /// # Errors
+    /// The check could not be completed.
+    pub(crate) async fn first_error(&self, spec: &GroupSpec) -> Result<Option<String>, LoadError> {
+        let group = Group {
+            id: GroupId(0),
+            name: "init".into(),
+            generation: Generation(0),
+            copies_since: Epoch(0),
+            spec: spec.clone(),
+        };
+        let findings = timeout(GRACE, self.origin.inspect(&group)).await;
+        let findings = findings.map_err(|_| no_response(GRACE))??;
+        let error = findings.into_iter().find(|finding| finding.is_error);
+        Ok(error.map(|finding| finding.text))
+    }
+
+    /// Runs a [`Table::sample_statement`] and returns its keys.
+    ///
+    /// # Errors
+    /// The database is unreachable, or the statement failed or took more than a second.
+    pub(crate) async fn sample_keys(&self, statement: &str) -> Result<Vec<String>, LoadError> {
+        let rows = self.rows(statement, &[], SAMPLE_TIMEOUT).await?;
+        let keys = rows.iter().filter_map(|row| {
+            let parts: Vec<&str> = row.try_get(0).ok()?;
+            Some(match parts[..] {
+                [only] => only.to_owned(),
+                _ => joined(parts),
+            })
+        });
+        Ok(keys.collect())
+    }
+
+    /// Runs a statement in a read-only transaction that does not queue behind a migration's locks.
+    async fn rows(
+        &self,
+        text: &str,
+        parameters: &[Parameter<'_>],
+        limit: Duration,
+    ) -> Result<Vec<Row>, LoadError> {
+        let query = async {
+            let connection = self.origin.shared.primary.connections.connection().await;
+            let connection = connection.map_err(|refusal| refusal.error)?;
+            // JIT compilation would take longer than the catalog query itself.
+            let begin = format!(
+                "{}; SET LOCAL statement_timeout = {}; SET LOCAL lock_timeout = '1s'; SET LOCAL jit = off",
+                connection.begin.as_deref().unwrap_or("BEGIN READ ONLY"),
+                limit.as_millis()
+            );
+            let rows = connection.rows_after(&begin, text, parameters).await;
+            rows.map_err(|error| of_catalog(&error))
+        };
+        let rows = timeout(limit + GRACE, query).await;
+        rows.map_err(|_| no_response(limit + GRACE))?
+    }
+}
+
+fn no_response(limit: Duration) -> LoadError {
+    unavailable(format!("the database did not respond within {limit:?}"))
+}
+
+/// The unique indexes of `table` whose columns are all in a view, in the view's column numbers.
+fn exposed_indexes(table: &Table, view: &[ViewColumn]) -> Vec<Index> {
+    let renumber = |number: &i16| {
+        let column = view.iter().find(|column| column.table_column == *number)?;
+        Some(column.number)
+    };
+    let unique = table.indexes.iter().filter(|index| index.is_unique);
+    let exposed = unique.filter_map(|index| {
+        Some(Index {
+            columns: index.columns.iter().map(renumber).collect::<Option<_>>()?,
+            ..*index
+        })
+    });
+    exposed.collect()
+}
