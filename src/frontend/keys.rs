@@ -153,6 +153,28 @@ async fn let_go(mut body: Incoming) {
 /// Characters of a JSON error that are shown. It can quote a field name or a string of any length.
 const MAX_ERROR_CHARS: usize = 200;
 
+/// Names the encoding of a body that is not UTF-8 text.
+fn wrong_encoding(body: &[u8]) -> Option<String> {
+    let compression = match body {
+        [0x1f, 0x8b, ..] => "gzip",
+        [0x78, 0x01 | 0x5e | 0x9c | 0xda, ..] => "deflate",
+        [0x28, 0xb5, 0x2f, 0xfd, ..] => "zstd",
+        [0xff, 0xfe, ..] | [0xfe, 0xff, ..] | [b'{', 0, ..] | [0, b'{', ..] => {
+            return Some("the request body is encoded as UTF-16; send it as UTF-8".to_owned());
+        }
+        _ => {
+            let offset = str::from_utf8(body).err()?.valid_up_to();
+            return Some(format!(
+                "the request body is not valid UTF-8 at byte {offset}; send uncompressed UTF-8, with binary keys in \
+                 keys_base64"
+            ));
+        }
+    };
+    Some(format!(
+        "the request body is compressed with {compression}, which is not supported; send uncompressed JSON"
+    ))
+}
+
 fn describe(error: &serde_json::Error) -> String {
     let text = error.to_string();
     let Some((end, _)) = text.char_indices().nth(MAX_ERROR_CHARS) else {
@@ -163,7 +185,10 @@ fn describe(error: &serde_json::Error) -> String {
 }
 
 pub(super) fn names(body: &[u8]) -> Result<Vec<Name>, String> {
-    let asked: Asked = serde_json::from_slice(body).map_err(|error| describe(&error))?;
+    // RFC 8259 requires UTF-8 and lets a parser ignore the byte order mark.
+    let body = body.strip_prefix("\u{feff}".as_bytes()).unwrap_or(body);
+    let asked: Asked = serde_json::from_slice(body)
+        .map_err(|error| wrong_encoding(body).unwrap_or_else(|| describe(&error)))?;
     let (keys, encoded) = (asked.keys, asked.keys_base64);
     if keys.is_none() && encoded.is_none() {
         return Err(format!("the request body has no keys; {EXPECTED}"));

@@ -31,6 +31,53 @@ async fn assert_others_are_served(cluster: &Cluster) {
     assert_eq!(get(cluster.http(0), "/v1/scores/Tom").await.text(), "630");
 }
 
+pub(super) async fn a_byte_order_mark_is_skipped_and_other_encodings_are_named(cluster: &Cluster) {
+    const GZIP: &[u8] = b"\x1f\x8b\x08\0\0\0\0\0\0\x03\xab\xae\x05\0\x43\xbf\xa6\xa3\x02\0\0\0";
+    const DEFLATE: &[u8] = b"\x78\x9c\xab\xae\x05\0\x01\x75\0\xf9";
+    let marked = "\u{feff}{\"keys\": [\"Tom\"]}\r\n";
+    let utf16: Vec<_> = marked.encode_utf16().flat_map(u16::to_le_bytes).collect();
+    let post = async |path: &str, coding: &str, body: &[u8]| {
+        let headers = [("Content-Encoding", coding)];
+        ask_raw(cluster.http(0), &request("POST", path, &headers, body)).await
+    };
+    for path in ["/v1/small", "/v1/small/delete"] {
+        for coding in ["identity", "utf-8"] {
+            let answer = post(path, coding, marked.as_bytes()).await;
+            let text = answer.text();
+            assert!(answer.status == 200 && text.contains("\"Tom\""), "{text}");
+        }
+        for (coding, body, cause) in [
+            ("gzip", GZIP, "compressed"),
+            ("identity", GZIP, "compressed"),
+            ("deflate", DEFLATE, "compressed"),
+            ("identity", &utf16[..], "UTF-16"),
+            ("identity", &utf16[2..], "UTF-16"),
+            ("identity", b"{\"keys\": [\"Jos\xe9\"]}", "not valid UTF-8"),
+        ] {
+            let answer = post(path, coding, body).await;
+            answer.assert_problem(400, "bad-body", &[cause]);
+        }
+    }
+}
+
+pub(super) async fn an_error_about_a_huge_or_deep_body_is_short(cluster: &Cluster) {
+    let long = "x".repeat(900_000);
+    for (body, cause) in [
+        (format!("{{\"{long}\": []}}"), "unknown field"),
+        (format!("{{\"keys\": \"{long}\"}}"), "invalid type"),
+        (
+            format!("{{\"keys\": {}", "[".repeat(900_000)),
+            "recursion limit",
+        ),
+    ] {
+        let request = request("POST", "/v1/scores", &[], body.as_bytes());
+        let answer = ask_raw(cluster.http(0), &request).await;
+        answer.assert_problem(400, "bad-body", &[cause]);
+        assert!(answer.text().len() < 1_000, "{cause}");
+    }
+    assert_others_are_served(cluster).await;
+}
+
 pub(super) async fn a_body_said_to_be_too_large_is_refused_before_it_is_sent(cluster: &Cluster) {
     let head = "POST /v1/scores HTTP/1.1\r\nhost: test\r\ncontent-length: 100000000\r\n\r\n";
     let answer = ask_raw(cluster.http(0), head.as_bytes()).await;

@@ -47,6 +47,8 @@ async fn values_keys_many_keys_bodies_protocol_grpc_with_defaults() {
         many_keys::many_keys_are_answered_in_the_order_asked,
         many_keys::a_thousand_keys_are_loaded_once_each_in_few_calls,
         many_keys::a_body_that_does_not_list_keys_is_refused_with_what_is_wrong,
+        bodies::a_byte_order_mark_is_skipped_and_other_encodings_are_named,
+        bodies::an_error_about_a_huge_or_deep_body_is_short,
         bodies::a_client_that_sends_all_of_a_large_body_first_still_reads_why_it_is_refused,
         bodies::a_value_larger_than_its_group_may_have_is_413_and_not_read_each_time,
         protocol::a_method_that_is_not_there_is_told_which_are,
