@@ -14,7 +14,7 @@ use super::SecurityError;
 use super::authority::Authority;
 use super::identity::{Identity, Role, Scope};
 use super::roots::validity;
-use super::source::pem_error;
+use super::source::{pem_error, without_marks};
 use super::trust::scope_of;
 
 /// The longest bundle: some hundred certificates.
@@ -54,6 +54,7 @@ impl Bundle {
             own: Vec::new(),
             others: Vec::new(),
         };
+        let text = without_marks(text);
         for section in <(SectionKind, Vec<u8>)>::pem_slice_iter(text.as_bytes()) {
             match section.map_err(|error| malformed(pem_error(&error)))? {
                 (SectionKind::Certificate, der) => bundle.others.push(der.into()),

@@ -47,7 +47,7 @@ pub use self::identity::{Identity, Role};
 use self::metrics::Metrics;
 pub(crate) use self::roots::{ServerVerifier, TrustedCa};
 use self::source::Source;
-pub(crate) use self::source::{pem_error, read_variable};
+pub(crate) use self::source::{pem_error, pem_text, read_variable};
 pub use self::stream::{Peer, Stream};
 pub(crate) use self::token_file::read_token_file;
 pub use self::trust::Refusal;

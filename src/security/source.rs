@@ -1,15 +1,14 @@
 //! Where a process's certificate comes from: its role's bundle, or files of a company's authority.
 
 use std::env::VarError;
+use std::io;
 use std::path::{Path, PathBuf};
 
 use rustls::pki_types::pem;
 
 use super::SecurityError;
 use crate::config::{TextSource, Tls, redact_path, redact_variable};
-
-/// The longest file: certificates with their chains.
-const MAX_FILE_BYTES: u64 = 1 << 20;
+use crate::file::{SECRET_MAX_BYTES, decode, read_bytes};
 
 /// Where it comes from.
 #[derive(Clone)]
@@ -99,13 +98,25 @@ pub(super) fn file(setting: &'static str, path: &Path) -> Result<String, Securit
         place: redact_path(path),
         reason,
     };
-    let size = std::fs::metadata(path)
-        .map_err(|error| fail(error.to_string()))?
-        .len();
-    if size > MAX_FILE_BYTES {
-        return Err(fail(format!(
-            "the file is larger than {MAX_FILE_BYTES} bytes"
-        )));
+    let text = read_bytes(path, SECRET_MAX_BYTES).and_then(pem_text);
+    text.map_err(|error| fail(error.to_string()))
+}
+
+/// Decodes PEM text. Comments between its sections may be in any encoding that extends ASCII.
+pub(crate) fn pem_text(bytes: Vec<u8>) -> io::Result<String> {
+    let lossy = String::from_utf8_lossy(&bytes);
+    if lossy.contains("-----BEGIN ") {
+        return Ok(without_marks(&lossy));
     }
-    std::fs::read_to_string(path).map_err(|error| fail(error.to_string()))
+    // DER starts with the tag of a sequence and a length in the long form.
+    if let [0x30, 0x81..=0x84, ..] = bytes[..] {
+        let reason = "the file is in a binary format (DER or PKCS #12); convert it to PEM";
+        return Err(io::Error::new(io::ErrorKind::InvalidData, reason));
+    }
+    decode(bytes).map(|text| without_marks(&text))
+}
+
+/// Removes byte order marks, which concatenated files have on any line. The parser would skip the section after one.
+pub(super) fn without_marks(pem: &str) -> String {
+    pem.replace('\u{feff}', "")
 }

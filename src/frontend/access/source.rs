@@ -212,7 +212,7 @@ mod tests {
             ("", "no token found"),
             ("# token of the shop service", "no token found"),
             ("\nshort", "line 2 is skipped: a token must be at least 16"),
-            (&"x".repeat(70_000), "larger than 65536 bytes"),
+            (&"x".repeat(70_000), "size limit of 64KiB"),
         ] {
             let error = open(text).unwrap_err();
             assert!(error.contains(reason), "{error}");

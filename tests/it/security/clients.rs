@@ -12,8 +12,10 @@ async fn commands_speak_tls_and_have_a_token() {
     let mut grown = Grown::new(1);
     let made = rcgen::generate_simple_self_signed(vec![grown.http(0).ip().to_string()]);
     let made = made.unwrap();
-    grown.write("cert.pem", &made.cert.pem());
-    grown.write("key.pem", &made.signing_key.serialize_pem());
+    // As Windows editors save them.
+    let saved = |pem: String| format!("\u{feff}{}", pem.replace('\n', "\r\n"));
+    grown.write("cert.pem", &saved(made.cert.pem()));
+    grown.write("key.pem", &saved(made.signing_key.serialize_pem()));
     grown.write("token", TOKEN);
     grown.set_frontends = vec![
         "frontend.tls_certificate=cert.pem".into(),

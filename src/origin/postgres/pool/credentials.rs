@@ -17,6 +17,7 @@ use tokio::time::{Instant, timeout};
 
 use super::secrets_manager::Secret;
 use crate::config::secret_region;
+use crate::file;
 
 /// What is given is not longer; a wrong path may be anything. A token of IAM has some 1,500 bytes.
 const MAX_BYTES: u64 = 16 << 10;
@@ -82,6 +83,11 @@ impl Credentials {
             ));
         }
         let first = read(&path)?;
+        if first.password.iter().any(|byte| b"\r\n".contains(byte)) {
+            tracing::warn!(
+                "origin.password_file has several lines, which are all sent as the password"
+            );
+        }
         Ok(Self::new(Source::File(path), Some(first)))
     }
 
@@ -191,8 +197,10 @@ async fn run(command: &str, variables: &[(&'static str, String)]) -> Result<Cred
     let ended = async {
         let mut text = Vec::new();
         if let Some(output) = child.stdout.take() {
-            let read = output.take(MAX_BYTES).read_to_end(&mut text).await;
-            read.map_err(|error| error.to_string())?;
+            let read = output.take(MAX_BYTES + 1).read_to_end(&mut text).await;
+            if read.map_err(|error| error.to_string())? as u64 > MAX_BYTES {
+                return Err(format!("its output exceeds {MAX_BYTES} bytes"));
+            }
         }
         let status = child.wait().await.map_err(|error| error.to_string())?;
         match status.success() {
@@ -210,17 +218,18 @@ async fn run(command: &str, variables: &[(&'static str, String)]) -> Result<Cred
 fn read(path: &Path) -> Result<Credential, String> {
     let shown = crate::config::redact_path(path);
     let about = |why: String| format!("origin.password_file: {shown}: {why}");
-    let size = std::fs::metadata(path).map_err(|error| about(error.to_string()))?;
-    if size.len() > MAX_BYTES {
-        let why = format!("the file is {} bytes; the limit is {MAX_BYTES}", size.len());
-        return Err(about(why));
-    }
-    let text = std::fs::read(path).map_err(|error| about(error.to_string()))?;
+    let text = file::read_bytes(path, MAX_BYTES).map_err(|error| about(error.to_string()))?;
     credential(text).map_err(about)
 }
 
 /// Reads a password, or Secrets Manager's JSON. No error shows any of it.
 pub(in crate::origin::postgres) fn credential(mut text: Vec<u8>) -> Result<Credential, String> {
+    // Without a byte order mark, a password is bytes in the database's encoding.
+    if let [0xef, 0xbb, 0xbf, ..] | [0xff, 0xfe, ..] | [0xfe, 0xff, ..] = text[..] {
+        text = file::decode(text)
+            .map_err(|error| error.to_string())?
+            .into_bytes();
+    }
     while text
         .last()
         .is_some_and(|last| matches!(last, b'\n' | b'\r'))
@@ -230,27 +239,41 @@ pub(in crate::origin::postgres) fn credential(mut text: Vec<u8>) -> Result<Crede
     if text.is_empty() {
         return Err("the password is empty".into());
     }
-    if text[0] != b'{' {
-        return Ok(Credential {
-            user: None,
-            password: text,
-        });
-    }
-    let secret: serde_json::Value = match serde_json::from_slice(&text) {
-        Ok(secret) => secret,
-        // A password may begin with any character.
-        Err(_) => {
-            return Ok(Credential {
-                user: None,
-                password: text,
-            });
+    if text.trim_ascii_start().starts_with(b"{") {
+        match serde_json::from_slice(&text) {
+            Ok(secret) => return json_credential(&secret),
+            // A syntax error has a position, but none of the input.
+            Err(error) if has_password_field(&text) => {
+                return Err(format!("the secret is not valid JSON: {error}"));
+            }
+            // A password may begin with any character.
+            Err(_) => {}
         }
-    };
-    let field = |name: &str| secret[name].as_str().map(str::to_owned);
-    let password = field("password").ok_or("the JSON secret has no password field")?;
+    }
     Ok(Credential {
-        user: field("username"),
-        password: password.into_bytes(),
+        user: None,
+        password: text,
+    })
+}
+
+/// Whether malformed JSON has a field named `password`, with any kind of quotes or none.
+fn has_password_field(text: &[u8]) -> bool {
+    let text = String::from_utf8_lossy(text).to_lowercase();
+    let is_padding = |c: char| c.is_whitespace() || "\"'”’\\".contains(c);
+    let mut rests = text.split("password").skip(1);
+    text.contains("\"password\"")
+        || rests.any(|rest| rest.trim_start_matches(is_padding).starts_with(':'))
+}
+
+fn json_credential(secret: &serde_json::Value) -> Result<Credential, String> {
+    let password = secret.get("password");
+    let password = password.ok_or("the JSON secret has no password field")?;
+    let password = password
+        .as_str()
+        .ok_or("the password field of the JSON secret must be a string in quotes")?;
+    Ok(Credential {
+        user: secret["username"].as_str().map(str::to_owned),
+        password: password.into(),
     })
 }
 
@@ -276,6 +299,28 @@ mod tests {
                 .contains("has no password field")
         );
         assert!(of("\n").is_err());
+    }
+
+    #[test]
+    fn malformed_json_is_not_taken_for_a_password() {
+        for text in [
+            "{\"password\": \"sesame\",}",
+            "{\"password\" \"sesame\"}",
+            "\n{'password': 'sesame'}",
+            "{password: sesame}",
+            "{“password”: “sesame”}",
+            "{\"password\": \"sesame",
+        ] {
+            let error = of(text).unwrap_err();
+            assert!(error.contains("not valid JSON"), "{text}: {error}");
+            assert!(!error.contains("sesame"), "{error}");
+        }
+        assert!(of("{\"password\": 1234}").unwrap_err().contains("string"));
+        for password in ["{my password}", " {x ", "{a:b}"] {
+            assert_eq!(of(password), Ok((None, password.into())));
+        }
+        let latin1 = credential(b"s\xe9same\r\n".to_vec()).unwrap();
+        assert_eq!(latin1.password, b"s\xe9same");
     }
 
     #[tokio::test]

@@ -17,8 +17,9 @@ use rustls::{ClientConfig, crypto};
 use rustls_native_certs::CertificateResult;
 use tokio_postgres_rustls::MakeRustlsConnect;
 
+use crate::file;
 use crate::origin::postgres::url::{Root, SslMode, Tls};
-use crate::security::{ServerVerifier, TrustedCa, pem_error};
+use crate::security::{ServerVerifier, TrustedCa, pem_error, pem_text};
 
 /// The authorities that should vouch for the server cannot be had. The operator's to correct.
 #[derive(Debug, thiserror::Error)]
@@ -96,14 +97,16 @@ fn read_roots(path: &Path) -> Result<Vec<TrustedCa>, TlsError> {
         Some(name) => std::env::var(name)
             .map(String::into_bytes)
             .map_err(io::Error::other),
-        None => std::fs::read(path),
+        None => file::read_bytes(path, file::SECRET_MAX_BYTES),
     };
-    let pem = pem.map_err(|source| TlsError::Unreadable {
-        path: path.to_owned(),
-        source,
-    })?;
+    let pem = pem
+        .and_then(pem_text)
+        .map_err(|source| TlsError::Unreadable {
+            path: path.to_owned(),
+            source,
+        })?;
     let mut roots = Vec::new();
-    for certificate in CertificateDer::pem_slice_iter(&pem) {
+    for certificate in CertificateDer::pem_slice_iter(pem.as_bytes()) {
         let number = roots.len() + 1;
         let malformed = |reason: String| TlsError::Malformed {
             path: path.to_owned(),
