@@ -12,9 +12,19 @@ use crate::config::ByteSize;
 /// The limit for files with certificates, keys or passwords.
 pub(crate) const SECRET_MAX_BYTES: u64 = 1 << 20;
 
-/// Reads a text file of at most `max_bytes`, as [`decode`] describes.
+/// Reads a text file of at most `max_bytes`, as [`decode`] and [`normalize`] describe.
 pub(crate) fn read_text(path: &Path, max_bytes: u64) -> io::Result<String> {
-    decode(read_bytes(path, max_bytes)?)
+    decode(read_bytes(path, max_bytes)?).map(normalize)
+}
+
+/// Removes a final DOS end-of-file character, and converts the line endings if all are CR. Parsers accept CRLF.
+pub(crate) fn normalize(mut text: String) -> String {
+    text.truncate(text.trim_end_matches('\u{1a}').len());
+    if text.contains('\n') {
+        text
+    } else {
+        text.replace('\r', "\n")
+    }
 }
 
 /// Reads a file of at most `max_bytes`. A larger regular file is refused without reading it.

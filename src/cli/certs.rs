@@ -12,7 +12,7 @@ use super::args::help::examples;
 use super::failure::Failure;
 use super::print::write;
 use crate::clock::calendar;
-use crate::config::{is_name, parse_duration, read_cluster_name, redact_path};
+use crate::config::{is_name, read_cluster_name, read_duration, redact_path};
 use crate::file::{SECRET_MAX_BYTES, read_text};
 use crate::net::DEFAULT_CLUSTER;
 use crate::security::{Bundles, Role, Step, issue, new_bundles, rotate};
@@ -102,7 +102,7 @@ fn read_name(text: &str) -> Result<String, String> {
 fn read_life(text: &str) -> Result<Duration, String> {
     const DAY: u64 = 24 * 60 * 60;
     let bounds = Duration::from_secs(DAY)..=Duration::from_secs(36_500 * DAY);
-    let read = parse_duration(text).filter(|it| bounds.contains(it));
+    let read = Some(read_duration(text)?).filter(|it| bounds.contains(it));
     read.ok_or_else(|| "expected a duration from 1d to 36500d".into())
 }
 

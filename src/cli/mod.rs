@@ -28,6 +28,7 @@ mod settings;
 mod setup;
 mod sizing;
 mod top;
+mod warnings;
 
 use std::process::ExitCode;
 
@@ -81,6 +82,18 @@ fn wants_json(matches: &ArgMatches) -> bool {
 
 /// Reads the configuration of long-running commands, and runs the command.
 fn begin(command: Command) -> Result<(), Failure> {
+    // `configure` warns for the commands that have settings.
+    let has_settings = matches!(
+        command,
+        Command::Node(_)
+            | Command::Frontend(_)
+            | Command::Dev(_)
+            | Command::DatabaseRole(_)
+            | Command::Group(group::GroupCommand::Init(_))
+    );
+    if !has_settings {
+        warnings::print_misspelled_variables();
+    }
     match command {
         Command::Node(args) => match configure(&args.common, args.flags(), None)? {
             Some(configured) => {

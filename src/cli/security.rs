@@ -9,7 +9,7 @@ use clap::Args;
 use super::args;
 use super::args::help::CLUSTER;
 use super::failure::Failure;
-use super::setup::name;
+use super::setup::{name, variable};
 use crate::config::{Config, TextSource, Tls, TlsMode, TokenList, redact_path};
 use crate::frontend::{Access, Entrance};
 use crate::identity::VARIABLE;
@@ -177,8 +177,8 @@ pub(super) fn of_frontend(
     given: Option<String>,
     cluster: &str,
 ) -> Result<Option<Security>, Failure> {
-    let variable = || std::env::var(FRONTEND_VARIABLE).ok();
-    let given = given.or_else(variable).filter(|text| !text.is_empty());
+    let given = given.or_else(|| variable(FRONTEND_VARIABLE));
+    let given = given.filter(|text| !text.is_empty());
     let Some(text) = given else {
         return Ok(None);
     };
@@ -198,7 +198,6 @@ pub(super) fn of_frontend(
 impl Credentials {
     /// What it proves that with in a cluster; plain text if nothing is given.
     pub(super) fn open(&self, cluster: &str) -> Result<Security, Failure> {
-        let variable = |name| std::env::var(name).ok().filter(|text| !text.is_empty());
         let given = match (&self.tls_bundle, &self.tls_certificate) {
             (Some(text), _) => Some(text.clone()),
             (None, Some(_)) => None,

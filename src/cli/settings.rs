@@ -11,7 +11,7 @@ use super::args::help::examples;
 use super::cluster_client::Cluster;
 use super::failure::Failure;
 use super::print::{print_json, table, write};
-use crate::config::parse_duration;
+use crate::config::read_duration;
 use crate::ids::{Epoch, as_millis};
 use crate::topology::commands::{Command, SetTiming};
 use crate::topology::model::connections;
@@ -168,11 +168,8 @@ impl Wanted {
                     connections::NAME
                 ));
             };
-            let Some(duration) = parse_duration(value) else {
-                return Err(format!(
-                    "{key} is {value:?}: expected a duration such as 1500ms or 5s"
-                ));
-            };
+            let duration =
+                read_duration(value).map_err(|cause| format!("{key} is {value:?}: {cause}"))?;
             let ms = as_millis(duration);
             if let Some(mistake) = setting.mistake(ms) {
                 return Err(mistake);

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use super::args::common::Common;
 use super::failure::Failure;
 use super::print::write;
+use super::warnings;
 use crate::config::{
     self, Config, ConfigError, Flag, Layers, Loaded, LogFormat, OriginUrl, ProcessId, SourceFile,
     load, read_groups,
@@ -59,9 +60,12 @@ pub(super) fn configure(
         sets: common.set.clone(),
         flags,
     };
-    let Loaded { config, printed } = load(&layers)?;
+    let mut warnings = warnings::ignored_variables(&layers);
+    let Loaded { config, printed } = load(&layers).inspect_err(|_| warnings::print(&warnings))?;
+    warnings.extend(config::warnings(&config));
     if common.print_config {
         write(escape::serialized(&printed).as_bytes(), false)?;
+        warnings::print(&warnings);
         return Ok(None);
     }
     let json = match config.process.log_format {
@@ -71,7 +75,16 @@ pub(super) fn configure(
     };
     let lost = crate::telemetry::start(&config.process.log, json)
         .map_err(|error| Failure::Usage(error.to_string()))?;
+    for warning in warnings {
+        tracing::warn!("{warning}");
+    }
     Ok(Some(Configured { config, lost }))
+}
+
+/// Reads an environment variable that holds a name or a path, as settings are read. None if it is unset or empty.
+pub(super) fn variable(name: &str) -> Option<String> {
+    let value = std::env::var(name).ok()?;
+    Some(config::without_line_ending(&value).to_owned()).filter(|text| !text.is_empty())
 }
 
 fn read(path: &Path) -> Result<String, Failure> {
@@ -101,6 +114,7 @@ pub(super) fn groups_of(path: &Path) -> Result<Vec<(String, GroupSpec)>, Failure
             let bytes = file::read_limited(std::io::stdin(), TOML_MAX_BYTES);
             bytes
                 .and_then(file::decode)
+                .map(file::normalize)
                 .map_err(|error| Failure::Usage(format!("cannot read stdin: {error}")))?
         }
         None => read(path)?,

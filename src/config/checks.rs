@@ -1,6 +1,7 @@
 //! Checks between settings: each is right alone and they cannot be meant together. Pure.
 
 use super::Config;
+use super::names::OriginUrl;
 use super::pooler::Pooler;
 use super::report::Mistakes;
 use super::sections::{Frontend, Origin, Tls};
@@ -37,6 +38,31 @@ pub(super) fn check(config: &Config, settings: &Settings, mistakes: &mut Mistake
         };
         mistakes.push(place.clone(), conflict.what, conflict.right.to_owned());
     }
+}
+
+/// Returns a warning for each value that is valid but probably kept a line break or a byte order mark from a file.
+pub(crate) fn warnings(config: &Config) -> Vec<String> {
+    let Origin { url, password, .. } = &config.origin;
+    let url = match url {
+        Some(OriginUrl::Postgres(url)) => Some(url.expose()),
+        _ => None,
+    };
+    let data_dir = config.cluster.data_dir.as_deref();
+    let values = [
+        ("cluster.data_dir", data_dir.and_then(|path| path.to_str())),
+        ("origin.url", url),
+        ("origin.password", password.as_ref().map(|it| it.expose())),
+    ];
+    let warn = |(setting, value): (&str, Option<&str>)| {
+        let stray = match value?.matches(['\n', '\r', '\u{feff}']).next()? {
+            "\u{feff}" => "a byte order mark",
+            _ => "a line break",
+        };
+        Some(format!(
+            "{setting} contains {stray}, which is used as part of the value; remove it unless that is intended"
+        ))
+    };
+    values.into_iter().filter_map(warn).collect()
 }
 
 /// Every pair of settings that do not fit.

@@ -5,11 +5,12 @@
 
 use std::collections::HashSet;
 
+use serde::de::DeserializeOwned;
 use toml::de::{DeTable, DeValue};
 
 use super::place::{Lines, Place, SourceFile};
 use super::report::{Mistakes, quote};
-use super::rule::{Rule, expected};
+use super::rule::Rule;
 use super::suggest::instead_of;
 use super::value::Given;
 
@@ -21,6 +22,37 @@ const DUPLICATE: &str = "duplicate key";
 
 /// How the parser's message begins for a value that is nothing. A golden file pins it.
 const UNQUOTED: &str = "string values must be quoted";
+
+/// Part of the parser's messages for arrays, tables or dotted keys that exceed its depth limit.
+const RECURSION: &str = "recursion";
+
+const TOO_DEEP: &str = "tables or arrays are nested too deeply";
+
+/// The longest parser message that is shown. It can quote a field name or a string of any length.
+const MAX_MESSAGE_CHARS: usize = 1_000;
+
+/// Deserializes TOML. The error has a position and a bounded length, unlike the parser's, which quotes a whole line.
+pub(crate) fn from_toml<T: DeserializeOwned>(text: &str) -> Result<T, String> {
+    toml::from_str(text).map_err(|error| {
+        let message = match error.message().char_indices().nth(MAX_MESSAGE_CHARS) {
+            Some((end, _)) => format!("{}…", &error.message()[..end]),
+            None if is_too_deep(error.message()) => TOO_DEEP.to_owned(),
+            None => error.message().to_owned(),
+        };
+        let lines = Lines::of(SourceFile { name: "", text });
+        match error.span().map(|span| lines.place(span.start)) {
+            Some(Place::File { line, column, .. }) => {
+                format!("line {line}, column {column}: {message}")
+            }
+            _ => message,
+        }
+    })
+}
+
+/// Messages that quote the input put it in backticks or quotes.
+fn is_too_deep(message: &str) -> bool {
+    message.contains(RECURSION) && !message.contains(['`', '"'])
+}
 
 /// A parsed document.
 pub(super) struct Document<'a> {
@@ -47,6 +79,16 @@ impl<'a> Document<'a> {
         let (root, mut errors) = DeTable::parse_recoverable(file.text);
         let offset = |error: &toml::de::Error| error.span().map_or(0, |span| span.start);
         errors.sort_by_key(offset);
+        // The parser's recovery from this error causes others, which would hide it.
+        if let Some(error) = errors.iter().find(|error| is_too_deep(error.message())) {
+            let place = error.span().map(|span| lines.place(span.start));
+            mistakes.push(
+                place.unwrap_or_else(|| lines.whole()),
+                format!("invalid TOML: {TOO_DEEP}"),
+                "expected lines of the form key = value under a [section]".to_owned(),
+            );
+            return None;
+        }
         let mut broken = HashSet::new();
         let mut headers_hold = true;
         for error in errors {
@@ -235,7 +277,7 @@ impl<'d, 'a> Fields<'d, 'a> {
         let offset = value.span().start;
         if out.is_none() && !self.document.is_broken_at(offset) {
             let what = format!("{}.{key} is {}", self.name, given.describe());
-            let right = expected(&rule.expects(), rule.syntax_hint(&given));
+            let right = rule.explain(&given);
             mistakes.push(self.document.place(offset), what, right);
         }
         out

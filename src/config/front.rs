@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::rule::{Rule, Span, Text};
+use super::rule::{Rule, Span, Text, explain_or_auto};
 use super::value::Given;
 
 /// How a setting says that the process finds out by itself.
@@ -25,8 +25,8 @@ impl Rule for AutoSpan {
         format!("{}, or \"{AUTO}\"", self.0.expects())
     }
 
-    fn syntax_hint(&self, given: &Given) -> Option<&'static str> {
-        self.0.syntax_hint(given)
+    fn explain(&self, given: &Given) -> String {
+        explain_or_auto(&self.0, given)
     }
 
     fn show(&self, value: &Option<Duration>) -> String {

@@ -13,10 +13,11 @@ use super::report::{Mistakes, quote};
 use super::sections::SCHEMA;
 use super::settings::Settings;
 use super::suggest::instead_of;
-use super::value::Given;
+use super::value::{Given, without_line_ending};
+use super::variables::suggestion;
 
 /// What environment variables of ours begin with, and what parts section and key.
-const PREFIX: &str = "GCACHE__";
+pub(super) const PREFIX: &str = "GCACHE__";
 const SEPARATOR: &str = "__";
 
 /// The seeds, for every role and every operator's command. Weaker than `GCACHE__CLUSTER__SEEDS`.
@@ -157,9 +158,9 @@ fn lay_environment(
     mistakes: &mut Mistakes,
 ) {
     for (variable, key) in SHORT_VARIABLES {
-        let mut set = environment
-            .iter()
-            .filter(|(name, value)| name == variable && !value.is_empty());
+        let mut set = environment.iter().filter(|(name, value)| {
+            name == variable && !without_line_ending(&value.to_string_lossy()).is_empty()
+        });
         let Some((_, text)) = set.next() else {
             continue;
         };
@@ -180,12 +181,11 @@ fn lay_environment(
             .strip_prefix(PREFIX)
             .and_then(|rest| rest.split_once(SEPARATOR));
         let Some((section, key)) = spelled else {
-            let what = "invalid variable name".to_owned();
-            mistakes.push(
-                place,
-                what,
-                format!("expected {PREFIX}SECTION{SEPARATOR}KEY"),
-            );
+            let right = match suggestion(&name) {
+                Some(meant) => format!("did you mean {meant}?"),
+                None => format!("expected {PREFIX}SECTION{SEPARATOR}KEY"),
+            };
+            mistakes.push(place, "invalid variable name".to_owned(), right);
             continue;
         };
         let Some(value) = value.to_str() else {

@@ -1,6 +1,6 @@
 //! How much memory a cache may have.
 
-use super::rule::{Rule, Size};
+use super::rule::{Rule, Size, explain_or_auto};
 use super::value::{ByteSize, Given};
 
 /// How a setting says that the process finds out by itself.
@@ -61,8 +61,8 @@ impl Rule for Memory {
         format!("{}, or \"{AUTO}\"", self.0.expects())
     }
 
-    fn syntax_hint(&self, given: &Given) -> Option<&'static str> {
-        self.0.syntax_hint(given)
+    fn explain(&self, given: &Given) -> String {
+        explain_or_auto(&self.0, given)
     }
 
     fn show(&self, value: &CacheMemory) -> String {

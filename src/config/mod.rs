@@ -13,6 +13,7 @@ mod document;
 mod front;
 mod groups;
 mod layers;
+mod log_filter;
 mod memory;
 mod names;
 mod place;
@@ -32,7 +33,9 @@ mod suggest;
 mod tls;
 mod token_file;
 mod tokens;
+mod units;
 mod value;
+mod variables;
 
 #[cfg(test)]
 mod tests;
@@ -60,10 +63,16 @@ pub use tls::{TextSource, TlsMode};
 pub use tokens::{Access, Scope, Token, TokenSource};
 pub use value::{ByteSize, parse_duration, show_duration};
 
+pub(crate) use checks::warnings;
+pub(crate) use document::from_toml;
 pub(crate) use redact::{
     HIDDEN, URL_PARAMETERS, redact, redact_path, redact_rejected, redact_variable,
 };
+pub(crate) use seeds::parse_seeds;
 pub(crate) use token_file::{TokenList, TokenWarning};
+pub(crate) use units::read_duration;
+pub(crate) use value::without_line_ending;
+pub(crate) use variables::Environment;
 
 pub use crate::topology::model::rules::is_name;
 

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use super::redact::{HIDDEN, redact, redact_path};
 use super::rule::{Rule, Switch, Text};
 use super::seeds::NodeAddress;
-use super::value::Given;
+use super::value::{Given, without_line_ending};
 use crate::topology::model::rules::is_name;
 
 /// Ids and zones with this beginning name a source; those we do not know are mistakes, not names.
@@ -81,12 +81,13 @@ impl OriginUrl {
     /// What an origin is written as.
     pub const EXPECTED: &str = "\"memory:FILE\", \"postgres://…\" or \"postgresql://…\"";
 
-    /// Reads an origin; `None` if it is not [`OriginUrl::EXPECTED`].
+    /// Reads an origin; `None` if it is not [`OriginUrl::EXPECTED`]. Final line breaks are ignored.
     #[must_use]
     pub fn parse(text: &str) -> Option<Self> {
         if text.contains('\0') {
             return None;
         }
+        let text = without_line_ending(text).trim_start();
         match text.split_once(':')? {
             ("memory", file) if !file.is_empty() => Some(Self::Memory(PathBuf::from(file))),
             ("postgres" | "postgresql", rest) if rest.len() > 2 && rest.starts_with("//") => {
@@ -270,13 +271,6 @@ pub(super) const OPTIONAL_USER: Text<Option<String>> = Text {
     expects: "a user name, or \"\" for none",
     read: |text| (!text.contains('\0')).then(|| (!text.is_empty()).then(|| text.to_owned())),
     write: |user| user.clone().unwrap_or_default(),
-};
-
-/// A filter for log lines. Only its presence is checked: its grammar belongs to `telemetry`.
-pub(super) const LOG_FILTER: Text<String> = Text {
-    expects: "a filter such as \"info\" or \"info,gcache::raft=debug\"",
-    read: |text| (!text.trim().is_empty()).then(|| text.to_owned()),
-    write: String::clone,
 };
 
 /// How log lines look.

@@ -6,7 +6,7 @@
 use std::fmt;
 
 use super::place::Place;
-use super::redact::redact_rejected;
+use super::redact::{HIDDEN, redact_rejected};
 
 /// How many mistakes a report lists; the rest is counted. More than anybody repairs in one go.
 const MAX_LISTED: usize = 100;
@@ -111,6 +111,15 @@ pub(super) fn quote(text: &str) -> String {
         shown.push('…');
     }
     format!("{shown:?}")
+}
+
+/// Quotes `part` of the value `whole`. A part cannot be redacted alone, so it is hidden if `whole` has a credential.
+pub(super) fn quote_part(whole: &str, part: &str) -> String {
+    quote(if redact_rejected(whole) == whole {
+        part
+    } else {
+        HIDDEN
+    })
 }
 
 #[cfg(test)]

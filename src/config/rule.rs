@@ -7,23 +7,8 @@ use std::fmt;
 use std::time::Duration;
 
 use super::redact::redact;
-use super::value::{ByteSize, Given, parse_duration, show_duration};
-
-/// The syntax of a duration, for a value such as `1m30s` that is in range but does not parse.
-const DURATION_SYNTAX: &str =
-    "write a duration as an integer followed by one of ms, s, m, h or d, such as \"90s\"";
-
-/// The syntax of a size, for a value such as `1.5GiB` or `1GB`.
-const SIZE_SYNTAX: &str =
-    "write a size as an integer followed by one of B, KiB, MiB or GiB, such as \"1536MiB\"";
-
-/// Returns the second half of the error for a rejected value: the valid values, and the syntax if that is the cause.
-pub(super) fn expected(values: &str, syntax_hint: Option<&str>) -> String {
-    match syntax_hint {
-        Some(hint) => format!("expected {values} ({hint})"),
-        None => format!("expected {values}"),
-    }
-}
+use super::units::{read_duration, read_size};
+use super::value::{ByteSize, Given, show_duration};
 
 /// What one setting accepts.
 pub(super) trait Rule {
@@ -41,6 +26,14 @@ pub(super) trait Rule {
         None
     }
 
+    /// Returns the second half of the error for the rejected value `given`: the rule that it breaks, and the remedy.
+    fn explain(&self, given: &Given) -> String {
+        match self.syntax_hint(given) {
+            Some(hint) => format!("expected {} ({hint})", self.expects()),
+            None => format!("expected {}", self.expects()),
+        }
+    }
+
     /// The value as TOML, without credentials.
     fn show(&self, value: &Self::Out) -> String;
 }
@@ -48,22 +41,24 @@ pub(super) trait Rule {
 /// A [`Rule`] whatever it reads, for tables of settings.
 pub(super) trait AnyRule: Sync {
     /// Returns what would be right.
+    #[cfg(test)]
     fn expects(&self) -> String;
 
-    /// See [`Rule::syntax_hint`].
-    fn syntax_hint(&self, given: &Given) -> Option<&'static str>;
+    /// See [`Rule::explain`].
+    fn explain(&self, given: &Given) -> String;
 
     /// The value as TOML, without credentials; `None` if the rule does not accept it.
     fn show_given(&self, given: &Given) -> Option<String>;
 }
 
 impl<R: Rule + Sync> AnyRule for R {
+    #[cfg(test)]
     fn expects(&self) -> String {
         Rule::expects(self)
     }
 
-    fn syntax_hint(&self, given: &Given) -> Option<&'static str> {
-        Rule::syntax_hint(self, given)
+    fn explain(&self, given: &Given) -> String {
+        Rule::explain(self, given)
     }
 
     fn show_given(&self, given: &Given) -> Option<String> {
@@ -182,10 +177,10 @@ impl Rule for Span {
     type Out = Duration;
 
     fn read(&self, given: &Given) -> Option<Duration> {
-        let Given::Text(text) = given.scalar() else {
-            return None;
-        };
-        parse_duration(&text).filter(|duration| (self.min..=self.max).contains(duration))
+        let duration = read_duration(&given.quantity()).ok()?;
+        (self.min..=self.max)
+            .contains(&duration)
+            .then_some(duration)
     }
 
     fn expects(&self) -> String {
@@ -193,11 +188,9 @@ impl Rule for Span {
         format!("a duration from \"{min}\" to \"{max}\"")
     }
 
-    fn syntax_hint(&self, given: &Given) -> Option<&'static str> {
-        match given.scalar() {
-            Given::Text(text) if parse_duration(&text).is_some() => None,
-            _ => Some(DURATION_SYNTAX),
-        }
+    fn explain(&self, given: &Given) -> String {
+        let cause = read_duration(&given.quantity()).err();
+        cause.unwrap_or_else(|| format!("expected {}", Rule::expects(self)))
     }
 
     fn show(&self, value: &Duration) -> String {
@@ -215,11 +208,7 @@ impl Rule for Size {
     type Out = ByteSize;
 
     fn read(&self, given: &Given) -> Option<ByteSize> {
-        let size = match given.scalar() {
-            Given::Text(text) => ByteSize::parse(&text)?,
-            Given::Integer(bytes) => ByteSize(u64::try_from(bytes).ok()?),
-            _ => return None,
-        };
+        let size = ByteSize(read_size(&given.quantity()).ok()?);
         (self.min..=self.max).contains(&size).then_some(size)
     }
 
@@ -227,16 +216,29 @@ impl Rule for Size {
         format!("a size from \"{}\" to \"{}\"", self.min, self.max)
     }
 
-    fn syntax_hint(&self, given: &Given) -> Option<&'static str> {
-        match given.scalar() {
-            Given::Text(text) if ByteSize::parse(&text).is_some() => None,
-            Given::Integer(_) => None,
-            _ => Some(SIZE_SYNTAX),
+    fn explain(&self, given: &Given) -> String {
+        let (text, range) = (given.quantity(), Rule::expects(self));
+        match read_size(&text) {
+            Err(cause) => cause,
+            Ok(1..) if text.parse::<u64>().is_ok() => {
+                format!("expected {range} (a number without a unit counts bytes)")
+            }
+            Ok(_) => format!("expected {range}"),
         }
     }
 
     fn show(&self, value: &ByteSize) -> String {
         format!("\"{value}\"")
+    }
+}
+
+/// Explains a value that is neither valid for `rule` nor the word `auto`.
+pub(super) fn explain_or_auto(rule: &impl Rule, given: &Given) -> String {
+    let cause = rule.explain(given);
+    if cause.starts_with("expected ") {
+        format!("{cause}, or \"auto\"")
+    } else {
+        cause
     }
 }
 
@@ -307,25 +309,26 @@ mod tests {
     }
 
     #[test]
-    fn an_error_explains_the_syntax_only_if_the_value_does_not_parse() {
-        for (set, hint) in [
-            ("node.memory=1.5GiB", Some(SIZE_SYNTAX)),
-            ("node.memory=1GB", Some(SIZE_SYNTAX)),
-            ("node.memory=1KiB", None),
-            ("node.memory=5", None),
-            ("hot.memory=1GB", Some(SIZE_SYNTAX)),
-            ("origin.timeout=1m30s", Some(DURATION_SYNTAX)),
-            ("origin.timeout=5", Some(DURATION_SYNTAX)),
-            ("origin.timeout=1h", None),
-            ("frontend.drain_delay=1.5s", Some(DURATION_SYNTAX)),
+    fn an_error_shows_the_range_only_if_the_value_parses() {
+        for (set, is_out_of_range) in [
+            ("node.memory=1,5GiB", false),
+            ("node.memory=1Gb", false),
+            ("node.memory=atuo", false),
+            ("node.memory=1KiB", true),
+            ("node.memory=5", true),
+            ("hot.memory=1G", false),
+            ("origin.timeout=1M", false),
+            ("origin.timeout=5", false),
+            ("origin.timeout=0", true),
+            ("origin.timeout=1h30m", true),
+            ("frontend.drain_delay=0.5ms", false),
         ] {
             let layers = Layers {
                 sets: vec![set.to_owned()],
                 ..Layers::default()
             };
             let error = load(&layers).unwrap_err().to_string();
-            let mut hints = [SIZE_SYNTAX, DURATION_SYNTAX].into_iter();
-            assert_eq!(hints.find(|it| error.contains(*it)), hint, "{error}");
+            assert_eq!(error.contains(" from \""), is_out_of_range, "{error}");
         }
     }
 

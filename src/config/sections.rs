@@ -9,19 +9,19 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use super::front::{ACCESS_LOG, AccessLog, AutoSpan};
+use super::log_filter::LogFilter;
 use super::memory::{CacheMemory, Memory};
 use super::names::{
-    CAPACITY, CLUSTER_NAME, Capacity, HOST, Host, LOG_FILTER, LOG_FORMAT, LogFormat, MayVote,
-    OPTIONAL_ADDRESS, OPTIONAL_COLLECTOR, OPTIONAL_COMMAND, OPTIONAL_DIRECTORY, OPTIONAL_FILE,
-    OPTIONAL_ORIGIN, OPTIONAL_USER, OriginUrl, PROCESS_ID, PROCESS_ZONE, ProcessId, ProcessZone,
-    Vote,
+    CAPACITY, CLUSTER_NAME, Capacity, HOST, Host, LOG_FORMAT, LogFormat, MayVote, OPTIONAL_ADDRESS,
+    OPTIONAL_COLLECTOR, OPTIONAL_COMMAND, OPTIONAL_DIRECTORY, OPTIONAL_FILE, OPTIONAL_ORIGIN,
+    OPTIONAL_USER, OriginUrl, PROCESS_ID, PROCESS_ZONE, ProcessId, ProcessZone, Vote,
 };
 use super::pooler::{POOLER, Pooler};
 use super::replicas::{Replica, Replicas};
 use super::rule::{Count, Either, Rule, Share, Size, Span, Switch};
 use super::schema::{Key, Schema, Section};
 use super::secret::{OptionalSecret, Secret};
-use super::seeds::{SEEDS, Seed};
+use super::seeds::{Seed, Seeds};
 use super::settings::Settings;
 use super::tls::{OPTIONAL_SOURCE, TLS_MODE, TextSource, TlsMode};
 use super::tokens::{ACCESS, Access, Token, Tokens};
@@ -110,7 +110,7 @@ sections! {
         /// Where that port is bound in place of [`Process::address`].
         admin_host: Option<IpAddr> = OPTIONAL_ADDRESS;
         /// Which log lines are written, as a `tracing` filter.
-        log: String = LOG_FILTER;
+        log: String = LogFilter;
         /// How log lines look.
         log_format: LogFormat = LOG_FORMAT;
         /// How many cores the process may use; 0 is all.
@@ -126,7 +126,7 @@ sections! {
         /// The directory of the nodes' logs, which nodes may share.
         data_dir: Option<PathBuf> = OPTIONAL_DIRECTORY;
         /// Where nodes may be found: hints, of which one that answers is enough.
-        seeds: Vec<Seed> = SEEDS;
+        seeds: Vec<Seed> = Seeds;
     }
 
     /// How the processes of the cluster speak to each other.

@@ -2,7 +2,9 @@
 
 use std::fmt;
 
-use super::rule::Text;
+use super::report::quote_part;
+use super::rule::Rule;
+use super::value::{Given, without_line_ending};
 
 /// Where a node answers.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -45,33 +47,101 @@ const MAX_SEEDS: usize = 64;
 /// The longest name of a namespace or a service (the API reference of AWS Cloud Map).
 const MAX_NAME: usize = 1024;
 
-/// Where nodes may be found, or nowhere.
-pub(super) const SEEDS: Text<Vec<Seed>> = Text {
-    expects: "a comma-separated list of up to 64 seeds (HOST, HOST:PORT or cloudmap:NAMESPACE/SERVICE), or \"\" \
-              for none",
-    read: |text| {
-        let seeds: Option<Vec<_>> = match text {
-            "" => Some(Vec::new()),
-            text => {
-                let each = text.split(',').map(str::trim);
-                each.map(Seed::read).collect()
-            }
-        };
-        seeds.filter(|seeds| seeds.len() <= MAX_SEEDS)
-    },
-    write: |seeds| {
+const SYNTAX: &str =
+    "a comma-separated list of seeds (HOST, HOST:PORT or cloudmap:NAMESPACE/SERVICE)";
+
+/// The seeds as a setting: a comma-separated string, which may be empty, or an array of strings.
+pub(super) struct Seeds;
+
+impl Seeds {
+    fn parse(given: &Given) -> Option<Result<Vec<Seed>, String>> {
+        match given {
+            Given::Texts(items) if items.is_empty() => Some(Ok(Vec::new())),
+            Given::Texts(items) => Some(parse_seeds(&items.join(","))),
+            _ => match given.text()? {
+                "" => Some(Ok(Vec::new())),
+                text => Some(parse_seeds(text)),
+            },
+        }
+    }
+}
+
+impl Rule for Seeds {
+    type Out = Vec<Seed>;
+
+    fn read(&self, given: &Given) -> Option<Vec<Seed>> {
+        Self::parse(given)?.ok()
+    }
+
+    fn expects(&self) -> String {
+        format!(
+            "a comma-separated list of up to {MAX_SEEDS} seeds (HOST, HOST:PORT or cloudmap:NAMESPACE/SERVICE), or \
+             \"\" for none"
+        )
+    }
+
+    fn explain(&self, given: &Given) -> String {
+        let cause = Self::parse(given).and_then(Result::err);
+        cause.unwrap_or_else(|| format!("expected {}", self.expects()))
+    }
+
+    fn show(&self, seeds: &Vec<Seed>) -> String {
         let each: Vec<_> = seeds.iter().map(Seed::to_string).collect();
-        each.join(",")
-    },
-};
+        format!("{:?}", each.join(","))
+    }
+}
 
 /// The seeds in `text`, as `cluster.seeds` has them; what would be right if there are none.
 ///
 /// # Errors
 /// What would be right.
 pub fn read_seeds(text: &str) -> Result<Vec<Seed>, &'static str> {
-    let seeds = (SEEDS.read)(text).filter(|seeds| !seeds.is_empty());
-    seeds.ok_or("a comma-separated list of seeds (HOST, HOST:PORT or cloudmap:NAMESPACE/SERVICE)")
+    parse_seeds(text).map_err(|_| SYNTAX)
+}
+
+/// Parses one or more seeds, separated by commas or line breaks. Empty items are skipped.
+///
+/// # Errors
+/// The first invalid seed and the rule that it breaks.
+pub(crate) fn parse_seeds(text: &str) -> Result<Vec<Seed>, String> {
+    let items = without_line_ending(text).split([',', '\n', '\r']);
+    let items = items.map(str::trim).filter(|item| !item.is_empty());
+    let parse = |item: &str| {
+        Seed::read(item).ok_or_else(|| {
+            format!(
+                "invalid seed {}: {}",
+                quote_part(text, item),
+                broken_rule(item)
+            )
+        })
+    };
+    let seeds = items.map(parse).collect::<Result<Vec<_>, _>>()?;
+    match seeds.len() {
+        0 => Err(format!("expected {SYNTAX}")),
+        1..=MAX_SEEDS => Ok(seeds),
+        count => Err(format!("found {count} seeds, but the limit is {MAX_SEEDS}")),
+    }
+}
+
+/// Returns the rule that the invalid seed `item` breaks.
+fn broken_rule(item: &str) -> &'static str {
+    let port = item.rsplit_once(':').filter(|_| !item.ends_with(']'));
+    let port = port.map(|(_, port)| port).filter(|it| !it.contains('/'));
+    if item.contains("://") {
+        "expected HOST or HOST:PORT without a URL scheme"
+    } else if item.contains([';', ' ', '\t']) {
+        "separate seeds with commas"
+    } else if item.contains(['"', '\'']) {
+        "remove the quotes"
+    } else if item.parse::<std::net::Ipv6Addr>().is_ok() {
+        "put an IPv6 address in brackets, as in [::1]:8001"
+    } else if item.starts_with(CLOUD_MAP) {
+        "expected cloudmap:NAMESPACE/SERVICE, with an optional :PORT from 1 to 65535"
+    } else if read_port(port).is_none() {
+        "the port must be an integer from 1 to 65535"
+    } else {
+        "the host must be an IP address, or a name of 1 to 253 letters, digits, \".\", \"-\" and \"_\""
+    }
 }
 
 impl Seed {
@@ -109,8 +179,9 @@ impl NodeAddress {
             }
             None => split_port(text),
         };
+        // Docker Compose puts underscores in host names.
         let is_plain =
-            |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'.' | b'-' | b':');
+            |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'.' | b'-' | b'_' | b':');
         let is_right = !host.is_empty() && host.len() <= 253 && host.bytes().all(is_plain);
         let address = Self {
             host: host.to_owned(),
@@ -190,7 +261,7 @@ mod tests {
         let ports: Vec<_> = seeds.iter().map(Seed::port).collect();
         assert_eq!(ports, [8001, 8001, 9001]);
         let written = "127.0.0.1:8001,cloudmap:gcache-dev.internal/nodes:8001,cloudmap:a/b:9001";
-        assert_eq!((SEEDS.write)(&seeds), written);
+        assert_eq!(Seeds.show(&seeds), format!("{written:?}"));
         for wrong in [
             "cloudmap:",
             "cloudmap:a",
@@ -200,6 +271,40 @@ mod tests {
             "cloudmap:a/b:0",
         ] {
             assert!(read_seeds(wrong).is_err(), "{wrong}");
+        }
+    }
+
+    #[test]
+    fn seeds_are_read_as_people_list_them() {
+        let expected = read_seeds("gcache_node_1,b:1").unwrap();
+        for text in [
+            "gcache_node_1, b:1,",
+            "\u{feff}gcache_node_1\r\nb:1\r\n",
+            ",gcache_node_1,,b:1",
+        ] {
+            assert_eq!(parse_seeds(text).as_ref(), Ok(&expected), "{text}");
+        }
+        let array = Given::Texts(vec!["gcache_node_1".into(), "b:1".into()]);
+        assert_eq!(Seeds.read(&array), Some(expected));
+    }
+
+    #[test]
+    fn an_error_names_the_seed_and_the_rule() {
+        for (text, cause) in [
+            ("a,b:80000", "\"b:80000\": the port must be"),
+            ("a,http://b:8001", "without a URL scheme"),
+            ("a,b c", "\"b c\": separate seeds with commas"),
+            ("a;b", "separate seeds with commas"),
+            ("'a'", "remove the quotes"),
+            ("fd00::1", "in brackets"),
+            ("cloudmap:a", "cloudmap:NAMESPACE/SERVICE"),
+            ("a,nöde", "\"nöde\": the host must be"),
+            (",", "expected a comma-separated list"),
+            (&"a,".repeat(65), "found 65 seeds"),
+            ("postgres://app:sesame,x@db", "invalid seed \"***\""),
+        ] {
+            let error = parse_seeds(text).unwrap_err();
+            assert!(error.contains(cause), "{text}: {error}");
         }
     }
 

@@ -5,7 +5,7 @@
 
 use super::place::Place;
 use super::report::Mistakes;
-use super::rule::{Rule, expected};
+use super::rule::Rule;
 use super::schema::{Key, Schema};
 use super::value::Given;
 
@@ -84,6 +84,11 @@ impl Settings {
             mistakes.push(place, what, right);
             return;
         };
+        // A password or a directory name can end in a line break, so `checks::warnings` reports these instead.
+        let given = match key {
+            "password" | "data_dir" => given,
+            _ => given.without_line_ending(),
+        };
         if row.key.rule.show_given(&given).is_some() {
             row.given = Some(given);
             row.place = place;
@@ -99,9 +104,7 @@ impl Settings {
             } else {
                 format!("{section}.{key} is {}", given.describe())
             };
-            let rule = row.key.rule;
-            let right = expected(&rule.expects(), rule.syntax_hint(&given));
-            mistakes.push(place, what, right);
+            mistakes.push(place, what, row.key.rule.explain(&given));
         }
     }
 

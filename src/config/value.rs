@@ -1,5 +1,5 @@
 //! What an operator can write for a value, before it is known what the setting wants; and how
-//! durations and sizes are written. Pure.
+//! durations and sizes are printed. Pure.
 
 use std::fmt;
 use std::time::Duration;
@@ -7,15 +7,16 @@ use std::time::Duration;
 use toml::de::DeValue;
 
 use super::report::quote;
+use super::units::read_duration;
 
 /// A number of bytes.
 ///
-/// Written as `64KiB`, `256MiB`, `1GiB` or a plain number of bytes; shown in the largest unit that
-/// divides it.
+/// Written as `64KiB`, `1.5GiB`, `1GB` or a plain number of bytes; shown in the largest binary unit
+/// that divides it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ByteSize(pub u64);
 
-/// The units of sizes, largest first. Powers of 1024 only: `MB` means two things.
+/// The units in which sizes are printed, largest first. Earlier releases accept only these.
 const SIZE_UNITS: [(&str, u64); 4] = [
     ("GiB", 1 << 30),
     ("MiB", 1 << 20),
@@ -23,7 +24,7 @@ const SIZE_UNITS: [(&str, u64); 4] = [
     ("B", 1),
 ];
 
-/// The units of durations in milliseconds, largest first.
+/// The units in which durations are printed, in milliseconds, largest first.
 const DURATION_UNITS: [(&str, u64); 5] = [
     ("d", 86_400_000),
     ("h", 3_600_000),
@@ -50,17 +51,6 @@ impl ByteSize {
     pub const fn gib(n: u64) -> Self {
         Self(n << 30)
     }
-
-    /// Reads `256MiB` or `4096`; `None` if it is neither or does not fit.
-    pub(super) fn parse(text: &str) -> Option<Self> {
-        let (number, unit) = split_number(text)?;
-        let factor = if unit.is_empty() {
-            1
-        } else {
-            unit_named(&SIZE_UNITS, unit)?
-        };
-        number.checked_mul(factor).map(Self)
-    }
 }
 
 impl fmt::Display for ByteSize {
@@ -70,13 +60,11 @@ impl fmt::Display for ByteSize {
     }
 }
 
-/// Reads `250ms`, `10s`, `5m`, `1h` or `30d`; `None` if it is none of them or does not fit.
+/// Parses a duration such as `250ms`, `1.5s` or `1h30m`. `None` if it is malformed, ambiguous, too long, or not a
+/// whole number of milliseconds.
 #[must_use]
 pub fn parse_duration(text: &str) -> Option<Duration> {
-    let (number, unit) = split_number(text)?;
-    number
-        .checked_mul(unit_named(&DURATION_UNITS, unit)?)
-        .map(Duration::from_millis)
+    read_duration(text).ok()
 }
 
 /// Writes a duration in the largest unit that divides it. Settings have whole milliseconds.
@@ -85,20 +73,6 @@ pub fn show_duration(duration: Duration) -> String {
     let ms = u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
     let (unit, factor) = largest_unit(&DURATION_UNITS, ms);
     format!("{}{unit}", ms / factor)
-}
-
-/// Splits `250ms` into 250 and `ms`. No sign, no fraction, no spaces.
-fn split_number(text: &str) -> Option<(u64, &str)> {
-    let digits = text.bytes().take_while(u8::is_ascii_digit).count();
-    Some((text[..digits].parse().ok()?, &text[digits..]))
-}
-
-/// The factor of the unit called `name`.
-fn unit_named(units: &[(&str, u64)], name: &str) -> Option<u64> {
-    units
-        .iter()
-        .find(|(unit, _)| *unit == name)
-        .map(|(_, factor)| *factor)
 }
 
 /// The largest unit that divides `amount`; the smallest one for zero.
@@ -111,6 +85,13 @@ fn largest_unit(units: &[(&'static str, u64)], amount: u64) -> (&'static str, u6
         .find(divides)
         .filter(|_| amount > 0)
         .unwrap_or(smallest)
+}
+
+/// Removes the byte order mark and the final line breaks that a value keeps when it is copied from a file, as
+/// Kubernetes secrets and environment files are.
+pub(crate) fn without_line_ending(text: &str) -> &str {
+    text.trim_start_matches('\u{feff}')
+        .trim_end_matches(['\n', '\r'])
 }
 
 /// What an operator wrote for a value.
@@ -196,7 +177,28 @@ impl Given {
         let Self::Word(word) = self else {
             return self.clone();
         };
-        DeValue::parse(word).map_or_else(|_| Self::Text(word.clone()), |v| Self::of(v.get_ref()))
+        DeValue::parse(word.trim())
+            .map_or_else(|_| Self::Text(word.clone()), |v| Self::of(v.get_ref()))
+    }
+
+    /// The text of a size or a duration, which may be written as a plain number. Empty for other types.
+    pub(super) fn quantity(&self) -> String {
+        match self.scalar() {
+            Self::Text(text) => text,
+            Self::Integer(integer) => integer.to_string(),
+            // Above 2^53 a float may have lost digits, but every size or duration setting ends far below that.
+            Self::Float(float) => float.to_string(),
+            _ => String::new(),
+        }
+    }
+
+    /// Applies [`without_line_ending`] to text.
+    pub(super) fn without_line_ending(self) -> Self {
+        match self {
+            Self::Text(text) => Self::Text(without_line_ending(&text).to_owned()),
+            Self::Word(word) => Self::Word(without_line_ending(&word).to_owned()),
+            other => other,
+        }
     }
 
     /// Returns what it is, for "… is {}".
@@ -219,51 +221,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-
-    #[test]
-    fn sizes_are_read_in_powers_of_1024() {
-        for (text, bytes) in [
-            ("0", Some(0)),
-            ("4096", Some(4096)),
-            ("7B", Some(7)),
-            ("64KiB", Some(65_536)),
-            ("1GiB", Some(1 << 30)),
-            ("64KB", None),
-            ("64 KiB", None),
-            ("-1", None),
-            ("1.5MiB", None),
-            ("", None),
-            ("MiB", None),
-            ("99999999999GiB", None),
-            ("99999999999999999999", None),
-        ] {
-            assert_eq!(ByteSize::parse(text).map(|size| size.0), bytes, "{text}");
-        }
-    }
-
-    #[test]
-    fn durations_need_a_unit() {
-        for (text, ms) in [
-            ("250ms", Some(250)),
-            ("10s", Some(10_000)),
-            ("5m", Some(300_000)),
-            ("1h", Some(3_600_000)),
-            ("30d", Some(2_592_000_000)),
-            ("0s", Some(0)),
-            ("10", None),
-            ("10 s", None),
-            ("1m30s", None),
-            ("1.5s", None),
-            ("-1s", None),
-            ("999999999999999999d", None),
-        ] {
-            assert_eq!(
-                parse_duration(text),
-                ms.map(Duration::from_millis),
-                "{text}"
-            );
-        }
-    }
+    use crate::config::units::read_size;
 
     #[test]
     fn a_word_is_read_as_toml_where_the_setting_is_not_text() {
@@ -279,14 +237,14 @@ mod tests {
         #[test]
         fn what_is_shown_reads_back(amount in any::<u64>(), unit in 0usize..4) {
             let size = ByteSize(amount >> (unit * 10) << (unit * 10));
-            prop_assert_eq!(ByteSize::parse(&size.to_string()), Some(size));
+            prop_assert_eq!(read_size(&size.to_string()), Ok(size.0));
             let duration = Duration::from_millis(amount);
             prop_assert_eq!(parse_duration(&show_duration(duration)), Some(duration));
         }
 
         #[test]
         fn no_text_panics(text in "\\PC{0,20}") {
-            ByteSize::parse(&text);
+            let _read = read_size(&text);
             let _read = parse_duration(&text);
             Given::Word(text).scalar().describe();
         }

@@ -30,7 +30,7 @@ use super::serve::node::Node;
 use super::settings::SettingsCommand;
 use super::sizing::Sizing;
 use super::top::args::Top;
-use crate::config::parse_duration;
+use crate::config::read_duration;
 
 /// A distributed read-through cache for PostgreSQL
 #[derive(Debug, Parser)]
@@ -188,5 +188,5 @@ pub(super) struct Visitor {
 }
 
 pub(in crate::cli) fn duration(text: &str) -> Result<Duration, String> {
-    parse_duration(text).ok_or_else(|| "expected a duration such as 250ms, 10s or 5m".into())
+    read_duration(text)
 }

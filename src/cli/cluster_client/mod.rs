@@ -13,7 +13,7 @@ use tokio::time::{Instant, timeout_at};
 pub(super) use self::look::Look;
 use super::args;
 use super::failure::Failure;
-use crate::config::{NAME_VARIABLE, read_cluster_name, read_seeds};
+use crate::config::{NAME_VARIABLE, parse_seeds, read_cluster_name};
 use crate::dev::manifest::{DEFAULT_ADMIN_URL, DEFAULT_URL, Manifest};
 use crate::discovery;
 use crate::ids::{Epoch, NodeId};
@@ -118,9 +118,8 @@ impl Cluster {
         text: &str,
         dev_name: Option<&str>,
     ) -> Result<Self, Failure> {
-        let seeds = read_seeds(text).map_err(|expects| {
-            Failure::Usage(format!("{source} is {text:?}; expected {expects}"))
-        })?;
+        let seeds = parse_seeds(text)
+            .map_err(|cause| Failure::Usage(format!("{source} is {text:?}; {cause}")))?;
         let cluster = name_of(reach, dev_name)?;
         let from = Caller {
             address: FROM.into(),
@@ -385,11 +384,7 @@ impl Cluster {
 
 /// The name of the cluster that is meant: `--cluster-name` or `GCACHE_CLUSTER_NAME`, or else `dev_name`.
 fn name_of(reach: &args::Reach, dev_name: Option<&str>) -> Result<ClusterName, Failure> {
-    let variable = || {
-        std::env::var(NAME_VARIABLE)
-            .ok()
-            .filter(|text| !text.is_empty())
-    };
+    let variable = || crate::cli::setup::variable(NAME_VARIABLE);
     let flag = reach
         .cluster_name
         .clone()

@@ -5,7 +5,7 @@ use std::time::Duration;
 use clap::{Args as ClapArgs, ValueEnum};
 
 use crate::cli::args::Reach;
-use crate::config::parse_duration;
+use crate::config::read_duration;
 
 /// `gcache top`.
 #[derive(Debug, ClapArgs)]
@@ -37,6 +37,6 @@ pub(in crate::cli) enum TopView {
 
 fn read_interval(text: &str) -> Result<Duration, String> {
     let bounds = Duration::from_secs(1)..=Duration::from_secs(60);
-    let read = parse_duration(text).filter(|it| bounds.contains(it));
+    let read = Some(read_duration(text)?).filter(|it| bounds.contains(it));
     read.ok_or_else(|| "expected a duration from 1s to 1m".into())
 }

@@ -7,6 +7,7 @@ mod dev;
 mod escaping;
 mod file_origin;
 mod find_dev;
+mod input;
 mod limits;
 mod loadgen;
 mod shutdown;

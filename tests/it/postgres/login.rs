@@ -257,6 +257,46 @@ async fn the_password_command_runs_once_for_each_host_that_is_dialed() {
     assert_eq!(runs, format!("{failed_port}\n{port}\n"));
 }
 
+#[tokio::test]
+async fn credentials_are_read_as_editors_and_shells_save_them() {
+    let certificates = tempfile::tempdir().unwrap();
+    let (right, tls) = certify(&certificates, "right").unwrap();
+    let (wrong, _) = certify(&certificates, "wrong").unwrap();
+    let (folder, postgres) = server(SQL, &[], Some(tls));
+    let [password, roots] = ["password", "roots.pem"].map(|name| folder.path().join(name));
+    let utf16 =
+        |text: &str| -> Vec<u8> { text.encode_utf16().flat_map(u16::to_le_bytes).collect() };
+    // Two concatenated files, each with a byte order mark.
+    let pems = [wrong, right].map(|path| std::fs::read_to_string(path).unwrap());
+    let pem = format!("\u{feff}{}\u{feff}{}", pems[0], pems[1]).replace('\n', "\r\n");
+    let json = "\u{feff}\r\n{\r\n  \"password\": \"sesame\"\r\n}\r\n";
+    let url = postgres.url_of("bookworm", "open-barley", "postgres");
+    let verified = format!("{url}?sslmode=verify-full&sslrootcert={}", roots.display());
+    let set = format!("origin.password_file={}", password.display());
+    let cases: [(String, Vec<u8>, Vec<u8>); 3] = [
+        (format!("{url}\n"), "\u{feff}sesame\r".into(), Vec::new()),
+        (format!("{verified}\r"), json.into(), pem.clone().into()),
+        (verified, utf16("\u{feff}sesame\r\n"), utf16(&pem)),
+    ];
+    for (url, password_bytes, root_bytes) in cases {
+        std::fs::write(&password, password_bytes).unwrap();
+        std::fs::write(&roots, root_bytes).unwrap();
+        let dev = dev(&folder, &url, &rows(), &[&set], &[]).await;
+        let answer = get(dev.http, "/v1/rows/key-1").await;
+        answer.assert_value("value-1");
+    }
+
+    std::fs::write(&password, "{\"password\": \"sesame\",}").unwrap();
+    let args = ["--origin", &url, "--groups", "groups.toml", "--set", &set];
+    let ended = crate::harness::dev::spawn(&folder, &[], &args)
+        .ended()
+        .await;
+    assert_eq!(ended.code, Some(2), "{ended:?}");
+    let cause = "not valid JSON: trailing comma at line 1";
+    assert!(ended.stderr.contains(cause), "{ended:?}");
+    assert!(!ended.stderr.contains("sesame"), "{ended:?}");
+}
+
 async fn get_row(fronted: &Fronted, row: usize) -> u16 {
     fronted.get("rows", &format!("key-{row}")).await.status
 }

@@ -244,7 +244,7 @@ fn driver(args: &Experiment) -> Result<Option<Driver>, Failure> {
         }
         Wanted::Ecs => {
             let name = args.cluster_name.clone();
-            let name = name.or_else(|| std::env::var(crate::config::NAME_VARIABLE).ok());
+            let name = name.or_else(|| crate::cli::setup::variable(crate::config::NAME_VARIABLE));
             // As the stacks of ecs/ name it.
             Kind::Ecs(format!("gcache-{}", name.unwrap_or_else(|| "dev".into())))
         }

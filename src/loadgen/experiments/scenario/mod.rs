@@ -4,6 +4,7 @@
 //! public types are a subset that is fixed for compatibility.
 
 pub mod action;
+mod durations;
 pub(crate) mod measure;
 pub(crate) mod operation;
 mod parts;

@@ -41,6 +41,7 @@ pub struct Workload {
     /// How much more often the first ones are asked for: the exponent of Zipf's law.
     pub skew: f64,
     /// So long they are asked for before it counts, and then again so long.
+    #[serde(deserialize_with = "super::durations::seconds")]
     pub seconds: u64,
 }
 
@@ -94,7 +95,7 @@ pub struct Wave {
     #[serde(rename = "do")]
     pub action: Option<Action>,
     /// See `do`.
-    #[serde(default)]
+    #[serde(default, deserialize_with = "super::durations::millis")]
     pub after_ms: u64,
     /// Whether no value can come.
     #[serde(default)]

@@ -6,7 +6,8 @@ use super::action::Action;
 use super::measure::Metric;
 use super::operation::Operation;
 use super::parts::{Price, Stage, Wave, Whose, Workload};
-use super::ranges;
+use super::{durations, ranges};
+use crate::config::from_toml;
 
 const BUILT_IN: &[(&str, &str)] = &[
     ("scaling", include_str!("../scenarios/scaling.toml")),
@@ -40,6 +41,7 @@ pub(crate) struct Spec {
     pub(crate) stages: Vec<Stage>,
     #[serde(default, rename = "workload")]
     pub(crate) workloads: Vec<Workload>,
+    #[serde(default, deserialize_with = "durations::optional_seconds")]
     pub(crate) direct_seconds: Option<u64>,
     #[serde(default)]
     pub(crate) price: Price,
@@ -98,8 +100,9 @@ pub(crate) struct PhaseSpec {
     #[serde(default)]
     pub(crate) command: Vec<String>,
     /// The minimum time from the command until `seconds` starts to count.
-    #[serde(default)]
+    #[serde(default, deserialize_with = "durations::seconds")]
     pub(crate) hold_seconds: u32,
+    #[serde(deserialize_with = "durations::seconds")]
     pub(crate) seconds: u64,
     #[serde(default)]
     pub(crate) is_cold: bool,
@@ -221,7 +224,7 @@ impl Spec {
 
     /// Parses and validates a scenario file.
     pub(crate) fn read(text: &str) -> Result<Self, String> {
-        let scenario: Self = toml::from_str(text).map_err(|error| error.to_string())?;
+        let scenario: Self = from_toml(text)?;
         let (phases, waves) = (scenario.phases.len(), scenario.waves.len());
         if phases > 0 && waves > 0 || phases + waves + scenario.stages.len() == 0 {
             return Err("expected at least one [[phase]], [[wave]] or [[stage]]; phases and waves cannot be combined".into());

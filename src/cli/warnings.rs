@@ -1,0 +1,38 @@
+//! Warnings about input that is accepted but probably a mistake, such as a misspelled environment variable.
+
+use crate::config::{Environment, Layers};
+use crate::telemetry::complain;
+
+/// Returns a warning for each `GCACHE_*` variable that neither `layers` nor the command line uses.
+pub(super) fn ignored_variables(layers: &Layers<'_>) -> Vec<String> {
+    let mut texts = arguments();
+    texts.extend(layers.file.map(|file| file.text.to_owned()));
+    let environment = Environment {
+        variables: &layers.environment,
+        texts: &texts,
+    };
+    environment.warnings()
+}
+
+/// Prints the misspelled variables of a command that reads no settings.
+pub(super) fn print_misspelled_variables() {
+    let environment = Environment {
+        variables: &std::env::vars_os().collect::<Vec<_>>(),
+        texts: &arguments(),
+    };
+    print(&environment.command_warnings());
+}
+
+/// Prints to stderr, for when logging has not started.
+pub(super) fn print(warnings: &[String]) {
+    for warning in warnings {
+        complain(&format!("gcache: warning: {warning}"));
+    }
+}
+
+fn arguments() -> Vec<String> {
+    let arguments = std::env::args_os().skip(1);
+    arguments
+        .map(|argument| argument.to_string_lossy().into_owned())
+        .collect()
+}

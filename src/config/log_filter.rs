@@ -1,0 +1,171 @@
+//! Validates `process.log`. Pure.
+//!
+//! `tracing-subscriber` takes any word that is not a level for a module name, and logs nothing from other modules.
+//! A misspelled level would therefore turn logging off.
+
+use super::report::quote_part;
+use super::rule::Rule;
+use super::suggest::nearest;
+use super::value::Given;
+
+const LEVELS: [&str; 6] = ["off", "error", "warn", "info", "debug", "trace"];
+
+/// The levels of other logging libraries, each with the closest one of ours.
+const FOREIGN_LEVELS: [(&str, &str); 8] = [
+    ("none", "off"),
+    ("fatal", "error"),
+    ("critical", "error"),
+    ("err", "error"),
+    ("notice", "info"),
+    ("information", "info"),
+    ("verbose", "debug"),
+    ("all", "trace"),
+];
+
+/// Name prefixes of the crates that log.
+const CRATES: [&str; 15] = [
+    "gcache",
+    "aws",
+    "deadpool",
+    "h2",
+    "hyper",
+    "log",
+    "mio",
+    "opentelemetry",
+    "postgres",
+    "raft",
+    "rustls",
+    "tokio",
+    "tonic",
+    "tower",
+    "tracing",
+];
+
+/// A log filter as a setting. Directives on spans are left to `telemetry`.
+pub(super) struct LogFilter;
+
+impl Rule for LogFilter {
+    type Out = String;
+
+    fn read(&self, given: &Given) -> Option<String> {
+        normalize(given.text()?).ok().filter(|it| !it.is_empty())
+    }
+
+    fn expects(&self) -> String {
+        "a filter such as \"info\" or \"info,gcache::raft=debug\"".to_owned()
+    }
+
+    fn explain(&self, given: &Given) -> String {
+        let cause = given.text().and_then(|text| normalize(text).err());
+        cause.unwrap_or_else(|| format!("expected {}", Rule::expects(self)))
+    }
+
+    fn show(&self, value: &String) -> String {
+        toml::Value::String(super::redact(value)).to_string()
+    }
+}
+
+/// Returns `word` as `tracing-subscriber` spells it, if it is a level. That includes the numbers 0 to 5.
+fn level(word: &str) -> Option<&str> {
+    if word.eq_ignore_ascii_case("warning") {
+        return Some("warn");
+    }
+    let is_name = LEVELS.iter().any(|name| word.eq_ignore_ascii_case(name));
+    (is_name || word.parse::<usize>().is_ok_and(|number| number <= 5)).then_some(word)
+}
+
+/// Returns the filter without whitespace around its parts, and with `warn` for `warning`.
+fn normalize(filter: &str) -> Result<String, String> {
+    let directives = filter.split(',').map(str::trim).filter(|it| !it.is_empty());
+    let has_default = directives.clone().any(|word| level(word).is_some());
+    // With a default level, an unknown module has no effect. Without one, it silences the log.
+    let is_module = |name: &str| {
+        let is_known = |known: &&str| name.starts_with(*known) || known.starts_with(name);
+        has_default || CRATES.iter().any(is_known)
+    };
+    let normalize = |directive: &str| {
+        if directive.contains(['[', ']']) {
+            return Ok(directive.to_owned());
+        }
+        let Some((module, word)) = directive.split_once('=') else {
+            let valid = level(directive).or(is_module(directive).then_some(directive));
+            return valid
+                .map(str::to_owned)
+                .ok_or_else(|| unknown_level(filter, directive));
+        };
+        let (module, word) = (module.trim(), word.trim());
+        if !is_module(module) {
+            return Err(format!(
+                "unknown module {} and no default level, so nothing would be logged: start the filter with a level, \
+                 as in \"info,gcache::raft=debug\"",
+                quote_part(filter, module)
+            ));
+        }
+        // `module=` enables every level.
+        match level(word).or(word.is_empty().then_some(word)) {
+            Some(level) => Ok(format!("{module}={level}")),
+            None => Err(unknown_level(filter, word)),
+        }
+    };
+    let directives: Result<Vec<_>, _> = directives.map(normalize).collect();
+    Ok(directives?.join(","))
+}
+
+fn unknown_level(filter: &str, word: &str) -> String {
+    let mut foreign = FOREIGN_LEVELS.into_iter();
+    let foreign = foreign.find(|(name, _)| word.eq_ignore_ascii_case(name));
+    let meant = foreign.map(|(_, level)| level);
+    let remedy = match meant.or_else(|| nearest(word, LEVELS.into_iter())) {
+        Some(level) => format!("did you mean {level}?"),
+        None => format!("use one of {}", LEVELS.join(", ")),
+    };
+    format!("unknown log level {}: {remedy}", quote_part(filter, word))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn working_filters_are_unchanged() {
+        for filter in [
+            "info",
+            "DEBUG",
+            "3",
+            "gcache",
+            "hyper_util,h2=warn",
+            "gcache::raft=debug",
+            "gcache=",
+            "off,other_crate",
+            "info,[request{key=a}]=debug",
+        ] {
+            assert_eq!(normalize(filter).as_deref(), Ok(filter));
+        }
+    }
+
+    #[test]
+    fn whitespace_and_the_level_warning_are_accepted() {
+        for (filter, expected) in [
+            ("warning", "warn"),
+            (" info ", "info"),
+            ("WARNING, gcache = warning,", "warn,gcache=warn"),
+        ] {
+            assert_eq!(normalize(filter).as_deref(), Ok(expected));
+        }
+    }
+
+    #[test]
+    fn a_filter_that_would_silence_the_log_is_refused() {
+        for (filter, cause) in [
+            ("verbose", "\"verbose\": did you mean debug?"),
+            ("inof", "did you mean info?"),
+            ("h2=warn,degub", "use one of off, error"),
+            ("info,gcache=debgu", "did you mean debug?"),
+            ("gcahce=debug", "unknown module \"gcahce\""),
+            ("level=info", "unknown module \"level\""),
+        ] {
+            let error = normalize(filter).unwrap_err();
+            assert!(error.contains(cause), "{filter}: {error}");
+        }
+    }
+}
