@@ -52,6 +52,8 @@ pub mod config;
 
 mod escape;
 
+mod sql_lexer;
+
 #[cfg(any(test, feature = "fuzz"))]
 mod property;
 

@@ -16,6 +16,7 @@ const LAYERS: [(&str, &[&str]); 7] = [
             "membership",
             "config",
             "escape",
+            "sql_lexer",
             "property",
         ],
     ),
