@@ -47,6 +47,8 @@ struct Difference {
     removed: Vec<Arc<str>>,
     /// Those of `upserts` whose statement the origin has not seen.
     unseen: Vec<(Arc<str>, GroupSpec)>,
+    /// The other `upserts` whose `max_value_bytes` grows, possibly beyond what a node can send.
+    enlarged: Vec<(Arc<str>, GroupSpec)>,
     rows: Vec<Value>,
     found: Findings,
 }
@@ -56,6 +58,7 @@ fn difference(state: &State, wanted: Vec<(String, GroupSpec)>, is_pruned: bool) 
         upserts: Vec::new(),
         removed: Vec::new(),
         unseen: Vec::new(),
+        enlarged: Vec::new(),
         rows: Vec::new(),
         found: Findings::default(),
     };
@@ -74,6 +77,8 @@ fn difference(state: &State, wanted: Vec<(String, GroupSpec)>, is_pruned: bool) 
         let name: Arc<str> = name.into();
         if matches!(change, "new" | "statement") {
             difference.unseen.push((name.clone(), spec.clone()));
+        } else if known.is_some_and(|it| it.spec.max_cached_bytes() < spec.max_cached_bytes()) {
+            difference.enlarged.push((name.clone(), spec.clone()));
         }
         if change != "same" {
             difference.upserts.push((name, spec));
@@ -110,6 +115,13 @@ pub(super) async fn change(args: &GroupFile, is_applied: bool) -> Result<(), Fai
         (false, false) => all,
     };
     difference.found = find(&cluster, asked).await;
+    if is_applied && !args.unchecked {
+        // Only warnings: a change of policy applies even while the group's source is broken.
+        let found = find(&cluster, std::mem::take(&mut difference.enlarged)).await;
+        let mut rows = found.rows;
+        rows.retain(|row| row["severity"] == "warning" && !difference.found.rows.contains(row));
+        difference.found.rows.extend(rows);
+    }
     let errors = difference.found.errors;
     if is_applied && errors == 0 {
         return settle(&cluster, &state, difference, args.note.clone(), &args.reach).await;
