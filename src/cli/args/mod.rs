@@ -144,7 +144,7 @@ pub(super) enum Command {
     ///
     /// The role can only select from the tables in --schema. Set its name in GCACHE_READER and its password in
     /// GCACHE_READER_PASSWORD. Run the command again to reset the password, or to grant access to tables that other
-    /// roles have created since.
+    /// roles have created since. An existing role that owns objects or can write is refused.
     #[command(after_help = examples(&["gcache database-role --origin postgres://owner@db/app"]))]
     DatabaseRole(DatabaseRole),
     /// Write the Prometheus and Grafana configuration
