@@ -87,6 +87,15 @@ impl Network {
         self.cut_by(format!("to {host} ipproto tcp dport {port}"));
     }
 
+    /// Makes connections from `host` to this port of the hub fail at once, or with `is_refused` unset, work again.
+    pub(crate) fn refuse_hub_port(&self, host: Ipv4Addr, port: &str, is_refused: bool) {
+        let mut inside = self.at(host);
+        inside.args(["sh", "-c"]);
+        let verb = if is_refused { "add" } else { "del" };
+        let script = format!("ip rule {verb} to {HUB} ipproto tcp dport {port} prohibit");
+        run(inside, &script, &[]);
+    }
+
     fn cut_by(&self, rule: String) {
         sh(&format!("ip rule add {rule} blackhole"), &[]);
         self.cuts.lock().push(rule);

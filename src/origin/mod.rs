@@ -266,6 +266,10 @@ pub trait Origin: Send + Sync + std::fmt::Debug {
         Box::pin(std::future::ready(!self.is_away()))
     }
 
+    /// Ends any backoff, because this node was cut off from the network and is connected again.
+    #[doc(hidden)]
+    fn network_restored(&self) {}
+
     /// Returns the replicas as an operator may see them, and why one is not read.
     fn replicas(&self) -> Vec<(String, Result<(), String>)> {
         Vec::new()

@@ -300,12 +300,23 @@ impl Asking {
         }
     }
 
+    /// Extends the lease. After a lapse, the node serves its partitions again at once, so it must not still be backing
+    /// off from a database that only it could not reach.
+    fn granted(&self, grant: &Grant) {
+        let renewer = &self.shared.renewer;
+        let had_lapsed = renewer.has_had_lease() && renewer.is_isolated();
+        if had_lapsed && let Some(origin) = &self.shared.origin {
+            origin.network_restored();
+        }
+        renewer.granted(grant);
+    }
+
     /// Asks the leader on this node. Returns whether it granted the lease; none if no leader decided.
     async fn ask_here(&self, renewal: Renewal) -> Option<bool> {
         let leader: &LeaderHandle = &self.running.leader;
         match leader.renew(renewal).await {
             Answer::Granted(grant) => {
-                self.shared.renewer.granted(&grant);
+                self.granted(&grant);
                 return Some(true);
             }
             Answer::Refused(refusal) => tracing::debug!(%refusal, "failed to renew lease"),
@@ -345,7 +356,7 @@ impl Asking {
         match reply.outcome {
             Some(Outcome::Granted(granted)) => {
                 *self.hint.lock() = Some(target);
-                self.shared.renewer.granted(&Grant {
+                self.granted(&Grant {
                     renewal,
                     epoch: Epoch(granted.epoch),
                     settled: Epoch(granted.settled),

@@ -310,6 +310,12 @@ impl Origin for Postgres {
         Box::pin(async move { !primary.is_away() && primary.connections.probe(limit).await })
     }
 
+    fn network_restored(&self) {
+        for server in self.shared.servers() {
+            server.connections.reset_circuit();
+        }
+    }
+
     fn warnings(&self) -> Vec<String> {
         let primary = &self.shared.primary;
         let trouble = primary.connections.trouble();

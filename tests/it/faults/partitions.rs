@@ -1,13 +1,17 @@
 //! Clusters whose network is cut: who is cut off says so and acknowledges nothing, the others go on, and
 //! afterwards there is one history.
 
+use std::cell::Cell;
 use std::net::Ipv4Addr;
+use std::time::Duration;
 
 use serde_json::{Value, json};
 use tempfile::TempDir;
+use tokio::time::{sleep, timeout};
 
 use crate::harness::grown::Grown;
 use crate::harness::load::Load;
+use crate::harness::metrics::sum;
 use crate::harness::setup::group;
 use crate::harness::versions::{Versions, rows};
 use crate::testkit::network::HUB;
@@ -254,4 +258,63 @@ async fn a_frontend_that_is_cut_off_with_two_of_six_nodes_fails_no_read() {
     let report = load.stop().await;
     report.assert_none_failed();
     assert!(report.detailed("last-resort") > 0);
+}
+
+#[tokio::test]
+async fn a_node_that_returns_from_a_partition_loads_from_the_database_at_once() {
+    let parted = Parted::start(2, &rows()).await;
+    let (grown, network) = (&parted.grown, parted.grown.network());
+    let victim = (grown.leader().await + 1) % 3;
+    let (own, others) = (grown.hosts[victim], parted.others(victim));
+    let port = parted.postgres.port();
+    network.cut(&[own], &others);
+    network.cut(&[network.frontend(1)], &others);
+    network.refuse_hub_port(own, port, true);
+    parted.postgres.sql(&format!(
+        "SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE client_addr = '{own}'"
+    ));
+    grown.tells(victim, "isolated").await;
+
+    let misses = Cell::new(0);
+    let miss = async |frontend| {
+        misses.set(misses.get() + 1);
+        let path = format!("/v1/scores/absent-{}", misses.get());
+        grown.get(frontend, &path).await
+    };
+    let logins = "gcache_origin_opened_connections_total";
+    // After eight failures the node waits up to 5 s between logins.
+    until("the node backs off from the database", async || {
+        let _held_or_failed = timeout(Duration::from_millis(200), miss(1)).await;
+        let failed = sum(grown.node_admin(victim), logins, &["outcome=\"failed\""]).await;
+        (failed >= 8.0).then_some(()).ok_or(failed)
+    })
+    .await;
+    until("the others fail it over", async || {
+        let status = parted.at(&others, &["cluster", "status", "--json"]).await;
+        let is_down = status.stdout.contains("\"down\"");
+        is_down.then_some(()).ok_or(status)
+    })
+    .await;
+
+    network.refuse_hub_port(own, port, false);
+    network.heal();
+    let read_misses = async {
+        loop {
+            let answer = miss(0).await.text();
+            assert!(!answer.contains("origin-unavailable"), "{answer}");
+            sleep(Duration::from_millis(10)).await;
+        }
+    };
+    let returned = async {
+        grown.complete(3).await;
+        let before = misses.get();
+        until("it has served misses", async || {
+            (misses.get() > before + 30).then_some(()).ok_or(before)
+        })
+        .await;
+    };
+    tokio::select! {
+        () = read_misses => {}
+        () = returned => {}
+    }
 }

@@ -32,6 +32,8 @@ pub(super) struct Circuit {
     open: Option<(Refusal, Instant)>,
     /// One is being tried, although the last ones failed.
     is_tried: bool,
+    /// Logins that began before this time had no network.
+    reset_at: Option<Instant>,
 }
 
 impl Circuit {
@@ -64,6 +66,7 @@ impl Circuit {
     /// A log-in has succeeded. Says whether the server has come back by that.
     pub(super) fn succeeded(&mut self) -> bool {
         let before = std::mem::take(self);
+        self.reset_at = before.reset_at;
         before.failures >= FAILURES_MAX
     }
 
@@ -77,6 +80,19 @@ impl Circuit {
         if let Some((_, next)) = &mut self.open {
             *next = now.min(*next);
         }
+    }
+
+    /// Closes the circuit, because this node was cut off and its failures say nothing about the server. The last
+    /// failure is still reported until a login succeeds.
+    pub(super) fn reset(&mut self, now: Instant) {
+        self.failures = 0;
+        self.is_tried = false;
+        self.reset_at = Some(now);
+    }
+
+    /// Whether the failure of a login that began at this time counts.
+    pub(super) fn counts(&self, began: Instant) -> bool {
+        self.reset_at <= Some(began)
     }
 
     /// A log-in has failed. `draw` is a random number from 0 to 1.
@@ -138,6 +154,25 @@ mod tests {
         assert!(circuit.enter(later).is_err());
         circuit.cancelled();
         assert!(circuit.enter(later).is_ok());
+    }
+
+    #[test]
+    fn a_reset_admits_all_logins_and_ignores_those_that_began_before_it() {
+        let (mut circuit, cut) = (Circuit::default(), Instant::now());
+        for _ in 0..8 {
+            circuit.failed(cut, refusal(), 1.0);
+        }
+        let healed = cut + PAUSE_MIN;
+        assert!(circuit.enter(healed).is_err() && circuit.counts(cut));
+        circuit.reset(healed);
+        assert!(circuit.enter(healed).is_ok() && circuit.enter(healed).is_ok());
+        assert!(circuit.why().is_some());
+        circuit.succeeded();
+        assert!(circuit.counts(healed) && !circuit.counts(cut));
+        for _ in 0..FAILURES_MAX {
+            circuit.failed(healed, refusal(), 1.0);
+        }
+        assert!(circuit.enter(healed).is_err());
     }
 
     #[test]

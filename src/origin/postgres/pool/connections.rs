@@ -326,6 +326,11 @@ impl Connections {
         self.dialer.is_rejected()
     }
 
+    /// Ends the backoff after failed logins.
+    pub(in crate::origin::postgres) fn reset_circuit(&self) {
+        self.dialer.reset_circuit();
+    }
+
     /// Whether any host accepts a TCP connection within `limit`.
     pub(in crate::origin::postgres) async fn probe(&self, limit: Duration) -> bool {
         self.dialer.probe(limit).await

@@ -100,6 +100,7 @@ tokio::task_local! {
 /// A login in progress. Cancelling it counts as a timeout, except during warm-up.
 struct Trial<'a> {
     shared: &'a Shared,
+    began: Instant,
     is_over: bool,
     is_warm_up: bool,
 }
@@ -122,6 +123,9 @@ impl Trial<'_> {
         self.is_over = true;
         self.shared.count(usize::from(!why.is_unwanted));
         let mut circuit = self.shared.circuit.lock();
+        if !circuit.counts(self.began) {
+            return;
+        }
         let before = circuit.why().map(|why| &why.error.message);
         if before != Some(&why.error.message) {
             let server = self.shared.address.describe();
@@ -205,6 +209,11 @@ impl Dialer {
         self.0.circuit.lock().why().map(|why| why.is_rejected)
     }
 
+    /// See [`Circuit::reset`].
+    pub(in crate::origin::postgres) fn reset_circuit(&self) {
+        self.0.circuit.lock().reset(Instant::now());
+    }
+
     /// Whether the hosts' names lead elsewhere than before. Asks the resolver.
     pub(in crate::origin::postgres) async fn has_moved(&self) -> bool {
         let places = resolved(&self.0.address.places).await.unwrap_or_default();
@@ -226,6 +235,7 @@ impl Dialer {
         self.0.circuit.lock().enter(Instant::now())?;
         let mut trial = Trial {
             shared: &self.0,
+            began: Instant::now(),
             is_over: false,
             is_warm_up: WARMING_UP.try_with(|()| ()).is_ok(),
         };
