@@ -420,7 +420,7 @@ no frontend responds: requests and errors are unknown
 
 NODE  ZONE        STATE      GET/S  HIT  ERR/S  LOAD/S   CPU  MEM
 n2    us-east-1a  no answer      -    -      -       -     -    -
-n1                leader         0    -      0       0  0.00   0K
+n1                leader         0    -      0       0  0.00   0B
 
 FRONTEND  ZONE        STATE      REQ/S  ERR/S  P99  CPU  MEM
 f1        us-east-1a  no answer      -      -    -    -    -

@@ -23,7 +23,7 @@ const READERS: [(&str, &str); 11] = [
         "cluster recover --data-dir data --id n1 --dry-run --from FILE",
         "32MiB",
     ),
-    ("certs issue --bundle FILE --name client --out out", "1MiB"),
+    ("certs issue FILE client --out out", "1MiB"),
     (
         "cluster status --seeds 127.0.0.1:1 --tls-bundle FILE",
         "1MiB",
