@@ -1,5 +1,9 @@
 //! What keys look like: each in the one way in which it can be written. Pure.
 
+mod numeric;
+mod timestamp;
+pub(crate) mod uuid_case;
+
 use std::borrow::Cow;
 
 use time::{Date, Month};
@@ -35,7 +39,7 @@ impl NotAKey {
     /// Describes the accepted form, with the canonical spelling of the rejected key if it has one.
     fn new(expects: impl Into<Cow<'static, str>>, canonical: Option<String>) -> Self {
         let mut expects = expects.into();
-        if let Some(key) = canonical.filter(|key| key.len() <= MAX_SUGGESTION_BYTES) {
+        if let Some(key) = canonical.filter(|key| (1..=MAX_SUGGESTION_BYTES).contains(&key.len())) {
             expects = format!("{expects}; did you mean \"{key}\"?").into();
         }
         Self { expects }
@@ -74,12 +78,11 @@ impl KeyType {
     /// # Errors
     /// What a key must look like.
     pub fn check(self, key: &[u8]) -> Result<(), NotAKey> {
-        let text = std::str::from_utf8(key).unwrap_or("\0");
-        if self.is_one(text) {
-            Ok(())
-        } else {
-            Err(NotAKey::new(self.expects(), self.canonical(text)))
-        }
+        check_parts(&[self], key)
+    }
+
+    pub(crate) fn is_integer(self) -> bool {
+        matches!(self, Self::Smallint | Self::Integer | Self::Bigint)
     }
 
     /// The canonical spelling of the value that `text` denotes, if it is a common spelling of one.
@@ -119,25 +122,125 @@ impl KeyType {
     }
 }
 
+/// The accepted spelling of a key, or of one part of it. Unlike a [`KeyType`], it can come from a table's catalog only.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum KeyFormat {
+    /// A type that a group can declare.
+    Plain(KeyType),
+    /// `char(n)`, without its padding.
+    Char,
+    /// `numeric`, with exactly the column's scale if it has one, and otherwise without trailing zeros.
+    Numeric(Option<u16>),
+    /// `timestamp`, as in PostgreSQL's JSON output.
+    Timestamp,
+    /// `timestamptz`, as in PostgreSQL's JSON output in UTC.
+    Timestamptz,
+}
+
+impl From<KeyType> for KeyFormat {
+    fn from(key_type: KeyType) -> Self {
+        Self::Plain(key_type)
+    }
+}
+
+impl KeyFormat {
+    fn name(self) -> &'static str {
+        match self {
+            Self::Plain(key_type) => key_type.name(),
+            Self::Char => "char",
+            Self::Numeric(_) => "numeric",
+            Self::Timestamp => "timestamp",
+            Self::Timestamptz => "timestamptz",
+        }
+    }
+
+    /// The canonical spelling of the value that `text` denotes, if it is a common spelling of one.
+    fn canonical(self, text: &str) -> Option<String> {
+        let trimmed = text.trim().trim_end_matches('/');
+        match self {
+            Self::Plain(key_type) => key_type.canonical(text),
+            Self::Char => KeyType::Text.canonical(text.trim_end_matches(' ')),
+            Self::Numeric(scale) => numeric::canonical(trimmed, scale),
+            Self::Timestamp => timestamp::canonical(trimmed, false),
+            Self::Timestamptz => timestamp::canonical(trimmed, true),
+        }
+    }
+
+    fn accepts(self, text: &str) -> bool {
+        match self {
+            Self::Plain(key_type) => key_type.is_one(text),
+            _ => self.canonical(text).as_deref() == Some(text),
+        }
+    }
+
+    fn expects(self) -> Cow<'static, str> {
+        match self {
+            Self::Plain(key_type) => key_type.expects().into(),
+            Self::Char => "UTF-8 text without trailing spaces or NUL bytes".into(),
+            Self::Numeric(None) => {
+                "a decimal number without an exponent, a plus sign or redundant zeros, such as 1.5".into()
+            }
+            Self::Numeric(Some(0)) => "an integer without leading zeros or a plus sign".into(),
+            Self::Numeric(Some(scale)) => format!(
+                "a number with exactly {scale} decimal place{}, without an exponent, a plus sign or leading zeros",
+                if scale == 1 { "" } else { "s" }
+            )
+            .into(),
+            Self::Timestamp => {
+                "a timestamp such as 2026-02-28T09:30:00, with up to 6 decimal places that do not end in 0".into()
+            }
+            Self::Timestamptz => {
+                "a UTC timestamp such as 2026-02-28T09:30:00+00:00, with up to 6 decimal places that do not end in 0"
+                    .into()
+            }
+        }
+    }
+}
+
 /// Checks a key that has a part for each of `types`.
 ///
 /// # Errors
 /// What a key must look like.
 pub fn check_parts(types: &[KeyType], key: &[u8]) -> Result<(), NotAKey> {
-    if let [only] = types {
-        return only.check(key);
+    check_formats(types, key)
+}
+
+/// As [`check_parts`], for any formats.
+pub(crate) fn check_formats(
+    formats: &[impl Into<KeyFormat> + Copy],
+    key: &[u8],
+) -> Result<(), NotAKey> {
+    let text = std::str::from_utf8(key).ok();
+    let each = || {
+        formats
+            .iter()
+            .map(|format| Into::<KeyFormat>::into(*format))
+    };
+    if let [only] = formats {
+        let (only, text): (KeyFormat, _) = ((*only).into(), text.unwrap_or("\0"));
+        if only.accepts(text) {
+            return Ok(());
+        }
+        return Err(NotAKey::new(only.expects(), only.canonical(text)));
     }
-    let found = std::str::from_utf8(key).ok().and_then(parts);
-    let is_right = found.is_some_and(|parts| {
-        parts.len() == types.len() && types.iter().zip(parts).all(|(of, part)| of.is_one(&part))
-    });
-    if is_right {
-        return Ok(());
-    }
-    let names: Vec<_> = types.iter().map(|of| of.name()).collect();
-    let (count, names) = (types.len(), names.join("/"));
-    let expects = format!("{count} parts separated by / ({names}); {ESCAPES}");
-    Err(NotAKey::new(expects, canonical_parts(types, key)))
+    let found = text.and_then(parts);
+    let hint = match found.filter(|parts| parts.len() == formats.len()) {
+        Some(parts) => {
+            let mut numbered = (1..).zip(each().zip(parts));
+            match numbered.find(|(_, (format, part))| !format.accepts(part)) {
+                Some((number, (format, _))) => {
+                    format!("part {number} must be {}", format.expects())
+                }
+                None => return Ok(()),
+            }
+        }
+        None => ESCAPES.to_owned(),
+    };
+    let formats: Vec<KeyFormat> = each().collect();
+    let names: Vec<_> = formats.iter().map(|format| format.name()).collect();
+    let (count, names) = (formats.len(), names.join("/"));
+    let expects = format!("{count} parts separated by / ({names}); {hint}");
+    Err(NotAKey::new(expects, canonical_parts(&formats, key)))
 }
 
 /// How special characters are written in a composite key.
@@ -150,23 +253,28 @@ pub(crate) fn check_part_count(count: usize, key: &[u8]) -> Result<(), NotAKey> 
         return Ok(());
     }
     let expects = format!("{count} parts separated by /; {ESCAPES}");
-    let canonical = canonical_parts(&vec![KeyType::Text; count], key);
+    let canonical = canonical_parts(&vec![KeyType::Text.into(); count], key);
     Err(NotAKey::new(expects, canonical))
 }
 
-/// Whether one of a key's `count` parts is an integer, UUID or date in a non-canonical spelling. Such a key is valid
-/// only if that part is text.
+/// Whether one of a key's `count` parts is a non-canonical spelling for some column type, such as `07` or a padded
+/// `char(n)`. Only the column's type decides whether such a key is valid.
 pub(crate) fn looks_misspelled(count: usize, key: &[u8]) -> bool {
     const TYPES: [KeyType; 3] = [KeyType::Bigint, KeyType::Uuid, KeyType::Date];
+    const FORMATS: [KeyFormat; 2] = [KeyFormat::Char, KeyFormat::Numeric(None)];
     let is_misspelled = |part: &str| {
+        let mut formats = TYPES.into_iter().map(KeyFormat::from).chain(FORMATS);
         !TYPES.iter().any(|of| of.is_one(part))
-            && TYPES.iter().any(|of| of.canonical(part).is_some())
+            && formats.any(|of| {
+                of.canonical(part)
+                    .is_some_and(|canonical| canonical != part)
+            })
     };
     std::str::from_utf8(key).is_ok_and(|key| key.splitn(count, '/').any(is_misspelled))
 }
 
 /// The canonical spelling of a composite key. Tolerates a trailing `/` and an unescaped `~`.
-fn canonical_parts(types: &[KeyType], key: &[u8]) -> Option<String> {
+fn canonical_parts(types: &[KeyFormat], key: &[u8]) -> Option<String> {
     let mut texts: Vec<&str> = std::str::from_utf8(key).ok()?.split('/').collect();
     if texts.len() > types.len() {
         texts.pop_if(|last| last.is_empty());
@@ -282,9 +390,12 @@ fn is_number(text: &str) -> bool {
 /// The positions of the hyphens in a UUID.
 const HYPHENS: [usize; 4] = [8, 13, 18, 23];
 
+/// The length of a UUID with its hyphens.
+const UUID_BYTES: usize = 36;
+
 /// Whether `key` is 8-4-4-4-12 lower-case hexadecimal digits.
 fn is_uuid(key: &[u8]) -> bool {
-    key.len() == 36
+    key.len() == UUID_BYTES
         && key.iter().enumerate().all(|(place, byte)| {
             if HYPHENS.contains(&place) {
                 *byte == b'-'
@@ -463,6 +574,9 @@ mod tests {
             (1, "20240305", false),
             (1, "2024-03-05", false),
             (1, "Tom", false),
+            (1, "Tom  ", true),
+            (1, "1.50", true),
+            (1, "1.5", false),
         ] {
             assert_eq!(looks_misspelled(count, key.as_bytes()), expected, "{key}");
         }
