@@ -137,7 +137,8 @@ impl<'a> Batch<'a> {
         Ok(batch)
     }
 
-    /// Fails the pending keys that are invalid, and returns the others with their indexes.
+    /// Fails the pending keys that are invalid, and returns the others, normalized, with their indexes. Results keep the
+    /// client's spelling.
     pub(super) fn pending_keys(&mut self) -> Result<Vec<(usize, Bytes)>, NoAnswer> {
         let pending = self.results.iter().filter(|result| result.status == 0);
         let mut keys = Vec::with_capacity(pending.count());
@@ -146,7 +147,10 @@ impl<'a> Batch<'a> {
                 continue;
             }
             match self.results[index].name.key() {
-                Ok(key) => keys.push((index, key)),
+                Ok(mut key) => {
+                    self.operation.normalize(&mut key);
+                    keys.push((index, key));
+                }
                 Err(problem) => self.fail(index, problem)?,
             }
         }

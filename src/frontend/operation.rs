@@ -13,6 +13,7 @@ use super::respond::detail;
 use super::route::{Asking, Routed, Router};
 use crate::rpc::proto::{Answer, Op};
 use crate::topology::model::group::Group;
+use crate::topology::model::keys::uuid_case::lowercase_uuids;
 
 /// The longest that a `no-cache` read waits for its invalidation. Near-cache leases can delay one by half of this.
 const INVALIDATION_TIMEOUT: Duration = Duration::from_secs(1);
@@ -30,6 +31,16 @@ pub(super) struct Operation<'a> {
 }
 
 impl Operation<'_> {
+    /// Replaces a client's key with that of its cache entry. Must precede routing, which hashes the key.
+    #[inline]
+    pub(super) fn normalize(&self, key: &mut Bytes) {
+        if let Some(lowercase) = lowercase_uuids(key, || self.group.spec.uuid_parts())
+            && self.router.routing().view.normalizes_uuids()
+        {
+            *key = lowercase.into();
+        }
+    }
+
     /// Deletes or expires a key at its owner. A node's refusal, such as that of an invalid key, is final.
     pub(super) async fn invalidate(self, op: Op, key: Bytes) -> Result<(), Problem> {
         let sent = self.router.invalidate(op, self.group, key, self.asking);

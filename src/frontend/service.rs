@@ -192,7 +192,7 @@ impl Service {
     }
 
     async fn dispatch(&self, head: &Parts, body: Incoming, asking: Asking<'_>) -> Came<'_> {
-        let (name, key) = match path::parse(head.uri.path()) {
+        let (name, mut key) = match path::parse(head.uri.path()) {
             Ok(Path::Key { group, key }) => (group, Some(key)),
             Ok(Path::Group(group)) => (group, None),
             Ok(Path::Other(path)) => {
@@ -226,6 +226,9 @@ impl Service {
             group: &group,
             asking,
         };
+        if let Some(key) = &mut key {
+            operation.normalize(key);
+        }
         let handled = match (op, key) {
             (Asked::Get, Some(key)) => self.get(operation, key, head).await,
             (Asked::Delete, Some(key)) => {

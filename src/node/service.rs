@@ -190,6 +190,7 @@ impl Cache for Service {
             epoch: view.epoch().0,
             ..Call::default()
         };
+        let key = view.normalize_key(group, &key).map_or(key, Bytes::from);
         let asked = key.clone();
         let AnswerItem { answer, value } = match self.path.begin(call, key, &view, span) {
             Begun::Now(item) => item,

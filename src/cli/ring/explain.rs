@@ -85,6 +85,12 @@ pub(in crate::cli) async fn explain(
     let cluster = Cluster::of(reach).await?;
     let (state, is_confirmed) = state(&cluster).await?;
     let group = named(&state, group)?;
+    // Frontends route by the normalized key.
+    let normalized = state
+        .view()
+        .ok()
+        .and_then(|view| view.normalize_key(group, key));
+    let key = normalized.as_deref().unwrap_or(key);
     let answer = as_json(&cluster, &state, group, key, is_confirmed).await;
     if reach.json {
         return print_json(&answer);

@@ -408,7 +408,8 @@ impl State {
     pub fn view(&self) -> Result<View, ViewError> {
         let groups = self.groups.values().cloned().collect();
         let cluster = self.cluster.to_string();
-        View::new(cluster, self.epoch, self.ring(), &self.table, groups)
+        let view = View::new(cluster, self.epoch, self.ring(), &self.table, groups)?;
+        Ok(view.at_version(self.version))
     }
 
     /// The members in the form that placement uses.

@@ -15,6 +15,7 @@ use crate::hash::KeyHash;
 use crate::ids::{Epoch, GroupId, NodeId, Partition, Tenure};
 
 use crate::topology::model::group::Group;
+use crate::topology::model::keys::uuid_case::{NORMALIZED_UUIDS_VERSION, lowercase_uuids};
 use crate::topology::model::member::{Member, MemberStatus};
 use crate::topology::model::partitions::{Copies, PartitionTable, PendingMove, partitions};
 use crate::topology::placement::rendezvous;
@@ -37,6 +38,7 @@ pub struct View {
     /// In ascending order of their ids.
     groups: Box<[Arc<Group>]>,
     groups_by_name: HashMap<Arc<str>, Arc<Group>>,
+    normalizes_uuids: bool,
 }
 
 /// The index of a member in [`View::members`]: small and dense, so that a frontend can keep its data of each
@@ -159,7 +161,24 @@ impl View {
             members: members.into_boxed_slice(),
             groups_by_name: groups.iter().map(|g| (g.name.clone(), g.clone())).collect(),
             groups,
+            normalizes_uuids: false,
         })
+    }
+
+    /// Returns the view of a cluster that is finalized at this command version.
+    pub(super) fn at_version(mut self, version: u32) -> Self {
+        self.normalizes_uuids = version >= NORMALIZED_UUIDS_VERSION;
+        self
+    }
+
+    /// Whether a process that takes a key from a client [lowercases its UUIDs](lowercase_uuids) before routing it.
+    pub(crate) fn normalizes_uuids(&self) -> bool {
+        self.normalizes_uuids
+    }
+
+    /// Returns the key of the cache entry for a client's `key`, if that is spelled differently.
+    pub(crate) fn normalize_key(&self, group: &Group, key: &[u8]) -> Option<Vec<u8>> {
+        lowercase_uuids(key, || group.spec.uuid_parts()).filter(|_| self.normalizes_uuids)
     }
 
     /// The name of the cluster.

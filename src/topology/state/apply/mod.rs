@@ -19,6 +19,7 @@ use self::epoch::bump;
 use crate::topology::commands::refusal::Refusal;
 use crate::topology::commands::{Change, Command, Finalize, UNFINALIZED_VERSION};
 use crate::topology::model::audit::AUDIT_VERSION;
+use crate::topology::model::keys::uuid_case::NORMALIZED_UUIDS_VERSION;
 use crate::topology::state::{Founding, State};
 
 pub(super) use groups::{MAX_NOTE_BYTES, check_set, check_spec};
@@ -146,7 +147,7 @@ fn apply_to(state: &mut State, command: &Command) -> Result<Change, Refusal> {
     }
 }
 
-/// Takes a version into use, and gives the cluster its name if it has none. The topology stays as it is.
+/// Takes a version into use, and gives the cluster its name if it has none.
 fn finalize(state: &mut State, order: &Finalize) -> Result<Change, Refusal> {
     let version = order.version;
     if version <= UNFINALIZED_VERSION {
@@ -160,6 +161,10 @@ fn finalize(state: &mut State, order: &Finalize) -> Result<Change, Refusal> {
         Some(_) if version <= state.version => Ok(Change::Nothing),
         _ => {
             connections::begin(state, version);
+            // The view depends on this version, and only a new epoch replaces a view.
+            if state.version < NORMALIZED_UUIDS_VERSION && version >= NORMALIZED_UUIDS_VERSION {
+                epoch::bump(state);
+            }
             state.cluster_name = Some(order.cluster_name.clone());
             Ok(Change::Finalized(version))
         }

@@ -1,0 +1,164 @@
+//! A group that declares its UUIDs accepts them in any letter case, with one cache entry per row.
+
+use std::net::Ipv4Addr;
+
+use gcache::net::Caller;
+use gcache::rpc::proto::cache_client::CacheClient;
+use gcache::rpc::proto::{GetRequest, Via};
+use nix::sys::signal::Signal::SIGTERM;
+use serde_json::{Value, json};
+use tonic::transport::Channel;
+
+use crate::harness::fronted::{path, query, server, table};
+use crate::harness::grown::Grown;
+use crate::testkit::http::{ask, ask_raw, request};
+use crate::testkit::wait::until;
+
+/// Enough that the two spellings of some key hash to different nodes.
+const ROWS: usize = 8;
+
+fn uuid(row: usize) -> String {
+    format!("01890a5d-ac96-774b-bcce-b302099a805{row}")
+}
+
+/// Sends a request with a list of keys, and returns the results.
+async fn post(grown: &Grown, path: &str, keys: &[&str]) -> Value {
+    let body = json!({ "keys": keys }).to_string();
+    let headers = [("content-type", "application/json")];
+    let request = request("POST", path, &headers, body.as_bytes());
+    ask_raw(grown.http(0), &request).await.json()["results"].take()
+}
+
+/// Reads a key over gRPC from the node that the first one names as its owner.
+async fn grpc_get(grown: &Grown, group: &str, key: &str) -> (Via, String) {
+    let mut address = grown.grpc(0).to_string();
+    for _ in 0..2 {
+        let endpoint = Channel::from_shared(format!("http://{address}")).unwrap();
+        let channel = endpoint.connect().await.unwrap();
+        let mut client = CacheClient::new(Caller::from(Ipv4Addr::LOCALHOST).over(channel));
+        let (group, key) = (group.to_owned(), key.to_owned().into());
+        match client.get(GetRequest { group, key }).await {
+            Ok(reply) => {
+                let reply = reply.into_inner();
+                return (reply.via(), String::from_utf8_lossy(&reply.value).into());
+            }
+            Err(status) => {
+                let owner = status.metadata().get("gcache-owner");
+                let owner = owner.unwrap_or_else(|| panic!("{status:?}"));
+                owner.to_str().unwrap().clone_into(&mut address);
+            }
+        }
+    }
+    panic!("{address} is not the owner of {key}");
+}
+
+#[tokio::test]
+async fn every_operation_takes_an_uppercase_uuid_for_the_lowercase_one() {
+    let sql = format!(
+        "create domain id as uuid; create table t (u id primary key, word text, v text); \
+         insert into t select u::uuid, upper(u), '0' from generate_series(0, {ROWS}) i, \
+            concat('01890a5d-ac96-774b-bcce-b302099a805', i) u"
+    );
+    let (_folder, postgres) = server(&sql, &[], None);
+    let grown = Grown::start_over(postgres.url(), 3, 1).await;
+    let groups = [
+        table("declared", "t", "u", "v") + "key_type = 'uuid'\n",
+        query("queried", "uuid", "SELECT u, v FROM t WHERE u = ANY($1)"),
+        table("words", "t", "word", "v"),
+        "[groups.pairs]\ntable = 't'\nkey_columns = ['word', 'u']\nuuid_columns = ['u']\nvalue_column = 'v'\nttl = '60s'\n"
+            .to_owned(),
+    ];
+    grown.write("groups.toml", &groups.concat());
+    grown.json(&["group", "apply", "groups.toml"]).await;
+    let mut keys = Vec::new();
+    for row in 0..ROWS {
+        let (lower, upper) = (uuid(row), uuid(row).to_uppercase());
+        until("a text key keeps its case", async || {
+            let status = grown.get(0, &path("words", &upper)).await.status;
+            (status == 200).then_some(()).ok_or(status)
+        })
+        .await;
+        keys.push((
+            "pairs",
+            format!("{upper}/{lower}"),
+            format!("{upper}/{upper}"),
+        ));
+        keys.push(("queried", lower.clone(), lower.replacen('a', "A", 1)));
+        keys.push(("declared", lower, upper));
+    }
+    for (group, lower, _) in &keys {
+        grown.get(0, &path(group, lower)).await.assert_value("0");
+    }
+    postgres.sql("update t set v = '1'");
+    for (group, lower, upper) in &keys {
+        grown.get(0, &path(group, upper)).await.assert_value("0");
+        assert_eq!(grpc_get(&grown, group, upper).await, (Via::Hit, "0".into()));
+        let results = post(&grown, &format!("/v1/{group}"), &[upper, lower]).await;
+        for (result, key) in results.as_array().unwrap().iter().zip([upper, lower]) {
+            assert_eq!(
+                (&result["key"], &result["status"]),
+                (&json!(key), &json!(200))
+            );
+        }
+        let deleted = ask(grown.http(0), "DELETE", &path(group, upper)).await;
+        assert_eq!(deleted.status, 204, "{deleted:?}");
+        grown.get(0, &path(group, lower)).await.assert_value("1");
+    }
+    postgres.sql("update t set v = '2'");
+    for (group, lower, upper) in &keys {
+        let results = post(&grown, &format!("/v1/{group}/delete"), &[upper]).await;
+        assert_eq!(results, json!([{"key": upper, "status": 204}]));
+        grown.get(0, &path(group, lower)).await.assert_value("2");
+    }
+    let upper = uuid(0).to_uppercase();
+    let explained = grown.json(&["ring", "explain", "declared", &upper]).await;
+    assert_eq!(explained["key"], uuid(0));
+    let bare = grown
+        .get(0, &path("declared", &upper.replace('-', "")))
+        .await;
+    bare.assert_problem(400, "bad-key", &[&uuid(0)]);
+}
+
+#[tokio::test]
+async fn uppercase_uuids_are_refused_until_the_cluster_is_finalized() {
+    let sql = format!(
+        "create table t as select '{}'::uuid as u, 'v' as v",
+        uuid(0)
+    );
+    let (_folder, postgres) = server(&sql, &[], None);
+    let mut grown = Grown::new(1);
+    grown.origin = postgres.url().into();
+    grown.env = vec![("GCACHE_SIMULATED_VERSION", "10")];
+    grown.run(0);
+    grown.complete(1).await;
+    grown.write(
+        "groups.toml",
+        &(table("t", "t", "u", "v") + "key_type = 'uuid'\n"),
+    );
+    grown.json(&["group", "apply", "groups.toml"]).await;
+    let old = grown.nodes[0].take().expect("it runs");
+    old.signal(SIGTERM);
+    assert_eq!(old.ended().await.code, Some(0));
+    grown.env.clear();
+    grown.run(0);
+    grown.front();
+    grown.ready(0).await;
+
+    let upper = path("t", &uuid(0).to_uppercase());
+    let answers = async |method: &str, status: u16| {
+        until(&format!("{method} gives {status}"), async || {
+            let answer = ask(grown.http(0), method, &upper).await;
+            (answer.status == status).then_some(()).ok_or(answer)
+        })
+        .await;
+    };
+    answers("GET", 400).await;
+    answers("DELETE", 400).await;
+    until("the cluster is finalized", async || {
+        let ended = grown.operate(&["cluster", "finalize"]).await;
+        (ended.code == Some(0)).then_some(()).ok_or(ended)
+    })
+    .await;
+    answers("GET", 200).await;
+    answers("DELETE", 204).await;
+}
