@@ -22,7 +22,7 @@ const SQL: &str = "create collation blind (provider = icu, locale = 'und-u-ks-le
       return v; end $$";
 
 #[tokio::test]
-async fn a_key_that_is_equal_to_another_is_served_by_a_table_and_fails_alone_in_a_query() {
+async fn another_spelling_of_a_stored_key_is_absent_in_a_table_and_fails_alone_in_a_query() {
     let groups = table("people", "people", "name", "v")
         + &query(
             "asked",
@@ -36,7 +36,7 @@ async fn a_key_that_is_equal_to_another_is_served_by_a_table_and_fails_alone_in_
         .iter()
         .map(|answer| answer["value"].as_str())
         .collect();
-    assert_eq!(values, [Some("b"), Some("a"), None, Some("e"), Some("e")]);
+    assert_eq!(values, [None, Some("a"), None, None, Some("e")]);
 
     let names: Vec<_> = (1..=100).map(|number| format!("Name{number}")).collect();
     let mut keys: Vec<_> = names.iter().map(String::as_str).collect();

@@ -63,7 +63,12 @@ async fn assert_rejected(http: SocketAddr, group: &str, key: &str, hint: &str) -
 }
 
 /// Asserts that reads and invalidations reject the key with the same message.
-async fn assert_rejected_like_a_read(http: SocketAddr, group: &str, key: &str, hint: &str) {
+pub(super) async fn assert_rejected_like_a_read(
+    http: SocketAddr,
+    group: &str,
+    key: &str,
+    hint: &str,
+) {
     let read = get(http, &path(group, key)).await;
     read.assert_problem(400, "bad-key", &[]);
     assert_eq!(

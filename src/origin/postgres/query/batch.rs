@@ -10,7 +10,7 @@ use crate::cache::LoadError;
 use crate::origin::keys::bad_key;
 use crate::origin::{Land, Row};
 use crate::ownership::fences::Need;
-use crate::topology::model::keys::{KeyType, check_parts};
+use crate::topology::model::keys::{KeyFormat, check_formats};
 
 /// The keys of one load, and where their rows go. Statements on different servers share it.
 pub(in crate::origin::postgres) struct Landing<'a, 'b> {
@@ -61,7 +61,7 @@ impl Asked {
     /// Sorts out the keys that have no row yet: what is no key of this type gets its error now, and a key that
     /// stands twice is asked for once.
     pub(in crate::origin::postgres) fn of(
-        key_types: &[KeyType],
+        key_types: &[KeyFormat],
         landing: &Landing<'_, '_>,
     ) -> Self {
         let mut known = HashMap::with_capacity(landing.keys.len());
@@ -75,7 +75,7 @@ impl Asked {
                 continue;
             }
             let key = &landing.keys[place];
-            if let Err(error) = check_parts(key_types, key) {
+            if let Err(error) = check_formats(key_types, key) {
                 landing.land(place, Err(bad_key(error)));
             } else if let Some(first) = known.get(key) {
                 asked.twins.push((*first, place));
@@ -156,6 +156,7 @@ mod tests {
     use super::*;
     use crate::cache::LoadErrorKind;
     use crate::ownership::fences::Position;
+    use crate::topology::model::keys::KeyType;
 
     fn keys(texts: &[&'static str]) -> Vec<Bytes> {
         texts.iter().map(|text| Bytes::from(*text)).collect()
@@ -166,7 +167,7 @@ mod tests {
         let at = |timeline, lsn| Need::Replayed(Position { timeline, lsn });
         let keys = keys(&["7", "8", "7", "7"]);
         let mut land = |_: usize, _: Row| {};
-        let asked = Asked::of(&[KeyType::Bigint], &Landing::new(&keys, &mut land));
+        let asked = Asked::of(&[KeyType::Bigint.into()], &Landing::new(&keys, &mut land));
         for ([first, second, third], expected) in [
             ([at(1, 5), at(1, 9), at(1, 7)], at(1, 9)),
             ([at(1, 9), at(1, 5), at(1, 5)], at(1, 9)),
@@ -187,7 +188,7 @@ mod tests {
         let mut rows: Vec<Option<Row>> = vec![None; keys.len()];
         let mut land = |place: usize, row| assert!(rows[place].replace(row).is_none());
         let landing = Landing::new(&keys, &mut land);
-        let asked = Asked::of(&[KeyType::Bigint], &landing);
+        let asked = Asked::of(&[KeyType::Bigint.into()], &landing);
         assert_eq!(asked.keys(&asked.all()), ["7", "8"]);
         let seven = Bytes::from("seven");
         asked.land(&landing, 0, Ok(Some(seven.clone())));
@@ -195,7 +196,7 @@ mod tests {
         // A second row of a key comes too late.
         asked.land(&landing, 0, Ok(None));
         // With a new plan, only what is left is asked for.
-        let asked = Asked::of(&[KeyType::Text], &landing);
+        let asked = Asked::of(&[KeyType::Text.into()], &landing);
         assert_eq!(asked.keys(&asked.all()), ["8"]);
         asked.land(&landing, 0, Ok(None));
         let kind = |row: &Option<Row>| match row.as_ref().unwrap() {

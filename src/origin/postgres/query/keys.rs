@@ -5,14 +5,24 @@ use postgres_types::{ToSql, Type};
 use time::Date;
 use uuid::Uuid;
 
-use crate::topology::model::keys::{KeyType, date, parts};
+use crate::topology::model::keys::{KeyFormat, KeyType, date, parts};
 
 /// A parameter of a statement that owns its value.
 pub(in crate::origin::postgres) type Value = Box<dyn ToSql + Sync + Send>;
 
-/// The type of the array that keys of a type are sent in.
-fn array_type(key_type: KeyType) -> Type {
-    match key_type {
+/// The type in which keys are sent. The statement casts text to the types that a group cannot declare.
+fn wire_type(format: KeyFormat) -> KeyType {
+    match format {
+        KeyFormat::Plain(key_type) => key_type,
+        KeyFormat::Char | KeyFormat::Numeric(_) | KeyFormat::Timestamp | KeyFormat::Timestamptz => {
+            KeyType::Text
+        }
+    }
+}
+
+/// The type of the array that keys of a format are sent in.
+fn array_type(format: KeyFormat) -> Type {
+    match wire_type(format) {
         KeyType::Text => Type::TEXT_ARRAY,
         KeyType::Smallint => Type::INT2_ARRAY,
         KeyType::Integer => Type::INT4_ARRAY,
@@ -24,7 +34,7 @@ fn array_type(key_type: KeyType) -> Type {
 
 /// The types of the arrays that keys are sent in: one for each part, and for keys of several parts one of the keys as
 /// they are, by which rows are known again.
-pub(in crate::origin::postgres) fn array_types(key_types: &[KeyType]) -> Vec<Type> {
+pub(in crate::origin::postgres) fn array_types(key_types: &[KeyFormat]) -> Vec<Type> {
     let mut types: Vec<Type> = key_types.iter().copied().map(array_type).collect();
     if types.len() > 1 {
         types.push(Type::TEXT_ARRAY);
@@ -32,26 +42,14 @@ pub(in crate::origin::postgres) fn array_types(key_types: &[KeyType]) -> Vec<Typ
     types
 }
 
-/// Arrays with a key that may be any: PostgreSQL plans for it as for others.
-pub(in crate::origin::postgres) fn sample(key_types: &[KeyType]) -> Vec<Value> {
-    let part = |key_type: &KeyType| match key_type {
-        KeyType::Text => "",
-        KeyType::Smallint | KeyType::Integer | KeyType::Bigint => "0",
-        KeyType::Uuid => "00000000-0000-0000-0000-000000000000",
-        KeyType::Date => "2000-01-01",
-    };
-    let parts: Vec<_> = key_types.iter().map(part).collect();
-    arrays(key_types, &[Bytes::from(parts.join("/"))])
-}
-
 /// The arrays themselves, of keys that were checked.
-pub(in crate::origin::postgres) fn arrays(key_types: &[KeyType], keys: &[Bytes]) -> Vec<Value> {
+pub(in crate::origin::postgres) fn arrays(key_types: &[KeyFormat], keys: &[Bytes]) -> Vec<Value> {
     let texts: Vec<&str> = keys
         .iter()
         .map(|key| std::str::from_utf8(key).expect("checked to be text"))
         .collect();
     if let [only] = key_types {
-        return vec![array(*only, &texts)];
+        return vec![array(wire_type(*only), &texts)];
     }
     let parts: Vec<_> = texts
         .iter()
@@ -59,7 +57,7 @@ pub(in crate::origin::postgres) fn arrays(key_types: &[KeyType], keys: &[Bytes])
         .collect();
     let each = key_types.iter().enumerate().map(|(at, key_type)| {
         let column: Vec<&str> = parts.iter().map(|parts| &*parts[at]).collect();
-        array(*key_type, &column)
+        array(wire_type(*key_type), &column)
     });
     each.chain([array(KeyType::Text, &texts)]).collect()
 }

@@ -6,6 +6,7 @@ use tokio_postgres::Row;
 use crate::cache::{LoadError, LoadErrorKind};
 use crate::origin::postgres::error::{bad_statement, of_statement};
 use crate::origin::postgres::pool::connections::Connection;
+use crate::origin::postgres::query::key_column;
 use crate::origin::postgres::query::one_shot::Parameter;
 use crate::topology::model::keys::KeyType;
 
@@ -103,18 +104,9 @@ impl Column {
         }
     }
 
-    /// Returns what keys a column of this type holds; none if it cannot hold any.
-    ///
-    /// Not `char(n)`, whose values are equal to what does not look like them.
+    /// Returns the type that a group can declare for keys in this column, if there is one.
     pub(in crate::origin::postgres) fn key_type(&self) -> Option<KeyType> {
-        match self.own.as_ref()? {
-            &Type::TEXT | &Type::VARCHAR | &Type::NAME => Some(KeyType::Text),
-            // A number that a column cannot hold is the key of no row, unless the group says otherwise.
-            &Type::INT2 | &Type::INT4 | &Type::INT8 => Some(KeyType::Bigint),
-            &Type::UUID => Some(KeyType::Uuid),
-            &Type::DATE => Some(KeyType::Date),
-            _ => None,
-        }
+        key_column::key_type(self.own.as_ref()?)
     }
 
     /// Returns what makes a value's bytes of a column of this type: nothing for those that are bytes.
