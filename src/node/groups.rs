@@ -3,18 +3,20 @@
 //!
 //! Each node checks a group once, by which it learns how to load it. After that one node looks at all groups every few
 //! seconds, and the others at those that they know to be unusable: a cluster at rest asks little of its database.
+//! Every node also polls for schema changes, with one statement for all groups, and checks the affected groups again.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, HashSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use metrics::Gauge;
 use parking_lot::Mutex;
-use tokio::sync::watch;
-use tokio::time::{Instant, sleep_until, timeout_at};
+use tokio::sync::{Notify, watch};
+use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 
 use crate::cache::{LoadError, LoadErrorKind};
+use crate::ids::GroupId;
 use crate::metrics::Registry;
 use crate::node::me::Me;
 use crate::origin::Origin;
@@ -25,6 +27,9 @@ use crate::topology::view::View;
 
 /// How often all groups are checked: a repaired table is noticed within this time.
 const CHECK_EVERY: Duration = Duration::from_secs(10);
+
+/// How often a node polls for schema changes. One poll can time out and a change still arrives within 15 s.
+const SCHEMA_POLL_INTERVAL: Duration = Duration::from_secs(4);
 
 /// In which rounds all nodes check all groups: every five minutes.
 const ALL_CHECK_EVERY: u64 = 30;
@@ -51,12 +56,15 @@ pub(super) struct Checker {
     patience: Duration,
     pub(super) unusable: Unusable,
     count: Gauge,
+    /// The groups whose tables have changed since their last check.
+    changed: Mutex<HashSet<GroupId>>,
+    on_change: Notify,
 }
 
 /// Whether `group` is new, or has another source than when `checked` was checked.
 fn is_new(checked: &View, group: &Group) -> bool {
     let known = checked.group(group.id);
-    known.is_none_or(|known| known.spec.source != group.spec.source)
+    known.is_none_or(|known| !known.spec.has_same_source(&group.spec))
 }
 
 impl Checker {
@@ -75,6 +83,8 @@ impl Checker {
             patience,
             unusable: Unusable::default(),
             count: registry.gauge("gcache_origin_unusable_groups", &[]),
+            changed: Mutex::default(),
+            on_change: Notify::new(),
         }
     }
 
@@ -102,7 +112,32 @@ impl Checker {
         };
         tokio::select! {
             () = rounds => {}
+            () = self.poll_schemas() => {}
             () = shutdown.begun() => {}
+        }
+    }
+
+    /// Has the origin discard outdated plans, and queues their groups for a check. This runs beside the rounds, which
+    /// a locked table can delay.
+    async fn poll_schemas(&self) {
+        loop {
+            sleep(SCHEMA_POLL_INTERVAL).await;
+            let view = Arc::clone(&self.view.borrow());
+            let groups: Vec<GroupId> = view.groups().map(|group| group.id).collect();
+            let poll = self.origin.detect_schema_changes(&groups);
+            match timeout(self.patience, poll).await {
+                Ok(Ok(changed)) if changed.is_empty() => {}
+                Ok(Ok(changed)) => {
+                    tracing::info!(
+                        groups = changed.len(),
+                        "database schema changed, planning groups again"
+                    );
+                    self.changed.lock().extend(changed);
+                    self.on_change.notify_one();
+                }
+                Ok(Err(error)) => tracing::debug!(%error, "failed to poll for schema changes"),
+                Err(_) => tracing::debug!("the poll for schema changes timed out"),
+            }
         }
     }
 
@@ -113,7 +148,7 @@ impl Checker {
         up.map(|member| member.id).min() == Some(self.me.get())
     }
 
-    /// Waits for a view with a group that was not checked; none once it is time to check all of them.
+    /// Waits for a view with a group that was not checked or whose tables have changed; none once it is time to check all of them.
     async fn newer(&self, checked: &View, next: Instant) -> Option<Arc<View>> {
         let mut views = self.view.clone();
         let has_new = |view: &Arc<View>| view.groups().any(|group| is_new(checked, group));
@@ -124,7 +159,13 @@ impl Checker {
             // No further view will come.
             std::future::pending().await
         };
-        timeout_at(next, found).await.ok()
+        let found_or_changed = async {
+            tokio::select! {
+                view = found => view,
+                () = self.on_change.notified() => Arc::clone(&self.view.borrow()),
+            }
+        };
+        timeout_at(next, found_or_changed).await.ok()
     }
 
     /// Checks those groups of a view that are `due`, some at once. A group that appears meanwhile takes the next free
@@ -134,7 +175,9 @@ impl Checker {
     /// and the others keep what is known of them until the next round.
     /// Those that are known to be unusable come last: some may hang while the origin is well.
     async fn round(&self, mut view: Arc<View>, due: impl Fn(&Group) -> bool) -> Arc<View> {
-        let mut due: Vec<_> = view.groups().filter(|group| due(group)).cloned().collect();
+        let changed = std::mem::take(&mut *self.changed.lock());
+        let is_due = |group: &&Arc<Group>| due(group) || changed.contains(&group.id);
+        let mut due: Vec<_> = view.groups().filter(is_due).cloned().collect();
         let known = self.unusable.lock().clone();
         due.sort_by_key(|group| known.contains_key(&group.name));
         let rest = RESTS[usize::from(!self.checks_for_others(&view))];
@@ -180,7 +223,7 @@ impl Checker {
     }
 
     async fn check(&self, group: &Group) -> Result<(), LoadError> {
-        let asked = tokio::time::timeout(self.patience, self.origin.check(group)).await;
+        let asked = timeout(self.patience, self.origin.check(group)).await;
         asked.unwrap_or_else(|_| {
             let message = format!("the origin did not respond within {:?}", self.patience);
             Err(LoadError::new(LoadErrorKind::Timeout, message))

@@ -4,35 +4,57 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use super::plan::Plan;
+use super::schema::{self, Schema};
 use crate::cache::{LoadError, LoadErrorKind};
-use crate::ids::GroupId;
+use crate::ids::{Generation, GroupId};
 use crate::origin::postgres::pool::server::Server;
-use crate::origin::postgres::{Made, PlanOf, Shared, to_the_end};
-use crate::topology::model::group::Group;
+use crate::origin::postgres::{PlanOf, Shared, to_the_end};
+use crate::topology::model::group::{Group, Source};
+
+/// The lane of the schema watch, which waits behind no group's statements. No group has this id.
+const SCHEMA_WATCH: GroupId = GroupId(u32::MAX - 1);
+
+/// A plan, and what it was made from.
+pub(in crate::origin::postgres) struct CachedPlan {
+    plan: Arc<Plan>,
+    source: Source,
+    generation: Generation,
+    schema: Arc<Schema>,
+}
+
+impl CachedPlan {
+    /// Whether the group was reset or its tables have changed since.
+    fn is_outdated(&self, group: &Group) -> bool {
+        self.generation < group.generation || self.schema.has_changed()
+    }
+}
 
 impl Shared {
     pub(in crate::origin::postgres) fn plan_of(&self, group: GroupId) -> Arc<PlanOf> {
         Arc::clone(self.plans.lock().entry(group).or_default())
     }
 
-    /// The group's plan, from `make` if there is none for its source.
+    /// The group's plan, from `make` if there is none for its source or it is outdated.
     pub(in crate::origin::postgres) async fn plan<F>(
         &self,
         group: &Group,
         make: impl FnOnce() -> F,
     ) -> Result<Arc<Plan>, LoadError>
     where
-        F: Future<Output = Result<Arc<Plan>, LoadError>>,
+        F: Future<Output = Result<CachedPlan, LoadError>>,
     {
         let slot = self.plan_of(group.id);
         let mut made = slot.made.lock().await;
-        if let Some((source, plan)) = &*made
-            && *source == group.spec.source
+        // Without a primary, an outdated plan is better than none: replicas can still serve loads with it.
+        if let Some(cached) = &*made
+            && cached.source == group.spec.source
+            && (!cached.is_outdated(group) || self.primary.is_away())
         {
-            return Ok(Arc::clone(plan));
+            return Ok(Arc::clone(&cached.plan));
         }
-        let plan = make().await?;
-        keep(&slot, &mut made, group, Arc::clone(&plan));
+        let cached = make().await?;
+        let plan = Arc::clone(&cached.plan);
+        keep(&slot, &mut made, group, cached);
         Ok(plan)
     }
 
@@ -41,10 +63,47 @@ impl Shared {
         &self,
         server: &Server,
         group: &Group,
-    ) -> Result<Arc<Plan>, LoadError> {
-        let seat = self.seat_on(server, group.id).await?;
-        let plan = to_the_end(&seat, Plan::make(&seat, &group.spec.source)).await?;
-        Ok(Arc::new(plan))
+    ) -> Result<CachedPlan, LoadError> {
+        let attempt = |lane| async move {
+            let seat = self.seat_on(server, lane).await?;
+            let make = async {
+                // Read first, so that a change during planning is detected later.
+                let schema = Schema::read(&seat, &group.spec.source).await?;
+                Ok(CachedPlan {
+                    plan: Arc::new(Plan::of_spec(&seat, &group.spec).await?),
+                    source: group.spec.source.clone(),
+                    generation: group.generation,
+                    schema: Arc::new(schema),
+                })
+            };
+            to_the_end(&seat, make).await
+        };
+        server
+            .retry_locked(group.id, server.deadline(), attempt)
+            .await
+    }
+
+    /// Implements [`Origin::detect_schema_changes`](crate::origin::Origin::detect_schema_changes).
+    pub(in crate::origin::postgres) async fn detect_schema_changes(
+        &self,
+        groups: &[GroupId],
+    ) -> Result<Vec<GroupId>, LoadError> {
+        let mut watched = Vec::new();
+        for &group in groups {
+            let schema = Arc::clone(&self.plan_of(group).schema.lock());
+            if schema.is_watched() {
+                watched.push((group, schema));
+            }
+        }
+        if watched.is_empty() || self.primary.is_away() {
+            return Ok(Vec::new());
+        }
+        let seat = self.primary.seat(SCHEMA_WATCH).await;
+        let seat = seat.map_err(|refusal| refusal.error)?;
+        let schemas: Vec<&Schema> = watched.iter().map(|(_, schema)| &**schema).collect();
+        to_the_end(&seat, schema::compare(&seat, &schemas)).await?;
+        watched.retain(|(_, schema)| schema.has_changed());
+        Ok(watched.into_iter().map(|(group, _)| group).collect())
     }
 
     /// Forgets a plan that the database no longer accepts: a table was changed or replaced.
@@ -62,6 +121,7 @@ impl Shared {
                 // A database that is away has not changed its tables.
                 if error.kind == LoadErrorKind::BadStatement {
                     *slot.made.lock().await = None;
+                    slot.warnings.lock().clear();
                 }
                 return Err(error);
             }
@@ -73,11 +133,18 @@ impl Shared {
 }
 
 /// Keeps a plan that was made, and logs once what an operator should know of it.
-fn keep(slot: &PlanOf, made: &mut Option<Made>, group: &Group, plan: Arc<Plan>) {
-    slot.key_types.lock().learn(&group.spec.source, &plan);
-    let is_known = made.as_ref().is_some_and(|(_, known)| *known == plan);
+fn keep(slot: &PlanOf, made: &mut Option<CachedPlan>, group: &Group, cached: CachedPlan) {
+    let plan = &cached.plan;
+    slot.key_types.lock().learn(&group.spec.source, plan);
+    *slot.schema.lock() = Arc::clone(&cached.schema);
+    let is_known = made.as_ref().is_some_and(|known| known.plan == *plan);
     if plan.lacks_index && !is_known {
         tracing::warn!(group = %group.name, "no index starts with the key column, every load scans the whole table");
     }
-    *made = Some((group.spec.source.clone(), plan));
+    let mut warnings = slot.warnings.lock();
+    for warning in plan.warnings.iter().filter(|it| !warnings.contains(it)) {
+        tracing::warn!(group = %group.name, %warning, "group check found a problem");
+    }
+    warnings.clone_from(&plan.warnings);
+    *made = Some(cached);
 }

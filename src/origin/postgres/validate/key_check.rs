@@ -2,7 +2,7 @@
 //!
 //! Unless a group declares its key type, the types come from its latest plan. A node without a plan can still hold moved
 //! or copied entries, so it asks the database, but an invalidation must not depend on the response. It also asks
-//! before it rejects a key, because the key column's type may have changed.
+//! before it rejects a key, because the key column's type may have changed, and after a known schema change.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,7 +16,7 @@ use crate::origin::postgres::Shared;
 use crate::origin::postgres::error::unavailable;
 use crate::origin::postgres::query::plan::Plan;
 use crate::topology::model::group::{Group, Source};
-use crate::topology::model::keys::{KeyType, check_parts, looks_misspelled};
+use crate::topology::model::keys::{KeyFormat, KeyType, check_formats, looks_misspelled};
 
 /// For how long after the start of a lookup keys wait for its result.
 const LOOKUP_WAIT: Duration = Duration::from_millis(500);
@@ -28,14 +28,14 @@ const SUSPECT_LOOKUP_WAIT: Duration = Duration::from_secs(5);
 const LOOKUP_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The reason for rejecting a key that may be valid as text.
-const UNVERIFIED: &str = "the key looks like a non-canonical integer, UUID or date, and the group's key type \
+const UNVERIFIED: &str = "the key looks like a non-canonical number, UUID, date or char(n), and the group's key type \
     could not be read from the database; use the canonical form, retry later, or set key_type";
 
 /// What a node knows about the key types of one group.
 #[derive(Default)]
 pub(in crate::origin::postgres) struct KeyTypes {
     /// From the latest plan, even if that has been discarded.
-    known: Option<(Source, Vec<KeyType>)>,
+    known: Option<(Source, Vec<KeyFormat>)>,
     /// The latest lookup, and the source that it is for.
     lookup: Option<(Source, Lookup)>,
 }
@@ -64,7 +64,7 @@ impl KeyTypes {
     /// Checks a key; none if the types of this source are unknown.
     fn check(&self, source: &Source, key: &[u8]) -> Option<Result<(), LoadError>> {
         let (_, types) = self.known.as_ref().filter(|(of, _)| of == source)?;
-        Some(check_parts(types, key).map_err(bad_key))
+        Some(check_formats(types, key).map_err(bad_key))
     }
 }
 
@@ -80,10 +80,11 @@ impl Shared {
             return check_declared(source, key);
         }
         let slot = self.plan_of(group.id);
+        let is_current = !slot.schema.lock().has_changed();
         let (lookup, is_known) = {
             let mut types = slot.key_types.lock();
             let is_known = match types.check(source, key) {
-                Some(Ok(())) => return Ok(()),
+                Some(Ok(())) if is_current => return Ok(()),
                 checked => checked.is_some(),
             };
             let latest = &mut types.lookup;
