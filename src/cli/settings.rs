@@ -341,7 +341,7 @@ mod tests {
         let expected = [
             "\"lease\" is not KEY=VALUE",
             "unknown setting \"leas\": expected lease, down_after or origin.connections",
-            "lease is \"fast\": expected a duration such as 1500ms or 5s",
+            "lease is \"fast\": expected a duration such as \"250ms\", \"1.5s\" or \"1h30m\"",
             "down_after 1s is not between 2s and 120s",
             "lease is specified twice",
             "origin.connections is \"many\": expected an integer",

@@ -76,7 +76,7 @@ pub(super) fn configure(
     let lost = crate::telemetry::start(&config.process.log, json)
         .map_err(|error| Failure::Usage(error.to_string()))?;
     for warning in warnings {
-        tracing::warn!("{warning}");
+        tracing::warn!(%warning, "probable configuration error");
     }
     Ok(Some(Configured { config, lost }))
 }

@@ -9,7 +9,7 @@ use serde::de::DeserializeOwned;
 use toml::de::{DeTable, DeValue};
 
 use super::place::{Lines, Place, SourceFile};
-use super::report::{Mistakes, quote};
+use super::report::{Mistakes, paste_artifact, quote};
 use super::rule::Rule;
 use super::suggest::instead_of;
 use super::value::Given;
@@ -41,9 +41,10 @@ pub(crate) fn from_toml<T: DeserializeOwned>(text: &str) -> Result<T, String> {
         };
         let lines = Lines::of(SourceFile { name: "", text });
         match error.span().map(|span| lines.place(span.start)) {
-            Some(Place::File { line, column, .. }) => {
-                format!("line {line}, column {column}: {message}")
-            }
+            Some(Place::File { line, column, .. }) => match paste_artifact(lines.text(line - 1)) {
+                Some((what, right)) => format!("line {line} has {what}; {right}"),
+                None => format!("line {line}, column {column}: {message}"),
+            },
             _ => message,
         }
     })
@@ -100,7 +101,10 @@ impl<'a> Document<'a> {
             headers_hold &=
                 error.message() == DUPLICATE || !lines.text(line).trim_start().starts_with('[');
             mistakes.push_with(|| {
-                let (what, right) = explain(error.message());
+                let (what, right) = match paste_artifact(lines.text(line)) {
+                    Some((what, right)) => (format!("the line has {what}"), right),
+                    None => explain(error.message()),
+                };
                 (
                     lines.place(offset(&error)),
                     format!("invalid TOML: {what}"),

@@ -6,6 +6,8 @@ use std::collections::BTreeMap;
 
 use yaml_rust2::{Yaml, YamlLoader};
 
+use super::report::{paste_artifact, quote};
+
 /// The price file as this release has it.
 const OURS: &str = include_str!("../../grafana/prometheus/prices.yml");
 
@@ -50,6 +52,20 @@ impl Prices {
     /// # Errors
     /// What is wrong, or all prices that are missing.
     pub fn read(text: &str) -> Result<Self, String> {
+        // YAML takes such a line for text, so the error is reported elsewhere.
+        Self::parse(text).map_err(|error| {
+            let mut lines = (1..).zip(text.lines());
+            match lines.find_map(|(number, line)| Some((number, paste_artifact(line)?))) {
+                Some((number, (what, right))) => {
+                    format!("{error} (line {number} has {what}; {right})")
+                }
+                None => error,
+            }
+        })
+    }
+
+    fn parse(text: &str) -> Result<Self, String> {
+        let text = text.trim_start_matches('\u{feff}');
         limits::check(text)?;
         let documents = YamlLoader::load_from_str(text).map_err(|error| error.to_string())?;
         let groups = documents
@@ -62,13 +78,15 @@ impl Prices {
             let name = |label: &str| labels[label].as_str().unwrap_or_default().to_owned();
             let expression = rule["expr"].as_str().unwrap_or_default();
             let price = expression
+                .trim()
                 .strip_prefix("vector(")
                 .and_then(|rest| rest.strip_suffix(')')?.trim().parse::<f64>().ok())
                 .filter(|price| price.is_finite() && *price >= 0.0)
                 .ok_or_else(|| {
                     format!(
-                        "{}: expected vector(PRICE), not {expression:?}",
-                        name("item")
+                        "{}: expected vector(PRICE), not {}",
+                        name("item"),
+                        quote(expression)
                     )
                 })?;
             found.insert((name("item"), name("capacity")), price);
@@ -135,6 +153,13 @@ mod tests {
         let fourth = prices.nodes(4, 1.0, 2.0) - three;
         assert!((fourth - prices.spot.core - 2.0 * prices.spot.gib).abs() < 1e-9);
         assert!((prices.loads(1e6 / HOUR) - prices.million_loads).abs() < 1e-9);
+    }
+
+    #[test]
+    fn a_price_may_be_a_block_scalar() {
+        let line = "groups:\n- rules:\n  - record: a_price_usd\n    expr: |\n      vector(1)\n";
+        let reason = Prices::read(line).unwrap_err();
+        assert!(reason.starts_with("missing prices"), "{reason}");
     }
 
     #[test]

@@ -113,6 +113,27 @@ pub(super) fn quote(text: &str) -> String {
     format!("{shown:?}")
 }
 
+/// Names what a line with a syntax error has kept from a web page or a word processor, and the remedy.
+pub(super) fn paste_artifact(line: &str) -> Option<(&'static str, &'static str)> {
+    // These are harmless in a string or a comment, so only the text before the first one counts.
+    let syntax = line.split(['"', '\'', '#']).next().unwrap_or(line);
+    let is_invisible = |c: char| {
+        !c.is_ascii() && c.is_whitespace() || matches!(c, '\u{200b}'..='\u{200f}' | '\u{2060}')
+    };
+    if syntax.trim_start().starts_with("```") {
+        Some(("a Markdown code fence", "remove the line"))
+    } else if syntax.contains(is_invisible) {
+        Some((
+            "a no-break space or an invisible character",
+            "retype the line",
+        ))
+    } else if syntax.contains(['“', '”', '„', '‘', '’']) {
+        Some(("typographic quotes", "use straight quotes"))
+    } else {
+        None
+    }
+}
+
 /// Quotes `part` of the value `whole`. A part cannot be redacted alone, so it is hidden if `whole` has a credential.
 pub(super) fn quote_part(whole: &str, part: &str) -> String {
     quote(if redact_rejected(whole) == whole {
@@ -141,6 +162,26 @@ mod tests {
         let text = error.to_string();
         assert!(text.starts_with("250 configuration errors"), "{text}");
         assert!(text.ends_with("and 150 more"), "{text}");
+    }
+
+    #[test]
+    fn paste_artifacts_are_named_in_toml_and_yaml() {
+        use crate::config::{Prices, SourceFile, from_toml, read_groups};
+
+        for (text, cause) in [
+            ("```toml\n[groups.a]\n```\n", "Markdown code fence"),
+            ("[groups.a]\nttl =\u{a0}\"1s\"\n", "no-break space"),
+            ("[groups.a]\n\u{200b}ttl = \"1s\"\n", "invisible character"),
+            ("[groups.a]\nttl = “1s”\n", "typographic quotes"),
+        ] {
+            let error = read_groups(SourceFile { name: "a", text }).unwrap_err();
+            assert!(error.to_string().contains(cause), "{error}");
+            let error = from_toml::<toml::Table>(text).unwrap_err();
+            assert!(error.contains(cause), "{error}");
+        }
+        let error = Prices::read("groups:\n  - name:\u{a0}a\n    rules: []\n").unwrap_err();
+        assert!(error.contains("line 2 has a no-break space"), "{error}");
+        assert_eq!(paste_artifact("a = \"“b”\u{a0}\" c"), None);
     }
 
     #[test]

@@ -28,6 +28,11 @@ pub(super) trait Rule {
 
     /// Returns the second half of the error for the rejected value `given`: the rule that it breaks, and the remedy.
     fn explain(&self, given: &Given) -> String {
+        if let Given::Text(text) = given
+            && self.read(&Given::Word(text.clone())).is_some()
+        {
+            return "write the value without quotes".to_owned();
+        }
         match self.syntax_hint(given) {
             Some(hint) => format!("expected {} ({hint})", self.expects()),
             None => format!("expected {}", self.expects()),

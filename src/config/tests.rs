@@ -206,11 +206,12 @@ fn every_layer_reports_its_mistakes_in_one_go() {
         "10 configuration errors:\n  \
          gcache.toml:2:1: unknown setting \"node.memroy\"; did you mean memory?\n  \
          gcache.toml:3:13: node.grpc_port is 70000; expected an integer from 0 to 65535\n  \
-         environment GCACHE__MEMORY: invalid variable name; expected GCACHE__SECTION__KEY\n  \
+         environment GCACHE__MEMORY: invalid variable name; \
+         did you mean GCACHE__NODE__MEMORY or GCACHE__HOT__MEMORY?\n  \
          environment GCACHE__NODES__MEMORY: unknown section \"nodes\"; did you mean node?\n  \
          environment GCACHE__NODE__MEMORY: node.memory is \"64 parsecs\"; \
-         expected a size from \"1MiB\" to \"1024GiB\", or \"auto\" (write a size as an integer \
-         followed by one of B, KiB, MiB or GiB, such as \"1536MiB\")\n  \
+         unknown unit \"parsecs\": use B, KiB, MiB, GiB or TiB (powers of 1024), \
+         or kB, MB, GB or TB (powers of 1000)\n  \
          environment GCACHE__NODE__memory: the variable name contains lowercase letters; \
          expected GCACHE__NODE__MEMORY\n  \
          --set node.port: unknown setting \"node.port\"; did you mean frontend.port?\n  \

@@ -157,7 +157,8 @@ pub(super) fn suggestion(name: &str) -> Option<String> {
         (!variables.is_empty()).then(|| variables.join(" or "))
     };
     let written = stem(name);
-    let exact_key = with_key(&written);
+    let is_complete = known.iter().any(|variable| stem(variable) == written);
+    let exact_key = with_key(&written).filter(|_| !is_complete);
     let stems: Vec<_> = keys.iter().map(|key| stem(key)).collect();
     let near_key = nearest(&written, stems.iter().map(String::as_str)).and_then(with_key);
     known.extend(COMMAND_VARIABLES.map(str::to_owned));

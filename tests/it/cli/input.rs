@@ -69,7 +69,7 @@ async fn a_misspelled_value_is_not_reported_as_out_of_range() {
             "with a unit, such as \"60s\"",
         ),
         ("get scores Tom --timeout 5", "with a unit, such as \"5s\""),
-        ("top --interval 1,5s", "a comma is ambiguous"),
+        ("top --every 1,5s", "a comma is ambiguous"),
         ("certs new out --valid 1y", "no fixed length"),
         ("settings set lease=5 --seeds 127.0.0.1:1", "with a unit"),
         ("node --seeds a,b:0", "\"b:0\": the port must be"),
@@ -166,7 +166,7 @@ async fn a_cluster_runs_on_files_from_other_systems_and_logs_at_level_warning() 
     get(dev.http, "/v1/scores/Tom").await.assert_value("630");
     let shown = dev.json(&["group", "show", "scores"]).await.to_string();
     assert!(
-        shown.contains("5400000") && shown.contains("1536"),
+        shown.contains("\"ttl\":\"90m\"") && shown.contains("1536"),
         "{shown}"
     );
     let log = dev.process.stderr();

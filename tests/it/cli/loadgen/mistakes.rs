@@ -77,7 +77,7 @@ async fn wrong_flags_exit_2_and_say_what_would_be_right() {
         ),
         (
             "--keys 10 --group g --duration 10",
-            "expected a duration such as 250ms",
+            "expected a duration with a unit, such as \"10s\"",
         ),
         (
             "--keys 10 --group g --duration 0s",
