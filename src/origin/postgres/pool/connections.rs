@@ -47,8 +47,7 @@ pub(in crate::origin::postgres) struct Connections {
     lifetime: Duration,
     /// How long a connection may be waited for.
     patience: Duration,
-    /// Begins a transaction of ours, where sessions are everybody's.
-    begin: Option<Arc<str>>,
+    session: Session,
     /// Times are counted from here.
     epoch: Instant,
     /// Connections that were begun before this are not used any more: another server is the primary.
@@ -74,7 +73,7 @@ pub(in crate::origin::postgres) struct Connection {
     /// Free again after the connection is back in the pool.
     _place: Place,
     given_up: AtomicBool,
-    /// Begins a transaction of ours, where the session is everybody's.
+    /// Begins a transaction around each statement: behind a pooler, or to wait longer for a lock.
     pub(in crate::origin::postgres) begin: Option<Arc<str>>,
     opened: Instant,
     /// Statements that are under way.
@@ -154,15 +153,13 @@ impl Connections {
             address.config.user(user);
         }
         let credentials = credentials(&mut address, section, login)?;
-        let session = Session::new(section.pooler, statement_timeout)
-            .with_replicas(!section.replicas.is_empty());
-        let begin = session.transaction().map(Into::into);
+        let session = Session::new(section.pooler, statement_timeout);
         let config = address.config.clone();
         let places = Places::new(section.max_connections);
         let patience = (section.connect_timeout, places.clone());
         let role = login.role.clone();
         let role = role.unwrap_or_else(|| Role::primary(&address, section));
-        let dialer = Dialer::new(address, tls, credentials, session, role, patience);
+        let dialer = Dialer::new(address, tls, credentials, session.clone(), role, patience);
         let manager = Manager::from_connect(
             config,
             dialer.clone(),
@@ -192,7 +189,7 @@ impl Connections {
             initial: section.initial_connections,
             lifetime: section.max_lifetime,
             patience: section.connect_timeout,
-            begin,
+            session,
             epoch: Instant::now(),
             oldest: Arc::new(Mutex::new(Instant::now())),
             shown: Arc::default(),
@@ -218,6 +215,11 @@ impl Connections {
     /// How many connections are opened before any is needed.
     pub(in crate::origin::postgres) fn initial(&self) -> usize {
         self.initial.min(self.for_loads())
+    }
+
+    /// How many connections are open and unused.
+    pub(super) fn idle(&self) -> usize {
+        self.pool.status().available
     }
 
     /// How many connections loads may use.
@@ -278,7 +280,7 @@ impl Connections {
             object: Some(object),
             _place: place,
             given_up: AtomicBool::new(false),
-            begin: self.begin.clone(),
+            begin: self.session.transaction(),
             opened: Instant::now(),
             running: AtomicUsize::new(0),
             heard: AtomicU64::new(0),

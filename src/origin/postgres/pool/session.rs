@@ -4,19 +4,38 @@
 //! A session of our own gets this with the connection's start. Behind a pooler a session is everybody's: there each
 //! transaction sets all of it for itself, and nothing outlives it.
 
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
+use tokio_postgres::error::SqlState;
 use tokio_postgres::{Client, Error, SimpleQueryMessage};
 
 use crate::config::Pooler;
 
 /// How values are printed.
-const PRINTED: [(&str, &str); 4] = [
+const PRINTED: [(&str, &str); 7] = [
     ("TimeZone", "UTC"),
     ("DateStyle", "ISO"),
     ("IntervalStyle", "postgres"),
     ("extra_float_digits", "1"),
+    ("bytea_output", "hex"),
+    ("xmlbinary", "base64"),
+    ("quote_all_identifiers", "off"),
 ];
+
+/// Locale settings that change how values are printed. They follow the database and not a constant, because
+/// `lc_monetary` also defines what a stored `money` value means: 1000 is ¥1,000 or $10.00.
+const LOCALES: [&str; 3] = ["lc_monetary", "lc_numeric", "lc_time"];
+
+/// The rows `o (name, value)`: each setting that the role overrides, with the database's value, or else `C`. The server's
+/// own value is hidden from a role that overrides it.
+const ROLE_OVERRIDES: &str = "(SELECT split_part(c, '=', 1), coalesce((array_agg(split_part(c, '=', 2) \
+       ORDER BY s.setdatabase DESC) FILTER (WHERE s.setrole = 0))[1], 'C') \
+     FROM pg_catalog.pg_db_role_setting s, unnest(s.setconfig) c \
+     WHERE (s.setrole = 0 OR pg_catalog.pg_get_userbyid(s.setrole) = session_user) \
+       AND s.setdatabase IN (0, (SELECT oid FROM pg_catalog.pg_database WHERE datname = current_database())) \
+     GROUP BY 1 HAVING bool_or(s.setrole <> 0)) AS o (name, value)";
 
 /// A setting of no meaning to PostgreSQL, by which a session is known again as the one that was begun.
 const MARK: &str = "gcache.session";
@@ -29,9 +48,15 @@ const KEEPALIVES: [(&str, u32); 3] = [
     ("tcp_keepalives_count", 3),
 ];
 
-/// How long a statement waits for a lock on a read replica. A replayed lock is held until its commit is replayed, which
-/// can be long after the primary has released it.
-const REPLICA_LOCK_TIMEOUT: Duration = Duration::from_millis(100);
+/// How long a statement may occupy its connection while it waits for a lock. It is then retried (`lock_retry`), or sent
+/// from a replica to the primary.
+const LOCK_TIMEOUT: Duration = Duration::from_millis(5);
+
+/// Begins a transaction that waits up to `wait` for a lock, in a session of our own.
+pub(super) fn lock_queue_transaction(wait: Duration) -> Arc<str> {
+    let wait = wait.max(LOCK_TIMEOUT).as_millis();
+    format!("BEGIN READ ONLY; SET LOCAL lock_timeout = {wait}").into()
+}
 
 /// How sessions begin.
 #[derive(Clone, Debug)]
@@ -39,8 +64,8 @@ pub(in crate::origin::postgres) struct Session {
     pooler: Pooler,
     /// A statement that takes longer is ended by PostgreSQL.
     statement_timeout: Duration,
-    /// A server in recovery is a read replica, whose loads can fall back to the primary.
-    has_replicas: bool,
+    /// Begins each transaction behind a pooler. Clones share it, and each login updates it.
+    transaction: Arc<Mutex<Option<Arc<str>>>>,
 }
 
 /// Why a session cannot be used.
@@ -55,19 +80,13 @@ pub(in crate::origin::postgres) enum Unfit {
 impl Session {
     /// Sessions through `pooler` whose statements end after `statement_timeout`.
     pub(in crate::origin::postgres) fn new(pooler: Pooler, statement_timeout: Duration) -> Self {
-        Self {
+        let session = Self {
             pooler,
             statement_timeout,
-            has_replicas: false,
-        }
-    }
-
-    /// Limits lock waits on servers in recovery, if the origin has read replicas.
-    pub(in crate::origin::postgres) fn with_replicas(self, has_replicas: bool) -> Self {
-        Self {
-            has_replicas,
-            ..self
-        }
+            transaction: Arc::default(),
+        };
+        session.set_transaction(&[]);
+        session
     }
 
     /// Returns the options of a connection's start, after those that the operator gives, and the session's mark.
@@ -88,15 +107,26 @@ impl Session {
     }
 
     /// What begins a transaction of ours, where sessions are everybody's: all that it needs is set in it.
-    pub(in crate::origin::postgres) fn transaction(&self) -> Option<String> {
+    pub(in crate::origin::postgres) fn transaction(&self) -> Option<Arc<str>> {
+        self.transaction.lock().clone()
+    }
+
+    /// `locales` are the names and quoted values that replace the role's.
+    fn set_transaction(&self, locales: &[(&str, &str)]) {
         if self.pooler == Pooler::None {
-            return None;
+            return;
         }
         let mut begin = "BEGIN READ ONLY".to_owned();
         for (name, value) in PRINTED {
             begin += &format!("; SET LOCAL {name} = '{value}'");
         }
-        Some(format!("{begin}; SELECT {}", self.timeouts(true)))
+        for name in LOCALES {
+            // DEFAULT undoes what another client has set in the session.
+            let replaced = locales.iter().find(|(replaced, _)| *replaced == name);
+            let value = replaced.map_or("DEFAULT", |(_, value)| *value);
+            begin += &format!("; SET LOCAL {name} = {value}");
+        }
+        *self.transaction.lock() = Some(format!("{begin}; SELECT {}", self.timeouts(true)).into());
     }
 
     /// Makes a new session ready, in one round trip. Says whether the server is a standby.
@@ -108,38 +138,49 @@ impl Session {
         client: &Client,
         mark: u64,
     ) -> Result<bool, Unfit> {
-        let text = match self.pooler {
-            Pooler::None => self.own(mark),
-            Pooler::Transaction => "SELECT pg_is_in_recovery(), true".to_owned(),
+        let is_ours = format!("coalesce(current_setting('{MARK}', true), '') = '{mark}'");
+        // Nothing is set unless the session has the mark.
+        let (columns, locale) = match self.pooler {
+            Pooler::None => (
+                format!(
+                    "{is_ours}, CASE WHEN {is_ours} THEN {} END",
+                    self.timeouts(false)
+                ),
+                format!("CASE WHEN {is_ours} THEN set_config(name, value, false) END"),
+            ),
+            Pooler::Transaction => ("true".to_owned(), "quote_literal(value)".to_owned()),
         };
-        let said = client.simple_query(&text).await.map_err(Unfit::Failed)?;
-        let row = said.iter().find_map(|message| match message {
-            SimpleQueryMessage::Row(row) => Some(row),
+        // The catalog is read first, while the short lock timeout does not apply yet.
+        let check = format!("SELECT pg_is_in_recovery(), {columns}");
+        let names = LOCALES.join("', '");
+        let text = format!(
+            "SELECT name, {locale} FROM {ROLE_OVERRIDES} WHERE name IN ('{names}'); {check}"
+        );
+        let said = match client.simple_query(&text).await {
+            // A hardened database may hide the roles' settings.
+            Err(error) if error.code() == Some(&SqlState::INSUFFICIENT_PRIVILEGE) => {
+                client.simple_query(&check).await
+            }
+            said => said,
+        };
+        let said = said.map_err(Unfit::Failed)?;
+        let rows = said.iter().filter_map(|message| match message {
+            SimpleQueryMessage::Row(row) => Some((row.get(0)?, row.get(1)?)),
             _ => None,
         });
-        match row {
-            Some(row) if row.get(1) == Some("t") => Ok(row.get(0) == Some("t")),
-            _ => Err(Unfit::Shared),
-        }
-    }
-
-    /// The first statement of a session of our own. Nothing is set unless the session has the mark.
-    fn own(&self, mark: u64) -> String {
-        let is_ours = format!("coalesce(current_setting('{MARK}', true), '') = '{mark}'");
-        format!(
-            "SELECT pg_is_in_recovery(), {is_ours}, CASE WHEN {is_ours} THEN {} END",
-            self.timeouts(false)
-        )
+        let rows: Vec<(&str, &str)> = rows.collect();
+        let Some(((is_standby, "t"), locales)) = rows.split_last() else {
+            return Err(Unfit::Shared);
+        };
+        self.set_transaction(locales);
+        Ok(*is_standby == "t")
     }
 
     /// The SQL expression that sets the timeouts of the session, or of the transaction if `is_local`.
     fn timeouts(&self, is_local: bool) -> String {
         let statement = lower_timeout("statement_timeout", self.statement_timeout, is_local);
-        if !self.has_replicas {
-            return statement;
-        }
-        let lock = lower_timeout("lock_timeout", REPLICA_LOCK_TIMEOUT, is_local);
-        format!("{statement} || CASE WHEN pg_is_in_recovery() THEN {lock} ELSE '' END")
+        let lock = lower_timeout("lock_timeout", LOCK_TIMEOUT, is_local);
+        format!("{statement} || {lock}")
     }
 }
 

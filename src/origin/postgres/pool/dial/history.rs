@@ -30,7 +30,9 @@ pub(super) async fn of_standby(client: &Client) -> Option<History> {
 }
 
 async fn query(client: &Client, text: &str) -> Option<History> {
-    let messages = client.simple_query(text).await.ok()?;
+    // A brief lock on the catalog must not leave the server unchecked.
+    let text = format!("SET LOCAL lock_timeout = 0; {text}");
+    let messages = client.simple_query(&text).await.ok()?;
     let row = messages.iter().find_map(|message| match message {
         SimpleQueryMessage::Row(row) => Some(row),
         _ => None,
