@@ -24,8 +24,7 @@ use crate::cache::{
     Fallback, Fill, Freshness, Lead, LoadError, LoadErrorKind, Loaded, Role, Stamps,
 };
 use crate::clock::Clock;
-use crate::ids::Millis;
-use crate::ids::as_millis;
+use crate::ids::{GroupId, Millis, as_millis};
 use crate::metrics::Registry;
 use crate::origin::{Origin, Row, redacted};
 use crate::overload::queues::{Bounds, Class, Entered, QueueId, Queued, Queues};
@@ -35,6 +34,9 @@ use crate::shutdown::Shutdown;
 use crate::topology::model::group::Group;
 use crate::topology::view::View;
 use crate::trace::{Span, SpanKind};
+
+/// A group that is blocked by a lock queues misses only while at most a quarter of `miss_queue` is in use.
+const BLOCKED_QUEUE_DIVISOR: usize = 4;
 
 /// The bounds of a loader, from the settings of `[origin]` and `[node]`.
 #[derive(Clone, Copy, Debug)]
@@ -275,6 +277,9 @@ impl Shared {
             return self.refuse(waiting, class, Bound::Queue);
         }
         let queue = (waiting.lead.group(), class);
+        if self.must_shed(queue.0) {
+            return self.refuse(waiting, class, Bound::Queue);
+        }
         let now = self.clock.now();
         match self.queues(|queues| queues.enter(queue, waiting, until, now)) {
             Entered::Work => drop(self.shutdown.spawn(work(Arc::clone(self), queue))),
@@ -282,6 +287,25 @@ impl Shared {
             Entered::Wait => {}
             Entered::Full(waiting) => self.refuse(waiting, class, Bound::Queue),
         }
+    }
+
+    /// Whether `group` is blocked by a lock while the node's queue is filling up. Together, blocked groups could
+    /// otherwise take all of it.
+    fn must_shed(&self, group: GroupId) -> bool {
+        if self.queues.lock().misses() <= self.settings.miss_queue / BLOCKED_QUEUE_DIVISOR {
+            return false;
+        }
+        let view = self.view.borrow();
+        view.group(group)
+            .is_some_and(|group| self.origin.blocked(group).is_some())
+    }
+
+    /// Adds the cause to a timeout or refusal, if a lock blocks the group.
+    fn explain(&self, group: &Group, mut error: LoadError) -> LoadError {
+        if let Some(cause) = self.origin.blocked(group) {
+            error.message = format!("{}; {}", error.message, cause.message);
+        }
+        error
     }
 
     /// Takes the next batch of a queue. None if nothing waits: then the queue has one call fewer in flight.
@@ -342,8 +366,9 @@ impl Shared {
 
     /// Fails a lead because of `bound`, and counts it.
     fn refuse(&self, mut waiting: Waiting, class: Class, bound: Bound) {
-        let refused = Err(bound.error());
+        let mut refused = Err(bound.error());
         if let Some(group) = self.view.borrow().group(waiting.lead.group()) {
+            refused = refused.map_err(|error| self.explain(group, error));
             self.metrics.refused(group, bound.label(class));
             if waiting.span.is_traced() {
                 waiting.tell(group, &refused);

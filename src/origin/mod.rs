@@ -10,6 +10,7 @@ mod postgres;
 pub mod rows;
 mod timelines;
 
+pub(crate) use self::postgres::catalog;
 #[cfg(any(test, feature = "fuzz"))]
 pub(crate) use self::postgres::fuzz;
 pub use self::postgres::role::{Reader, make_reader};
@@ -31,6 +32,7 @@ use self::rows::RowsError;
 pub use self::timelines::Timelines;
 use crate::cache::{Fallback, LoadError, LoadErrorKind};
 use crate::config;
+use crate::ids::GroupId;
 use crate::metrics::Registry;
 use crate::ownership::fences::{Need, Position};
 use crate::topology::model::group::Group;
@@ -154,6 +156,19 @@ pub trait Origin: Send + Sync + std::fmt::Debug {
     /// What is wrong with the group, or with the origin.
     fn check<'a>(&'a self, group: &'a Group) -> BoxFuture<'a, Result<(), LoadError>>;
 
+    /// Returns those of `groups` whose tables have changed since they were planned, each once per change, and discards
+    /// their plans. Waits for no table lock. The caller bounds the time, and may drop the future.
+    ///
+    /// # Errors
+    /// The origin is unavailable.
+    #[doc(hidden)]
+    fn detect_schema_changes<'a>(
+        &'a self,
+        _groups: &'a [GroupId],
+    ) -> BoxFuture<'a, Result<Vec<GroupId>, LoadError>> {
+        Box::pin(async { Ok(Vec::new()) })
+    }
+
     /// Checks a key that is being invalidated by the rules that [`load`](Self::load) applies to it. A well-formed key
     /// is accepted promptly, even if the origin is unreachable. Cancel-safe.
     ///
@@ -223,6 +238,12 @@ pub trait Origin: Send + Sync + std::fmt::Debug {
         })
     }
 
+    /// Why the loads of `group` are stalled, if a lock in the origin blocks them.
+    #[doc(hidden)]
+    fn blocked(&self, _group: &Group) -> Option<LoadError> {
+        None
+    }
+
     /// Whether the origin has just come back and is given few calls, so that those are to go first that most callers wait
     /// for.
     fn is_scarce(&self) -> bool {
@@ -252,6 +273,11 @@ pub trait Origin: Send + Sync + std::fmt::Debug {
     /// Returns what an operator should know of the origin, beside its replicas: each names the server and, where one is to
     /// be changed, the setting.
     fn warnings(&self) -> Vec<String> {
+        Vec::new()
+    }
+
+    /// Returns the warnings of the last successful [`check`](Self::check) of a group, without any I/O.
+    fn group_warnings(&self, _group: GroupId) -> Vec<String> {
         Vec::new()
     }
 

@@ -73,7 +73,7 @@ pub(super) async fn run(shared: Arc<Shared>, (group, class): QueueId, batch: Vec
     let error = match loaded {
         Ok(Ok(())) => unanswered(keys.len() - left.len(), keys.len()),
         Ok(Err(error)) => error,
-        Err(_) => timed_out(shared.settings.timeout),
+        Err(_) => shared.explain(&group, timed_out(shared.settings.timeout)),
     };
     if !left.is_empty() {
         // What failed all of them, and not a single row.

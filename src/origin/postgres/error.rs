@@ -25,6 +25,19 @@ pub(super) fn bad_statement(message: impl Into<String>) -> LoadError {
     LoadError::new(LoadErrorKind::BadStatement, message)
 }
 
+const LOCKED: &str = "another PostgreSQL transaction holds a lock that the query needs (55P03)";
+
+/// Whether a statement gave up waiting for a lock.
+pub(super) fn is_lock_timeout(error: &LoadError) -> bool {
+    error.message.ends_with(LOCKED)
+}
+
+/// The loads of a group are waiting for a lock.
+pub(super) fn blocked(group: &str) -> LoadError {
+    let message = format!("group {group:?} is blocked: {LOCKED}");
+    LoadError::new(LoadErrorKind::Timeout, message)
+}
+
 /// Why no connection could be had.
 #[derive(Clone, Debug)]
 pub(super) struct Refusal {
@@ -169,6 +182,8 @@ pub(super) struct Failure {
     pub(super) is_lost: bool,
     /// It was sent, so that sending it again may help.
     pub(super) is_sent: bool,
+    /// The SQLSTATE, if PostgreSQL reported the failure.
+    pub(super) state: Option<SqlState>,
 }
 
 impl Failure {
@@ -181,6 +196,7 @@ impl Failure {
                 scope: Scope::Server,
                 is_lost: true,
                 is_sent: true,
+                state: None,
             };
         };
         let (code, message) = (refusal.code(), refusal.message());
@@ -199,6 +215,7 @@ impl Failure {
             scope,
             is_lost: ends_session(refusal),
             is_sent: true,
+            state: Some(code.clone()),
         }
     }
 
@@ -209,6 +226,7 @@ impl Failure {
             scope: Scope::Server,
             is_lost: false,
             is_sent: true,
+            state: None,
         }
     }
 
@@ -219,6 +237,7 @@ impl Failure {
             scope: Scope::Server,
             is_lost: true,
             is_sent: false,
+            state: None,
         }
     }
 
@@ -229,6 +248,7 @@ impl Failure {
             scope: Scope::Row,
             is_lost: false,
             is_sent: true,
+            state: None,
         }
     }
 
@@ -239,6 +259,7 @@ impl Failure {
             scope: Scope::Told,
             is_lost: false,
             is_sent: true,
+            state: None,
         }
     }
 
@@ -249,6 +270,7 @@ impl Failure {
             scope: Scope::Statement,
             is_lost: false,
             is_sent: true,
+            state: None,
         }
     }
 
@@ -314,6 +336,9 @@ pub(super) fn of_statement(error: &Error) -> LoadError {
                 code.code()
             ),
         ),
+        LoadErrorKind::Timeout if *code == SqlState::LOCK_NOT_AVAILABLE => {
+            LoadError::new(LoadErrorKind::Timeout, LOCKED)
+        }
         LoadErrorKind::Timeout => LoadError::new(
             LoadErrorKind::Timeout,
             format!(

@@ -3,6 +3,7 @@
 //! `pool` manages connections, `query` plans and runs a group's statement, `validate` checks groups and keys,
 //! `replica` tracks read replicas, and `error` classifies failures.
 
+pub(crate) mod catalog;
 mod error;
 #[cfg(any(test, feature = "fuzz"))]
 pub(crate) mod fuzz;
@@ -26,10 +27,11 @@ use tokio::time::Instant;
 pub use self::error::OpenError;
 use self::pool::connections::Connection;
 use self::pool::lanes::Seat;
-use self::pool::server::{Login, Server};
+use self::pool::server::{Lane, Login, Server};
 use self::pool::server_limit::crowded;
 use self::query::memory::{Room, Share};
-use self::query::plan::Plan;
+use self::query::plan_cache::CachedPlan;
+use self::query::schema::Schema;
 use self::replica::Replicas;
 use self::replica::pause::ReplicaPause;
 use self::url::Wanted;
@@ -40,7 +42,7 @@ use crate::config::{self, Pooler};
 use crate::ids::GroupId;
 use crate::metrics::{Histogram, Registry};
 use crate::ownership::fences::{Need, Position};
-use crate::topology::model::group::{Group, Source};
+use crate::topology::model::group::Group;
 
 /// How often a group's slow statements are told.
 const SLOW_TOLD_EVERY: Duration = Duration::from_secs(10);
@@ -104,18 +106,19 @@ struct Shared {
 struct PlanOf {
     share: Share,
     /// Locked while it is made.
-    made: tokio::sync::Mutex<Option<Made>>,
+    made: tokio::sync::Mutex<Option<CachedPlan>>,
+    /// That of the latest plan. Separate from `made`, which stays locked while planning waits for a table lock.
+    schema: Mutex<Arc<Schema>>,
     /// Replicas refuse the statement, as they do for an unlogged table. Until the plan is made anew.
     is_for_primary: AtomicBool,
     replica_pause: Mutex<ReplicaPause>,
     /// Separate from `made`, so that an invalidation does not wait while the plan is rebuilt.
     key_types: Mutex<KeyTypes>,
+    /// Those of the latest plan. Separate from `made`, so that the readiness probe does not wait.
+    warnings: Mutex<Vec<String>>,
     /// When a slow statement was told last.
     told_slow: Mutex<Option<Instant>>,
 }
-
-/// A plan, and the source that it is of.
-type Made = (Source, Arc<Plan>);
 
 impl std::fmt::Debug for Postgres {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
@@ -168,14 +171,14 @@ impl Shared {
         self.seat_on(&self.primary, group).await
     }
 
-    /// A seat for one statement of `group`, on a connection that is open.
+    /// A seat for one statement in `lane`, on a connection that is open.
     async fn seat_on(
         &self,
         server: &Server,
-        group: GroupId,
+        lane: impl Into<Lane>,
     ) -> Result<Seat<Connection, GroupId>, LoadError> {
         let began = Instant::now();
-        let seat = server.seat(group).await;
+        let seat = server.seat(lane).await;
         if let Some(metrics) = self.metrics.get() {
             metrics.waits.record(began.elapsed());
         }
@@ -325,6 +328,15 @@ impl Origin for Postgres {
         trouble.into_iter().chain(crowded).collect()
     }
 
+    fn blocked(&self, group: &Group) -> Option<LoadError> {
+        let is_blocked = self.shared.primary.is_blocked(group.id);
+        is_blocked.then(|| error::blocked(&group.name))
+    }
+
+    fn group_warnings(&self, group: GroupId) -> Vec<String> {
+        self.shared.plan_of(group).warnings.lock().clone()
+    }
+
     fn is_scarce(&self) -> bool {
         self.shared.primary.lanes.is_ramp()
     }
@@ -366,6 +378,13 @@ impl Origin for Postgres {
 
     fn check<'a>(&'a self, group: &'a Group) -> BoxFuture<'a, Result<(), LoadError>> {
         Box::pin(self.shared.check(group))
+    }
+
+    fn detect_schema_changes<'a>(
+        &'a self,
+        groups: &'a [GroupId],
+    ) -> BoxFuture<'a, Result<Vec<GroupId>, LoadError>> {
+        Box::pin(self.shared.detect_schema_changes(groups))
     }
 
     fn check_key<'a>(

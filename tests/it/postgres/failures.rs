@@ -125,8 +125,11 @@ async fn a_slow_group_is_504_while_another_is_answered_quickly() {
         let answer = fronted.get("rows", &format!("key-{}", row % 1000)).await;
         slowest = slowest.max(asked.elapsed());
         answer.assert_value(&format!("value-{}", row % 1000));
-        let connections = fronted.connections();
-        assert!(connections <= 4, "{connections} connections");
+        // Each count starts a process, which would otherwise set the pace of this loop.
+        if row % 50 == 11 {
+            let connections = fronted.connections();
+            assert!(connections <= 4, "{connections} connections");
+        }
     }
     for call in slow {
         let answer = call.await.expect("it was answered");
@@ -134,8 +137,7 @@ async fn a_slow_group_is_504_while_another_is_answered_quickly() {
     }
     // Nobody waited for a slow one to be given up.
     assert!(slowest < Duration::from_secs(1), "{slowest:?}");
-    // On a slow machine, where each question of `connections` is a process, a few.
-    assert!(row > 2, "only {row} others were asked for meanwhile");
+    assert!(row > 10, "only {row} others were asked for meanwhile");
     // What nobody waits for any more does not go on for ten minutes.
     until("no statement goes on", async || {
         let active = "select count(*) from pg_stat_activity \

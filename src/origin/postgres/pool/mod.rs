@@ -1,4 +1,18 @@
 //! Connections to one server: opening them, limiting their number and sharing them between groups.
+//!
+//! The limits, from the outermost:
+//!
+//! | Limit | Counts | Set by |
+//! |---|---|---|
+//! | `permits` | Every connection that the server knows, from before its login until the server has closed it | The node's share of `origin.connections`, at most `origin.max_connections` |
+//! | `connections` | Usable connections, busy or idle (deadpool). It keeps and reuses them | The same number |
+//! | `lanes` | Connections in use by statements | The same, less one for WAL position queries if there are replicas. Lower while the server refuses more, or has just recovered |
+//! | A group's lanes | The connections of one group | Three quarters of the lanes |
+//! | A lane's seats | Statements in flight on one connection | `origin.pipeline_depth`; 1 behind a pooler |
+//! | `lock_retry` | Statements blocked by locks | One lane in PostgreSQL's lock queue, and paced retries for the others |
+//!
+//! `server_limit` only warns if the server allows fewer connections than the cluster may open. The node's loader limits
+//! how many loads of a group ask for a seat (`origin.max_concurrent_loads`).
 
 mod circuit;
 pub(super) mod connections;
@@ -6,6 +20,7 @@ pub(super) mod credentials;
 pub(super) mod dial;
 mod dns_change;
 pub(super) mod lanes;
+mod lock_retry;
 pub(super) mod permits;
 #[cfg(feature = "cloud-map")]
 mod secrets_manager;

@@ -14,6 +14,8 @@ use tokio::time::{Instant, timeout, timeout_at};
 use super::connections::{Connection, Connections};
 use super::dial::{Role, WARMING_UP, history};
 use super::lanes::{Lanes, Limits, Seat};
+use super::lock_retry::LockRetries;
+use super::session::lock_queue_transaction;
 use crate::cache::LoadError;
 use crate::config::{self, Pooler};
 use crate::ids::GroupId;
@@ -45,7 +47,8 @@ pub(in crate::origin::postgres) struct Server {
     patience: Duration,
     /// Whether the server is asked about itself.
     is_asked: bool,
-    is_pooled: bool,
+    pub(super) is_pooled: bool,
+    pub(super) locks: LockRetries,
     /// The timelines' `valid_since` when superseded connections were last closed.
     valid_since: Mutex<Instant>,
     /// A connection for that, which waits behind no load. Where there may be only one, loads and questions share it.
@@ -58,6 +61,28 @@ pub(in crate::origin::postgres) struct Server {
 
 /// Questions about the server itself: no group has this id.
 const ITSELF: GroupId = GroupId(0);
+
+/// The holder of [`Lane::LockQueue`]: no group has this id.
+const LOCK_QUEUE: GroupId = GroupId(u32::MAX - 2);
+
+/// Which connections a statement may use.
+#[derive(Clone, Copy)]
+pub(in crate::origin::postgres) enum Lane {
+    Group(GroupId),
+    /// A connection of its own, on which it waits this long for a lock.
+    LockQueue(Duration),
+}
+
+impl From<GroupId> for Lane {
+    fn from(group: GroupId) -> Self {
+        Self::Group(group)
+    }
+}
+
+/// How long a statement may run in a load that ends after `timeout`.
+fn statement_timeout(timeout: Duration) -> Duration {
+    timeout.saturating_sub(STATEMENT_MARGIN.min(timeout / 10))
+}
 
 /// Who logs in, where that is not as the section has it.
 pub(in crate::origin::postgres) struct Login {
@@ -99,8 +124,8 @@ impl Server {
             address.wanted = wanted;
         }
         let name = address.describe();
-        let margin = STATEMENT_MARGIN.min(section.timeout / 10);
-        let connections = Connections::new(address, section, login, section.timeout - margin)?;
+        let connections =
+            Connections::new(address, section, login, statement_timeout(section.timeout))?;
         let limits = Limits {
             connections: connections.for_loads().max(1),
             depth: match section.pooler {
@@ -115,6 +140,7 @@ impl Server {
             valid_since: Mutex::new(connections.role().timelines.valid_since()),
             connections,
             lanes: Lanes::new(limits),
+            locks: LockRetries::default(),
             patience: section.timeout,
             is_asked: !section.replicas.is_empty(),
             aside: tokio::sync::Mutex::default(),
@@ -214,20 +240,35 @@ impl Server {
         })
     }
 
-    /// A seat for one statement of `group`, on a connection that is open.
+    /// When a load that starts now must give up to report its own error, before its caller times out.
+    pub(in crate::origin::postgres) fn deadline(&self) -> Instant {
+        Instant::now() + statement_timeout(self.patience)
+    }
+
+    /// A seat for one statement in `lane`, on a connection that is open.
     ///
     /// # Errors
     /// Why there is no connection.
     pub(in crate::origin::postgres) async fn seat(
         &self,
-        group: GroupId,
+        lane: impl Into<Lane>,
     ) -> Result<Seat<Connection, GroupId>, Refusal> {
+        let (group, lock_wait) = match lane.into() {
+            Lane::Group(group) => (group, None),
+            Lane::LockQueue(wait) => (LOCK_QUEUE, Some(wait)),
+        };
         let mut tries = 0;
         loop {
-            let open = || self.connection();
+            let open = || async {
+                let mut connection = self.connection().await?;
+                if let Some(wait) = lock_wait {
+                    connection.begin = Some(lock_queue_transaction(wait));
+                }
+                Ok::<_, Refusal>(connection)
+            };
             match self.lanes.seat(group, open).await {
                 // The server has no more for us: the statement waits for a seat on what is open.
-                Err(refusal) if refusal.is_full && self.lanes.refused() => {
+                Err(refusal) if refusal.is_full && self.lanes.refused(self.connections.idle()) => {
                     let (server, allowed) = (&self.name, self.lanes.allowed());
                     tracing::warn!(%server, why = %refusal.error, allowed, "continuing with fewer database connections");
                 }

@@ -15,7 +15,7 @@ use crate::cache::{LoadError, LoadErrorKind};
 use crate::origin::ValueLimit;
 use crate::origin::postgres::Shared;
 use crate::origin::postgres::error::Failure;
-use crate::origin::postgres::pool::server::Server;
+use crate::origin::postgres::pool::server::{Lane, Server};
 use crate::origin::postgres::replica::Replica;
 use crate::ownership::fences::Need;
 use crate::topology::model::group::Group;
@@ -37,6 +37,21 @@ pub(in crate::origin::postgres) enum On {
     Unfenced(Arc<Replica>),
 }
 
+/// One statement to send.
+pub(in crate::origin::postgres) struct Request<'a, 'keys, 'land> {
+    pub(super) group: &'a Group,
+    pub(super) plan: &'a Arc<Plan>,
+    pub(super) asked: &'a Asked,
+    pub(super) landing: &'a Landing<'keys, 'land>,
+    /// The numbers of its keys in `asked`.
+    pub(super) keys: &'a [usize],
+    /// The length above which a value is not returned.
+    pub(super) max_row: u64,
+    pub(super) on: &'a On,
+    /// When to stop waiting for a lock.
+    pub(super) deadline: Instant,
+}
+
 /// What a statement has answered, beside the rows that were handed on.
 pub(in crate::origin::postgres) struct Answered {
     /// Keys whose rows were too long for it, and their lengths.
@@ -45,7 +60,7 @@ pub(in crate::origin::postgres) struct Answered {
 }
 
 impl On {
-    fn server<'a>(&'a self, shared: &'a Shared) -> &'a Server {
+    pub(super) fn server<'a>(&'a self, shared: &'a Shared) -> &'a Server {
         match self {
             Self::Primary => &shared.primary,
             Self::Replica(replica, _) | Self::Unfenced(replica) => &replica.server,
@@ -70,46 +85,56 @@ impl On {
 }
 
 impl Shared {
-    /// Sends one statement, and once more, on another connection, if it fails because of the one that it was sent
-    /// on: it reads and no more, and an idle connection may be dead unnoticed.
+    /// Sends one statement. On the primary it is retried while a lock blocks it, and once more, on another connection,
+    /// if it fails because of the one that it was sent on: it only reads, and an idle connection may be dead unnoticed.
     pub(in crate::origin::postgres) async fn ask(
         self: &Arc<Self>,
-        group: &Group,
-        plan: &Arc<Plan>,
-        (asked, landing): (&Asked, &Landing<'_, '_>),
-        (keys, max_row, on): (&[usize], u64, &On),
+        request: &Request<'_, '_, '_>,
     ) -> Result<Answered, Failure> {
-        let first = self.send(group, plan, (asked, landing), (keys, max_row, on));
-        match first.await {
+        let group = request.group.id;
+        if !matches!(request.on, On::Primary) {
             // What a replica cannot do is asked of the primary.
-            Err(failure)
-                if failure.error.kind == LoadErrorKind::Unavailable
-                    && failure.is_sent
-                    && matches!(on, On::Primary) =>
-            {
-                tracing::debug!(error = %failure.error, "retrying statement");
-                let left = asked.left(landing, keys);
-                let again = self.send(group, plan, (asked, landing), (&left, max_row, on));
-                again.await
-            }
-            answered => answered,
+            return self.send(request, Lane::Group(group)).await;
         }
+        let attempt = |lane| async move {
+            match self.send(request, lane).await {
+                Err(failure)
+                    if failure.error.kind == LoadErrorKind::Unavailable && failure.is_sent =>
+                {
+                    tracing::debug!(error = %failure.error, "retrying statement");
+                    self.send(request, lane).await
+                }
+                answered => answered,
+            }
+        };
+        self.primary
+            .retry_locked(group, request.deadline, attempt)
+            .await
     }
 
     /// One statement, in a task of its own: if the caller leaves, its seat stays taken until the
     /// database is done with the statement, and nothing more is sent on that connection.
     async fn send(
         self: &Arc<Self>,
-        group: &Group,
-        plan: &Arc<Plan>,
-        (asked, landing): (&Asked, &Landing<'_, '_>),
-        (keys, max_row, on): (&[usize], u64, &On),
+        request: &Request<'_, '_, '_>,
+        lane: Lane,
     ) -> Result<Answered, Failure> {
+        let &Request {
+            group,
+            plan,
+            asked,
+            landing,
+            max_row,
+            on,
+            ..
+        } = request;
+        // An earlier attempt may have returned some rows.
+        let keys = &asked.left(landing, request.keys)[..];
         // In this order everywhere: whoever has a seat waits for no room.
         let slot = self.plan_of(group.id);
         let seated = async {
             let room = self.room.take(max_row, &slot.share).await;
-            Ok((room, self.seat_on(on.server(self), group.id).await?))
+            Ok((room, self.seat_on(on.server(self), lane).await?))
         };
         let seated = tokio::select! {
             seated = seated => seated,

@@ -2,7 +2,8 @@
 //!
 //! PostgreSQL runs the statements of a connection one after the other, so a slow statement delays
 //! those pipelined behind it. Therefore a connection in use, a *lane*, belongs to one group of keys,
-//! and no group may hold them all: a slow table delays its own group only.
+//! and no group may hold them all: one slow table delays its own group only. A statement that is blocked by
+//! a lock gives its lane back: see `lock_retry`.
 //!
 //! The PostgreSQL origin takes a seat for every statement. This module opens nothing itself and knows
 //! no database: the connection is any `C`, and how to get one is the caller's `open`.
@@ -102,10 +103,10 @@ impl<C, K: Copy + Eq + Hash> Lanes<C, K> {
         }
     }
 
-    /// Notes that the server has no connection more than those in use: statements share these from now on, and every
-    /// few seconds one more is tried. Says whether there are any.
-    pub(in crate::origin::postgres) fn refused(&self) -> bool {
-        self.shared.table.lock().refused(Instant::now())
+    /// Notes that the server has no connection more than those in use and `idle` others: statements share these from
+    /// now on, and every few seconds one more is tried. Says whether there are any.
+    pub(in crate::origin::postgres) fn refused(&self, idle: usize) -> bool {
+        self.shared.table.lock().refused(idle, Instant::now())
     }
 
     /// Notes that the server has just come back: it is given few statements at first.

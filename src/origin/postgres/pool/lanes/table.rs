@@ -244,10 +244,10 @@ impl<C, K: Copy + Eq + Hash> Table<C, K> {
         }
     }
 
-    /// Notes that the server has no connection more than those in use. Says whether there are any.
-    pub(super) fn refused(&mut self, now: Instant) -> bool {
+    /// Notes that the server has no connection more than those in use and `idle` others. Says whether there are any.
+    pub(super) fn refused(&mut self, idle: usize, now: Instant) -> bool {
         // Not those that are being opened: they may be refused, too.
-        self.bound.refused(self.counts.open, now)
+        self.bound.refused(self.counts.open + idle, now)
     }
 
     /// Notes that the server has just come back.

@@ -1,0 +1,159 @@
+//! Retries statements that hit `lock_timeout`, so that they wait in the node instead of on a connection.
+//!
+//! A statement that waits for a lock in PostgreSQL occupies its connection, and a few blocked groups would occupy all of
+//! them. Sessions therefore give up on a lock almost at once. Retries are paced across all groups, so their cost does
+//! not grow with the number of blocked groups.
+
+use std::collections::HashMap;
+use std::pin::pin;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
+
+use super::server::{Lane, Server};
+use crate::cache::LoadError;
+use crate::ids::GroupId;
+use crate::origin::postgres::error::{Failure, is_lock_timeout};
+
+/// The first pause between the attempts of one statement. It doubles up to [`BACKOFF_MAX`].
+const BACKOFF_MIN: Duration = Duration::from_millis(25);
+const BACKOFF_MAX: Duration = Duration::from_millis(200);
+
+/// The time between two unsuccessful paced retries on a server: ten times the sessions' lock timeout, so that they take
+/// a tenth of one connection.
+const PACE: Duration = Duration::from_millis(50);
+
+/// How long one statement per server may stay in PostgreSQL's lock queue. Retries alone would rarely get between
+/// exclusive locks that follow each other without a gap.
+const QUEUED_MAX: Duration = Duration::from_secs(1);
+
+/// The number of lanes from which one can be spared for that.
+const QUEUED_MIN_LANES: usize = 4;
+
+/// The blocked statements of one server.
+#[derive(Default)]
+pub(super) struct LockRetries {
+    /// The earliest start of the next paced retry. The mutex serves waiters in order.
+    next: tokio::sync::Mutex<Option<Instant>>,
+    /// Held by the statement in PostgreSQL's lock queue.
+    queued: tokio::sync::Mutex<()>,
+    /// Until when each group counts as blocked, unless a retry succeeds first.
+    blocked: Mutex<HashMap<GroupId, Instant>>,
+}
+
+/// The error of an attempt.
+pub(in crate::origin::postgres) trait AttemptError {
+    fn is_lock_timeout(&self) -> bool;
+}
+
+impl AttemptError for LoadError {
+    fn is_lock_timeout(&self) -> bool {
+        is_lock_timeout(self)
+    }
+}
+
+impl AttemptError for Failure {
+    fn is_lock_timeout(&self) -> bool {
+        is_lock_timeout(&self.error)
+    }
+}
+
+fn is_blocked<T>(result: &Result<T, impl AttemptError>) -> bool {
+    result.as_ref().is_err_and(AttemptError::is_lock_timeout)
+}
+
+impl Server {
+    /// Whether a statement of `group` has recently hit a lock, and no retry has succeeded since.
+    pub(in crate::origin::postgres) fn is_blocked(&self, group: GroupId) -> bool {
+        let blocked = self.locks.blocked.lock();
+        blocked.get(&group).is_some_and(|end| Instant::now() < *end)
+    }
+
+    /// Runs `attempt`, which takes a seat in the given lane, until it does not hit a lock. Cancel-safe if `attempt` is.
+    ///
+    /// # Errors
+    /// That of the last attempt. None starts after `deadline`, and none is interrupted.
+    pub(in crate::origin::postgres) async fn retry_locked<T, E: AttemptError, F>(
+        &self,
+        group: GroupId,
+        deadline: Instant,
+        attempt: impl Fn(Lane) -> F,
+    ) -> Result<T, E>
+    where
+        F: Future<Output = Result<T, E>>,
+    {
+        let mut result = attempt(Lane::Group(group)).await;
+        let mut backoff = BACKOFF_MIN;
+        while is_blocked(&result) {
+            self.mark_blocked(group);
+            // Boxed to keep the future of every load small.
+            let retry = Box::pin(self.retry(group, deadline, backoff, &attempt));
+            let Some(retried) = retry.await else { break };
+            result = retried;
+            if result.is_ok() {
+                self.locks.blocked.lock().remove(&group);
+            }
+            backoff = BACKOFF_MAX.min(backoff * 2);
+        }
+        result
+    }
+
+    fn mark_blocked(&self, group: GroupId) {
+        let (now, mut blocked) = (Instant::now(), self.locks.blocked.lock());
+        blocked.retain(|_, end| now < *end);
+        blocked.insert(group, self.deadline());
+    }
+
+    /// Makes one more attempt when it is due; none if that is after `deadline`.
+    async fn retry<T, E: AttemptError, F>(
+        &self,
+        group: GroupId,
+        deadline: Instant,
+        backoff: Duration,
+        attempt: &impl Fn(Lane) -> F,
+    ) -> Option<Result<T, E>>
+    where
+        F: Future<Output = Result<T, E>>,
+    {
+        // A pooler may have far fewer sessions than we have connections to it.
+        let can_spare = !self.is_pooled && self.lanes.allowed() >= QUEUED_MIN_LANES;
+        // The first retry is not paced, so that a brief lock does not wait behind the groups of a long one.
+        let is_first = backoff == BACKOFF_MIN;
+        let due = async {
+            // Also spaces the attempts of a query that fails at once, as with NOWAIT.
+            sleep(BACKOFF_MIN).await;
+            if can_spare && let Ok(queued) = self.locks.queued.try_lock() {
+                return (Some(queued), None);
+            }
+            if is_first {
+                return (None, None);
+            }
+            sleep(backoff.saturating_sub(BACKOFF_MIN)).await;
+            let next = self.locks.next.lock().await;
+            if let Some(at) = *next {
+                sleep_until(at).await;
+            }
+            (None, Some(next))
+        };
+        let (queued, turn) = timeout_at(deadline, due).await.ok()?;
+        let left = deadline.checked_duration_since(Instant::now())?;
+        let lane = if queued.is_some() {
+            Lane::LockQueue(left.min(QUEUED_MAX))
+        } else {
+            Lane::Group(group)
+        };
+        let mut running = pin!(attempt(lane));
+        if let Some(mut next) = turn {
+            *next = Some(Instant::now() + PACE);
+            // A slow statement passes the turn on. A quick success does so without a pause.
+            if let Ok(result) = timeout(PACE, &mut running).await {
+                if !is_blocked(&result) {
+                    *next = None;
+                }
+                return Some(result);
+            }
+        }
+        Some(running.await)
+    }
+}
