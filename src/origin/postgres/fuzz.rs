@@ -8,10 +8,13 @@ use uuid::Uuid;
 
 pub(crate) use self::url::URL;
 use super::pool::credentials;
+use super::query::key_casts::key_casts;
 use super::query::keys;
-use super::validate::scans;
+use super::validate::fuzz as validate;
 use crate::property::{Property, SECRET, assert_hides_secret, password, take, texts};
-use crate::topology::model::keys::{KeyType, check_parts, date, joined, parts};
+use crate::topology::model::keys::{
+    KeyFormat, KeyType, check_formats, check_parts, date, joined, parts,
+};
 
 pub(crate) const KEYS: &[Property] = &[
     Property {
@@ -21,19 +24,44 @@ pub(crate) const KEYS: &[Property] = &[
         tokens: "/ ~ ~0 ~1 - + 32768 2147483648 9223372036854775808 -02-29 0000 A \0 é",
     },
     Property {
-        name: "query-plan",
-        check: query_plan,
-        seeds: || {
-            let scan =
-                json!({"Node Type": "Seq Scan", "Schema": "public", "Relation Name": "scores"});
-            let join = json!({"Node Type": "Nested Loop", "Plans": [scan, scan]});
-            vec![
-                json!([{"Plan": {"Node Type": "Limit", "Plans": [join]}}])
-                    .to_string()
-                    .into(),
-            ]
+        name: "key-casts",
+        check: |input| {
+            let casts = key_casts(&String::from_utf8_lossy(input));
+            assert!(casts.iter().all(|cast| cast.contains("$1")), "{casts:?}");
         },
-        tokens: "[ ] { } null \"Plans\": LockRows InitPlan",
+        seeds: || {
+            texts(&[
+                "ANY(CAST($1 AS s.t(1)[]))",
+                "unnest($1::int[]) u (k) ON decode(u.k, 'hex')::t",
+            ])
+        },
+        tokens: "$1 :: ( ) [ ] , . ' \" -- /* */ as cast unnest pg_catalog é",
+    },
+    Property {
+        name: "table-key",
+        check: table_key,
+        seeds: || {
+            texts(&[
+                "ab  ",
+                "-01.50",
+                "2024-02-29T23:30:00.5-01:00",
+                "4714-11-24 00:00:00+00 BC",
+                "294276-12-31T23:59:59.999999",
+            ])
+        },
+        tokens: "- + . : 0 T Z BC UTC +00:00 infinity NaN -02-29 \0 é",
+    },
+    Property {
+        name: "query-plan",
+        check: validate::query_plan,
+        seeds: validate::plan_seeds,
+        tokens: "[ ] { } ( ) :: = . AND ANY null \"Plans\": ProjectSet Append InitPlan",
+    },
+    Property {
+        name: "statement",
+        check: validate::statement,
+        seeds: || texts(&["WITH c AS (SELECT 'a', $1) SELECT f(x) FROM s.\"T\", (c JOIN d ON true)"]),
+        tokens: "$1 $$ $a$ ' E' \\ \" -- /* */ ( ) . , from as materialized collate é",
     },
 ];
 
@@ -109,6 +137,7 @@ fn key(mut input: &[u8]) {
             input
         );
     }
+    let types: Vec<KeyFormat> = types.into_iter().map(KeyFormat::from).collect();
     let arrays = keys::arrays(&types, &[Bytes::copy_from_slice(input)]);
     let array_types = keys::array_types(&types);
     assert_eq!(arrays.len(), array_types.len());
@@ -116,6 +145,31 @@ fn key(mut input: &[u8]) {
         array
             .to_sql_checked(array_type, &mut BytesMut::new())
             .expect("a parameter of its type");
+    }
+}
+
+/// For the formats that come from the catalog: a suggested key is accepted, and an accepted number has no second
+/// accepted spelling.
+fn table_key(input: &[u8]) {
+    for format in [
+        KeyFormat::Char,
+        KeyFormat::Numeric(None),
+        KeyFormat::Numeric(Some(2)),
+        KeyFormat::Timestamp,
+        KeyFormat::Timestamptz,
+    ] {
+        let Err(error) = check_formats(&[format], input) else {
+            if matches!(format, KeyFormat::Numeric(_)) {
+                for prefix in [b"0", b"+"] {
+                    assert!(check_formats(&[format], &[&prefix[..], input].concat()).is_err());
+                }
+            }
+            continue;
+        };
+        if let Some((_, suggestion)) = error.to_string().split_once("did you mean \"") {
+            let suggestion = suggestion.strip_suffix("\"?").expect("a closing quote");
+            assert_eq!(check_formats(&[format], suggestion.as_bytes()), Ok(()));
+        }
     }
 }
 
@@ -130,13 +184,6 @@ fn is_canonical(key_type: KeyType, text: &str) -> bool {
         KeyType::Date => date(text).map(|date| date.to_string()),
     };
     printed.is_some_and(|printed| printed == text)
-}
-
-/// The tables of a plan are listed once each, in order.
-fn query_plan(input: &[u8]) {
-    let plan = String::from_utf8_lossy(input);
-    let _ = (scans::locks_rows(&plan), scans::is_limited(&plan));
-    assert!(scans::scans(&plan).is_sorted_by(|a, b| (&a.schema, &a.table) < (&b.schema, &b.table)));
 }
 
 /// An error shows nothing of a password file, and a JSON secret can hold any password.

@@ -10,29 +10,22 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::join_all;
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, timeout, timeout_at};
 
 use super::batch::{Asked, Landing};
+use super::bisect::{Batch, Work};
+use super::key_casts::key_casts;
+use super::keys::array_types;
 use super::plan::Plan;
-use super::send::{Answered, On};
+use super::send::{On, Request};
+use super::uncastable::{FailedKey, uncastable};
 use crate::cache::{LoadError, LoadErrorKind};
-use crate::origin::postgres::error::{Failure, Scope};
+use crate::origin::postgres::error::{Failure, Scope, blocked, is_lock_timeout};
 use crate::origin::postgres::replica::Replica;
-use crate::origin::postgres::{At, PlanOf, Shared};
+use crate::origin::postgres::{At, PlanOf, Shared, to_the_end};
 use crate::origin::{Land, ValueLimit};
 use crate::ownership::fences::Need;
-use crate::topology::model::group::Group;
-
-/// How many single keys may fail one after the other while no statement succeeds. Then the statement is taken to fail
-/// for the others, too.
-const FAILED_KEYS_MAX: usize = 8;
-
-/// Keys of a load that go in one statement, by their numbers.
-struct Batch {
-    keys: Vec<usize>,
-    /// How long the rows may be that it returns.
-    max_row: u64,
-}
+use crate::topology::model::group::{Group, Source};
 
 /// Which servers a load may use, and how long it waits for the primary.
 #[derive(Clone, Copy)]
@@ -56,91 +49,15 @@ struct Load<'a, 'keys, 'land> {
     max_value: ValueLimit,
     /// The statement by itself is not to blame.
     is_right: bool,
+    /// When the load stops retrying.
+    deadline: Instant,
 }
 
-/// What is left to do of a load on one server.
-struct Work<'a> {
-    asked: &'a Asked,
-    batches: Vec<Batch>,
-    max_value: ValueLimit,
-    /// The statement by itself is not to blame.
-    is_right: bool,
-    /// Single keys that failed; none once a statement has succeeded.
-    failed_keys: Option<usize>,
-    /// Statements that were given up because of a key that was told of.
-    told: usize,
-}
-
-impl Work<'_> {
-    /// A statement has ended well: keys without a row have none, unless it is too long.
-    fn answered(&mut self, answered: Answered, left: &[usize], landing: &Landing<'_, '_>) {
-        self.failed_keys = None;
-        let mut longer = Vec::new();
-        for (key, bytes) in answered.too_long {
-            if let Err(error) = self.max_value.check(bytes) {
-                self.asked.land(landing, key, Err(error));
-            } else {
-                longer.push(key);
-            }
-        }
-        let without = left.iter().filter(|key| !longer.contains(key));
-        let without: Vec<usize> = without.copied().collect();
-        for key in self.asked.left(landing, &without) {
-            self.asked.land(landing, key, Ok(None));
-        }
-        let (_, longest) = answered.lengths.too_long;
-        self.batches.push(Batch {
-            keys: longer,
-            max_row: longest.min(self.max_value.bytes),
-        });
-    }
-
-    /// A statement has failed: its other keys are asked for again, in such parts that one bad key fails alone.
-    ///
-    /// # Errors
-    /// That which concerns all keys.
-    fn failed(
-        &mut self,
-        failure: Failure,
-        mut left: Batch,
-        landing: &Landing<'_, '_>,
-    ) -> Result<(), LoadError> {
-        let Failure { error, scope, .. } = failure;
-        if scope == Scope::Server || (scope == Scope::Statement && !self.is_right) {
-            return Err(error);
-        }
-        if scope == Scope::Told {
-            // Each has cost a connection.
-            self.told += 1;
-            self.batches.push(left);
-            return match self.told < FAILED_KEYS_MAX {
-                true => Ok(()),
-                false => Err(error),
-            };
-        }
-        match (&left.keys[..], error.kind) {
-            // What cannot be read is the key of no row.
-            ([key], LoadErrorKind::BadKey) => {
-                self.asked.land(landing, *key, Ok(None));
-                self.failed_keys = None;
-            }
-            ([key], _) => {
-                self.asked.land(landing, *key, Err(error.clone()));
-                self.failed_keys = self.failed_keys.map(|failed| failed + 1);
-                if self.failed_keys == Some(FAILED_KEYS_MAX) {
-                    return Err(error);
-                }
-            }
-            _ => {
-                let second = Batch {
-                    keys: left.keys.split_off(left.keys.len() / 2),
-                    max_row: left.max_row,
-                };
-                self.batches.extend([second, left]);
-            }
-        }
-        Ok(())
-    }
+/// The error of keys that were not tried on their own. Its kind is never cached.
+fn out_of_time() -> LoadError {
+    let message = "origin.timeout expired before this key's turn, because its batch had to be split into many \
+        statements; retry";
+    LoadError::new(LoadErrorKind::Overloaded, message)
 }
 
 impl Shared {
@@ -159,35 +76,41 @@ impl Shared {
             .await
     }
 
-    /// Loads by the plan that there is, and once more by a new one if the database refuses that and the
-    /// table has changed since.
+    /// Loads by the plan that there is, and once more by a new one if the database refuses that.
     pub(in crate::origin::postgres) async fn load_into(
         self: &Arc<Self>,
         group: &Group,
         landing: &Landing<'_, '_>,
         routing: Routing<'_>,
     ) -> Result<(), LoadError> {
+        let deadline = self.primary.deadline();
         let make = || async {
             let make = pin!(self.make(&self.primary, group));
             self.unless_primary_down(routing.max_silence, make).await
         };
-        let plan = self.plan(group, make).await?;
-        let first = Load::new(self, group, &plan, landing).all(routing).await;
-        match &first {
-            Err(error) if error.kind == LoadErrorKind::BadStatement => {
-                self.forget(group.id).await;
-                let newer = self.plan(group, make).await?;
-                let mut load = Load::new(self, group, &newer, landing);
-                // The statement is right by itself: then it is a row on which it fails.
-                load.is_right = newer == plan;
-                load.all(Routing {
-                    needs: &[],
-                    ..routing
-                })
-                .await
+        let name_group = |error: LoadError| {
+            if is_lock_timeout(&error) {
+                blocked(&group.name)
+            } else {
+                error
             }
-            _ => first,
+        };
+        let plan = self.plan(group, make).await.map_err(name_group)?;
+        let load = Load::new(self, group, &plan, landing, deadline);
+        match load.all(routing).await {
+            Err(error) if error.kind == LoadErrorKind::BadStatement => {}
+            first => return first.map_err(name_group),
         }
+        self.forget(group.id).await;
+        let newer = self.plan(group, make).await.map_err(name_group)?;
+        let mut load = Load::new(self, group, &newer, landing, deadline);
+        // The statement has just been planned: if it fails again, then on a row.
+        load.is_right = true;
+        let routing = Routing {
+            needs: &[],
+            ..routing
+        };
+        load.all(routing).await.map_err(name_group)
     }
 
     /// Loads the keys that have no row yet from `replica`, regardless of their fences.
@@ -200,7 +123,7 @@ impl Shared {
         let plan = self
             .plan(group, || self.make(&replica.server, group))
             .await?;
-        let load = Load::new(self, group, &plan, landing);
+        let load = Load::new(self, group, &plan, landing, replica.server.deadline());
         let keys = load.asked.all();
         self.count_asked(At::Unfenced, keys.len());
         load.run(&keys, &On::Unfenced(replica)).await
@@ -213,6 +136,7 @@ impl<'a, 'keys, 'land> Load<'a, 'keys, 'land> {
         group: &'a Group,
         plan: &'a Arc<Plan>,
         landing: &'a Landing<'keys, 'land>,
+        deadline: Instant,
     ) -> Self {
         let max_value = ValueLimit::of(&group.spec, shared.transport_bytes);
         let slot = shared.plan_of(group.id);
@@ -227,6 +151,7 @@ impl<'a, 'keys, 'land> Load<'a, 'keys, 'land> {
             max_row: slot.share.expected().min(max_cached),
             max_value,
             is_right: false,
+            deadline,
             slot,
         }
     }
@@ -337,30 +262,73 @@ impl<'a, 'keys, 'land> Load<'a, 'keys, 'land> {
     async fn run(&self, keys: &[usize], on: &On) -> Result<(), LoadError> {
         let mut work = Work {
             asked: &self.asked,
-            batches: vec![Batch {
-                keys: keys.to_vec(),
-                max_row: self.max_row,
-            }],
+            batches: Vec::new(),
             max_value: self.max_value,
             is_right: self.is_right,
-            failed_keys: Some(0),
-            told: 0,
+            is_split: false,
+            suspects: Vec::new(),
         };
+        let all = Batch {
+            keys: keys.to_vec(),
+            max_row: self.max_row,
+        };
+        if self.plan.is_batch_dependent {
+            work.split(&all, 1);
+        } else if self.is_right {
+            // The whole batch has failed under the previous plan.
+            work.bisect(&all);
+        } else {
+            work.batches.push(all);
+        }
+        let sent = self.send_all(&mut work, on).await;
+        if !work.suspects.is_empty() {
+            // Boxed to keep the future of every load small.
+            Box::pin(self.land_suspects(work.suspects, on)).await;
+        }
+        sent
+    }
+
+    /// Sends the batches of `work`, and those that their results add.
+    async fn send_all(&self, work: &mut Work<'_>, on: &On) -> Result<(), LoadError> {
+        let mut is_first = true;
         while let Some(Batch { keys, max_row }) = work.batches.pop() {
+            // During a hedged load, the other server may have answered.
+            let keys = self.asked.left(self.landing, &keys);
             if keys.is_empty() {
                 continue;
             }
-            let (rows, what) = ((&self.asked, self.landing), (&keys[..], max_row, on));
-            let answered = self.shared.ask(self.group, self.plan, rows, what).await;
-            let keys = self.asked.left(self.landing, &keys);
-            let left = Batch { keys, max_row };
+            let request = Request {
+                group: self.group,
+                plan: self.plan,
+                asked: &self.asked,
+                landing: self.landing,
+                keys: &keys,
+                max_row,
+                on,
+                deadline: self.deadline,
+            };
+            let ask = pin!(self.shared.ask(&request));
+            // The caller's timeout would be cached for keys that were never tried.
+            let answered = if std::mem::take(&mut is_first) || !work.is_split {
+                ask.await
+            } else if Instant::now() < self.deadline {
+                timeout_at(self.deadline, ask)
+                    .await
+                    .map_err(|_| out_of_time())?
+            } else {
+                return Err(out_of_time());
+            };
+            let left = Batch {
+                keys: self.asked.left(self.landing, &keys),
+                max_row,
+            };
             match (answered, on) {
                 (Ok(answered), _) => {
                     self.slot.share.learn(answered.lengths);
                     work.answered(answered, &left.keys, self.landing);
                 }
                 (Err(failure), On::Primary | On::Unfenced(_)) => {
-                    work.failed(failure, left, self.landing)?
+                    work.failed(failure, keys.len(), left, self.landing)?;
                 }
                 (Err(failure), On::Replica(replica, _)) => {
                     self.replica_failed(replica, &failure);
@@ -369,6 +337,42 @@ impl<'a, 'keys, 'land> Load<'a, 'keys, 'land> {
             }
         }
         Ok(())
+    }
+
+    /// Reports keys that the query cannot cast as absent, and fails the others.
+    async fn land_suspects(&self, suspects: Vec<FailedKey>, on: &On) {
+        let casts = match &self.group.spec.source {
+            Source::Query { statement, .. } => key_casts(statement),
+            Source::Table { .. } => Vec::new(),
+        };
+        let check = async {
+            if casts.is_empty() {
+                return Ok(Vec::new());
+            }
+            let seat = self
+                .shared
+                .seat_on(on.server(self.shared), self.group.id)
+                .await?;
+            let array = array_types(&self.plan.key_types).remove(0);
+            let began = Instant::now();
+            let found = to_the_end(&seat, uncastable(&seat, &casts, &array, &suspects)).await;
+            self.shared.count_statement(began.elapsed());
+            found
+        };
+        let checked = timeout_at(self.deadline, check).await;
+        let checked = checked.unwrap_or_else(|_| Err(out_of_time()));
+        let absent = checked.unwrap_or_else(|error| {
+            tracing::debug!(%error, "failed to check whether keys can be cast");
+            Vec::new()
+        });
+        for (index, suspect) in suspects.into_iter().enumerate() {
+            let row = if absent.contains(&index) {
+                Ok(None)
+            } else {
+                Err(suspect.error)
+            };
+            self.asked.land(self.landing, suspect.number, row);
+        }
     }
 
     /// Keeps later loads from running into the same failure.

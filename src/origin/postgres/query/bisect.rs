@@ -1,0 +1,136 @@
+//! Decides which keys of a load go in the next statement, so that a bad key or row fails alone.
+
+use super::batch::{Asked, Landing};
+use super::send::Answered;
+use super::uncastable::{FailedKey, is_conversion_error};
+use crate::cache::{LoadError, LoadErrorKind};
+use crate::origin::ValueLimit;
+use crate::origin::postgres::error::{Failure, Scope, is_lock_timeout};
+
+/// A failed batch of at most this many keys is retried key by key, which takes fewer statements than bisecting it.
+const SINGLES_MAX: usize = 4;
+
+/// Keys of a load that go in one statement, by their numbers.
+pub(super) struct Batch {
+    pub(super) keys: Vec<usize>,
+    /// How long the rows may be that it returns.
+    pub(super) max_row: u64,
+}
+
+/// What is left to do of a load on one server.
+pub(super) struct Work<'a> {
+    pub(super) asked: &'a Asked,
+    pub(super) batches: Vec<Batch>,
+    pub(super) max_value: ValueLimit,
+    /// The statement by itself is not to blame.
+    pub(super) is_right: bool,
+    /// The keys were spread over several statements, so the last ones may not get their turn.
+    pub(super) is_split: bool,
+    /// Keys that failed alone with an error that may come from a cast of the key.
+    pub(super) suspects: Vec<FailedKey>,
+}
+
+impl Work<'_> {
+    /// Queues the keys of `batch` in their order, at most `size` per statement.
+    pub(super) fn split(&mut self, batch: &Batch, size: usize) {
+        let part = |keys: &[usize]| Batch {
+            keys: keys.to_vec(),
+            max_row: batch.max_row,
+        };
+        self.batches.extend(batch.keys.chunks(size).rev().map(part));
+        self.is_split |= batch.keys.len() > size;
+    }
+
+    /// Queues the keys of a batch that has failed in smaller parts.
+    pub(super) fn bisect(&mut self, batch: &Batch) {
+        let keys = batch.keys.len();
+        self.split(
+            batch,
+            if keys <= SINGLES_MAX {
+                1
+            } else {
+                keys.div_ceil(2)
+            },
+        );
+    }
+
+    /// A statement has ended well: keys without a row have none, unless it is too long.
+    pub(super) fn answered(
+        &mut self,
+        answered: Answered,
+        left: &[usize],
+        landing: &Landing<'_, '_>,
+    ) {
+        let mut longer = Vec::new();
+        for (key, bytes) in answered.too_long {
+            if let Err(error) = self.max_value.check(bytes) {
+                self.asked.land(landing, key, Err(error));
+            } else {
+                longer.push(key);
+            }
+        }
+        let without = left.iter().filter(|key| !longer.contains(key));
+        let without: Vec<usize> = without.copied().collect();
+        for key in self.asked.left(landing, &without) {
+            self.asked.land(landing, key, Ok(None));
+        }
+        let (_, longest) = answered.lengths.too_long;
+        self.batches.push(Batch {
+            keys: longer,
+            max_row: longest.min(self.max_value.bytes),
+        });
+    }
+
+    /// A statement for `sent` keys has failed: those that are `left` are asked for again, in such parts that a bad key
+    /// fails alone.
+    ///
+    /// # Errors
+    /// That which concerns all keys.
+    pub(super) fn failed(
+        &mut self,
+        failure: Failure,
+        sent: usize,
+        left: Batch,
+        landing: &Landing<'_, '_>,
+    ) -> Result<(), LoadError> {
+        let Failure {
+            error,
+            scope,
+            state,
+            ..
+        } = failure;
+        let is_slow = error.kind == LoadErrorKind::Timeout && !is_lock_timeout(&error);
+        if is_slow && self.is_split {
+            // The keys of the other statements were not tried.
+            for key in left.keys {
+                self.asked.land(landing, key, Err(error.clone()));
+            }
+            return Ok(());
+        }
+        if scope == Scope::Server || (scope == Scope::Statement && !self.is_right) {
+            return Err(error);
+        }
+        match left.keys[..] {
+            // The key that caused the failure has its error already.
+            _ if scope == Scope::Told && left.keys.len() < sent => self.batches.push(left),
+            [number] if sent == 1 => {
+                if error.kind == LoadErrorKind::BadKey {
+                    // What cannot be read is the key of no row.
+                    self.asked.land(landing, number, Ok(None));
+                } else if let Some(state) = state.filter(is_conversion_error) {
+                    let key = self.asked.keys(&[number]).remove(0);
+                    self.suspects.push(FailedKey {
+                        number,
+                        key,
+                        state,
+                        error,
+                    });
+                } else {
+                    self.asked.land(landing, number, Err(error));
+                }
+            }
+            _ => self.bisect(&left),
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,81 @@
+//! Tells a key that a query cannot convert from a row that it cannot convert.
+//!
+//! PostgreSQL reports both alike: "integer out of range" names no value. A key is to blame if one of the query's
+//! conversions fails with the same SQLSTATE on the key alone. No row can have such a key.
+
+use std::fmt::Write;
+
+use bytes::Bytes;
+use postgres_types::Type;
+use tokio_postgres::error::SqlState;
+
+use crate::cache::LoadError;
+use crate::origin::postgres::error::of_statement;
+use crate::origin::postgres::pool::connections::Connection;
+
+/// The error with which the check reports its result, since a `DO` block returns no rows.
+const RESULT_STATE: &str = "GC404";
+const RESULT_PREFIX: &str = "gcache found uncastable keys at positions:";
+
+/// A key whose own statement failed.
+pub(super) struct FailedKey {
+    /// Its number in the load.
+    pub(super) number: usize,
+    pub(super) key: Bytes,
+    pub(super) state: SqlState,
+    pub(super) error: LoadError,
+}
+
+/// Whether a conversion can fail with this state: a data exception, or a domain's check.
+pub(super) fn is_conversion_error(state: &SqlState) -> bool {
+    state.code().starts_with("22") || *state == SqlState::CHECK_VIOLATION
+}
+
+/// Returns the indexes of the keys in `failed` that one of `casts` rejects, with one statement for all of them. The
+/// query takes its keys as an array of type `array`.
+///
+/// # Errors
+/// The check could not run, as for a role that may not use PL/pgSQL.
+pub(super) async fn uncastable(
+    connection: &Connection,
+    casts: &[String],
+    array: &Type,
+    failed: &[FailedKey],
+) -> Result<Vec<usize>, LoadError> {
+    let text = format!(
+        "DO $$ DECLARE keys bytea[] := {keys}; states bytea[] := {states}; casts bytea[] := {casts}; \
+           expression bytea; positions text := ''; \
+         BEGIN FOR i IN 1..cardinality(keys) LOOP FOREACH expression IN ARRAY casts LOOP \
+           BEGIN EXECUTE 'SELECT ' || convert_from(expression, 'UTF8') \
+             USING ARRAY[convert_from(keys[i], 'UTF8')]::pg_catalog.{array}; \
+           EXCEPTION WHEN OTHERS THEN IF SQLSTATE = convert_from(states[i], 'UTF8') THEN \
+             positions := positions || ' ' || (i - 1); EXIT; END IF; END; \
+         END LOOP; END LOOP; \
+         RAISE USING ERRCODE = '{RESULT_STATE}', MESSAGE = '{RESULT_PREFIX}' || positions; END $$",
+        keys = hex_array(failed.iter().map(|failed| &failed.key[..])),
+        states = hex_array(failed.iter().map(|failed| failed.state.code().as_bytes())),
+        casts = hex_array(casts.iter().map(String::as_bytes)),
+        array = array.name(),
+    );
+    let Err(error) = connection.rows(&text, &[]).await else {
+        return Ok(Vec::new());
+    };
+    let positions = error
+        .as_db_error()
+        .and_then(|result| result.message().strip_prefix(RESULT_PREFIX))
+        .ok_or_else(|| of_statement(&error))?;
+    let positions = positions.split_whitespace();
+    Ok(positions.filter_map(|at| at.parse().ok()).collect())
+}
+
+/// An SQL array of byte strings. A `DO` block takes no parameters, and hex digits need no quoting.
+fn hex_array<'a>(items: impl Iterator<Item = &'a [u8]>) -> String {
+    let item = |bytes: &[u8]| {
+        let mut hex = String::with_capacity(2 * bytes.len());
+        for byte in bytes {
+            let _infallible = write!(hex, "{byte:02x}");
+        }
+        format!("decode('{hex}', 'hex')")
+    };
+    format!("ARRAY[{}]", items.map(item).collect::<Vec<_>>().join(", "))
+}
