@@ -32,10 +32,6 @@ impl Token<'_> {
         texts.iter().any(|text| self.is(text))
     }
 
-    pub(crate) fn is_operator(&self) -> bool {
-        self.kind == Kind::Symbol && self.text.starts_with(is_operator_char)
-    }
-
     pub(crate) fn end(&self) -> usize {
         self.start + self.text.len()
     }

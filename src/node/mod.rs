@@ -157,14 +157,14 @@ pub fn start(config: &Config, parts: Parts) -> Node {
     let services = (service, control.clone());
     let serving = serve((listener, cores), services, (config, on), &stages.pipelines);
     let server = tokio::spawn(stages.pipelines.supervise("gRPC port", serving));
-    let unusable = check_groups(me, &origin, view, config, ends);
+    let unusable = check_groups(me, &origin, view.clone(), config, ends);
     let ending = stages.end(server, shutdown.clone(), config.process.shutdown_grace);
     shutdown.spawn_critical("node shutdown", ending);
     let leaver = control.as_ref().map(control::Service::leaver);
     Node {
         leaver: leaver.unwrap_or_else(member::Leaver::of_no_cluster),
         targets: targets::targets(control.as_ref(), config),
-        ready: probe::probe(origin, unusable, control, shutdown),
+        ready: probe::probe(origin, view, unusable, control, shutdown),
     }
 }
 

@@ -2,14 +2,18 @@
 
 use std::sync::Arc;
 
+use tokio::sync::watch;
+
 use super::{control, groups};
 use crate::admin::{Probe, Readiness};
 use crate::origin::Origin;
 use crate::shutdown::Shutdown;
+use crate::topology::view::View;
 
 /// The probe of a node, which is ready from when it has been up until shutdown begins.
 pub(super) fn probe(
     origin: Arc<dyn Origin>,
+    view: watch::Receiver<Arc<View>>,
     unusable: groups::Unusable,
     control: Option<control::Service>,
     shutdown: Shutdown,
@@ -35,13 +39,19 @@ pub(super) fn probe(
                 Err(why) => readiness.warn("replica", format!("{name} is not in use: {why}")),
             }
         }
-        let bad = unusable.lock();
-        let each = bad
-            .iter()
-            .map(|(group, why)| format!("{group} cannot be loaded: {why}"));
-        match bad.is_empty() {
-            true => readiness.check("groups", Ok(None)),
-            false => readiness.warn("groups", each.collect::<Vec<_>>().join("; ")),
+        let mut problems = Vec::new();
+        for (group, why) in unusable.lock().iter() {
+            problems.push(format!("{group} cannot be loaded: {why}"));
+        }
+        let view = Arc::clone(&view.borrow());
+        for group in view.groups() {
+            let warnings = origin.group_warnings(group.id).into_iter();
+            problems.extend(warnings.map(|warning| format!("{}: {warning}", group.name)));
+        }
+        if problems.is_empty() {
+            readiness.check("groups", Ok(None));
+        } else {
+            readiness.warn("groups", problems.join("; "));
         }
         if let Some(control) = &control {
             control.report(&mut readiness);

@@ -28,7 +28,7 @@ const SQL: &str = "create table good (id int primary key, v text, list int[], da
     grant delete on seen to writer";
 
 /// The findings of one group: severity and text.
-fn of<'a>(told: &'a Value, group: &str) -> Vec<(&'a str, &'a str)> {
+pub(super) fn of<'a>(told: &'a Value, group: &str) -> Vec<(&'a str, &'a str)> {
     let findings = told["findings"].as_array().expect("findings are a list");
     let own = findings.iter().filter(|found| found["group"] == *group);
     own.map(|found| {
@@ -39,7 +39,7 @@ fn of<'a>(told: &'a Value, group: &str) -> Vec<(&'a str, &'a str)> {
 }
 
 #[track_caller]
-fn assert_one(told: &Value, group: &str, severity: &str, words: &[&str]) {
+pub(super) fn assert_one(told: &Value, group: &str, severity: &str, words: &[&str]) {
     let found = of(told, group);
     assert_eq!(found.len(), 1, "{group}: {told:#}");
     assert_eq!(found[0].0, severity, "{group}: {told:#}");

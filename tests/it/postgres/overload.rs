@@ -21,9 +21,8 @@ const HANGS: &str = "origin.timeout=1m";
 
 /// The groups `slow`, which hangs for the keys that are named so, and `rows`.
 fn groups() -> String {
-    let nap = "WITH nap AS MATERIALIZED (SELECT pg_sleep(CASE WHEN EXISTS \
-        (SELECT FROM hangs WHERE k = ANY($1)) THEN 60 ELSE 0 END)) \
-        SELECT k, v FROM rows, nap WHERE k = ANY($1)";
+    let nap = "SELECT k, CASE WHEN EXISTS (SELECT FROM hangs h WHERE h.k = r.k) \
+        THEN (SELECT pg_sleep(60))::text ELSE '' END || v FROM rows r WHERE k = ANY($1)";
     let stale = "stale = '1h'\nstale_if_error = '1h'\n";
     let slow = query("slow", "text", nap).replace("ttl = '60s'", "ttl = '10ms'");
     slow + stale + &table("rows", "rows", "k", "v")

@@ -1,89 +1,107 @@
-//! Runs EXPLAIN on a group's statement without knowing a valid key.
+//! Runs EXPLAIN on a group's statement without a key.
+//!
+//! No invented key is valid for every cast, and the planner would prune partitions by it. The key arrays are therefore
+//! replaced with placeholders, whose value the planner does not know.
 
-use postgres_types::Type;
+use postgres_types::{Kind, Type};
+use serde_json::Value;
 
+use super::expression::{KEYS, placeholder};
+use super::sql_text::replace_parameters;
 use crate::cache::{LoadError, LoadErrorKind};
 use crate::origin::postgres::error::of_statement;
 use crate::origin::postgres::pool::connections::Connection;
-use crate::origin::postgres::query::one_shot::{Parameter, Raw};
+use crate::origin::postgres::query::one_shot::Raw;
 
-/// Returns the plan of `statement` as JSON, and the form of the statement that PostgreSQL accepted with the sample keys
-/// in the first parameter. `begin` opens a transaction around it.
+/// Settings that keep every partition in the plan and its format predictable.
+const SETTINGS: [&str; 4] = [
+    "enable_partition_pruning = off",
+    "jit = off",
+    "max_parallel_workers_per_gather = 0",
+    "quote_all_identifiers = off",
+];
+
+pub(super) struct Explained {
+    pub(super) plan: Value,
+    /// The form of the statement that was planned. It has no parameters, and must not be used to load rows.
+    pub(super) statement: String,
+}
+
+/// Whether PostgreSQL rejected the statement, as opposed to being unavailable.
+pub(super) fn is_rejection(error: &LoadError) -> bool {
+    matches!(
+        error.kind,
+        LoadErrorKind::BadValue | LoadErrorKind::BadStatement
+    )
+}
+
+/// Plans `statement`, whose parameters have the built-in `types`, under the given planner `settings`.
 ///
-/// The planner evaluates casts and immutable functions of a parameter, so a valid statement such as
-/// `id = ANY($1::uuid[])` can reject the sample. It is then planned again with the keys hidden in a subquery.
+/// To estimate row counts, the planner calls stable functions of a placeholder with NULL. If one rejects that, the
+/// statement is planned again with the placeholders in subqueries, which the planner never evaluates.
 ///
 /// # Errors
-/// What PostgreSQL reports about the statement as written, or a lost connection.
-pub(in crate::origin::postgres) async fn explain(
+/// What PostgreSQL reports about the statement, or a lost connection.
+pub(super) async fn explain(
     connection: &Connection,
-    begin: Option<&str>,
+    settings: &[&str],
     statement: &str,
-    parameters: &[Parameter<'_>],
-) -> Result<(String, String), LoadError> {
-    let is_rejection = |error: &LoadError| {
-        matches!(
-            error.kind,
-            LoadErrorKind::BadValue | LoadErrorKind::BadStatement
-        )
-    };
-    let first = match explain_once(connection, begin, statement, parameters).await {
+    types: &[Type],
+) -> Result<Explained, LoadError> {
+    let visible = without_parameters(statement, types, false);
+    let first = match explain_as_written(connection, settings, visible).await {
         Err(error) if is_rejection(&error) => error,
-        result => return Ok((result?, statement.to_owned())),
+        result => return result,
     };
-    let opaque = hide_keys(statement, &parameters[0].1);
-    match explain_once(connection, begin, &opaque, parameters).await {
-        Ok(plan) => Ok((plan, opaque)),
-        // An error about the sample must not mask a real one, such as a missing privilege.
-        Err(error) if first.kind == LoadErrorKind::BadValue || !is_rejection(&error) => Err(error),
-        Err(_) => Err(first),
+    let hidden = without_parameters(statement, types, true);
+    match explain_as_written(connection, settings, hidden).await {
+        // An error about the NULL must not mask a real one, such as a missing privilege.
+        Err(error) if first.kind != LoadErrorKind::BadValue && is_rejection(&error) => Err(first),
+        result => result,
     }
 }
 
-/// Wraps each `$1` in a subquery, which EXPLAIN does not evaluate. The result is only planned, never used to load rows.
-fn hide_keys(statement: &str, array: &Type) -> String {
-    let subquery = format!("((SELECT $1)::pg_catalog.{})", array.name());
-    let is_word = |c: char| c.is_alphanumeric() || "_'\"".contains(c);
-    let (mut hidden, mut copied) = (String::new(), 0);
-    for (at, parameter) in statement.match_indices("$1") {
-        let end = at + parameter.len();
-        if !statement[..at].ends_with(is_word) && !statement[end..].starts_with(is_word) {
-            hidden.extend([&statement[copied..at], &subquery]);
-            copied = end;
-        }
-    }
-    hidden + &statement[copied..]
+fn without_parameters(statement: &str, types: &[Type], is_hidden: bool) -> String {
+    replace_parameters(statement, |number| {
+        let parameter = types.get(number.checked_sub(1)?)?;
+        let name = parameter.name();
+        Some(if !matches!(parameter.kind(), Kind::Array(_)) {
+            placeholder("gcache.parameter", name)
+        } else if is_hidden {
+            format!("((SELECT {})::pg_catalog.{name})", placeholder(KEYS, name))
+        } else {
+            placeholder(KEYS, name)
+        })
+    })
 }
 
-/// Returns PostgreSQL's plan of a statement, as JSON.
-async fn explain_once(
+/// Plans a statement that has no parameters.
+///
+/// # Errors
+/// What PostgreSQL reports about the statement, or a lost connection.
+pub(super) async fn explain_as_written(
     connection: &Connection,
-    begin: Option<&str>,
-    statement: &str,
-    parameters: &[Parameter<'_>],
-) -> Result<String, LoadError> {
+    settings: &[&str],
+    statement: String,
+) -> Result<Explained, LoadError> {
+    let begin = begin(connection, settings);
     let text = format!("EXPLAIN (VERBOSE, FORMAT JSON) {statement}");
-    let rows = match begin {
-        Some(begin) => connection.rows_after(begin, &text, parameters).await,
-        None => connection.rows(&text, parameters).await,
-    };
+    let rows = connection.rows_after(&begin, &text, &[]).await;
     let rows = rows.map_err(|error| of_statement(&error))?;
-    let plan = rows
+    let json = rows
         .first()
         .and_then(|row| row.try_get::<_, Raw<'_>>(0).ok());
-    let plan = plan.map(|Raw(plan)| String::from_utf8_lossy(plan).into_owned());
-    Ok(plan.unwrap_or_default())
+    let json = json.map(|Raw(json)| String::from_utf8_lossy(json));
+    let plan = serde_json::from_str(&json.unwrap_or_default()).unwrap_or_default();
+    Ok(Explained { plan, statement })
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_the_key_parameter_is_hidden() {
-        assert_eq!(
-            hide_keys("a$1 '$1' $10 ANY($1::uuid[]) $2", &Type::TEXT_ARRAY),
-            "a$1 '$1' $10 ANY(((SELECT $1)::pg_catalog._text)::uuid[]) $2"
-        );
+/// The statements that start a read-only transaction with [`SETTINGS`] and `settings`.
+pub(super) fn begin(connection: &Connection, settings: &[&str]) -> String {
+    let begin = connection.begin.as_deref().unwrap_or("BEGIN READ ONLY");
+    let mut begin = begin.to_owned();
+    for setting in SETTINGS.iter().chain(settings) {
+        begin.extend(["; SET LOCAL ", *setting]);
     }
+    begin
 }

@@ -1,8 +1,18 @@
 //! Checks groups and keys against the catalog and query plans.
 
+mod batch_dependence;
 pub(super) mod columns;
-pub(super) mod explain;
+mod explain;
+mod expression;
+#[cfg(any(test, feature = "fuzz"))]
+pub(super) mod fuzz;
+pub(super) mod hidden_rows;
+mod indexes;
 pub(super) mod inspect;
 pub(super) mod key_check;
-pub(super) mod scans;
+mod plan_tree;
+pub(super) mod query_check;
+mod scans;
 mod spellings;
+mod sql_text;
+mod tables;

@@ -1,172 +1,134 @@
-//! The tables that a plan of PostgreSQL reads, and which of them it reads whole. Pure.
+//! The tables that a plan reads, and how many rows it examines regardless of the keys. Pure.
 
-use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 
-use serde_json::Value;
+use super::expression::{as_column, columns, equality, is_keys, uncast, unqualified};
+use super::plan_tree::{Node, PlanTree};
+use crate::sql_lexer::{Kind, Token};
 
-/// A table of a plan.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(in crate::origin::postgres) struct Scan {
-    pub(in crate::origin::postgres) schema: String,
-    pub(in crate::origin::postgres) table: String,
-    /// All its rows are read, whatever the keys are.
-    pub(in crate::origin::postgres) is_whole: bool,
+/// Settings under which the cost of a scan is the number of rows and index entries that it examines, and under which a
+/// join uses an index if one exists.
+pub(super) const SETTINGS: &[&str] = &[
+    "seq_page_cost = 0",
+    "random_page_cost = 0",
+    "cpu_operator_cost = 0",
+    "cpu_tuple_cost = 1",
+    "cpu_index_tuple_cost = 1",
+    "enable_seqscan = on",
+    "enable_hashjoin = off",
+    "enable_mergejoin = off",
+];
+
+/// An index lookup by key is poor if it examines more than this many entries per row that it returns, and also more
+/// than one in this many of the table's rows. The key is then not a leading column of the index.
+const POOR_LOOKUP_RATIO: f64 = 10.0;
+
+/// The planner skips the index of a table this small, so its scan says nothing.
+const TRIVIAL_ROWS: f64 = 10.0;
+
+/// The schema and name of each table that the plan reads.
+pub(super) fn relations<'a>(plan: &PlanTree<'a>) -> BTreeSet<(&'a str, &'a str)> {
+    let scans = plan.nodes.iter().filter_map(relation);
+    scans.collect()
 }
 
-/// The tables of a plan that `EXPLAIN (VERBOSE, FORMAT JSON)` printed, each once, in their order. None
-/// if it is no such plan.
-pub(in crate::origin::postgres) fn scans(plan: &str) -> Vec<Scan> {
-    let plan: Value = serde_json::from_str(plan).unwrap_or_default();
-    let mut found = BTreeMap::new();
-    let mut left = vec![&plan[0]["Plan"]];
-    while let Some(node) = left.pop() {
-        left.extend(node["Plans"].as_array().into_iter().flatten());
-        if let (Some(schema), Some(table)) =
-            (node["Schema"].as_str(), node["Relation Name"].as_str())
-        {
-            *found.entry((schema, table)).or_insert(false) |= is_whole(node);
+/// The schema and name of the table that a node reads.
+pub(super) fn relation<'a>(node: &Node<'a>) -> Option<(&'a str, &'a str)> {
+    let table = node.text("Relation Name");
+    (!table.is_empty()).then(|| (node.text("Schema"), table))
+}
+
+/// Estimates how many of `table_rows` a scan examines in vain: zero if the key narrows it. The plan must have been made
+/// with [`SETTINGS`].
+pub(super) fn wasted_rows<'a>(plan: &PlanTree<'a>, scan: &Node<'a>, table_rows: f64) -> f64 {
+    let limits = plan.path(scan).filter(|node| node.kind() == "Limit");
+    let cost = scan.total_cost() - scan.subplan_cost();
+    let examined = limits.map(Node::total_cost).fold(cost, f64::min);
+    let alias = scan.text("Alias");
+    let mut lookups = scan.field("Index Cond").chain(scan.field("Recheck Cond"));
+    let is_narrowed = lookups.any(|condition| varies(condition, alias))
+        && (examined <= scan.rows() * POOR_LOOKUP_RATIO
+            || examined <= table_rows / POOR_LOOKUP_RATIO);
+    if is_narrowed || examined <= TRIVIAL_ROWS {
+        0.0
+    } else {
+        examined.min(table_rows)
+    }
+}
+
+/// Whether an expression depends on the keys, a subquery or a table other than `alias`.
+fn varies(tokens: &[Token<'_>], alias: &str) -> bool {
+    let is_input =
+        |token: &Token<'_>| token.kind == Kind::Parameter || token.is_any(&["InitPlan", "SubPlan"]);
+    tokens.iter().any(is_input) || columns(tokens).iter().any(|it| it.alias != alias)
+}
+
+/// What a scan would need an index on.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct Operand {
+    /// As `CREATE INDEX` takes it.
+    pub(super) sql: String,
+    /// Set if the operand is a column, with or without a cast.
+    pub(super) column: Option<String>,
+    pub(super) is_cast: bool,
+}
+
+/// The expressions of a scanned table that are compared with the keys or, failing that, with the nearest joined table.
+pub(super) fn compared_operands<'a>(plan: &PlanTree<'a>, scan: &Node<'a>) -> Vec<Operand> {
+    let own = scan.text("Alias");
+    // A join names a partitioned table `t`, and the scans of its partitions `t_1`, `t_2` and so on.
+    let is_partition = plan.path(scan).any(|node| node.kind().ends_with("Append"));
+    let parent = own.rsplit_once('_').filter(|_| is_partition);
+    let is_own = |alias: &str| alias == own || parent.is_some_and(|(parent, _)| alias == parent);
+    let key_aliases = plan.key_aliases();
+    let (mut by_key, mut by_join) = (Vec::new(), Vec::new());
+    for node in plan.path(scan) {
+        let is_nearest_join = by_join.is_empty();
+        let sides = node.conjuncts().filter_map(equality);
+        for [side, other] in sides.flat_map(|[left, right]| [[left, right], [right, left]]) {
+            let (inputs, others) = (columns(side), columns(other));
+            let is_indexable = !inputs.is_empty()
+                && inputs.iter().all(|it| is_own(&it.alias))
+                && !side.iter().any(|it| is_keys(it) || it.is("ANY"))
+                && !others.iter().any(|it| is_own(&it.alias));
+            let is_key = other.iter().any(is_keys)
+                || others.iter().any(|it| key_aliases.contains(&&*it.alias));
+            if is_indexable && is_key {
+                by_key.push(operand(side));
+            } else if is_indexable && is_nearest_join && varies(other, own) {
+                by_join.push(operand(side));
+            }
         }
     }
-    let scan = |((schema, table), is_whole): ((&str, &str), bool)| Scan {
-        schema: schema.to_owned(),
-        table: table.to_owned(),
-        is_whole,
+    let mut candidates = if by_key.is_empty() { by_join } else { by_key };
+    candidates.sort_by_key(|it| it.is_cast);
+    let mut operands: Vec<Operand> = Vec::new();
+    for candidate in candidates {
+        let is_repeated = |it: &Operand| {
+            it.sql == candidate.sql || (it.column.is_some() && it.column == candidate.column)
+        };
+        if !operands.iter().any(is_repeated) {
+            operands.push(candidate);
+        }
+    }
+    operands
+}
+
+fn operand(tokens: &[Token<'_>]) -> Operand {
+    let inner = uncast(tokens);
+    let column = as_column(inner.operand).map(|column| column.name);
+    let is_cast = column.is_some() && !inner.types.is_empty();
+    let sql = match &column {
+        Some(name) if !is_cast => quote(name),
+        _ => format!("({})", unqualified(tokens)),
     };
-    found.into_iter().map(scan).collect()
-}
-
-/// Whether rows are locked, which a read-only transaction refuses.
-pub(in crate::origin::postgres) fn locks_rows(plan: &str) -> bool {
-    any(plan, |node| node["Node Type"] == "LockRows")
-}
-
-/// Whether the rows of all keys together are limited, so that some would be missing where several are asked for.
-///
-/// Only above the first join: below one, a limit may be that of one key.
-pub(in crate::origin::postgres) fn is_limited(plan: &str) -> bool {
-    let plan: Value = serde_json::from_str(plan).unwrap_or_default();
-    let mut node = &plan[0]["Plan"];
-    loop {
-        if node["Node Type"] == "Limit" {
-            return true;
-        }
-        let below = node["Plans"].as_array().into_iter().flatten();
-        let mut below = below.filter(|node| {
-            let kind = node["Parent Relationship"].as_str();
-            !matches!(kind, Some("InitPlan" | "SubPlan"))
-        });
-        match (below.next(), below.next()) {
-            (Some(only), None) => node = only,
-            _ => return false,
-        }
+    Operand {
+        sql,
+        column,
+        is_cast,
     }
 }
 
-/// Whether a node of the plan is `meant`.
-fn any(plan: &str, is_meant: impl Fn(&Value) -> bool) -> bool {
-    let plan: Value = serde_json::from_str(plan).unwrap_or_default();
-    let mut left = vec![&plan[0]["Plan"]];
-    while let Some(node) = left.pop() {
-        if is_meant(node) {
-            return true;
-        }
-        left.extend(node["Plans"].as_array().into_iter().flatten());
-    }
-    false
-}
-
-/// Whether a node reads its whole table: in the order of the rows, or of an index that nothing is
-/// looked up in.
-fn is_whole(node: &Value) -> bool {
-    match node["Node Type"].as_str() {
-        Some("Seq Scan") => true,
-        Some("Index Scan" | "Index Only Scan") => node["Index Cond"].is_null(),
-        _ => false,
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use serde_json::json;
-
-    use super::*;
-
-    fn node(kind: &str, table: &str, condition: Option<&str>, below: Vec<Value>) -> Value {
-        json!({
-            "Node Type": kind,
-            "Schema": "public",
-            "Relation Name": table,
-            "Index Cond": condition,
-            "Plans": below,
-        })
-    }
-
-    fn found(plan: &Value) -> Vec<(String, bool)> {
-        let scans = scans(&json!([{ "Plan": plan }]).to_string());
-        let found = scans.into_iter().map(|scan| (scan.table, scan.is_whole));
-        found.collect()
-    }
-
-    #[test]
-    fn every_table_is_found_at_any_depth_and_once() {
-        let join = json!({
-            "Node Type": "Nested Loop",
-            "Plans": [
-                node("Index Scan", "b", Some("(id = ANY ($1))"), vec![]),
-                { "Node Type": "Hash", "Plans": [node("Seq Scan", "a", None, vec![])] },
-                node("Seq Scan", "b", None, vec![]),
-            ],
-        });
-        assert_eq!(
-            found(&join),
-            [("a".to_owned(), true), ("b".to_owned(), true)]
-        );
-    }
-
-    #[test]
-    fn an_index_without_a_condition_is_read_whole() {
-        for (kind, condition, is_whole) in [
-            ("Seq Scan", None, true),
-            ("Index Scan", Some("(id = ANY ($1))"), false),
-            ("Index Only Scan", Some("(id = ANY ($1))"), false),
-            ("Index Only Scan", None, true),
-            ("Bitmap Heap Scan", None, false),
-            ("Foreign Scan", None, false),
-        ] {
-            let plan = node(kind, "t", condition, vec![]);
-            assert_eq!(found(&plan), [("t".to_owned(), is_whole)], "{kind}");
-        }
-    }
-
-    #[test]
-    fn a_limit_over_all_keys_is_told_from_one_for_each() {
-        let scan = || node("Index Scan", "t", Some("(k = $0)"), vec![]);
-        let over = |kind: &str, below: Vec<Value>| json!({ "Node Type": kind, "Plans": below });
-        let limit = || over("Limit", vec![scan()]);
-        let mut once = limit();
-        once["Parent Relationship"] = "InitPlan".into();
-        for (plan, is_it) in [
-            (
-                over("Subquery Scan", vec![over("Limit", vec![scan()])]),
-                true,
-            ),
-            (over("Limit", vec![once.clone(), scan()]), true),
-            (over("Nested Loop", vec![scan(), limit()]), false),
-            (over("Sort", vec![once, scan()]), false),
-            (scan(), false),
-        ] {
-            let text = json!([{ "Plan": plan }]).to_string();
-            assert_eq!(is_limited(&text), is_it, "{text}");
-            assert!(!locks_rows(&text));
-        }
-        let locked = over("Subquery Scan", vec![over("LockRows", vec![scan()])]);
-        assert!(locks_rows(&json!([{ "Plan": locked }]).to_string()));
-    }
-
-    #[test]
-    fn what_is_no_plan_has_no_tables() {
-        for text in ["", "[]", "{\"Plan\": 7}", "[{\"Plan\": {\"Plans\": 1}}]"] {
-            assert_eq!(scans(text), [], "{text}");
-        }
-    }
+pub(super) fn quote(identifier: &str) -> String {
+    format!("\"{}\"", identifier.replace('"', "\"\""))
 }

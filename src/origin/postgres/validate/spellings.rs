@@ -1,192 +1,201 @@
-//! Detects groups in which several spellings of a text key read the same row.
+//! Detects queries in which several spellings of a key read the same row.
 //!
-//! gcache compares keys byte by byte, so an invalidation removes only the spelling that it names. For a query this is a
-//! heuristic: it recognizes the common ways to convert or collate the keys.
+//! gcache compares keys byte by byte, so an invalidation removes only the spelling that it names. This is a heuristic: it
+//! recognizes the common ways to convert or collate the keys.
+
+use std::collections::BTreeSet;
 
 use postgres_types::Type;
-use serde_json::Value;
 
-use super::scans::scans;
+use super::batch_dependence::is_text;
+use super::expression::{as_column, column_at, columns, equality, is_keys, type_length, type_name};
+use super::plan_tree::PlanTree;
+use super::scans::relation;
+use super::sql_text::References;
 use crate::cache::LoadError;
-use crate::origin::Finding;
 use crate::origin::postgres::error::of_catalog;
 use crate::origin::postgres::pool::connections::Connection;
 use crate::origin::postgres::query::one_shot::Parameter;
-use crate::origin::postgres::query::plan::Plan;
-use crate::topology::model::group::Source;
+use crate::sql_lexer::Token;
 use crate::topology::model::keys::KeyType;
 
-/// Returns a warning if the group can cache one row under several keys. `explained` is its query plan as JSON.
+/// Words before a parenthesis that do not convert what is in it.
+const NOT_CONVERSIONS: [&str; 7] = ["unnest", "any", "all", "and", "or", "not", "coalesce"];
+
+/// Returns a warning if the query can cache one row under several keys.
 ///
 /// # Errors
 /// The system catalog cannot be read.
 pub(super) async fn warning(
     connection: &Connection,
-    source: &Source,
-    plan: &Plan,
-    explained: &str,
-) -> Result<Option<Finding>, LoadError> {
-    let cause = if !plan.is_exact {
-        "the key column has a nondeterministic collation"
-    } else if let Source::Query {
-        statement,
-        key_type: KeyType::Text,
-    } = source
-    {
-        let conditions = KeyConditions::of(explained);
-        if casts_keys(statement) || conditions.convert_key() {
-            "the query casts the key or applies a function to it"
-        } else if conditions
-            .use_nondeterministic_column(connection, explained)
-            .await?
-        {
-            "the query compares the key with a column that has a nondeterministic collation"
-        } else {
-            return Ok(None);
-        }
+    query: &str,
+    key_type: KeyType,
+    plan: &PlanTree<'_>,
+) -> Result<Option<String>, LoadError> {
+    let usage = KeyUsage::of(plan);
+    let cause = if key_type == KeyType::Text {
+        text_cause(connection, query, plan, usage).await?
     } else {
-        return Ok(None);
+        // Typed keys have one spelling, but large integers round to the same floating-point number.
+        let mut casts = usage.casts.iter().map(|name| name.trim_end_matches("[]"));
+        let float = casts.find(|name| matches!(*name, "real" | "double precision"));
+        float.map(|name| format!("the query casts the key to {name}"))
     };
-    Ok(Some(Finding::warning(format!(
-        "{cause}, so different spellings of a key can match the same row, but an invalidation removes only the \
-         spelling that it names; use one spelling in both readers and writers, or invalidate each"
-    ))))
+    Ok(cause.map(|cause| {
+        format!(
+            "{cause}, so different spellings of a key can match the same row, but an invalidation removes only \
+             the spelling that it names; use one spelling in both readers and writers, or invalidate each"
+        )
+    }))
 }
 
-/// Whether the statement casts `$1` to a type other than text.
-fn casts_keys(statement: &str) -> bool {
-    const TEXT_TYPES: [&str; 3] = ["text", "varchar", "character varying"];
-    let statement = statement.to_ascii_lowercase();
-    statement.split("$1").skip(1).any(|rest| {
-        let rest = rest.trim_start();
-        let target = rest.strip_prefix("::").or(rest.strip_prefix("as "));
-        target.is_some_and(|target| {
-            !TEXT_TYPES
-                .iter()
-                .any(|text| target.trim_start().starts_with(text))
-        })
-    })
+async fn text_cause(
+    connection: &Connection,
+    query: &str,
+    plan: &PlanTree<'_>,
+    usage: KeyUsage,
+) -> Result<Option<String>, LoadError> {
+    if let Some(name) = lossy_cast(connection, &usage.casts).await? {
+        return Ok(Some(format!("the query casts the key to {name}")));
+    }
+    if let Some(name) = usage.functions.first() {
+        return Ok(Some(format!("the query applies {name} to the key")));
+    }
+    let is_inexact = has_inexact_collation(connection, query, plan, &usage).await?;
+    Ok(is_inexact.then(|| "the query compares the key with a nondeterministic collation".into()))
 }
 
-/// How a query plan prints the array with the sample key.
-const SAMPLE: &str = "{\"\"}";
-
-/// The conditions of a query plan that refer to the keys.
+/// What a plan does with the keys before it compares them.
 #[derive(Default)]
-struct KeyConditions {
-    /// The column of each `unnest($1)`, as `alias.name`.
-    keys: Vec<String>,
-    conditions: Vec<String>,
+pub(super) struct KeyUsage {
+    /// Target types, as scalars or arrays.
+    casts: BTreeSet<String>,
+    /// Functions whose first argument is a key, and pattern matches against one.
+    functions: BTreeSet<String>,
+    /// The aliases and names of the columns that are compared with a key.
+    compared: BTreeSet<(String, String)>,
 }
 
-impl KeyConditions {
-    fn of(explained: &str) -> Self {
-        let plan: Value = serde_json::from_str(explained).unwrap_or_default();
-        let (mut found, mut nodes) = (Self::default(), vec![&plan[0]["Plan"]]);
-        while let Some(node) = nodes.pop() {
-            nodes.extend(node["Plans"].as_array().into_iter().flatten());
-            // The argument is the sample key, or a reference to the subquery that hides it.
-            let call = node["Function Call"].as_str().unwrap_or_default();
-            if call.starts_with("unnest(")
-                && [SAMPLE, "$", "InitPlan"]
-                    .iter()
-                    .any(|keys| call.contains(keys))
-            {
-                let columns = node["Output"].as_array().into_iter().flatten();
-                found
-                    .keys
-                    .extend(columns.filter_map(Value::as_str).map(str::to_owned));
+impl KeyUsage {
+    pub(super) fn of(plan: &PlanTree<'_>) -> Self {
+        let aliases = plan.key_aliases();
+        let mut usage = Self::default();
+        for node in &plan.nodes {
+            // Other output only computes the value, but that of an uncorrelated subquery can feed a condition.
+            let is_input = node.text("Parent Relationship") == "InitPlan";
+            let outputs = node.field("Output").filter(|_| is_input);
+            let lookups = node
+                .field("Function Call")
+                .filter(|it| it.iter().any(is_keys));
+            // Beside a comparison with the unconverted key, conversions cannot match further spellings.
+            let mut sides = node
+                .conjuncts()
+                .filter_map(equality)
+                .flatten()
+                .filter_map(as_column);
+            let is_exact = sides.any(|side| aliases.contains(&&*side.alias));
+            for tokens in node.conjuncts().chain(outputs).chain(lookups) {
+                usage.add(tokens, &aliases, is_exact);
             }
-            for (name, value) in node.as_object().into_iter().flatten() {
-                if name.ends_with("Cond") || name.ends_with("Filter") {
-                    found.conditions.extend(value.as_str().map(str::to_owned));
+        }
+        usage
+    }
+
+    fn add(&mut self, tokens: &[Token<'_>], key_aliases: &[&str], is_exact: bool) {
+        for at in 0..tokens.len() {
+            let is_key_column =
+                column_at(tokens, at).is_some_and(|it| key_aliases.contains(&&*it.alias));
+            if is_key_column || is_keys(&tokens[at]) {
+                let length = if is_key_column { 3 } else { 1 };
+                if !is_exact {
+                    self.add_conversions(&tokens[..at], &tokens[at + length..]);
                 }
+                let compared = columns(tokens).into_iter();
+                self.compared.extend(compared.map(|it| (it.alias, it.name)));
             }
         }
-        let Self { keys, conditions } = &mut found;
-        conditions.retain(|condition| {
-            condition.contains(SAMPLE) || keys.iter().any(|key| condition.contains(key))
-        });
-        found
     }
 
-    /// Whether a key is the operand of a cast, printed as `(k.k)::type`, or the first argument of a function.
-    fn convert_key(&self) -> bool {
-        let mut operands = self
-            .keys
-            .iter()
-            .flat_map(|key| [format!("({key})"), format!("({key},")]);
-        operands.any(|operand| {
-            self.conditions
-                .iter()
-                .any(|condition| condition.contains(&operand))
-        })
-    }
-
-    /// Whether a condition names a column of a scanned table whose collation is nondeterministic.
-    async fn use_nondeterministic_column(
-        &self,
-        connection: &Connection,
-        explained: &str,
-    ) -> Result<bool, LoadError> {
-        // Servers before version 12 have no collisdeterministic.
-        const TEXT: &str = "SELECT pg_catalog.quote_ident(a.attname) FROM unnest($1, $2) AS t (s, r) \
-             JOIN pg_catalog.pg_namespace n ON n.nspname = t.s \
-             JOIN pg_catalog.pg_class c ON c.relnamespace = n.oid AND c.relname = t.r \
-             JOIN pg_catalog.pg_attribute a ON a.attrelid = c.oid \
-             JOIN pg_catalog.pg_collation o ON o.oid = a.attcollation \
-             WHERE NOT (pg_catalog.to_jsonb(o) ->> 'collisdeterministic')::bool";
-        if self.conditions.is_empty() {
-            return Ok(false);
+    /// Follows the casts and calls around a key outward. `before` and `after` are the tokens on either side of it.
+    fn add_conversions(&mut self, mut before: &[Token<'_>], mut after: &[Token<'_>]) {
+        while let [outer @ .., open] = before
+            && open.is("(")
+        {
+            let word = outer.last().filter(|it| it.identifier().is_some());
+            if let Some(function) = word.filter(|it| !it.is_any(&NOT_CONVERSIONS)) {
+                self.functions.insert(format!("{}()", function.text));
+            }
+            let [close, rest @ ..] = after else { return };
+            if !close.is(")") {
+                return;
+            }
+            before = &outer[..outer.len() - usize::from(word.is_some())];
+            after = rest;
+            if let [colons, target @ ..] = after
+                && colons.is("::")
+            {
+                self.casts.insert(type_name(target));
+                after = &target[type_length(target)..];
+            }
         }
-        let scans = scans(explained);
-        let names = scans
-            .iter()
-            .map(|scan| (scan.schema.as_str(), scan.table.as_str()));
-        let (schemas, tables): (Vec<&str>, Vec<&str>) = names.unzip();
-        let parameters: [Parameter<'_>; 2] =
-            [(&schemas, Type::TEXT_ARRAY), (&tables, Type::TEXT_ARRAY)];
-        let columns = connection.rows(TEXT, &parameters).await;
-        let columns = columns.map_err(|error| of_catalog(&error))?;
-        Ok(columns.iter().any(|column| self.name_column(column.get(0))))
-    }
-
-    fn name_column(&self, column: &str) -> bool {
-        let mut references = [' ', ')'].into_iter().map(|end| format!(".{column}{end}"));
-        references.any(|reference| {
-            self.conditions
-                .iter()
-                .any(|condition| condition.contains(&reference))
-        })
+        if before.last().is_some_and(|it| it.is_any(&["~~*", "~*"])) {
+            self.functions.insert("a case-insensitive match".into());
+        }
     }
 }
 
-#[cfg(test)]
-mod tests {
-    use serde_json::json;
-
-    use super::*;
-
-    fn join(call: &str, condition: &str) -> KeyConditions {
-        let keys = json!({"Function Call": call, "Output": ["k.k"]});
-        let table = json!({"Index Cond": condition, "Filter": "(lower(t.v) = 'x'::text)"});
-        KeyConditions::of(&json!([{"Plan": {"Plans": [keys, table]}}]).to_string())
+/// Returns a type among `casts` that has several spellings of one value. Text, enums and domains over text have one.
+async fn lossy_cast(
+    connection: &Connection,
+    casts: &BTreeSet<String>,
+) -> Result<Option<String>, LoadError> {
+    const TEXT: &str = "SELECT c.name FROM unnest($1) AS c (name) WHERE NOT EXISTS ( \
+           SELECT FROM pg_catalog.pg_type t WHERE t.oid = pg_catalog.to_regtype(c.name) AND (t.typtype = 'e' \
+             OR t.typbasetype IN ('text'::regtype, 'varchar'::regtype) AND t.typtypmod = -1 AND t.typcollation = 100))";
+    let names = casts.iter().map(|name| name.trim_end_matches("[]"));
+    let names: Vec<&str> = names.filter(|it| !is_text(&format!("{it}[]"))).collect();
+    if names.is_empty() {
+        return Ok(None);
     }
+    let rows = connection.rows(TEXT, &[(&names, Type::TEXT_ARRAY)]).await;
+    let rows = rows.map_err(|error| of_catalog(&error))?;
+    Ok(rows.first().map(|row| row.get(0)))
+}
 
-    #[test]
-    fn a_cast_of_the_keys_counts_unless_it_is_to_text() {
-        assert!(casts_keys("n = ANY($1::numeric[])") && casts_keys("CAST($1 AS citext[])"));
-        assert!(!casts_keys("k = ANY($1 :: TEXT[])") && !casts_keys("unnest($1) AS k"));
+/// Whether a compared column or a COLLATE clause has a nondeterministic collation.
+async fn has_inexact_collation(
+    connection: &Connection,
+    query: &str,
+    plan: &PlanTree<'_>,
+    usage: &KeyUsage,
+) -> Result<bool, LoadError> {
+    const TEXT: &str = "SELECT FROM pg_catalog.pg_collation o WHERE NOT o.collisdeterministic \
+         AND (o.collname = ANY ($4) OR o.oid IN (SELECT a.attcollation FROM unnest($1, $2, $3) AS t (s, r, c) \
+           JOIN pg_catalog.pg_namespace n ON n.nspname = t.s \
+           JOIN pg_catalog.pg_class c ON c.relnamespace = n.oid AND c.relname = t.r \
+           JOIN pg_catalog.pg_attribute a ON a.attrelid = c.oid AND a.attname = t.c))";
+    let (mut schemas, mut tables, mut names) = (Vec::new(), Vec::new(), Vec::new());
+    for node in &plan.nodes {
+        let Some((schema, table)) = relation(node) else {
+            continue;
+        };
+        // A prefix, because the partitions of `t` have the aliases `t_1`, `t_2` and so on.
+        let own = node.text("Alias");
+        let is_own = |alias: &str| own == alias || own.starts_with(&format!("{alias}_"));
+        for (_, name) in usage.compared.iter().filter(|(alias, _)| is_own(alias)) {
+            schemas.push(schema);
+            tables.push(table);
+            names.push(name.as_str());
+        }
     }
-
-    #[test]
-    fn only_conditions_on_the_keys_count() {
-        const KEYS: &str = "unnest('{\"\"}'::text[])";
-        assert!(join(KEYS, "(t.n = (k.k)::numeric)").convert_key());
-        assert!(join("unnest($0)", "(t.name = lower(k.k))").convert_key());
-        assert!(!join("unnest(t.tags)", "(t.name = lower(k.k))").convert_key());
-        let plain = join(KEYS, "(t.name = k.k)");
-        assert!(!plain.convert_key() && plain.name_column("name"));
-        assert!(!plain.name_column("v") && !plain.name_column("nam"));
-    }
+    let collations = References::of(query).collations.into_iter();
+    let collations: Vec<String> = collations.map(|it| it.name).collect();
+    let parameters: [Parameter<'_>; 4] = [
+        (&schemas, Type::TEXT_ARRAY),
+        (&tables, Type::TEXT_ARRAY),
+        (&names, Type::TEXT_ARRAY),
+        (&collations, Type::TEXT_ARRAY),
+    ];
+    let rows = connection.rows(TEXT, &parameters).await;
+    Ok(!rows.map_err(|error| of_catalog(&error))?.is_empty())
 }

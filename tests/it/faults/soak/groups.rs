@@ -190,16 +190,17 @@ impl Group {
             size_classes,
             ..
         } = self;
-        let [slow, usual] = [SLOW_QUERY, self.query_time].map(|time| time.as_secs_f64());
+        let [slow, usual] =
+            [SLOW_QUERY - self.query_time, self.query_time].map(|time| time.as_secs_f64());
         let [ttl, stale, stale_if_error] =
             [self.ttl, self.stale, self.stale_if_error].map(|time| time.as_millis());
         format!(
             "[groups.{name}]\n\
-             query = \"SELECT id, concat_ws(':', '{name}', id, version, \
+             query = \"SELECT k, concat_ws(':', '{name}', id, version, \
                (extract(epoch FROM clock_timestamp()) * 1000000)::bigint, pg_is_in_recovery(), \
                repeat(chr(97 + (id % 26)::int), {max_bytes} >> (id % {size_classes})::int)) \
-               FROM {name} WHERE id = ANY($1) \
-               AND (SELECT pg_sleep(CASE WHEN {FIRST_SLOW_KEY}::bigint <= ANY($1) THEN {slow} ELSE {usual} END)) IS NOT NULL\"\n\
+               FROM unnest($1) AS k JOIN {name} ON id = k WHERE (SELECT pg_sleep({usual})) IS NOT NULL \
+               AND CASE WHEN k < {FIRST_SLOW_KEY} THEN true ELSE (SELECT pg_sleep({slow})) IS NULL END\"\n\
              key_type = 'bigint'\ncontent_type = 'text/plain'\nmax_value_bytes = '128KiB'\n\
              ttl = '{ttl}ms'\nstale = '{stale}ms'\nstale_if_error = '{stale_if_error}ms'\n\
              admission = '{admission}'\ncopies = {copies}\n"
