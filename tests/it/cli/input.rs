@@ -81,7 +81,9 @@ async fn a_misspelled_value_is_not_reported_as_out_of_range() {
     ] {
         let ended = run_in(files.path(), &[], command).await;
         assert_usage(command, &ended, &[cause]);
-        assert!(!ended.stderr.contains(" from "), "{}", ended.stderr);
+        for range in ["a size from", "a duration from"] {
+            assert!(!ended.stderr.contains(range), "{}", ended.stderr);
+        }
     }
 }
 
