@@ -69,7 +69,7 @@ impl Memory {
     pub fn new(tables: Tables, faults: Faults) -> Self {
         for (name, table) in &tables {
             for warning in &table.warnings {
-                tracing::warn!(table = ?name, "origin rows: {warning}");
+                tracing::warn!(table = ?name, %warning, "origin file may be misread");
             }
         }
         let tables = tables.into_iter();
@@ -125,27 +125,20 @@ impl Memory {
         })
     }
 
-    /// Finds a table by its exact name, or else as the only one that differs in case and punctuation, as the file
-    /// `My-Rows.csv` does from `my_rows`.
+    /// Finds a table by its exact name, or else by [`only_similar`].
     fn table(&self, wanted: &str) -> Result<(&str, &Arc<Table>), LoadError> {
         let plain = TableName::of(wanted).name;
-        let fold = |name: &str| {
-            let name = name.to_lowercase();
-            name.replace(|it: char| !it.is_alphanumeric(), "_")
-        };
-        let similar = || {
-            let folded = fold(&plain);
-            let mut similar = self.tables.iter().filter(|(name, _)| fold(name) == folded);
-            similar.next().filter(|_| similar.next().is_none())
-        };
+        let similar = || only_similar(self.tables.iter(), &plain);
         let found = self.tables.get_key_value(wanted);
         let found = found.or_else(|| self.tables.get_key_value(&plain));
         let (name, table) = found.or_else(similar).ok_or_else(|| {
             let known: Vec<_> = self.tables.keys().map(String::as_str).collect();
-            refuse(format!(
-                "table {plain:?} does not exist; available tables: {}",
-                known.join(", ")
-            ))
+            let cause = if known.is_empty() {
+                "the file is empty".to_owned()
+            } else {
+                format!("available tables: {}", known.join(", "))
+            };
+            refuse(format!("table {plain:?} does not exist; {cause}"))
         })?;
         Ok((name, table))
     }
@@ -188,9 +181,27 @@ fn refuse(message: String) -> LoadError {
     LoadError::new(LoadErrorKind::BadStatement, message)
 }
 
+/// The only entry whose name differs from `wanted` just in case, punctuation and surrounding spaces, as `My-Rows` does
+/// from `my_rows`.
+fn only_similar<'a, T>(
+    entries: impl Iterator<Item = (&'a String, T)>,
+    wanted: &str,
+) -> Option<(&'a String, T)> {
+    let fold = |name: &str| {
+        let name = name.trim().to_lowercase();
+        name.replace(|it: char| !it.is_alphanumeric(), "_")
+    };
+    let wanted = fold(wanted);
+    let mut similar = entries.filter(|(name, _)| fold(name) == wanted);
+    let first = similar.next();
+    first.filter(|_| similar.next().is_none())
+}
+
 fn position(name: &str, table: &Table, column: &str) -> Result<usize, LoadError> {
     let names = || table.columns.iter().map(|column| &column.name);
-    names().position(|name| name == column).ok_or_else(|| {
+    let exact = names().position(|name| name == column);
+    let similar = || only_similar(names().zip(0..), column).map(|(_, position)| position);
+    exact.or_else(similar).ok_or_else(|| {
         let known: Vec<_> = names().map(|name| format!("{name:?}")).collect();
         // The warnings come first, because a long message is truncated.
         let warnings: String = table.warnings.iter().map(|it| format!("{it}; ")).collect();
@@ -225,7 +236,7 @@ async fn build_index(
         built.map_err(|error| LoadError::new(LoadErrorKind::Internal, error.to_string()))??
     };
     if index.has_duplicates {
-        tracing::warn!(table = ?name, "origin rows: {DUPLICATE_KEYS}");
+        tracing::warn!(table = ?name, "origin file has repeated keys");
     }
     Ok(Arc::new(index))
 }

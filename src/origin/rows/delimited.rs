@@ -12,9 +12,12 @@ const DELIMITERS: [u8; 4] = *b",;\t|";
 
 const BYTE_ORDER_MARK: &[u8] = b"\xef\xbb\xbf";
 
+/// Ctrl-Z on a line of its own.
+const DOS_END_OF_FILE: &[u8] = b"\n\x1a";
+
 /// Parses a file with a header line. A `sep=` line overrides `delimiter`; without either, the header decides.
 pub(super) fn parse(text: &[u8], delimiter: Option<u8>) -> Result<Table, LineError> {
-    let text = without_marks(text);
+    let text = without_marks(text.strip_suffix(DOS_END_OF_FILE).unwrap_or(text));
     let (declared, text) = split_sep_line(text);
     let text = without_marks(text);
     if let Some(delimiter) = declared.or(delimiter) {
@@ -194,7 +197,7 @@ fn parse_with(text: &[u8], delimiter: u8) -> Result<Table, LineError> {
         .flexible(true)
         .from_reader(text);
     let (mut builder, mut record) = (Builder::default(), ByteRecord::new());
-    let mut lines = Lines::new(text);
+    let (mut lines, mut header_line) = (Lines::new(text), 0);
     loop {
         let line = lines.at(reader.position().byte() as usize);
         let fail = |reason: String| LineError { line, reason };
@@ -209,11 +212,12 @@ fn parse_with(text: &[u8], delimiter: u8) -> Result<Table, LineError> {
             continue;
         } else if width == 0 {
             add_header(&mut builder, &record).map_err(fail)?;
+            header_line = line;
         } else {
             return Err(fail(format!(
-                "the header has {width} fields separated by {:?}, but this row has {}",
-                char::from(delimiter),
-                record.len()
+                "this row has {} fields separated by {:?}, but the header in line {header_line} has {width}",
+                record.len(),
+                char::from(delimiter)
             )));
         }
     }
@@ -226,7 +230,8 @@ fn add_header(builder: &mut Builder, record: &ByteRecord) -> Result<(), String> 
     for name in record {
         let name = std::str::from_utf8(name)
             .map_err(|_| "the header is not valid UTF-8; save the file as UTF-8 text")?;
-        builder.add_column(name);
+        let column = builder.add_column(name);
+        builder.columns[column].is_whole_decimals = true;
     }
     Ok(())
 }
@@ -236,6 +241,7 @@ fn add_row(builder: &mut Builder, record: &ByteRecord, line: u64) -> Result<(), 
         if std::str::from_utf8(bytes).is_err() {
             builder.columns[column].invalid_line.get_or_insert(line);
         }
+        builder.columns[column].is_whole_decimals &= bytes.is_empty() || is_whole_decimal(bytes);
         builder.push(Cell {
             column,
             is_json: false,
@@ -243,6 +249,12 @@ fn add_row(builder: &mut Builder, record: &ByteRecord, line: u64) -> Result<(), 
         })?;
     }
     builder.end_row()
+}
+
+fn is_whole_decimal(text: &[u8]) -> bool {
+    let unsigned = text.strip_prefix(b"-").unwrap_or(text);
+    let digits = unsigned.strip_suffix(b".0");
+    digits.is_some_and(|digits| !digits.is_empty() && digits.iter().all(u8::is_ascii_digit))
 }
 
 fn warnings(table: &Table) -> Vec<String> {
@@ -258,5 +270,13 @@ fn warnings(table: &Table) -> Vec<String> {
     let repeated = repeated.map(|name| {
         format!("the header has several columns named {name:?}, and only one is served; rename the others")
     });
-    invalid.into_iter().chain(repeated).collect()
+    let is_padded = table.columns.iter().any(|it| it.name.trim() != it.name);
+    let padded = is_padded.then(|| {
+        "the header has spaces around its delimiters; spaces are part of keys and values".to_owned()
+    });
+    let empty = (table.columns.is_empty()).then(|| "the file is empty".to_owned());
+    [invalid, repeated, padded, empty]
+        .into_iter()
+        .flatten()
+        .collect()
 }

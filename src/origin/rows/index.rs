@@ -92,7 +92,7 @@ fn hash(key: &[u8]) -> u32 {
     xxh3_64(key) as u32
 }
 
-/// The keys that find a row. JSON spells a number in several ways, and a file never changes, so the extra cache
+/// The keys that find a row. A number has several spellings, and a file never changes, so the extra cache
 /// entries cannot become stale.
 fn keys<'a>(table: &'a Table, row: RowId, key_columns: &[usize]) -> Vec<Cow<'a, [u8]>> {
     let cells = key_columns.iter().map(|column| table.cell(row, *column));
@@ -100,7 +100,7 @@ fn keys<'a>(table: &'a Table, row: RowId, key_columns: &[usize]) -> Vec<Cow<'a, 
         return Vec::new();
     };
     let spell = |respell: fn(&str) -> Option<String>| {
-        let part = |cell: &Cell<'a>| match decimal(cell).and_then(respell) {
+        let part = |cell: &Cell<'a>| match decimal(table, cell).and_then(respell) {
             Some(text) => Cow::Owned(text.into_bytes()),
             None => Cow::Borrowed(cell.bytes),
         };
@@ -112,7 +112,7 @@ fn keys<'a>(table: &'a Table, row: RowId, key_columns: &[usize]) -> Vec<Cow<'a, 
         Cow::Owned(joined(texts.iter().map(|text| &**text)).into_bytes())
     };
     let mut keys = vec![spell(|_| None)];
-    if cells.iter().any(|cell| decimal(cell).is_some()) {
+    if cells.iter().any(|cell| decimal(table, cell).is_some()) {
         keys.extend([spell(whole_digits), spell(shortest)]);
     }
     // Spreadsheets save empty rows, and no request can have an empty key.
@@ -120,9 +120,10 @@ fn keys<'a>(table: &'a Table, row: RowId, key_columns: &[usize]) -> Vec<Cow<'a, 
     keys
 }
 
-/// The text of a JSON number with a fraction or an exponent.
-fn decimal<'a>(cell: &Cell<'a>) -> Option<&'a str> {
-    let is_number = cell.is_json && matches!(cell.bytes.first(), Some(b'-' | b'0'..=b'9'));
+/// The text of a number with a fraction or an exponent.
+fn decimal<'a>(table: &Table, cell: &Cell<'a>) -> Option<&'a str> {
+    let is_typed = cell.is_json || table.columns[cell.column].is_whole_decimals;
+    let is_number = is_typed && matches!(cell.bytes.first(), Some(b'-' | b'0'..=b'9'));
     let is_decimal = is_number && cell.bytes.iter().any(|byte| b".eE".contains(byte));
     is_decimal.then(|| std::str::from_utf8(cell.bytes).ok())?
 }

@@ -18,9 +18,8 @@ struct Builders {
 
 /// Parses one object per line. Those without a `"table"` field are rows of `default_table`.
 pub(super) fn parse(text: &str, default_table: &str) -> Result<Tables, LineError> {
-    let line_end = if text.contains('\n') { '\n' } else { '\r' };
     let mut builders = Builders::default();
-    for (line, text) in (1..).zip(text.split(line_end)) {
+    for (line, text) in (1..).zip(text.lines()) {
         // Concatenated files have a byte order mark each.
         let text = text.trim_start_matches('\u{feff}');
         if !text.trim().is_empty() {

@@ -30,6 +30,8 @@ pub(in crate::origin) struct Column {
     pub(in crate::origin) name: String,
     /// The first line where this column is not UTF-8. Only CSV files can have one.
     pub(in crate::origin) invalid_line: Option<u64>,
+    /// Whether this is a CSV column with only values such as `7.0`, as pandas writes integers beside missing values.
+    pub(super) is_whole_decimals: bool,
 }
 
 /// A value that is not null.
@@ -117,6 +119,7 @@ impl Builder {
         self.columns.push(Column {
             name: name.to_owned(),
             invalid_line: None,
+            is_whole_decimals: false,
         });
         self.columns.len() - 1
     }

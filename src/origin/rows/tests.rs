@@ -34,6 +34,7 @@ fn delimiters_line_ends_and_encodings_give_the_same_row() {
         ("t.csv", "id;v\n1;\"é,;\"\n"),
         ("t.csv", "\"id\";\"v\"\n1;\"é,;\"\n"),
         ("t.csv", "id\tv\n1\té,;\n"),
+        ("t.csv", "id;v\r\n1;\"é,;\"\r\n\x1a"),
         ("t.csv", "id|v\n1|é,;\n"),
         ("t.csv", "sep=:\r\nid:v\r\n1:é,;\r\n"),
         ("t.csv", "\"SEP=,\"\nid,v\n1,\"é,;\"\n"),
@@ -86,12 +87,12 @@ fn errors_name_the_line_and_the_cause() {
         ("t.csv", b"id,v\n1,\"Tom\n2,Ada\n", ":2: a quoted field"),
         ("t.csv", b"id,v\n1,\"Tom\n2,\"Ada\"\n", ":2: a quoted"),
         ("t.csv", b"id;v\r\n\r\n1;\"Al\" Y\r\n", ":3: a quoted"),
+        ("t.csv", b"id,v\r\n\r\n1,2\r\nAnn\r\n", ":4: this row has 1"),
         (
             "t.csv",
-            b"id,v\r\n\r\n1,2\r\nAnn\r\n",
-            ":4: the header has 2",
+            b"sep=;\rid;v\r1;2;3\r",
+            ":3: this row has 3 fields separated by ';', but the header in line 2 has 2",
         ),
-        ("t.csv", b"sep=;\rid;v\r1;2;3\r", ":3: the header has 2"),
         ("t.csv", b"id;a\tb\n1;x\ty\n", ":1: the delimiter is ambig"),
         ("t.csv", b"\nid,caf\xe9\n", ":2: the header is not valid"),
         ("t.csv", b"i\0d\0,\0v\0", "UTF-16 without a byte order"),
@@ -116,9 +117,27 @@ fn errors_name_the_line_and_the_cause() {
 }
 
 #[test]
-fn a_repeated_column_name_is_a_warning() {
-    let tables = from_csv("t", "id,v,,,v\n1,a,,,b\n").unwrap();
-    assert!(tables["t"].warnings[0].contains("several columns named \"v\""));
+fn a_doubtful_header_is_a_warning() {
+    for (text, warning) in [
+        ("id,v,,,v\n1,a,,,b\n", "several columns named \"v\""),
+        ("id, v\n1, a\n", "spaces are part of keys and values"),
+        ("\n", "the file is empty"),
+    ] {
+        let warnings = &from_csv("t", text).unwrap()["t"].warnings;
+        assert!(warnings[0].contains(warning), "{warnings:?}");
+    }
+}
+
+#[test]
+fn csv_keys_are_numbers_only_if_all_end_in_point_zero() {
+    let floats = from_csv("t", "id,v\n1.0,a\n,b\n-2.0,c\n").unwrap();
+    for (key, value) in [("1", "a"), ("1.0", "a"), ("-2", "c")] {
+        assert_eq!(row(&floats["t"], key).unwrap()["v"], value);
+    }
+    let versions = from_csv("t", "id,v\n1.0,a\n1.10,b\n").unwrap();
+    for key in ["1", "1.1"] {
+        assert_eq!(row(&versions["t"], key), None);
+    }
 }
 
 #[test]

@@ -63,13 +63,14 @@ async fn json_types_and_digits_are_kept_and_a_repeated_key_is_an_error() {
 
 #[tokio::test]
 async fn a_spreadsheet_export_is_served() {
-    let text = "\u{feff}sep=;\r\nid;name;price\r\n   \r\n1;José;1,5\r\n;;\r\n";
+    let text = "\u{feff}sep=;\r\nid;Name;price\r\n   \r\n1;José;1,5\r\n;;\r\n";
     let utf16: Vec<u8> = text.encode_utf16().flat_map(u16::to_le_bytes).collect();
     let groups = groups("My-Rows")
         + "[groups.some]\ntable = 'my_rows'\nkey_column = 'id'\ncolumns = ['price', 'id']\nttl = '1m'\n";
     let (dev, _folder) = serve("My-Rows.CSV", utf16, &groups).await;
     let row = get(dev.http, "/v1/row/1").await;
-    row.assert_value(r#"{"id":"1","name":"José","price":"1,5"}"#);
+    row.assert_value(r#"{"Name":"José","id":"1","price":"1,5"}"#);
+    get(dev.http, "/v1/name/1").await.assert_value("José");
     let some = get(dev.http, "/v1/some/1").await;
     some.assert_value(r#"{"price":"1,5","id":"1"}"#);
 }
