@@ -5,7 +5,7 @@ use clap::Args as ClapArgs;
 use super::args::common::{Common, flag};
 use super::failure::Failure;
 use super::print::write;
-use super::setup::{Configured, configure};
+use super::setup::{Configured, configure, variable};
 use crate::config::{Flag, OriginUrl};
 use crate::origin::{Reader, ReaderAccess, provision_reader};
 
@@ -48,8 +48,8 @@ pub(super) async fn make(args: &DatabaseRole) -> Result<(), Failure> {
             "pass --origin postgres://HOST/DATABASE and connect as the owner of the tables";
         return Err(Failure::Usage(reason.into()));
     };
-    let read = |name: &str| {
-        let value = std::env::var(name).ok().filter(|value| !value.is_empty());
+    let required = |name: &str, value: Option<String>| {
+        let value = value.filter(|value| !value.is_empty());
         value.ok_or_else(|| {
             Failure::Usage(format!(
                 "{name} is not set: set the role's name in {NAME} and its password in {PASSWORD}"
@@ -57,8 +57,8 @@ pub(super) async fn make(args: &DatabaseRole) -> Result<(), Failure> {
         })
     };
     let reader = Reader {
-        name: read(NAME)?,
-        password: read(PASSWORD)?,
+        name: required(NAME, variable(NAME))?,
+        password: required(PASSWORD, std::env::var(PASSWORD).ok())?,
     };
     let access = provision_reader(url, &config.origin, &reader, &args.schema).await;
     let access = access.map_err(|why| {

@@ -110,7 +110,7 @@ async fn a_role_that_something_else_uses_is_refused_and_left_unchanged() {
         (&other, "by_public", "on public.t through PUBLIC"),
         (&admin, "admin", "that this session is connected as"),
         (url, &too_long, "1 to 63 bytes"),
-        (url, "reader\r", "no control characters"),
+        (url, "read\ter", "no control characters"),
     ] {
         let ended = database_role(folder.path(), url, role, "public").await;
         assert_eq!(ended.code, Some(1), "{role}: {ended:?}");
@@ -134,8 +134,9 @@ const MANAGED_DATABASE: &str = r#"
     CREATE ROLE master LOGIN CREATEROLE PASSWORD 'old'; ALTER DATABASE postgres OWNER TO master;
     CREATE ROLE guest LOGIN CREATEROLE PASSWORD 'old'; GRANT CONNECT ON DATABASE postgres TO guest;
     REVOKE CONNECT ON DATABASE postgres FROM PUBLIC;
+    DROP EXTENSION IF EXISTS pg_stat_statements;
     CREATE SCHEMA lent; GRANT ALL ON SCHEMA lent TO master;
-    CREATE TABLE others (a int);
+    CREATE TABLE others (a int); CREATE SCHEMA extensions; CREATE EXTENSION citext SCHEMA extensions;
     SET ROLE master;
     CREATE TABLE tenants (a int); ALTER TABLE tenants ENABLE ROW LEVEL SECURITY;
     CREATE SCHEMA "s$$'"; CREATE TABLE "s$$'"."t$$""" (a int); CREATE TABLE lent.t (a int);
@@ -155,6 +156,7 @@ async fn an_owner_without_superuser_gets_a_working_role_and_a_true_report() {
             "read-only access to 2 of the 4 tables",
             "no access to lent.t, public.others:",
             "warning: row-level security applies to public.tenants:",
+            "citext keys need: GRANT USAGE ON SCHEMA extensions",
         ] {
             assert!(ended.stdout.contains(text), "{role}: {text}: {ended:?}");
         }

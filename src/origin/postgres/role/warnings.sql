@@ -16,4 +16,8 @@ WITH reader AS (
 )
 SELECT prefix || array_to_string((array_agg(name ORDER BY name))[1:20], ', ')
   || CASE WHEN count(*) > 20 THEN format(' and %s more', count(*) - 20) ELSE '' END || suffix
-FROM findings GROUP BY prefix, suffix ORDER BY 1
+FROM findings GROUP BY prefix, suffix
+UNION ALL
+SELECT format('groups with citext keys need: GRANT USAGE ON SCHEMA %s TO %I', extnamespace::regnamespace, rolname)
+FROM reader, pg_extension WHERE extname = 'citext' AND NOT has_schema_privilege(reader.oid, extnamespace, 'USAGE')
+ORDER BY 1
