@@ -30,6 +30,12 @@ RDS_BUNDLE = parameters.ECS / "image" / "rds.pem"
 IMAGE_CA = "/etc/ssl/certs/rds.pem"
 OWN_CA = "env:GCACHE_DATABASE_CA"
 
+# TABLE or SCHEMA.TABLE in a groups file, where each part may be quoted.
+TABLE_NAME = re.compile(r'(?:("(?:[^"]|"")+"|[^".]+)\.)?("(?:[^"]|"")+"|[^".]+)')
+
+# A query's final semicolon, and comments after it. Text with a quote could be the end of a string instead.
+QUERY_END = re.compile(r""";(?:[\s;]|--[^\n'"$]*(?:\n|\Z))*\Z""")
+
 PEM_CERTIFICATE = re.compile(r"-----BEGIN CERTIFICATE-----([^-]*)-----END CERTIFICATE-----")
 KEY_TYPES = ("text", "smallint", "integer", "bigint", "uuid", "date")
 
@@ -202,6 +208,10 @@ def identifier(name: str) -> str:
     return '"' + name.replace('"', '""') + '"'
 
 
+def unquote(name: str) -> str:
+    return name[1:-1].replace('""', '"') if name.startswith('"') else name
+
+
 def literal(text: str) -> str:
     """A dollar-quoted string, whose meaning depends on no setting."""
     tag = "$$"
@@ -245,14 +255,16 @@ ALTER DEFAULT PRIVILEGES IN SCHEMA public GRANT SELECT ON TABLES TO {identifier(
 def table_grants(role: str, table: str) -> str:
     """gcache quotes a table's name, so its case matters."""
     grantee = identifier(role)
-    schema, _, name = table.rpartition(".")
-    schema, name = identifier(check_name("schema", schema or "public")), identifier(check_name("table", name))
+    if not (found := TABLE_NAME.fullmatch(table)):
+        raise Lacking(f"invalid table {table!r}; expected TABLE or SCHEMA.TABLE")
+    schema, name = unquote(found[1] or "public"), unquote(found[2])
+    schema, name = identifier(check_name("schema", schema)), identifier(check_name("table", name))
     return f"GRANT USAGE ON SCHEMA {schema} TO {grantee};\nGRANT SELECT ON {schema}.{name} TO {grantee};"
 
 
 def query_grants(role: str, query: str, key_type: str) -> str:
     """Lets PostgreSQL find the query's tables, as the dependencies of a function. The query is never run."""
-    query = query.strip().rstrip(";")
+    query = QUERY_END.sub("", query.strip())
     if ";" in query:
         # It could end the function and start another statement, which would run with the owner's privileges.
         return block(" BEGIN RAISE WARNING 'a query has a semicolon: grant SELECT on its tables yourself'; END ")

@@ -30,6 +30,8 @@ CREATE TABLE "order" (id int);
 CREATE TABLE private (id int);
 CREATE TABLE "Sales"."Items" (id int);
 CREATE TABLE "Sales"."it's $$ odd" (id int);
+CREATE TABLE "Sales"."a.""b" (id int);
+CREATE TABLE "Sales".noted (id int);
 CREATE VIEW shown AS SELECT id FROM private;
 """
 
@@ -38,6 +40,10 @@ GROUPS = """
 table = "order"
 [groups."items\\nDROP TABLE private;"]
 table = "Sales.Items"
+[groups.quoted]
+table = 'Sales."a.""b"'
+[groups.noted]
+query = 'SELECT id, id FROM "Sales".noted; -- a note'
 [groups.joined]
 query = '''SELECT id, '$$ :x \\' FROM shown JOIN "Sales"."it's $$ odd" USING (id) WHERE id = ANY($1) -- end;'''
 key_type = "integer"
@@ -140,7 +146,7 @@ class ReaderSql(unittest.TestCase):
         file = pathlib.Path(self.enterContext(tempfile.TemporaryDirectory()), "groups.toml")
         file.write_text(GROUPS)
         self.assertIn("a query has a semicolon", self.apply("reader", str(file)))
-        self.assertEqual(self.readable("reader"), ["Items", "it's $$ odd", "order", "shown"])
+        self.assertEqual(self.readable("reader"), ["Items", 'a."b', "it's $$ odd", "noted", "order", "shown"])
         self.psql("SELECT FROM private")
 
     def test_a_role_that_can_write_is_refused(self):
