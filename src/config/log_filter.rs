@@ -74,27 +74,34 @@ fn level(word: &str) -> Option<&str> {
     (is_name || word.parse::<usize>().is_ok_and(|number| number <= 5)).then_some(word)
 }
 
+/// Whether `directive` sets the default level, or selects spans or a known module.
+fn is_effective(directive: &str) -> bool {
+    let name = directive.split('=').next().unwrap_or(directive).trim();
+    let is_known = |known: &&str| name.starts_with(*known) || known.starts_with(name);
+    level(directive).is_some() || name.contains('[') || CRATES.iter().any(is_known)
+}
+
 /// Returns the filter without whitespace around its parts, and with `warn` for `warning`.
 fn normalize(filter: &str) -> Result<String, String> {
     let directives = filter.split(',').map(str::trim).filter(|it| !it.is_empty());
-    let has_default = directives.clone().any(|word| level(word).is_some());
-    // With a default level, an unknown module has no effect. Without one, it silences the log.
-    let is_module = |name: &str| {
-        let is_known = |known: &&str| name.starts_with(*known) || known.starts_with(name);
-        has_default || CRATES.iter().any(is_known)
-    };
+    // An unknown name has no effect, so it is refused only if the filter depends on it.
+    let logs_anything = directives.clone().any(is_effective);
+    let covers_gcache = directives
+        .clone()
+        .any(|directive| level(directive).is_some() || directive.starts_with("gcache"));
     let normalize = |directive: &str| {
         if directive.contains(['[', ']']) {
             return Ok(directive.to_owned());
         }
         let Some((module, word)) = directive.split_once('=') else {
-            let valid = level(directive).or(is_module(directive).then_some(directive));
+            let is_module = covers_gcache || is_effective(directive);
+            let valid = level(directive).or(is_module.then_some(directive));
             return valid
                 .map(str::to_owned)
                 .ok_or_else(|| unknown_level(filter, directive));
         };
         let (module, word) = (module.trim(), word.trim());
-        if !is_module(module) {
+        if !logs_anything {
             return Err(format!(
                 "unknown module {} and no default level, so nothing would be logged: start the filter with a level, \
                  as in \"info,gcache::raft=debug\"",
@@ -137,6 +144,9 @@ mod tests {
             "gcache::raft=debug",
             "gcache=",
             "off,other_crate",
+            "gcache=debug,sqlx=warn",
+            "gcache=debug,sqlx",
+            "h2=debug,sqlx=warn",
             "info,[request{key=a}]=debug",
         ] {
             assert_eq!(normalize(filter).as_deref(), Ok(filter));
