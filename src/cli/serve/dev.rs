@@ -141,7 +141,7 @@ pub(in crate::cli) async fn dev(
 ) -> Result<(), Failure> {
     let Configured { config, lost } = configured;
     security::check_dev(&config)?;
-    let OwnGroups { specs, examples } = groups.load(&config).await?;
+    let OwnGroups { specs, examples } = Box::pin(groups.load(&config)).await?;
     let own_origin = origin(&config)?;
     let kept = config.cluster.data_dir.clone();
     let is_sample = specs.is_none() && own_origin.is_none();

@@ -126,7 +126,7 @@ async fn run_printed_commands(dev: &Dev) -> usize {
     let ended = shell.program("/bin/sh", &["-exc", &script]).ended().await;
     assert_eq!(ended.code, Some(0), "{ended:?}");
     assert_contains_all(&ended.stdout, &["fwd=miss", "; hit", "204 No Content"]);
-    assert!(!(banner + &ended.stdout).contains("hunter2"), "{ended:?}");
+    assert!(!(ended.stdout + &banner).contains("hunter2"), "{banner}");
     commands.len()
 }
 
@@ -240,7 +240,12 @@ async fn the_generated_file_applies_and_serves_unique_and_foreign_keys() {
     );
     let member = value(dev, "members", "01890A5D-AC96-774B-BCCE-B302099A8057/1");
     assert_eq!(member.await["id"], 1);
-    let items = format!("{}_by_customer_id", named(&names, "order_items_*"));
+    assert_foreign_keys_are_served(&fronted, &names).await;
+}
+
+async fn assert_foreign_keys_are_served(fronted: &Fronted, names: &[String]) {
+    let dev = &fronted.dev;
+    let items = format!("{}_by_customer_id", named(names, "order_items_*"));
     let hostile = names
         .iter()
         .find(|name| name.ends_with("_by_p"))
@@ -312,52 +317,57 @@ async fn a_restricted_role_gets_only_groups_that_it_can_load() {
     let by_variable = run(folder.path(), &env, &["group", "init", "--origin", &wrong]).await;
     assert_eq!(groups_in(&by_variable.stdout), groups_in(&file));
 
+    assert_mistakes_are_explained(folder.path(), &url, &wrong).await;
+    let fronted = Fronted::before(folder, postgres, &url, &file, &[]).await;
+    submit(&fronted.dev, "plan", &file).await;
+    let row = fronted.get("partly", "1").await;
+    row.assert_value(r#"{"id":1,"a":"a"}"#);
+}
+
+/// `wrong` is `url` with a wrong password.
+async fn assert_mistakes_are_explained(folder: &Path, url: &str, wrong: &str) {
     for (args, code, words) in [
-        (&["group", "init", "--origin", &wrong][..], 1, "password"),
+        (&["group", "init", "--origin", wrong][..], 1, "password"),
         (&["group", "init"], 2, "pass --origin"),
         (
-            &["group", "init", "--origin", &url, "partyl"],
+            &["group", "init", "--origin", url, "partyl"],
             2,
             "did you mean public.partly?",
         ),
         (
-            &["group", "init", "--origin", &url, "denied"],
+            &["group", "init", "--origin", url, "denied"],
             1,
             "no SELECT privilege",
         ),
         (
-            &["group", "init", "--origin", &url, "--schema", "x"],
+            &["group", "init", "--origin", url, "--schema", "x"],
             2,
             "schema \"x\"",
         ),
         (
-            &["group", "init", "--origin", &url, "--ttl", "1y"],
+            &["group", "init", "--origin", url, "--ttl", "31d"],
             2,
             "10ms to 30d",
         ),
         (&["dev", "--all-tables"], 2, "pass --origin"),
         (
-            &["dev", "--origin", &url, "--tables", ","],
+            &["dev", "--origin", url, "--tables", ","],
             2,
             "--tables is empty",
         ),
         (
-            &["dev", "--origin", &url, "--unique-keys"],
+            &["dev", "--origin", url, "--unique-keys"],
             2,
             "need --tables",
         ),
     ] {
-        let ended = run(folder.path(), &[], args).await;
+        let ended = run(folder, &[], args).await;
         assert_eq!((ended.code, &*ended.stdout), (Some(code), ""), "{ended:?}");
         assert!(
             ended.stderr.contains(words) && !ended.stderr.contains("sesame"),
             "{ended:?}"
         );
     }
-    let fronted = Fronted::before(folder, postgres, &url, &file, &[]).await;
-    submit(&fronted.dev, "plan", &file).await;
-    let row = fronted.get("partly", "1").await;
-    row.assert_value(r#"{"id":1,"a":"a"}"#);
 }
 
 #[tokio::test]

@@ -18,7 +18,7 @@ use crate::cli::args::common::{Common, flag};
 use crate::cli::failure::Failure;
 use crate::cli::print::write;
 use crate::cli::setup::{Configured, configure};
-use crate::config::{Config, OriginUrl, parse_duration, show_duration};
+use crate::config::{Config, OriginUrl, read_duration};
 use crate::origin::catalog::{Catalog, Kind};
 use crate::telemetry::complain;
 use crate::topology::model::rules::{MAX_TTL, MIN_TTL};
@@ -28,7 +28,7 @@ pub(in crate::cli) const GENERATED: &str = "Generated groups";
 
 #[derive(Debug, ClapArgs)]
 pub(in crate::cli) struct Init {
-    /// Tables or views, as TABLE or SCHEMA.TABLE [default: all]
+    /// Tables or views, as TABLE or SCHEMA.TABLE; without any, all of them
     #[arg(value_name = "TABLE")]
     tables: Vec<String>,
     /// PostgreSQL URL, preferably with the role that the nodes use
@@ -43,7 +43,7 @@ pub(in crate::cli) struct Init {
 /// Flags that shape the generated groups.
 #[derive(Debug, Default, PartialEq, Eq, ClapArgs)]
 pub(in crate::cli) struct Options {
-    /// Comma-separated schemas to take tables from [default: all]
+    /// Comma-separated schemas to which the tables are restricted
     #[arg(long, value_name = "NAMES", value_delimiter = ',', help_heading = GENERATED)]
     schema: Vec<String>,
     /// Add a group for each unique key
@@ -55,16 +55,17 @@ pub(in crate::cli) struct Options {
     /// Also serve columns whose names suggest secrets, such as password_hash
     #[arg(long, help_heading = GENERATED)]
     include_secrets: bool,
-    /// Time to live of cached values [default: 60s]
-    #[arg(long, value_name = "DURATION", value_parser = ttl, help_heading = GENERATED)]
+    /// Time to live of cached values, instead of 60s
+    #[arg(long, value_name = "DURATION", help_heading = GENERATED)]
     ttl: Option<String>,
 }
 
-/// Returns a valid `ttl` in its canonical spelling.
-fn ttl(text: &str) -> Result<String, &'static str> {
-    let ttl = parse_duration(text).filter(|ttl| (MIN_TTL..=MAX_TTL).contains(ttl));
-    ttl.map(show_duration)
-        .ok_or("expected a duration from 10ms to 30d, such as 90s")
+fn check_ttl(text: &str) -> Result<(), String> {
+    if (MIN_TTL..=MAX_TTL).contains(&read_duration(text)?) {
+        Ok(())
+    } else {
+        Err("expected a duration from 10ms to 30d".to_owned())
+    }
 }
 
 pub(super) async fn init(args: &Init) -> Result<(), Failure> {
@@ -74,7 +75,7 @@ pub(super) async fn init(args: &Init) -> Result<(), Failure> {
         return Ok(());
     };
     let catalog = open_catalog(&config)?;
-    let draft = generate(&catalog, &args.tables, &args.options).await?;
+    let draft = Box::pin(generate(&catalog, &args.tables, &args.options)).await?;
     write(draft.file(&catalog.describe()).as_bytes(), false)?;
     draft.print_summary();
     Ok(())
@@ -105,6 +106,9 @@ pub(in crate::cli) async fn generate(
     names: &[String],
     options: &Options,
 ) -> Result<Draft, Failure> {
+    if let Some(ttl) = &options.ttl {
+        check_ttl(ttl).map_err(|cause| Failure::Usage(format!("--ttl is {ttl:?}; {cause}")))?;
+    }
     let tables = catalog.tables().await;
     let mut tables = tables
         .map_err(|error| Failure::Failed(format!("{}: {}", catalog.describe(), error.message)))?;
@@ -134,7 +138,7 @@ pub(in crate::cli) async fn generate(
         };
         let mut error = None;
         if group.needs_check && can_check && draft.has_room_for(&group) {
-            let checked = catalog.first_error(&group.spec).await;
+            let checked = Box::pin(catalog.first_error(&group.spec)).await;
             can_check = checked.is_ok();
             error = checked.ok().flatten();
         }

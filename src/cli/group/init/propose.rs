@@ -122,6 +122,10 @@ impl<'a> Proposer<'a> {
         }];
         let mut seen: Vec<BTreeSet<i16>> = Vec::new();
         seen.extend(main.map(|key| key.columns.iter().map(|it| it.number).collect()));
+        if seen.is_empty() {
+            // No unique key is usable, and the reason is given above.
+            seen.extend(unique_keys(table).map(|index| index.columns.iter().copied().collect()));
+        }
         for (numbers, role) in self.other_keys(table) {
             let set: BTreeSet<i16> = numbers.iter().copied().collect();
             let Some(columns) = table.columns_at(numbers).filter(|_| !seen.contains(&set)) else {
