@@ -21,7 +21,9 @@ SMOKE_TIMEOUT = 10
 
 
 def database_findings(env: str) -> list[str]:
-    launch = tasks.Launch("operator", ["group", "plan", "env:GCACHE_PROBE", "--json"], {"GCACHE_PROBE": PROBE})
+    # Without --prune, the probe would count toward the group limit. A plan changes nothing.
+    command = ["group", "plan", "env:GCACHE_PROBE", "--prune", "--json"]
+    launch = tasks.Launch("operator", command, {"GCACHE_PROBE": PROBE})
     try:
         return [each["text"] for each in tasks.query(env, launch)["findings"]]
     except tasks.TaskFailed as error:

@@ -226,6 +226,11 @@ class ExistingDatabase(Case):
         self.ecs.findings = ["read replica r1 is not in use: refused"]
         self.tool(*DEPLOY, says=["warning: read replica r1", "is ready"])
 
+    def test_the_database_check_passes_at_the_group_limit(self):
+        self.start("existing")
+        self.ecs.groups = [{"name": f"g{number}"} for number in range(256)]
+        self.tool(*DEPLOY, says=["the nodes can log in", "is ready"])
+
 
 class EarlierRelease(Case):
     def test_it_updates_in_place_and_keeps_its_snapshots_and_its_image(self):

@@ -175,6 +175,8 @@ class Ecs:
             bucket, _, key = task.command[-2].removeprefix("s3://").partition("/")
             if bucket != created[-1] or key not in self.account.buckets[bucket]:
                 return 1, ["fatal error: Forbidden"]
+        if task.command[:2] == ["group", "plan"] and len(self.groups) >= 256 and "--prune" not in task.command:
+            return 1, ["group apply would be refused: 257 groups would exceed the limit of 256"]
         if task.command[:2] == ["group", "apply"]:
             self.groups = [{"name": "scores"}]
         members = [{"name": each.id, "status": "up", "role": "voter"} for each in self.tasks.values() if each.is_member]
