@@ -62,9 +62,10 @@ pub fn main() -> ExitCode {
         // Help, too.
         Err(error) => error.exit(),
     };
-    match begin(args.command) {
+    let as_json = wants_json(&matches);
+    match begin(args.command, as_json) {
         Ok(()) => ExitCode::SUCCESS,
-        Err(failure) => end(failure, wants_json(&matches)),
+        Err(failure) => end(failure, as_json),
     }
 }
 
@@ -81,7 +82,7 @@ fn wants_json(matches: &ArgMatches) -> bool {
 }
 
 /// Reads the configuration of long-running commands, and runs the command.
-fn begin(command: Command) -> Result<(), Failure> {
+fn begin(command: Command, as_json: bool) -> Result<(), Failure> {
     // `configure` warns for the commands that have settings.
     let has_settings = matches!(
         command,
@@ -91,7 +92,8 @@ fn begin(command: Command) -> Result<(), Failure> {
             | Command::DatabaseRole(_)
             | Command::Group(group::GroupCommand::Init(_))
     );
-    if !has_settings {
+    // With --json, scripts parse stderr as one JSON error.
+    if !has_settings && !as_json {
         warnings::print_misspelled_variables();
     }
     match command {

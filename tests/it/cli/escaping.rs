@@ -100,6 +100,15 @@ async fn errors_escape_control_characters() {
 }
 
 #[tokio::test]
+async fn a_json_error_is_alone_on_stderr_despite_a_misspelled_variable() {
+    let folder = files();
+    let command = "group plan missing.toml --seeds 127.0.0.1:1 --json";
+    let ended = run_in(folder.path(), &[("GCACHE_TOKENS", "x")], command).await;
+    let error: Value = serde_json::from_str(&ended.stderr).expect("stderr is one JSON document");
+    assert_eq!(error["exit_code"], 2);
+}
+
+#[tokio::test]
 async fn ring_plan_refuses_names_that_no_node_can_have() {
     let folder = files();
     for (member, expected) in [
