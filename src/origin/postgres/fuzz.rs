@@ -44,6 +44,7 @@ pub(crate) const KEYS: &[Property] = &[
             texts(&[
                 "ab  ",
                 "-01.50",
+                "0044-03-15 BC",
                 "2024-02-29T23:30:00.5-01:00",
                 "4714-11-24 00:00:00+00 BC",
                 "294276-12-31T23:59:59.999999",
@@ -60,7 +61,9 @@ pub(crate) const KEYS: &[Property] = &[
     Property {
         name: "statement",
         check: validate::statement,
-        seeds: || texts(&["WITH c AS (SELECT 'a', $1) SELECT f(x) FROM s.\"T\", (c JOIN d ON true)"]),
+        seeds: || {
+            texts(&["WITH c AS (SELECT 'a', $1) SELECT f(x) FROM s.\"T\", (c JOIN d ON true)"])
+        },
         tokens: "$1 $$ $a$ ' E' \\ \" -- /* */ ( ) . , from as materialized collate é",
     },
 ];
@@ -152,6 +155,7 @@ fn key(mut input: &[u8]) {
 /// accepted spelling.
 fn table_key(input: &[u8]) {
     for format in [
+        KeyFormat::Date,
         KeyFormat::Char,
         KeyFormat::Numeric(None),
         KeyFormat::Numeric(Some(2)),

@@ -1,5 +1,6 @@
 //! What keys look like: each in the one way in which it can be written. Pure.
 
+pub(crate) mod full_date;
 mod numeric;
 mod timestamp;
 pub(crate) mod uuid_case;
@@ -127,6 +128,8 @@ impl KeyType {
 pub(crate) enum KeyFormat {
     /// A type that a group can declare.
     Plain(KeyType),
+    /// `date`, including the infinities and the years outside 1 to 9999, which [`KeyType::Date`] lacks.
+    Date,
     /// `char(n)`, without its padding.
     Char,
     /// `numeric`, with exactly the column's scale if it has one, and otherwise without trailing zeros.
@@ -147,6 +150,7 @@ impl KeyFormat {
     fn name(self) -> &'static str {
         match self {
             Self::Plain(key_type) => key_type.name(),
+            Self::Date => "date",
             Self::Char => "char",
             Self::Numeric(_) => "numeric",
             Self::Timestamp => "timestamp",
@@ -159,6 +163,7 @@ impl KeyFormat {
         let trimmed = text.trim().trim_end_matches('/');
         match self {
             Self::Plain(key_type) => key_type.canonical(text),
+            Self::Date => full_date::canonical(trimmed).or_else(|| KeyType::Date.canonical(text)),
             Self::Char => KeyType::Text.canonical(text.trim_end_matches(' ')),
             Self::Numeric(scale) => numeric::canonical(trimmed, scale),
             Self::Timestamp => timestamp::canonical(trimmed, false),
@@ -169,6 +174,7 @@ impl KeyFormat {
     fn accepts(self, text: &str) -> bool {
         match self {
             Self::Plain(key_type) => key_type.is_one(text),
+            Self::Date => full_date::day_number(text).is_some(),
             _ => self.canonical(text).as_deref() == Some(text),
         }
     }
@@ -176,6 +182,7 @@ impl KeyFormat {
     fn expects(self) -> Cow<'static, str> {
         match self {
             Self::Plain(key_type) => key_type.expects().into(),
+            Self::Date => KeyType::Date.expects().into(),
             Self::Char => "UTF-8 text without trailing spaces or NUL bytes".into(),
             Self::Numeric(None) => {
                 "a decimal number without an exponent, a plus sign or redundant zeros, such as 1.5".into()
@@ -318,6 +325,10 @@ fn canonical_uuid(text: &str) -> Option<String> {
 
 /// Accepts a timestamp, unpadded fields and `YYYYMMDD`. Other field orders are ambiguous.
 fn canonical_date(text: &str) -> Option<String> {
+    // Without its era, the date would be that of another row.
+    if text.to_ascii_lowercase().ends_with("bc") {
+        return None;
+    }
     let day = text.split(['T', ' ']).next()?;
     let (year, rest) = day.split_at_checked(4)?;
     let (month, day) = match rest.strip_prefix('-') {
@@ -546,6 +557,7 @@ mod tests {
             (&[Date], "2024-3-5", Some("2024-03-05")),
             (&[Date], "20240305", Some("2024-03-05")),
             (&[Date], "2024-2-30", None),
+            (&[Date], "0044-03-15 BC", None),
             (&[Date], "05.03.2024", None),
             (&[Text], "a\0", None),
             (&[Bigint, Text], "07/a~1b/", Some("7/a~1b")),

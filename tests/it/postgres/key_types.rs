@@ -115,6 +115,28 @@ const CASES: &[Case] = &[
         absent: &["249"],
     },
     Case {
+        name: "days",
+        sql_type: "date",
+        filler: "date '2030-01-01' + i",
+        rows: &[
+            ("2024-02-29", "2024-02-29"),
+            ("infinity", "infinity"),
+            ("-infinity", "-infinity"),
+            ("0001-02-29 BC", "0001-02-29 BC"),
+            ("4714-11-24 BC", "4714-11-24 BC"),
+            ("5874897-12-31", "5874897-12-31"),
+        ],
+        refused: &[
+            ("Infinity", "mean \"infinity\""),
+            ("0001-02-29 bc", "mean \"0001-02-29 BC\""),
+            ("2024-2-29", "mean \"2024-02-29\""),
+            ("02024-02-29", "a date"),
+            ("4714-11-23 BC", "a date"),
+            ("5874898-01-01", "a date"),
+        ],
+        absent: &["4714-11-24", "10000-01-01"],
+    },
+    Case {
         name: "instants",
         sql_type: "timestamptz(3)",
         filler: "to_timestamp(i)",
@@ -215,8 +237,11 @@ async fn each_row_has_one_key_whatever_the_key_type() {
         rows(name, name, "key_column = 'k'") + &rows(&pair, &pair, "key_columns = ['k', 'n']")
     });
     let sql = format!("{TYPES} {tables} analyze");
-    let fronted = as_reader(&sql, &groups.collect::<String>()).await;
+    let declared = rows("declared", "days", "key_column = 'k'\nkey_type = 'date'");
+    let fronted = as_reader(&sql, &groups.chain([declared]).collect::<String>()).await;
     let http = fronted.dev.http;
+    assert_eq!(fronted.get("declared", "2024-02-29").await.status, 200);
+    assert_rejected_like_a_read(http, "declared", "infinity", "a date").await;
     let update = |Case { name, .. }: &Case| {
         format!(
             "update {name} set v = 'new' where v = 'old'; update {name}_pair set v = 'new' where v = 'old';"

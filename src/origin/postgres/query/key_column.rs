@@ -35,6 +35,7 @@ impl KeyColumn {
     /// Returns `None` if the type is not supported as a key.
     pub(in crate::origin::postgres) fn of(base: &BaseType<'_>) -> Option<Self> {
         let format = match Type::from_oid(base.oid) {
+            Some(Type::DATE) => KeyFormat::Date,
             Some(Type::BPCHAR) => KeyFormat::Char,
             Some(Type::NUMERIC) => KeyFormat::Numeric(scale(base.typmod)),
             Some(Type::TIMESTAMP) => KeyFormat::Timestamp,
@@ -65,7 +66,9 @@ impl KeyColumn {
         let json = |value: &str| format!("(pg_catalog.to_json({value}) #>> '{{}}')");
         match self.format() {
             KeyFormat::Numeric(None) => format!("pg_catalog.trim_scale({column})::text"),
-            KeyFormat::Timestamp | KeyFormat::Plain(KeyType::Date) => json(column),
+            KeyFormat::Timestamp | KeyFormat::Date | KeyFormat::Plain(KeyType::Date) => {
+                json(column)
+            }
             KeyFormat::Timestamptz => format!(
                 r"pg_catalog.regexp_replace({}, '([0-9])( BC)?$', E'\\1+00:00\\2')",
                 json(&format!("{column} AT TIME ZONE 'UTC'"))
@@ -83,7 +86,7 @@ impl KeyColumn {
         } = operands;
         let cast = |to: &str| format!("{column} = {key}::pg_catalog.{to}");
         let equal = match self {
-            Self::BuiltIn(KeyFormat::Plain(_)) => format!("{column} = {key}"),
+            Self::BuiltIn(KeyFormat::Plain(_) | KeyFormat::Date) => format!("{column} = {key}"),
             Self::BuiltIn(KeyFormat::Char) => cast("bpchar"),
             Self::BuiltIn(KeyFormat::Numeric(_)) => cast("numeric"),
             Self::BuiltIn(KeyFormat::Timestamp) => cast("timestamp"),

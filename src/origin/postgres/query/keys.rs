@@ -1,19 +1,36 @@
 //! Keys as PostgreSQL takes them. Pure.
 
-use bytes::Bytes;
-use postgres_types::{ToSql, Type};
-use time::Date;
+use std::error::Error;
+
+use bytes::{BufMut, Bytes, BytesMut};
+use postgres_types::{IsNull, ToSql, Type, accepts, to_sql_checked};
 use uuid::Uuid;
 
-use crate::topology::model::keys::{KeyFormat, KeyType, date, parts};
+use crate::topology::model::keys::full_date::day_number;
+use crate::topology::model::keys::{KeyFormat, KeyType, parts};
 
 /// A parameter of a statement that owns its value.
 pub(in crate::origin::postgres) type Value = Box<dyn ToSql + Sync + Send>;
+
+/// A date as its [`day_number`]. `time::Date` has no infinities, and fewer years than PostgreSQL.
+#[derive(Debug)]
+struct Day(i32);
+
+impl ToSql for Day {
+    fn to_sql(&self, _: &Type, out: &mut BytesMut) -> Result<IsNull, Box<dyn Error + Sync + Send>> {
+        out.put_i32(self.0);
+        Ok(IsNull::No)
+    }
+
+    accepts!(DATE);
+    to_sql_checked!();
+}
 
 /// The type in which keys are sent. The statement casts text to the types that a group cannot declare.
 fn wire_type(format: KeyFormat) -> KeyType {
     match format {
         KeyFormat::Plain(key_type) => key_type,
+        KeyFormat::Date => KeyType::Date,
         KeyFormat::Char | KeyFormat::Numeric(_) | KeyFormat::Timestamp | KeyFormat::Timestamptz => {
             KeyType::Text
         }
@@ -81,9 +98,9 @@ fn array(key_type: KeyType, texts: &[&str]) -> Value {
         KeyType::Bigint => Box::new(numbers::<i64>(texts)),
         KeyType::Uuid => Box::new(numbers::<Uuid>(texts)),
         KeyType::Date => {
-            let days = texts.iter().map(|text| date(text));
+            let days = texts.iter().map(|text| day_number(text).map(Day));
             Box::new(
-                days.collect::<Option<Vec<Date>>>()
+                days.collect::<Option<Vec<Day>>>()
                     .expect("checked to be days"),
             )
         }

@@ -67,7 +67,7 @@ impl Table<'_> {
         // A join prunes partitions at run time and returns the key as it was asked. Where neither is needed, the
         // first form is a tenth faster.
         let text = match (&keys[..], &key_columns[..]) {
-            ([key], [KeyColumn::BuiltIn(KeyFormat::Plain(_))])
+            ([key], [KeyColumn::BuiltIn(KeyFormat::Plain(_) | KeyFormat::Date)])
                 if !facts.is_partitioned && facts.is_exact =>
             {
                 format!("{all} WHERE {key} = ANY($1)")
@@ -113,8 +113,10 @@ impl Table<'_> {
              SELECT t.oid, t.typname::text, n.nspname::text, t.typtype = 'e', chain.typmod \
              FROM chain JOIN pg_catalog.pg_type t ON t.oid = chain.oid \
              JOIN pg_catalog.pg_namespace n ON n.oid = t.typnamespace WHERE t.typtype <> 'd'";
-        if let Some(key_type) = column.key_type() {
-            return Ok(KeyColumn::BuiltIn(KeyFormat::Plain(key_type)));
+        match column.key_type() {
+            Some(KeyType::Date) => return Ok(KeyColumn::BuiltIn(KeyFormat::Date)),
+            Some(key_type) => return Ok(KeyColumn::BuiltIn(KeyFormat::Plain(key_type))),
+            None => {}
         }
         let (table, name) = (self.name.sql(), &self.key_columns[index]);
         let parameters: [Parameter<'_>; 2] = [(&table, Type::TEXT), (name, Type::TEXT)];
@@ -138,7 +140,7 @@ impl Table<'_> {
         })
     }
 
-    /// Checks a key column against the type that the group declares for it, and narrows an integer to that type.
+    /// Checks a key column against the type that the group declares for it, and narrows it to that type.
     fn as_declared(
         &self,
         index: usize,
@@ -156,6 +158,8 @@ impl Table<'_> {
                 Err(mismatch("the group lists it in uuid_columns".to_owned()))
             }
             (None, _) => Ok(found),
+            // Invalidations are checked against the declared type, and loads must agree with them.
+            (Some(KeyType::Date), KeyFormat::Date) => Ok(KeyColumn::BuiltIn(KeyType::Date.into())),
             (Some(declared), KeyFormat::Plain(own)) if own == declared => Ok(found),
             (Some(declared), KeyFormat::Plain(own))
                 if own.is_integer() && declared.is_integer() =>

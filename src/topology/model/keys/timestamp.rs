@@ -11,7 +11,7 @@ const FIRST_DAY: (i32, u8, u8) = (-4713, 11, 24);
 const LAST_YEAR: i32 = 294_276;
 
 /// The Gregorian calendar repeats after this many years, which maps PostgreSQL's years into the range of [`Date`].
-const CYCLE_YEARS: i32 = 400;
+pub(super) const CYCLE_YEARS: i32 = 400;
 
 /// Returns the canonical spelling of an ISO 8601 or SQL timestamp, converted to UTC if `has_zone`.
 ///
@@ -90,7 +90,7 @@ fn parse_offset(text: &str) -> Option<Duration> {
 }
 
 /// Parses a number of `min_digits` to `max_digits` digits.
-fn number<T: FromStr>(text: &str, min_digits: usize, max_digits: usize) -> Option<T> {
+pub(super) fn number<T: FromStr>(text: &str, min_digits: usize, max_digits: usize) -> Option<T> {
     let is_number = (min_digits..=max_digits).contains(&text.len())
         && text.bytes().all(|byte| byte.is_ascii_digit());
     text.parse().ok().filter(|_| is_number)
