@@ -48,7 +48,8 @@ other than in: SELECT k, (SELECT count(*) FROM (SELECT FROM a LIMIT cardinality(
 other than in: SELECT k, (SELECT sum(n) FROM (VALUES (cardinality($1)), (0)) s (n)) FROM unnest($1) k
 ORDINALITY: SELECT k, n FROM unnest($1) WITH ORDINALITY t (k, n)
 ORDINALITY: SELECT k, (SELECT v FROM a WHERE id = n) FROM unnest($1) WITH ORDINALITY t (k, n)
-something other: SELECT x.id, count(*) FROM a x JOIN a y ON y.id <= x.id WHERE x.id = ANY($1) AND y.id = ANY($1) GROUP BY x.id";
+something other: SELECT x.id, y.v FROM a x JOIN a y ON y.id = x.id + 1 WHERE x.id = ANY($1) AND y.id = ANY($1)
+aggregate: SELECT x.id, count(*) FROM a x JOIN a y ON y.id <= x.id WHERE x.id = ANY($1) AND y.id = ANY($1) GROUP BY x.id";
 
 const INDEPENDENT: &str = "\
 SELECT id, v FROM a WHERE id = ANY($1) AND v <> '$1[1]' ORDER BY v -- LIMIT cardinality($1)
@@ -136,7 +137,7 @@ async fn only_dependent_queries_get_a_warning_and_a_statement_per_key() {
 #[tokio::test]
 async fn every_node_loads_an_unchecked_group_one_key_at_a_time() {
     let (_folder, postgres) = server(SQL, &[], None);
-    let grown = Grown::start_over(postgres.url(), 2, 1).await;
+    let grown = Grown::start_over(postgres.url(), 3, 1).await;
     let limited = "SELECT id, 1 FROM a WHERE id = ANY($1) LIMIT 1";
     let groups = query("rank", "bigint", RANK) + &query("limited", "bigint", limited);
     grown.write("groups.toml", &groups);
@@ -146,7 +147,7 @@ async fn every_node_loads_an_unchecked_group_one_key_at_a_time() {
     grown.ready(0).await;
     let body = json!({ "keys": [1, 2, 3, 4, 5, 6, 7, 8] }).to_string();
     for group in ["rank", "limited"] {
-        for node in 0..2 {
+        for node in 0..3 {
             let warning = format!("{group}: a value can depend on the other keys");
             grown.tells(node, &warning).await;
         }

@@ -19,6 +19,11 @@ const TABLES: &str = r#"create extension citext;
     insert into parts select n, 'v' from generate_series(1, 1799) n;
     create table kids (p int, kind int, v text); create index on kids (kind);
     insert into kids select n, n % 3, 'v' from generate_series(1, 6000) n;
+    create table small (id int primary key, v text) partition by hash (id);
+    do $$ begin for n in 0..99 loop
+      execute format('create table small_%s partition of small for values with (modulus 100, remainder %1$s)', n);
+    end loop; end $$;
+    insert into small select n, 'v' from generate_series(1, 2000) n;
     create view renamed as select v as label, id as v from a;
     create view top as select * from a order by id limit 100;
     create view ranked as select p, rank() over (order by v) as v from kids;
@@ -39,6 +44,7 @@ SELECT kind, count(*) FROM kids WHERE kind = ANY($1) GROUP BY kind
 SELECT k, count(*) FROM unnest($1) k JOIN kids ON kind = k GROUP BY k
 SELECT id, (SELECT v FROM a WHERE id = 7) FROM a WHERE id = ANY($1)
 SELECT a.id, ten.v FROM a JOIN ten ON tenant = \"N\" WHERE a.id = ANY($1)
+SELECT id, v FROM small WHERE id = ANY($1)
 SELECT id, v FROM top WHERE id = ANY($1)";
 
 async fn start(sql: &str) -> Fronted {
@@ -112,7 +118,7 @@ const CONVERTED: &str = "\
 1 | SELECT id::text, v FROM a WHERE id = ANY(($1)::text[]::int[]) | casts the key to integer
 1 | SELECT k, v FROM unnest($1) k JOIN a ON id = CAST(k AS int) | casts the key to integer
 1 | SELECT id::text, v FROM a WHERE id IN (SELECT unnest($1)::int) | casts the key to integer
-1 | SELECT id::text, v FROM a WHERE id = ANY(strict_ints($1)) | strict_ints()
+1 | SELECT id::text, v FROM a WHERE id = ANY(strict_ints($1)) | applies a function
 d41d8cd9-8f00-b204-e980-0998ecf8427e | SELECT u::text, v FROM a WHERE u = ANY($1::uuid[]) | casts the key to uuid
 2024-03-05 | SELECT k, v FROM unnest($1) k JOIN a ON at::date = k::date | casts the key to date
 Ann | SELECT mail::text, v FROM a WHERE mail = ANY($1::citext[]) | casts the key to citext

@@ -48,6 +48,10 @@ impl Probe {
 
     /// Returns why the result can depend on the batch, or `None` if `plan` proves that it does not.
     pub(super) fn dependence(&self, plan: &PlanTree<'_>) -> Option<&'static str> {
+        // No rows for any key, as when row-level security hides a table.
+        if matches!(&plan.nodes[..], [only] if only.text("One-Time Filter") == "false") {
+            return None;
+        }
         let found = plan.nodes.iter().find_map(|node| check_node(plan, node));
         // EXPLAIN omits some expressions, such as LIMIT counts and VALUES lists.
         let tokens = plan.expressions().flat_map(|it| &it.tokens);

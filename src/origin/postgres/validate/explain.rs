@@ -25,6 +25,8 @@ pub(super) struct Explained {
     pub(super) plan: Value,
     /// The form of the statement that was planned. It has no parameters, and must not be used to load rows.
     pub(super) statement: String,
+    /// A function rejected a NULL key array, so the plan does not show what happens to the keys.
+    pub(super) hides_keys: bool,
 }
 
 /// Whether PostgreSQL rejected the statement, as opposed to being unavailable.
@@ -57,7 +59,10 @@ pub(super) async fn explain(
     match explain_as_written(connection, settings, hidden).await {
         // An error about the NULL must not mask a real one, such as a missing privilege.
         Err(error) if first.kind != LoadErrorKind::BadValue && is_rejection(&error) => Err(first),
-        result => result,
+        result => result.map(|explained| Explained {
+            hides_keys: true,
+            ..explained
+        }),
     }
 }
 
@@ -93,7 +98,11 @@ pub(super) async fn explain_as_written(
         .and_then(|row| row.try_get::<_, Raw<'_>>(0).ok());
     let json = json.map(|Raw(json)| String::from_utf8_lossy(json));
     let plan = serde_json::from_str(&json.unwrap_or_default()).unwrap_or_default();
-    Ok(Explained { plan, statement })
+    Ok(Explained {
+        plan,
+        statement,
+        hides_keys: false,
+    })
 }
 
 /// The statements that start a read-only transaction with [`SETTINGS`] and `settings`.

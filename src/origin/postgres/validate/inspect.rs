@@ -80,7 +80,9 @@ async fn warnings(
         Source::Query {
             statement,
             key_type,
-        } => warnings.extend(spellings::warning(connection, statement, *key_type, &tree).await?),
+        } => {
+            warnings.extend(spellings::warning(connection, statement, *key_type, &explained).await?)
+        }
     }
     if !is_read_only {
         warnings.extend(may_write(connection, &tables).await?);

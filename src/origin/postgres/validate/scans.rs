@@ -23,8 +23,8 @@ pub(super) const SETTINGS: &[&str] = &[
 /// than one in this many of the table's rows. The key is then not a leading column of the index.
 const POOR_LOOKUP_RATIO: f64 = 10.0;
 
-/// The planner skips the index of a table this small, so its scan says nothing.
-const TRIVIAL_ROWS: f64 = 10.0;
+/// A scan this cheap says nothing: the planner assumes ten keys, so an index lookup costs up to twenty rows.
+const TRIVIAL_ROWS: f64 = 25.0;
 
 /// The schema and name of each table that the plan reads.
 pub(super) fn relations<'a>(plan: &PlanTree<'a>) -> BTreeSet<(&'a str, &'a str)> {

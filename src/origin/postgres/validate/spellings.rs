@@ -8,6 +8,7 @@ use std::collections::BTreeSet;
 use postgres_types::Type;
 
 use super::batch_dependence::is_text;
+use super::explain::Explained;
 use super::expression::{as_column, column_at, columns, equality, is_keys, type_length, type_name};
 use super::plan_tree::PlanTree;
 use super::scans::relation;
@@ -30,9 +31,13 @@ pub(super) async fn warning(
     connection: &Connection,
     query: &str,
     key_type: KeyType,
-    plan: &PlanTree<'_>,
+    explained: &Explained,
 ) -> Result<Option<String>, LoadError> {
-    let usage = KeyUsage::of(plan);
+    let plan = &PlanTree::of(&explained.plan);
+    let mut usage = KeyUsage::of(plan);
+    if explained.hides_keys {
+        usage.functions.insert("a function".into());
+    }
     let cause = if key_type == KeyType::Text {
         text_cause(connection, query, plan, usage).await?
     } else {
