@@ -9,7 +9,7 @@ use deadpool_postgres::{
     Manager, ManagerConfig, Metrics, Object, Pool, RecyclingMethod, Runtime, StatementCache,
     Timeouts,
 };
-use parking_lot::Mutex;
+use parking_lot::{Mutex, ReentrantMutex};
 use tokio::time::{Instant, timeout};
 
 use super::credentials::Credentials;
@@ -75,6 +75,8 @@ pub(in crate::origin::postgres) struct Connection {
     given_up: AtomicBool,
     /// Begins a transaction around each statement: behind a pooler, or to wait longer for a lock.
     pub(in crate::origin::postgres) begin: Option<Arc<str>>,
+    /// Held while requests are sent, so that those of one transaction are consecutive.
+    pub(in crate::origin::postgres) sending: ReentrantMutex<()>,
     opened: Instant,
     /// Statements that are under way.
     running: AtomicUsize,
@@ -281,6 +283,7 @@ impl Connections {
             _place: place,
             given_up: AtomicBool::new(false),
             begin: self.session.transaction(),
+            sending: ReentrantMutex::new(()),
             opened: Instant::now(),
             running: AtomicUsize::new(0),
             heard: AtomicU64::new(0),

@@ -44,6 +44,15 @@ pub(in crate::origin::postgres) async fn over(end: End<'_>) {
 }
 
 impl Connection {
+    /// Runs `work` so that what it sends does not land inside the transaction of another task on this connection.
+    pub(super) async fn between_transactions<F: Future>(&self, mut work: Pin<&mut F>) -> F::Output {
+        poll_fn(|context| {
+            let _sending = self.sending.lock();
+            work.as_mut().poll(context)
+        })
+        .await
+    }
+
     /// Runs a statement.
     ///
     /// # Errors
@@ -57,7 +66,9 @@ impl Connection {
             let asked = self
                 .client()
                 .query_typed_raw(text, parameters.iter().cloned());
-            return asked.await.map(|rows| (rows, None));
+            let asked = pin!(asked);
+            let asked = self.between_transactions(asked).await;
+            return asked.map(|rows| (rows, None));
         };
         self.ask_after(begin, text, parameters).await
     }
@@ -79,6 +90,7 @@ impl Connection {
         let mut end = Box::pin(maybe_done(client.batch_execute("COMMIT")));
         // Each is sent when it is first polled: all three before anything is awaited.
         poll_fn(|context| {
+            let _sending = self.sending.lock();
             let _sent = begun.as_mut().poll(context);
             let _sent = asked.as_mut().poll(context);
             let _sent = end.as_mut().poll(context);

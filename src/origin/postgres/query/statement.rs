@@ -63,7 +63,8 @@ pub(in crate::origin::postgres) async fn run(
     // One round trip, with the position query sent first. Both must be polled throughout: the driver stops reading
     // the socket while a response is not consumed.
     let fence = check_fence(connection, needs);
-    let (fence, begun) = join(fence, begin(connection, plan, &parameters)).await;
+    let both = pin!(join(fence, begin(connection, plan, &parameters)));
+    let (fence, begun) = connection.between_transactions(both).await;
     if begun
         .as_ref()
         .map_or_else(|error| error.as_db_error().is_some(), |_| true)
