@@ -80,6 +80,11 @@ impl Refusal {
         }
     }
 
+    /// Whether the server itself has reported that it has no free connection slot.
+    pub(super) fn is_server_limit(&self) -> bool {
+        self.error.message.ends_with("(53300)")
+    }
+
     /// The login cannot succeed until the configuration is changed.
     pub(super) fn misconfigured(message: impl Into<String>) -> Self {
         Self {

@@ -20,9 +20,14 @@ use crate::origin::postgres::error::{Failure, is_lock_timeout};
 const BACKOFF_MIN: Duration = Duration::from_millis(25);
 const BACKOFF_MAX: Duration = Duration::from_millis(200);
 
-/// The time between two unsuccessful paced retries on a server: ten times the sessions' lock timeout, so that they take
-/// a tenth of one connection.
+/// The least time between the starts of two unsuccessful paced retries on a server.
 const PACE: Duration = Duration::from_millis(50);
+
+/// A paced retry that fails is followed by a pause of this many times its duration, which includes any planning.
+const REST_FACTOR: u32 = 4;
+
+/// A paced retry that runs for this long is probably not blocked, and passes the turn on.
+const TURN_MAX: Duration = Duration::from_millis(200);
 
 /// How long one statement per server may stay in PostgreSQL's lock queue. Retries alone would rarely get between
 /// exclusive locks that follow each other without a gap.
@@ -73,7 +78,7 @@ impl Server {
     /// Runs `attempt`, which takes a seat in the given lane, until it does not hit a lock. Cancel-safe if `attempt` is.
     ///
     /// # Errors
-    /// That of the last attempt. None starts after `deadline`, and none is interrupted.
+    /// That of the last attempt. No retry starts shortly before `deadline`, and none is interrupted.
     pub(in crate::origin::postgres) async fn retry_locked<T, E: AttemptError, F>(
         &self,
         group: GroupId,
@@ -85,6 +90,8 @@ impl Server {
     {
         let mut result = attempt(Lane::Group(group)).await;
         let mut backoff = BACKOFF_MIN;
+        // An attempt that is still running when the caller times out costs its connection.
+        let deadline = deadline.checked_sub(self.patience / 20).unwrap_or(deadline);
         while is_blocked(&result) {
             self.mark_blocked(group);
             // Boxed to keep the future of every load small.
@@ -145,12 +152,11 @@ impl Server {
         };
         let mut running = pin!(attempt(lane));
         if let Some(mut next) = turn {
-            *next = Some(Instant::now() + PACE);
-            // A slow statement passes the turn on. A quick success does so without a pause.
-            if let Ok(result) = timeout(PACE, &mut running).await {
-                if !is_blocked(&result) {
-                    *next = None;
-                }
+            let began = Instant::now();
+            *next = Some(began + PACE);
+            if let Ok(result) = timeout(TURN_MAX, &mut running).await {
+                let period = began.elapsed() * (REST_FACTOR + 1);
+                *next = is_blocked(&result).then(|| began + PACE.max(period));
                 return Some(result);
             }
         }

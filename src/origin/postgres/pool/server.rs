@@ -44,11 +44,13 @@ pub(in crate::origin::postgres) struct Server {
     pub(in crate::origin::postgres) connections: Connections,
     pub(in crate::origin::postgres) lanes: Lanes<Connection, GroupId>,
     /// How long a statement may take, the wait for others on its connection included.
-    patience: Duration,
+    pub(super) patience: Duration,
     /// Whether the server is asked about itself.
     is_asked: bool,
     pub(super) is_pooled: bool,
     pub(super) locks: LockRetries,
+    /// When a connection was last in use; none unless the server has refused us further ones.
+    used_at_limit: Mutex<Option<Instant>>,
     /// The timelines' `valid_since` when superseded connections were last closed.
     valid_since: Mutex<Instant>,
     /// A connection for that, which waits behind no load. Where there may be only one, loads and questions share it.
@@ -141,6 +143,7 @@ impl Server {
             connections,
             lanes: Lanes::new(limits),
             locks: LockRetries::default(),
+            used_at_limit: Mutex::default(),
             patience: section.timeout,
             is_asked: !section.replicas.is_empty(),
             aside: tokio::sync::Mutex::default(),
@@ -257,7 +260,7 @@ impl Server {
             Lane::Group(group) => (group, None),
             Lane::LockQueue(wait) => (LOCK_QUEUE, Some(wait)),
         };
-        let mut tries = 0;
+        let (mut tries, began) = (0, Instant::now());
         loop {
             let open = || async {
                 let mut connection = self.connection().await?;
@@ -269,8 +272,20 @@ impl Server {
             match self.lanes.seat(group, open).await {
                 // The server has no more for us: the statement waits for a seat on what is open.
                 Err(refusal) if refusal.is_full && self.lanes.refused(self.connections.idle()) => {
+                    if refusal.is_server_limit() {
+                        *self.used_at_limit.lock() = Some(Instant::now());
+                    }
                     let (server, allowed) = (&self.name, self.lanes.allowed());
                     tracing::warn!(%server, why = %refusal.error, allowed, "continuing with fewer database connections");
+                }
+                // The slots of our closed connections are about to be free. The circuit is open only because they were not.
+                Err(refusal)
+                    if refusal.is_full
+                        && self.had_last_slots()
+                        && began.elapsed() < self.patience / 2 =>
+                {
+                    tokio::time::sleep(TRY_EVERY).await;
+                    self.connections.reset_circuit();
                 }
                 // Others that are being opened may be let in.
                 Err(refusal)
@@ -283,9 +298,21 @@ impl Server {
                     seat.give_up();
                     seat.condemn();
                 }
-                seat => return seat,
+                Ok(seat) => {
+                    if let Some(used) = &mut *self.used_at_limit.lock() {
+                        *used = Instant::now();
+                    }
+                    return Ok(seat);
+                }
+                Err(refusal) => return Err(refusal),
             }
         }
+    }
+
+    /// Whether this node has just been using the last connection slots that the server had.
+    fn had_last_slots(&self) -> bool {
+        let used = *self.used_at_limit.lock();
+        used.is_some_and(|used| used.elapsed() < self.patience)
     }
 
     /// Asks the server something about itself, on a connection of its own if there is one for that. If the caller leaves before the end, the

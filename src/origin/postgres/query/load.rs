@@ -85,7 +85,7 @@ impl Shared {
     ) -> Result<(), LoadError> {
         let deadline = self.primary.deadline();
         let make = || async {
-            let make = pin!(self.make(&self.primary, group));
+            let make = pin!(self.make(&self.primary, group, deadline));
             self.unless_primary_down(routing.max_silence, make).await
         };
         let name_group = |error: LoadError| {
@@ -120,10 +120,11 @@ impl Shared {
         landing: &Landing<'_, '_>,
         replica: Arc<Replica>,
     ) -> Result<(), LoadError> {
+        let deadline = replica.server.deadline();
         let plan = self
-            .plan(group, || self.make(&replica.server, group))
+            .plan(group, || self.make(&replica.server, group, deadline))
             .await?;
-        let load = Load::new(self, group, &plan, landing, replica.server.deadline());
+        let load = Load::new(self, group, &plan, landing, deadline);
         let keys = load.asked.all();
         self.count_asked(At::Unfenced, keys.len());
         load.run(&keys, &On::Unfenced(replica)).await

@@ -3,6 +3,8 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use tokio::time::Instant;
+
 use super::plan::Plan;
 use super::schema::{self, Schema};
 use crate::cache::{LoadError, LoadErrorKind};
@@ -58,11 +60,12 @@ impl Shared {
         Ok(plan)
     }
 
-    /// Makes a plan from the catalog of `server`.
+    /// Makes a plan from the catalog of `server`, waiting for locks until `deadline`.
     pub(in crate::origin::postgres) async fn make(
         &self,
         server: &Server,
         group: &Group,
+        deadline: Instant,
     ) -> Result<CachedPlan, LoadError> {
         let attempt = |lane| async move {
             let seat = self.seat_on(server, lane).await?;
@@ -78,9 +81,7 @@ impl Shared {
             };
             to_the_end(&seat, make).await
         };
-        server
-            .retry_locked(group.id, server.deadline(), attempt)
-            .await
+        server.retry_locked(group.id, deadline, attempt).await
     }
 
     /// Implements [`Origin::detect_schema_changes`](crate::origin::Origin::detect_schema_changes).
@@ -113,7 +114,9 @@ impl Shared {
 
     /// Makes the plan anew, for which the role needs its rights.
     pub(in crate::origin::postgres) async fn check(&self, group: &Group) -> Result<(), LoadError> {
-        let plan = self.make(&self.primary, group).await;
+        let plan = self
+            .make(&self.primary, group, self.primary.deadline())
+            .await;
         let slot = self.plan_of(group.id);
         let plan = match plan {
             Ok(plan) => plan,
