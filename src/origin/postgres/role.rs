@@ -136,6 +136,9 @@ enum ApplyError {
     NoConnect { database: String, role: String },
 }
 
+/// Keeps users' objects from shadowing the catalog's, and makes `regclass` print qualified names.
+const CATALOG_SEARCH_PATH: &str = "SET LOCAL search_path = pg_catalog, pg_temp";
+
 /// Makes all changes in one transaction.
 async fn apply(
     client: &mut Client,
@@ -145,7 +148,7 @@ async fn apply(
     let transaction = client.transaction().await?;
     // Compiling these catalog queries takes longer than running them.
     transaction
-        .batch_execute("SET LOCAL search_path = pg_catalog, pg_temp; SET LOCAL jit = off")
+        .batch_execute(&format!("{CATALOG_SEARCH_PATH}; SET LOCAL jit = off"))
         .await?;
     let role = reader.name.as_str();
     if let Some(conflict) = select(&transaction, CONFLICT, role).await?.pop() {
@@ -225,6 +228,9 @@ async fn grant(
         let table: &str = row.get(0);
         statements.push(format!("GRANT SELECT ON {table} TO {role}"));
     }
+    // Event triggers on the grants inherit the search path. The names above are qualified.
+    statements.insert(0, "SET LOCAL search_path TO DEFAULT".to_owned());
+    statements.push(CATALOG_SEARCH_PATH.to_owned());
     transaction.batch_execute(&statements.join(";\n")).await
 }
 

@@ -172,6 +172,17 @@ async fn an_owner_without_superuser_gets_a_working_role_and_a_true_report() {
     let log = postgres.log();
     assert!(log.contains("SCRAM-SHA-256$") && !log.contains("a-secret"));
 
+    // Neither a user mapping nor an event trigger that relies on the search path prevents an update.
+    postgres.sql(
+        "CREATE FOREIGN DATA WRAPPER wrapper; CREATE SERVER remote FOREIGN DATA WRAPPER wrapper;
+         CREATE USER MAPPING FOR reader SERVER remote;
+         CREATE FUNCTION audit() RETURNS void LANGUAGE sql AS '';
+         CREATE FUNCTION on_ddl() RETURNS event_trigger LANGUAGE plpgsql AS 'BEGIN PERFORM audit(); END';
+         CREATE EVENT TRIGGER audited ON ddl_command_end EXECUTE FUNCTION on_ddl()",
+    );
+    let ended = database_role(folder.path(), &master, "reader", "public").await;
+    assert_eq!(ended.code, Some(0), "{ended:?}");
+
     postgres.sql("ALTER ROLE reader VALID UNTIL '2000-01-01'");
     let ended = database_role(folder.path(), &master, "reader", "public").await;
     let warning = "warning: a test login as the role failed";

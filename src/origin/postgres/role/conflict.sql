@@ -38,6 +38,8 @@ WITH reader AS (
     WHEN dbid = 0 OR datname = current_database() THEN pg_describe_object(classid, objid, objsubid)
     ELSE format('objects in database %I', datname) END
   FROM held JOIN pg_shdepend ON refobjid = held.oid AND deptype = 'o' LEFT JOIN pg_database d ON d.oid = dbid
+  -- A reader of foreign tables needs a user mapping.
+  WHERE classid <> 'pg_user_mapping'::regclass
   UNION ALL
   SELECT 5, format('%shas the %s privilege on %s', via, privilege_type, object) FROM held JOIN writes ON grantee = held.oid
 ), possible AS (
