@@ -33,8 +33,8 @@ async fn post(grown: &Grown, path: &str, keys: &[&str]) -> Value {
 async fn grpc_get(grown: &Grown, group: &str, key: &str) -> (Via, String) {
     let mut address = grown.grpc(0).to_string();
     for _ in 0..2 {
-        let endpoint = Channel::from_shared(format!("http://{address}")).unwrap();
-        let channel = endpoint.connect().await.unwrap();
+        let endpoint = Channel::from_shared(format!("http://{address}")).expect("a valid URI");
+        let channel = endpoint.connect().await.expect("the node listens");
         let mut client = CacheClient::new(Caller::from(Ipv4Addr::LOCALHOST).over(channel));
         let (group, key) = (group.to_owned(), key.to_owned().into());
         match client.get(GetRequest { group, key }).await {
@@ -45,7 +45,8 @@ async fn grpc_get(grown: &Grown, group: &str, key: &str) -> (Via, String) {
             Err(status) => {
                 let owner = status.metadata().get("gcache-owner");
                 let owner = owner.unwrap_or_else(|| panic!("{status:?}"));
-                owner.to_str().unwrap().clone_into(&mut address);
+                let owner = owner.to_str().expect("an address is ASCII");
+                owner.clone_into(&mut address);
             }
         }
     }
