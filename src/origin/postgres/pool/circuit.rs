@@ -82,8 +82,8 @@ impl Circuit {
         }
     }
 
-    /// Closes the circuit, because this node was cut off and its failures say nothing about the server. The last
-    /// failure is still reported until a login succeeds.
+    /// Closes the circuit, because the failures had a cause on this node's side, such as a network partition. The
+    /// server was not down, so the next login starts no connection ramp. The last failure is reported until then.
     pub(super) fn reset(&mut self, now: Instant) {
         self.failures = 0;
         self.is_tried = false;
