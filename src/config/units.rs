@@ -29,7 +29,8 @@ struct Term<'a> {
 /// Why a term is no whole multiple of the base unit.
 enum Inexact {
     Overflow,
-    Fraction,
+    /// The product rounded down, unless the number has too many decimals to compute it.
+    Fraction(Option<u128>),
 }
 
 impl Term<'_> {
@@ -48,7 +49,9 @@ impl Term<'_> {
             Some((scaled, divisor)) if scaled.is_multiple_of(divisor) => {
                 whole.checked_add(scaled / divisor).ok_or(Inexact::Overflow)
             }
-            _ => Err(Inexact::Fraction),
+            parts => Err(Inexact::Fraction(
+                parts.and_then(|(scaled, divisor)| whole.checked_add(scaled / divisor)),
+            )),
         }
     }
 
@@ -120,7 +123,7 @@ pub(crate) fn read_duration(text: &str) -> Result<Duration, String> {
         nanos = match term.times(time_unit(term)?.as_nanos()) {
             Ok(more) => nanos.checked_add(more).ok_or_else(too_long)?,
             Err(Inexact::Overflow) => return Err(too_long()),
-            Err(Inexact::Fraction) => return Err(too_fine()),
+            Err(Inexact::Fraction(_)) => return Err(too_fine()),
         };
     }
     if !nanos.is_multiple_of(NANOS_PER_MILLI) {
@@ -147,7 +150,7 @@ fn time_unit(term: &Term<'_>) -> Result<Duration, String> {
     }
 }
 
-/// Parses a size such as `4096`, `1.5GiB`, `512Mi` or `1GB`, which must be a whole number of bytes.
+/// Parses a size such as `4096`, `1.5GiB`, `512Mi` or `1GB`. `1.2GiB` is rounded down to a byte.
 ///
 /// # Errors
 /// The cause and the remedy, without the text itself.
@@ -161,27 +164,15 @@ pub(super) fn read_size(text: &str) -> Result<u64, String> {
     match term.times(unit.into()) {
         Ok(bytes) => u64::try_from(bytes).map_err(|_| too_large()),
         Err(Inexact::Overflow) => Err(too_large()),
-        Err(Inexact::Fraction) => Err(format!(
-            "a size must be a whole number of bytes: {}",
-            rounding_advice(term, unit)
-        )),
+        Err(Inexact::Fraction(Some(bytes))) if unit > 1 && bytes > 0 => {
+            u64::try_from(bytes).map_err(|_| too_large())
+        }
+        Err(Inexact::Fraction(None)) => Err("the size has too many decimals".to_owned()),
+        Err(Inexact::Fraction(Some(_))) => Err(
+            "a size must be a whole number of bytes: remove the fraction, or use a larger unit"
+                .to_owned(),
+        ),
     }
-}
-
-/// Suggests the nearest whole number of the next smaller binary unit: `1229MiB` for `1.2GiB`.
-fn rounding_advice(term: &Term<'_>, unit: u64) -> String {
-    let smaller = [
-        ("GiB", bytesize::GIB),
-        ("MiB", bytesize::MIB),
-        ("KiB", bytesize::KIB),
-        ("B", 1),
-    ];
-    let Some((name, factor)) = smaller.into_iter().find(|(_, factor)| *factor < unit) else {
-        return "remove the fraction, or use a unit such as MiB".to_owned();
-    };
-    let number = term.number.parse::<f64>().unwrap_or_default();
-    let rounded = (number * unit as f64 / factor as f64).round() as u64;
-    format!("round it, for example to \"{rounded}{name}\"")
 }
 
 fn size_unit(term: &Term<'_>) -> Result<u64, String> {

@@ -120,6 +120,7 @@ fn sizes_are_read_as_people_write_them() {
     for (text, bytes) in [
         ("0", 0),
         ("1.5GiB", 3 << 29),
+        ("1.2GiB", 1_288_490_188),
         ("512Mi", 512 << 20),
         ("64\u{a0}KiB\n", 64 << 10),
         ("1gib", 1 << 30),
@@ -170,7 +171,7 @@ fn a_rejected_size_is_explained() {
         ("1,024", "a comma is ambiguous"),
         ("-1", "cannot be negative"),
         ("1 gig", "unknown unit \"gig\""),
-        ("1.2GiB", "round it, for example to \"1229MiB\""),
+        ("0.0001KiB", "whole number of bytes"),
         ("1.5", "whole number of bytes"),
         ("16EiB", "too large"),
         ("18446744073709551616", "too large"),

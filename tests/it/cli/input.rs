@@ -57,7 +57,7 @@ async fn a_misspelled_value_is_not_reported_as_out_of_range() {
         ("node --memory 1,5GiB", "a comma is ambiguous"),
         ("node --memory 1Gb", "could mean bits"),
         ("node --memory 512m", "write \"512MiB\""),
-        ("node --memory 1.2GiB", "whole number of bytes"),
+        ("node --memory 1.2", "whole number of bytes"),
         ("node --memory 99999999999GiB", "too large"),
         ("node --set origin.timeout=1M", "minutes or months"),
         (
