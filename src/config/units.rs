@@ -49,9 +49,11 @@ impl Term<'_> {
             Some((scaled, divisor)) if scaled.is_multiple_of(divisor) => {
                 whole.checked_add(scaled / divisor).ok_or(Inexact::Overflow)
             }
-            parts => Err(Inexact::Fraction(
-                parts.and_then(|(scaled, divisor)| whole.checked_add(scaled / divisor)),
-            )),
+            parts => {
+                Err(Inexact::Fraction(parts.and_then(|(scaled, divisor)| {
+                    whole.checked_add(scaled / divisor)
+                })))
+            }
         }
     }
 
