@@ -11,6 +11,7 @@ use tokio_postgres::Row;
 
 pub(crate) use self::table::{Column, Index, Kind, RowSecurity, Table};
 use super::error::{of_catalog, unavailable};
+use super::pool::dial::login_error::unlogged;
 use super::query::one_shot::Parameter;
 use super::{OpenError, Postgres};
 use crate::cache::LoadError;
@@ -159,7 +160,7 @@ impl Catalog {
         limit: Duration,
     ) -> Result<Vec<Row>, LoadError> {
         let query = async {
-            let connection = self.origin.shared.primary.connections.connection().await;
+            let connection = unlogged(self.origin.shared.primary.connections.connection()).await;
             let connection = connection.map_err(|refusal| refusal.error)?;
             // JIT compilation would take longer than the catalog query itself.
             let begin = format!(

@@ -5,6 +5,7 @@
 
 pub(in crate::origin::postgres) mod history;
 mod hosts;
+pub(in crate::origin::postgres) mod login_error;
 mod opened;
 mod probe;
 mod resolve;
@@ -127,7 +128,7 @@ impl Trial<'_> {
             return;
         }
         let before = circuit.why().map(|why| &why.error.message);
-        if before != Some(&why.error.message) {
+        if before != Some(&why.error.message) && login_error::is_logged() {
             let server = self.shared.address.describe();
             tracing::warn!(%server, why = %why.error, "failed to open a database connection");
         }
@@ -433,7 +434,7 @@ impl Shared {
         let tls = MakeTlsConnect::<Socket>::make_tls_connect(&mut self.tls.clone(), place.name());
         let tls = tls.map_err(|error| cannot(&error))?;
         let connected = Box::pin(config.connect_raw(socket, tls)).await;
-        let (client, connection) = connected.map_err(|error| Refusal::of(&error))?;
+        let (client, connection) = connected.map_err(|error| login_error::refusal(&error))?;
         // Ends when its client is dropped or the server closes it.
         let driver = Driver(Some(tokio::spawn(async move {
             if let Err(error) = connection.await {

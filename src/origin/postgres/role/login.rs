@@ -8,6 +8,7 @@ use tokio_postgres::{Client, Config, Error};
 use tokio_postgres_rustls::MakeRustlsConnect;
 use tokio_util::task::AbortOnDropHandle;
 
+use crate::origin::postgres::pool::dial::login_error::password_advice;
 use crate::origin::postgres::url::Place;
 
 /// For each host of the URL.
@@ -82,6 +83,9 @@ async fn connect_to_primary(
 
 /// The server's message with its detail, or the driver's with its cause.
 pub(super) fn describe(error: &Error) -> String {
+    if let Some(advice) = password_advice(error) {
+        return advice.to_owned();
+    }
     let (message, detail) = match error.as_db_error() {
         Some(refusal) => (
             refusal.message().to_owned(),

@@ -1,0 +1,40 @@
+//! How a failed login is worded, and whether it is logged.
+
+use std::error::Error as _;
+
+use tokio_postgres::Error;
+
+use crate::origin::postgres::error::Refusal;
+
+const NO_PASSWORD: &str = "password missing; set GCACHE__ORIGIN__PASSWORD, \
+    or put it in the URL as postgres://USER:PASSWORD@HOST/DATABASE";
+
+tokio::task_local! {
+    /// Set within [`unlogged`].
+    static UNLOGGED: ();
+}
+
+/// Runs `connect` without logging a failed login, for a command that prints the error itself.
+pub(in crate::origin::postgres) fn unlogged<F: Future>(
+    connect: F,
+) -> impl Future<Output = F::Output> {
+    UNLOGGED.scope((), connect)
+}
+
+pub(super) fn is_logged() -> bool {
+    UNLOGGED.try_with(|()| ()).is_err()
+}
+
+/// How to supply a password, if `error` is that the server asked for one and there is none.
+pub(in crate::origin::postgres) fn password_advice(error: &Error) -> Option<&'static str> {
+    // The driver has no error kind for this.
+    (error.source()?.to_string() == "password missing").then_some(NO_PASSWORD)
+}
+
+/// Classifies an error of the startup handshake.
+pub(super) fn refusal(error: &Error) -> Refusal {
+    match password_advice(error) {
+        Some(advice) => Refusal::misconfigured(format!("cannot connect to PostgreSQL: {advice}")),
+        None => Refusal::of(error),
+    }
+}
