@@ -18,10 +18,14 @@ pub(super) enum Path<'a> {
     Other(&'a str),
 }
 
-/// Why the rest of a path is not a key.
+/// Why the rest of a path, or an item of a key list, is not a key.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum BadKey {
-    #[error("the key is empty; use /v1/{{group}}/{{key}}")]
+    #[error("the key is empty; use /v1/{{group}}/{{key}} with a key of 1 to {MAX_KEY_BYTES} bytes")]
+    Missing,
+    #[error(
+        "the key is empty; keys are 1 to {MAX_KEY_BYTES} bytes, so a row with an empty key cannot be served"
+    )]
     Empty,
     #[error("the key is {0} bytes long; at most {MAX_KEY_BYTES} are allowed")]
     TooLong(usize),
@@ -39,6 +43,7 @@ pub(super) fn parse(path: &str) -> Result<Path<'_>, BadKey> {
     };
     match rest.split_once('/') {
         None => Ok(Path::Group(name(rest))),
+        Some((_, "")) => Err(BadKey::Missing),
         Some((group, key)) => Ok(Path::Key {
             group: name(group),
             key: decode(key)?,
@@ -135,7 +140,7 @@ mod tests {
             key(&format!("/v1/g/{longest}x")),
             Err(BadKey::TooLong(MAX_KEY_BYTES + 1))
         );
-        assert_eq!(key("/v1/g/"), Err(BadKey::Empty));
+        assert_eq!(key("/v1/g/"), Err(BadKey::Missing));
     }
 
     #[test]
