@@ -9,8 +9,12 @@ use crate::cli::cluster_client::Cluster;
 use crate::cli::failure::Failure;
 use crate::cli::print::{plain, print_json, write};
 use crate::config::show_duration;
+use crate::escape;
 use crate::topology::model::group::{GroupSpec, Selection, Source};
 use crate::topology::model::names::spelling;
+
+/// The width of the column of field names.
+const NAME_WIDTH: usize = 16;
 
 pub(super) async fn show(name: &str, reach: &Reach) -> Result<(), Failure> {
     let state = Cluster::of(reach).await?.state().await?;
@@ -43,7 +47,14 @@ pub(super) async fn show(name: &str, reach: &Reach) -> Result<(), Failure> {
     }
     let mut text = String::new();
     for (field, value) in answer.as_object().into_iter().flatten() {
-        let _infallible = writeln!(text, "{field:<16} {}", plain(value));
+        let shown = match &group.spec.source {
+            // Line breaks and tabs are kept, so that the query can be pasted into psql.
+            Source::Query { statement, .. } if field == "source" => {
+                escape::text(statement.trim()).replace('\n', &format!("\n{:NAME_WIDTH$} ", ""))
+            }
+            _ => plain(value),
+        };
+        let _infallible = writeln!(text, "{field:<NAME_WIDTH$} {shown}");
     }
     write(text.as_bytes(), false)
 }
@@ -70,7 +81,7 @@ fn uuid_columns(spec: &GroupSpec) -> Option<Vec<&String>> {
     (bits != 0).then(|| listed.map(|(_, name)| name).collect())
 }
 
-/// Returns where the rows are, in a line.
+/// The query, or a description of the table and its columns.
 fn source(source: &Source) -> String {
     match source {
         Source::Table {

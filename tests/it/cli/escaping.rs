@@ -31,7 +31,7 @@ async fn tables_fields_and_json_escape_control_characters() {
         assert_printable(&ended);
         ended.stdout
     };
-    let query = json!(format!("SELECT $1 /* {TEXT} */"));
+    let query = json!(format!("SELECT\t$1 /* {TEXT} */"));
     let groups = format!("[groups.odd]\nquery = {query}\nttl = '1m'\n");
     std::fs::write(dev.folder.path().join("groups.toml"), groups).unwrap();
     run(&[
@@ -53,12 +53,17 @@ async fn tables_fields_and_json_escape_control_characters() {
         &["hotkeys"][..],
         &["top", "--once", "--every", "1s", "--view", "keys"],
         &["group", "history"],
-        &["group", "show", "odd"],
         &["ring", "explain", "scores", TEXT],
     ] {
         let output = run(args).await;
         assert!(output.contains(ESCAPED), "{args:?}: {output}");
     }
+    let shown = run(&["group", "show", "odd"]).await;
+    let lines = ESCAPED.replace(r"\n", &format!("\n{:17}", ""));
+    assert!(
+        shown.contains(&format!("SELECT\t$1 /* {lines} */\n")),
+        "{shown}"
+    );
     let history: Value = serde_json::from_str(&run(&["group", "history", "--json"]).await).unwrap();
     let last = history["revisions"].as_array().and_then(|all| all.last());
     assert_eq!(last.unwrap()["note"], TEXT);
