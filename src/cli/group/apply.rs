@@ -24,6 +24,9 @@ use crate::topology::state::State;
 /// How a change ends that was made.
 const APPLIED: &str = "applied";
 
+/// How a plan with changes ends.
+const PLANNED: &str = "not applied";
+
 #[derive(Debug, ClapArgs)]
 pub(in crate::cli) struct GroupFile {
     /// Groups file: a path, - for stdin, or env:NAME for an environment variable
@@ -129,7 +132,7 @@ pub(super) async fn change(args: &GroupFile, is_applied: bool) -> Result<(), Fai
     let end = match (difference.is_empty(), is_applied) {
         (true, _) => "nothing to change",
         (false, true) => "refused, no changes applied",
-        (false, false) => "not applied",
+        (false, false) => PLANNED,
     };
     let now = (state.revision(), state.epoch().0);
     report(&difference, now, end, &args.reach)?;
@@ -241,7 +244,12 @@ fn report(
         text.push('\n');
         text.push_str(&table(&["severity", "group", "text"], &found.lines()));
     }
-    let _infallible = writeln!(text, "\n{end}: revision {revision}, epoch {epoch}");
+    let detail = if end == PLANNED {
+        " remains current; this is only a preview of `gcache group apply`".to_owned()
+    } else {
+        format!(", epoch {epoch}")
+    };
+    let _infallible = writeln!(text, "\n{end}: revision {revision}{detail}");
     write(text.as_bytes(), false)
 }
 
