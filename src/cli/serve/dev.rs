@@ -9,7 +9,7 @@ use super::process::end;
 use crate::cli::args::common::{Common, flag};
 use crate::cli::args::help::NETWORK;
 use crate::cli::failure::Failure;
-use crate::cli::group::init::{self, GENERATED};
+use crate::cli::group::init::{self, Draft, GENERATED};
 use crate::cli::print::write;
 use crate::cli::security;
 use crate::cli::setup::{Configured, checked_groups, faults, origin};
@@ -63,8 +63,8 @@ pub(in crate::cli) struct GroupSource {
     /// Groups file to use instead of the sample group; changes are applied as one revision
     #[arg(long, value_name = "FILE", conflicts_with_all = ["tables", "all_tables"])]
     groups: Option<PathBuf>,
-    /// Comma-separated tables or views of --origin to serve, as TABLE or SCHEMA.TABLE
-    #[arg(long, value_name = "NAMES", conflicts_with = "all_tables", help_heading = GENERATED)]
+    /// Tables or views of --origin to serve, as TABLE or SCHEMA.TABLE, separated by spaces or commas
+    #[arg(long, value_name = "NAMES", num_args = 1.., conflicts_with = "all_tables", help_heading = GENERATED)]
     tables: Vec<String>,
     /// Serve every table of --origin that has a key
     #[arg(long, help_heading = GENERATED)]
@@ -79,6 +79,8 @@ struct OwnGroups {
     specs: Option<Vec<(String, GroupSpec)>>,
     /// Existing keys, as `GROUP/KEY`.
     examples: Vec<String>,
+    /// Set if the groups were generated.
+    draft: Option<Draft>,
 }
 
 impl GroupSource {
@@ -98,23 +100,21 @@ impl GroupSource {
                 ..OwnGroups::default()
             });
         }
-        let names = self.tables.iter().flat_map(|list| init::split_list(list));
-        let names: Vec<String> = names.collect();
+        let names = init::table_names(&self.tables);
         if names.is_empty() && !self.all_tables {
             let reason = "--tables is empty: name tables, or pass --all-tables";
             return Err(Failure::Usage(reason.into()));
         }
         let catalog = init::open_catalog(config)?;
         let draft = init::generate(&catalog, &names, &self.options).await?;
-        draft.print_summary();
         let groups = draft.groups().iter();
+        let specs = groups
+            .map(|it| (it.name.clone(), it.spec.clone()))
+            .collect();
         Ok(OwnGroups {
-            specs: Some(
-                groups
-                    .map(|it| (it.name.clone(), it.spec.clone()))
-                    .collect(),
-            ),
+            specs: Some(specs),
             examples: init::examples::paths(&catalog, &draft).await,
+            draft: Some(draft),
         })
     }
 }
@@ -141,11 +141,11 @@ pub(in crate::cli) async fn dev(
 ) -> Result<(), Failure> {
     let Configured { config, lost } = configured;
     security::check_dev(&config)?;
-    let OwnGroups { specs, examples } = Box::pin(groups.load(&config)).await?;
+    let own = Box::pin(groups.load(&config)).await?;
     let own_origin = origin(&config)?;
     let kept = config.cluster.data_dir.clone();
-    let is_sample = specs.is_none() && own_origin.is_none();
-    let groups = match specs {
+    let is_sample = own.specs.is_none() && own_origin.is_none();
+    let groups = match own.specs {
         Some(groups) => groups,
         None if matches!(config.origin.url, Some(OriginUrl::Postgres(_))) => {
             // Those of an earlier start are still there, and the sample is in no database.
@@ -196,9 +196,13 @@ pub(in crate::cli) async fn dev(
             }),
         };
     };
-    let paths = examples.iter().map(String::as_str);
+    let paths = own.examples.iter().map(String::as_str);
     let paths: Vec<_> = paths.chain(is_sample.then_some(DEV_SAMPLE)).collect();
     let banner = dev::banner_with_examples(&origin_name, &addresses, &paths, &folder.to_string());
+    // After the startup log, which would scroll the notices away.
+    if let Some(draft) = own.draft {
+        draft.print_summary();
+    }
     write(banner.as_bytes(), false)?;
     end(&config, signals, &shutdown, async {}).await
 }

@@ -1,5 +1,7 @@
 //! `gcache group init` and `gcache dev --tables`: groups generated from the catalog serve what PostgreSQL has.
 
+mod grants;
+
 use std::fmt::Write as _;
 use std::path::Path;
 
@@ -7,7 +9,7 @@ use serde_json::{Value, json};
 
 use crate::harness::dev::Dev;
 use crate::harness::fronted::{Fronted, path, server, table};
-use crate::testkit::http::get;
+use crate::testkit::http::{ask_raw, get, request};
 use crate::testkit::postgres::Postgres;
 use crate::testkit::process::{Ended, Start};
 
@@ -180,14 +182,43 @@ async fn dev_with_all_tables_serves_every_row_as_postgresql_returns_it() {
         json!(["id", "login", "password_changed_at"])
     );
 
-    let tables = "users, events_2024,\"Sales.EU\".Größe";
-    let flags = ["--nodes", "1", "--include-secrets", "--tables", tables];
+    let tables = "events_2024, \"Sales.EU\".Größe";
+    let flags = [
+        "--tables",
+        "users",
+        tables,
+        "--nodes",
+        "1",
+        "--include-secrets",
+    ];
     let dev = Dev::start(&[&["--origin", postgres.url()], &flags[..]].concat()).await;
     let mut names = group_names(&dev).await;
     names.sort();
     assert_eq!(names, ["events_2024", "sales_eu_grosse", "users"]);
     let user = get(dev.http, "/v1/users/1").await;
     user.assert_value(&rows(&postgres, "users"));
+    assert_notices_follow_the_startup_log(&dev);
+    assert_an_empty_key_is_explained(&dev).await;
+}
+
+fn assert_notices_follow_the_startup_log(dev: &Dev) {
+    let log = dev.process.stderr();
+    let (before, _) = log
+        .split_once("gcache: generated 3 groups")
+        .expect("there is a summary");
+    assert!(before.contains("INFO"), "{log}");
+}
+
+async fn assert_an_empty_key_is_explained(dev: &Dev) {
+    let headers = [("content-type", "application/json")];
+    for target in ["/v1/users", "/v1/users/delete"] {
+        let post = request("POST", target, &headers, br#"{"keys": [""]}"#);
+        let text = ask_raw(dev.http, &post).await.text();
+        assert!(
+            text.contains("a row with an empty key") && !text.contains("use /v1"),
+            "{text}"
+        );
+    }
 }
 
 #[tokio::test]
@@ -302,9 +333,9 @@ async fn a_restricted_role_gets_only_groups_that_it_can_load() {
     assert_contains_all(
         &file,
         &[
-            "closed.t: no USAGE privilege",
-            "public.denied: no SELECT privilege",
-            "public.keyless: no SELECT privilege on key column id",
+            "closed.t: no USAGE privilege on its schema for role reader; run GRANT",
+            "public.denied: no SELECT privilege for role reader; run GRANT",
+            "public.keyless: no SELECT privilege on key column id for role reader; run GRANT",
             "public.hidden: row-level security hides every row",
             "permission denied for table denied",
             "# Row-level security is enabled",
@@ -322,12 +353,24 @@ async fn a_restricted_role_gets_only_groups_that_it_can_load() {
     submit(&fronted.dev, "plan", &file).await;
     let row = fronted.get("partly", "1").await;
     row.assert_value(r#"{"id":1,"a":"a"}"#);
+    grants::assert_the_advised_grants_suffice(&fronted, &url).await;
 }
 
 /// `wrong` is `url` with a wrong password.
 async fn assert_mistakes_are_explained(folder: &Path, url: &str, wrong: &str) {
+    let bare = url.replace(":sesame", "");
+    let env = [("GCACHE_READER", "other"), ("GCACHE_READER_PASSWORD", "x")];
+    let role = run(folder, &env, &["database-role", "--origin", &bare]).await;
+    assert_contains_all(&role.stderr, &["set GCACHE__ORIGIN__PASSWORD"]);
     for (args, code, words) in [
         (&["group", "init", "--origin", wrong][..], 1, "password"),
+        (
+            &["group", "init", "--origin", &bare],
+            1,
+            "set GCACHE__ORIGIN__PASSWORD",
+        ),
+        (&["dev", "--origin", wrong, "--all-tables"], 1, "password"),
+        (&["group", "init", "--origin", url, ","], 2, "is empty"),
         (&["group", "init"], 2, "pass --origin"),
         (
             &["group", "init", "--origin", url, "partyl"],
@@ -364,7 +407,7 @@ async fn assert_mistakes_are_explained(folder: &Path, url: &str, wrong: &str) {
         let ended = run(folder, &[], args).await;
         assert_eq!((ended.code, &*ended.stdout), (Some(code), ""), "{ended:?}");
         assert!(
-            ended.stderr.contains(words) && !ended.stderr.contains("sesame"),
+            ended.stderr.matches(words).count() == 1 && !ended.stderr.contains("sesame"),
             "{ended:?}"
         );
     }

@@ -114,15 +114,18 @@ impl Draft {
             let (name, columns) = (&group.name, group.omitted_secrets.join(", "));
             format!("{name}: left out possible secrets (see --include-secrets): {columns}")
         })));
-        lines.extend(self.skipped_summary());
+        let notable = self.skipped.iter().filter(|skipped| !skipped.is_routine);
+        lines.extend(abridged(
+            notable.map(|it| format!("skipped {}", describe(it))),
+        ));
         lines.extend(self.limit_advice().into_iter().flatten());
         lines
     }
 
-    /// The skipped tables that the user may miss, as printable lines.
-    pub(super) fn skipped_summary(&self) -> Vec<String> {
-        let notable = self.skipped.iter().filter(|skipped| !skipped.is_routine);
-        abridged(notable.map(|skipped| format!("skipped {}", describe(skipped))))
+    /// Every skipped table as a printable line, for when there is no file that lists them.
+    pub(super) fn all_skipped(&self) -> impl Iterator<Item = String> {
+        let lines = self.skipped.iter().map(describe);
+        lines.map(|line| escape::line(&format!("skipped {line}")))
     }
 
     fn limit_advice(&self) -> Option<[String; 3]> {

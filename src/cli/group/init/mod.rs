@@ -13,7 +13,6 @@ use clap::Args as ClapArgs;
 
 pub(in crate::cli) use self::draft::Draft;
 use self::propose::{Proposal, Proposer};
-pub(in crate::cli) use self::select::split_list;
 use crate::cli::args::common::{Common, flag};
 use crate::cli::failure::Failure;
 use crate::cli::print::write;
@@ -28,9 +27,12 @@ pub(in crate::cli) const GENERATED: &str = "Generated groups";
 
 #[derive(Debug, ClapArgs)]
 pub(in crate::cli) struct Init {
-    /// Tables or views, as TABLE or SCHEMA.TABLE; without any, all of them
+    /// Tables or views, as TABLE or SCHEMA.TABLE, separated by spaces or commas; without any, all of them
     #[arg(value_name = "TABLE")]
     tables: Vec<String>,
+    /// Tables or views in addition to the TABLE arguments, as in `gcache dev`
+    #[arg(long = "tables", value_name = "NAMES", num_args = 1..)]
+    more_tables: Vec<String>,
     /// PostgreSQL URL, preferably with the role that the nodes use
     #[arg(long, value_name = "URL")]
     origin: Option<String>,
@@ -75,10 +77,24 @@ pub(super) async fn init(args: &Init) -> Result<(), Failure> {
         return Ok(());
     };
     let catalog = open_catalog(&config)?;
-    let draft = Box::pin(generate(&catalog, &args.tables, &args.options)).await?;
+    let lists = [&args.tables[..], &args.more_tables[..]].concat();
+    let names = table_names(&lists);
+    if names.is_empty() && !lists.is_empty() {
+        let reason = "the list of tables is empty: name tables, or omit the list for all of them";
+        return Err(Failure::Usage(reason.into()));
+    }
+    let draft = Box::pin(generate(&catalog, &names, &args.options)).await?;
     write(draft.file(&catalog.describe()).as_bytes(), false)?;
     draft.print_summary();
     Ok(())
+}
+
+/// The table names in arguments that may each be a comma-separated list.
+pub(in crate::cli) fn table_names(lists: &[String]) -> Vec<String> {
+    lists
+        .iter()
+        .flat_map(|list| select::split_list(list))
+        .collect()
 }
 
 impl Draft {
@@ -149,7 +165,7 @@ pub(in crate::cli) async fn generate(
     }
     if draft.groups().is_empty() {
         let mut lines = vec![format!("found no table to cache in {}", catalog.describe())];
-        lines.extend(draft.skipped_summary());
+        lines.extend(draft.all_skipped());
         return Err(Failure::Failed(lines.join("\n")));
     }
     Ok(draft)

@@ -11,7 +11,7 @@ use crate::config::{SourceFile, read_groups};
 use crate::origin::catalog::{Column, Index, Kind, RowSecurity, Table};
 use crate::topology::model::group::{GroupSpec, MAX_KEY_COLUMNS};
 use crate::topology::model::keys::KeyType;
-use crate::topology::model::names::spelling;
+use crate::topology::model::names::{quote_identifier, spelling};
 
 const DEFAULT_TTL: &str = "60s";
 
@@ -110,7 +110,7 @@ impl<'a> Proposer<'a> {
             })];
         }
         if let Some(reason) = obstacle(table) {
-            return vec![skipped(name, reason.to_owned())];
+            return vec![skipped(name, reason)];
         }
         let main = main_key(table).map(|columns| Key {
             columns,
@@ -133,7 +133,7 @@ impl<'a> Proposer<'a> {
             };
             seen.push(set);
             let subject = format!("{name} by {}", column_list(&columns));
-            let problem = key_problem(&columns).or_else(|| {
+            let problem = key_problem(table, &columns).or_else(|| {
                 (role == Role::Foreign).then(|| foreign_key_problem(table, &columns))?
             });
             proposals.push(match problem {
@@ -164,7 +164,7 @@ impl<'a> Proposer<'a> {
 
     fn no_key_reason(&self, table: &Table) -> String {
         let mut keys = unique_keys(table).filter_map(|index| table.columns_at(&index.columns));
-        if let Some(problem) = keys.find_map(|key| key_problem(&key)) {
+        if let Some(problem) = keys.find_map(|key| key_problem(table, &key)) {
             return problem;
         }
         let cause = match (table.kind, &self.view_error) {
@@ -275,18 +275,42 @@ fn skipped(subject: String, reason: String) -> Proposal {
 }
 
 /// Why no row of `table` can be read.
-fn obstacle(table: &Table) -> Option<&'static str> {
+fn obstacle(table: &Table) -> Option<String> {
+    let is_denied = !table.columns.is_empty() && !table.columns.iter().any(|it| it.is_readable);
+    let select = is_denied.then(|| format!("SELECT ON {}", table.qualified_name().sql()));
     if !table.has_schema_usage {
-        Some("no USAGE privilege on its schema")
-    } else if !table.columns.is_empty() && !table.columns.iter().any(|it| it.is_readable) {
-        Some("no SELECT privilege")
+        let usage = format!("USAGE ON SCHEMA {}", quote_identifier(&table.schema));
+        let advice = grant_advice(table, std::iter::once(usage).chain(select));
+        Some(format!("no USAGE privilege on its schema {advice}"))
+    } else if is_denied {
+        Some(format!(
+            "no SELECT privilege {}",
+            grant_advice(table, select)
+        ))
     } else if table.row_security == RowSecurity::HidesAll {
-        Some("row-level security hides every row from this role; add a SELECT policy for it")
+        let role = spelling(&table.role);
+        Some(format!(
+            "row-level security hides every row from role {role}; add a SELECT policy for it"
+        ))
     } else if !table.is_populated {
-        Some("materialized view without data; run REFRESH MATERIALIZED VIEW")
+        Some("materialized view without data; run REFRESH MATERIALIZED VIEW".to_owned())
     } else {
         None
     }
+}
+
+/// Names the role that lacks `privileges`, and the statements that grant them.
+fn grant_advice(table: &Table, privileges: impl IntoIterator<Item = String>) -> String {
+    let role = quote_identifier(&table.role);
+    let grants = privileges
+        .into_iter()
+        .map(|it| format!("GRANT {it} TO {role}"));
+    let grants: Vec<_> = grants.collect();
+    format!(
+        "for role {}; run {}",
+        spelling(&table.role),
+        grants.join("; ")
+    )
 }
 
 /// The unique indexes that cover all rows, the primary key first.
@@ -308,7 +332,7 @@ fn has_unusable_unique_index(table: &Table) -> bool {
 fn main_key(table: &Table) -> Option<Vec<&Column>> {
     let keys =
         unique_keys(table).filter_map(|index| Some((index, table.columns_at(&index.columns)?)));
-    let usable = keys.filter(|(_, key)| key_problem(key).is_none());
+    let usable = keys.filter(|(_, key)| key_problem(table, key).is_none());
     let best = usable.min_by_key(|(index, key)| (!index.is_primary, is_nullable(key), key.len()));
     best.map(|(_, key)| key)
 }
@@ -322,7 +346,7 @@ fn is_same_set(a: &[i16], b: &[i16]) -> bool {
 }
 
 /// Why these columns cannot be a group's key.
-fn key_problem(key: &[&Column]) -> Option<String> {
+fn key_problem(table: &Table, key: &[&Column]) -> Option<String> {
     if key.len() > MAX_KEY_COLUMNS {
         return Some(format!(
             "the key has {} columns; the limit is {MAX_KEY_COLUMNS}",
@@ -337,7 +361,11 @@ fn key_problem(key: &[&Column]) -> Option<String> {
                 format!("key column {name} has unsupported type {type_name}; write a query that casts it to text")
             })
         } else {
-            Some(format!("no SELECT privilege on key column {name}"))
+            let denied = key.iter().filter(|it| !it.is_readable);
+            let denied: Vec<_> = denied.map(|it| quote_identifier(&it.name)).collect();
+            let on = table.qualified_name().sql();
+            let advice = grant_advice(table, [format!("SELECT ({}) ON {on}", denied.join(", "))]);
+            Some(format!("no SELECT privilege on key column {name} {advice}"))
         }
     })
 }

@@ -9,7 +9,7 @@ use crate::topology::model::names::TableName;
 const MIN_SIMILARITY: f64 = 0.6;
 
 /// Splits a list at the commas outside double quotes, and drops empty items.
-pub(in crate::cli) fn split_list(list: &str) -> impl Iterator<Item = String> {
+pub(super) fn split_list(list: &str) -> impl Iterator<Item = String> {
     let mut is_quoted = false;
     let items = list.split(move |c| {
         is_quoted ^= c == '"';
@@ -79,19 +79,23 @@ fn find(tables: &[Table], candidates: &[usize], text: &str) -> Result<usize, Str
             }
         }
     }
-    if text.contains(',') {
-        return Err(format!(
-            "table {text:?} does not exist; pass each table as a separate argument"
-        ));
-    }
     let similarity = |table: &Table| {
         let to = |name: &str| strsim::normalized_damerau_levenshtein(&table.name, name);
         to(&wanted.name).max(to(text))
     };
+    // Of equally similar names, prefer the schema that was typed, or else the one on the `search_path`.
+    let schema_rank = |table: &Table| {
+        let typed = wanted.schema.as_ref();
+        let distance = typed.map(|schema| strsim::damerau_levenshtein(&table.schema, schema));
+        (Reverse(distance), table.is_visible)
+    };
     // The comparison is quadratic, and no name is that long.
     let comparable = candidates.iter().filter(|_| text.len() <= 128);
     let scored = comparable.map(|at| (similarity(&tables[*at]), &tables[*at]));
-    let nearest = scored.max_by(|a, b| a.0.total_cmp(&b.0));
+    let nearest = scored.max_by(|a, b| {
+        let by_name = a.0.total_cmp(&b.0);
+        by_name.then_with(|| schema_rank(a.1).cmp(&schema_rank(b.1)))
+    });
     Err(match nearest.filter(|it| it.0 >= MIN_SIMILARITY) {
         Some((_, table)) => {
             let name = table.qualified_name();

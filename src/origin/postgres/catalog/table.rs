@@ -18,6 +18,8 @@ pub(crate) struct Table {
     pub(crate) scans: u64,
     /// Whether the `search_path` finds it without a schema.
     pub(crate) is_visible: bool,
+    /// The role that read the catalog.
+    pub(crate) role: String,
     pub(crate) has_schema_usage: bool,
     /// False for a materialized view that has never been refreshed.
     pub(crate) is_populated: bool,

@@ -44,6 +44,7 @@ SELECT json_build_object(
     'root', CASE WHEN c.relispartition THEN pg_partition_root(c.oid)::oid::int8 END,
     'scans', pg_stat_get_numscans(c.oid) + coalesce(i.scans, 0),
     'is_visible', coalesce(pg_table_is_visible(c.oid), false),
+    'role', current_user,
     'has_schema_usage', coalesce(has_schema_privilege(n.oid, 'USAGE'), false),
     'is_populated', c.relispopulated,
     'is_inherited', c.relkind = 'r' AND c.relhassubclass,
