@@ -49,6 +49,7 @@ other than in: SELECT k, (SELECT sum(n) FROM (VALUES (cardinality($1)), (0)) s (
 ORDINALITY: SELECT k, n FROM unnest($1) WITH ORDINALITY t (k, n)
 ORDINALITY: SELECT k, (SELECT v FROM a WHERE id = n) FROM unnest($1) WITH ORDINALITY t (k, n)
 something other: SELECT x.id, y.v FROM a x JOIN a y ON y.id = x.id + 1 WHERE x.id = ANY($1) AND y.id = ANY($1)
+something other: SELECT id, v FROM a WHERE id::numeric(2, -1) = ANY($1)
 aggregate: SELECT x.id, count(*) FROM a x JOIN a y ON y.id <= x.id WHERE x.id = ANY($1) AND y.id = ANY($1) GROUP BY x.id";
 
 const INDEPENDENT: &str = "\
@@ -156,4 +157,13 @@ async fn every_node_loads_an_unchecked_group_one_key_at_a_time() {
         let results = answer["results"].as_array().expect("a result for each key");
         assert_eq!(values(results), ["1"; 8], "{group}");
     }
+}
+
+#[tokio::test]
+async fn a_truncating_cast_does_not_let_one_key_find_the_row_of_another() {
+    let sql = "create table c (code text primary key, v text); insert into c values ('xyzw', 'z')";
+    let statement = "SELECT code, v FROM c WHERE code::varchar(3) = ANY($1)";
+    let fronted = Fronted::start(sql, &query("codes", "text", statement), &[]).await;
+    let results = fronted.get_many("codes", &["xyz", "xyzw"]).await;
+    assert_eq!(results[1]["status"], 404, "{results:?}");
 }

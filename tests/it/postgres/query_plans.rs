@@ -53,7 +53,8 @@ async fn start(sql: &str) -> Fronted {
 }
 
 async fn plan(fronted: &Fronted, groups: &str) -> Value {
-    std::fs::write(fronted.dev.folder.path().join("all.toml"), groups).unwrap();
+    std::fs::write(fronted.dev.folder.path().join("all.toml"), groups)
+        .expect("the folder is writable");
     fronted.dev.json(&["group", "plan", "all.toml"]).await
 }
 

@@ -63,10 +63,12 @@ impl Probe {
 fn check_node<'a>(plan: &PlanTree<'a>, node: &Node<'a>) -> Option<&'static str> {
     let has_keys = |tokens: &[Token<'_>]| tokens.iter().any(is_keys);
     for conjunct in node.conjuncts().filter(|tokens| has_keys(tokens)) {
-        let Some(operand) = membership_operand(conjunct) else {
+        let Some(member) = membership_operand(conjunct) else {
             return Some(OPAQUE_USE);
         };
-        if !pinned(node).iter().any(|it| is_same(it, operand)) {
+        let is_member =
+            |it: &Uncast<'_, '_>| is_same(it.operand, member.operand) && it.types == member.types;
+        if !pinned(node).iter().any(is_member) {
             return Some(barrier(plan, node));
         }
     }
@@ -92,7 +94,11 @@ fn check_unnest<'a>(plan: &PlanTree<'a>, node: &Node<'a>) -> Option<&'static str
         "ProjectSet" if node.field("Output").count() == 1 => plan.path(node).nth(1),
         _ => return Some(OPAQUE_USE),
     };
-    let Some(key) = scan.and_then(|scan| pinned(scan).into_iter().find_map(as_column)) else {
+    let mut exact = scan
+        .into_iter()
+        .flat_map(pinned)
+        .filter(|it| it.types.is_empty());
+    let Some(key) = exact.find_map(|it| as_column(it.operand)) else {
         return Some(barrier(plan, node));
     };
     let mut used = plan.expressions().flat_map(|it| columns(&it.tokens));
@@ -111,23 +117,44 @@ fn key_array_types(tokens: &[Token<'_>]) -> Option<Vec<String>> {
     matches!(operand, [only] if is_keys(only)).then_some(types)
 }
 
-/// The `x` of `x = ANY($1)`, without casts.
-fn membership_operand<'t, 'a>(condition: &'t [Token<'a>]) -> Option<&'t [Token<'a>]> {
+/// The `x` of `x = ANY($1)`.
+fn membership_operand<'t, 'a>(condition: &'t [Token<'a>]) -> Option<Uncast<'t, 'a>> {
     let [left, right] = equality(condition)?;
     key_array_types(argument("ANY", right)?)?;
-    (!left.iter().any(is_keys)).then(|| uncast(left).operand)
+    (!left.iter().any(is_keys)).then(|| with_lossy_casts(left))
 }
 
-/// The expressions that the node compares with the one key, without casts.
-fn pinned<'t, 'a>(node: &'t Node<'a>) -> Vec<&'t [Token<'a>]> {
-    let is_key = |side: &[Token<'_>]| matches!(side, [only] if only.text == ONE_KEY);
-    let sides = node.conjuncts().filter_map(equality);
-    let sides = sides.map(|sides| sides.map(|side| uncast(side).operand));
-    let other_side = |[left, right]: [&'t [Token<'a>]; 2]| {
-        let right_side = is_key(left).then_some(right);
-        right_side.or(is_key(right).then_some(left))
-    };
-    sides.filter_map(other_side).collect()
+/// The expressions that the node compares with the one key.
+fn pinned<'t, 'a>(node: &'t Node<'a>) -> Vec<Uncast<'t, 'a>> {
+    let is_key =
+        |side: &[Token<'_>]| matches!(uncast(side).operand, [only] if only.text == ONE_KEY);
+    let mut pinned = Vec::new();
+    for [left, right] in node.conjuncts().filter_map(equality) {
+        if is_key(left) {
+            pinned.push(with_lossy_casts(right));
+        } else if is_key(right) {
+            pinned.push(with_lossy_casts(left));
+        }
+    }
+    pinned
+}
+
+/// Keeps the casts that can turn one key into another, such as `varchar(3)` or `date`.
+fn with_lossy_casts<'t, 'a>(tokens: &'t [Token<'a>]) -> Uncast<'t, 'a> {
+    // An integer cast rounds only fractions, and no integer key has one.
+    const EXACT: [&str; 6] = [
+        "text",
+        "character varying",
+        "numeric",
+        "bigint",
+        "integer",
+        "smallint",
+    ];
+    let mut expression = uncast(tokens);
+    expression
+        .types
+        .retain(|name| !EXACT.contains(&name.as_str()));
+    expression
 }
 
 /// Names what most likely kept the condition on the one key from reaching `node`.
