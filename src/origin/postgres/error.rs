@@ -187,8 +187,8 @@ pub(super) struct Failure {
     pub(super) is_lost: bool,
     /// It was sent, so that sending it again may help.
     pub(super) is_sent: bool,
-    /// The SQLSTATE, if PostgreSQL reported the failure.
-    pub(super) state: Option<SqlState>,
+    /// What PostgreSQL reported. It can quote a row, so it is not for clients or logs.
+    pub(super) reported: Option<Box<DbError>>,
 }
 
 impl Failure {
@@ -201,7 +201,7 @@ impl Failure {
                 scope: Scope::Server,
                 is_lost: true,
                 is_sent: true,
-                state: None,
+                reported: None,
             };
         };
         let (code, message) = (refusal.code(), refusal.message());
@@ -220,7 +220,7 @@ impl Failure {
             scope,
             is_lost: ends_session(refusal),
             is_sent: true,
-            state: Some(code.clone()),
+            reported: Some(Box::new(refusal.clone())),
         }
     }
 
@@ -231,7 +231,7 @@ impl Failure {
             scope: Scope::Server,
             is_lost: false,
             is_sent: true,
-            state: None,
+            reported: None,
         }
     }
 
@@ -242,7 +242,7 @@ impl Failure {
             scope: Scope::Server,
             is_lost: true,
             is_sent: false,
-            state: None,
+            reported: None,
         }
     }
 
@@ -253,7 +253,7 @@ impl Failure {
             scope: Scope::Row,
             is_lost: false,
             is_sent: true,
-            state: None,
+            reported: None,
         }
     }
 
@@ -264,7 +264,7 @@ impl Failure {
             scope: Scope::Told,
             is_lost: false,
             is_sent: true,
-            state: None,
+            reported: None,
         }
     }
 
@@ -275,7 +275,7 @@ impl Failure {
             scope: Scope::Statement,
             is_lost: false,
             is_sent: true,
-            state: None,
+            reported: None,
         }
     }
 
@@ -310,7 +310,7 @@ fn blames_key(code: &SqlState, message: &str, key: &[u8]) -> bool {
             };
             message.match_indices(key).any(|(at, _)| {
                 let (before, after) = (&message[..at], &message[at + key.len()..]);
-                before.ends_with(QUOTES) && !after.starts_with(char::is_alphanumeric)
+                before.ends_with(QUOTES) && (after.starts_with(QUOTES) || after.starts_with('」'))
             })
         }
         "22P05" | "22021" => {
@@ -484,6 +484,11 @@ mod tests {
             (
                 "22P02",
                 "invalid input value for enum mood: \"sadder\"",
+                false,
+            ),
+            (
+                "22P02",
+                "invalid input syntax for type integer: \"sad.5\"",
                 false,
             ),
             ("22012", "division by zero in \"sad\"", false),

@@ -30,7 +30,7 @@ const fn case(group: &'static str, select: &'static str, first_bad: u64, status:
     }
 }
 
-const CASES: [Case; 8] = [
+const CASES: [Case; 10] = [
     case(
         "range",
         "id, v FROM a WHERE id = ANY($1::int[])",
@@ -73,6 +73,24 @@ const CASES: [Case; 8] = [
         502,
     ),
     case("function", "k, lookup(k) FROM unnest($1) k", 101, 502),
+    // The message quotes a value that starts with the key.
+    case(
+        "prefix",
+        "id, (v || CASE WHEN id > 100 THEN '.5' ELSE '' END)::int FROM a WHERE id = ANY($1)",
+        101,
+        502,
+    ),
+    // The cast of the key would fail as the row does, but it does not run.
+    Case {
+        key_type: "text",
+        ..case(
+            "guarded",
+            "k, encode(decode(v, 'hex'), 'hex') FROM unnest($1) k JOIN a ON v = k \
+             OR b = CASE WHEN length(k) = 2 THEN decode(k, 'hex') END",
+            101,
+            502,
+        )
+    },
     // Each of these costs a connection.
     case(
         "many",

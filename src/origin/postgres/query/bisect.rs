@@ -96,7 +96,7 @@ impl Work<'_> {
         let Failure {
             error,
             scope,
-            state,
+            reported,
             ..
         } = failure;
         let is_slow = error.kind == LoadErrorKind::Timeout && !is_lock_timeout(&error);
@@ -117,12 +117,13 @@ impl Work<'_> {
                 if error.kind == LoadErrorKind::BadKey {
                     // What cannot be read is the key of no row.
                     self.asked.land(landing, number, Ok(None));
-                } else if let Some(state) = state.filter(is_conversion_error) {
+                } else if let Some(reported) = reported.filter(|it| is_conversion_error(it.code()))
+                {
                     let key = self.asked.keys(&[number]).remove(0);
                     self.suspects.push(FailedKey {
                         number,
                         key,
-                        state,
+                        reported,
                         error,
                     });
                 } else {

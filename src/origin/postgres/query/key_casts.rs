@@ -82,8 +82,22 @@ impl<'a> Tokens<'a> {
         index.checked_sub(back).map_or("", |index| self.at(index))
     }
 
+    /// Whether the token at `index` is inside a `CASE`, where a conversion may not run for every key.
+    fn is_conditional(&self, index: usize) -> bool {
+        let count = |word: &str| {
+            self.0[..index]
+                .iter()
+                .filter(|token| token.eq_ignore_ascii_case(word))
+                .count()
+        };
+        count("case") > count("end")
+    }
+
     /// Collects the conversions around `operand`, and returns the outermost.
     fn follow(&self, mut operand: Operand, casts: &mut Vec<String>) -> Operand {
+        if self.is_conditional(operand.start) {
+            return operand;
+        }
         for _ in 0..NESTING_MAX {
             let Some(outer) = self.cast(&operand).or_else(|| self.call(&operand)) else {
                 break;
@@ -200,7 +214,7 @@ mod tests {
 
     #[test]
     fn conversions_of_keys_are_found_and_those_of_columns_are_not() {
-        let cases: [(&str, &[&str]); 9] = [
+        let cases: [(&str, &[&str]); 10] = [
             ("SELECT id, v::int FROM a WHERE id = ANY($1)", &[]),
             ("-- $1::int[]\nSELECT '$1::date', f(v, $1) FROM a", &[]),
             ("id = ANY($1::s.\"D\"[]) AND x", &["($1)::s . \"D\" [ ]"]),
@@ -218,6 +232,10 @@ mod tests {
             ),
             ("id IN (SELECT unnest($1)::int)", &["(($1)[1])::int"]),
             ("SELECT k, app.lookup(k)::int FROM unnest($1) k", &[]),
+            (
+                "FROM unnest($1) k WHERE id = CASE WHEN k < 9 THEN k::int END",
+                &[],
+            ),
             ("CAST($1 AS 'unclosed", &[]),
         ];
         for (query, expected) in cases {

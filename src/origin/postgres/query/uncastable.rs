@@ -1,13 +1,13 @@
 //! Tells a key that a query cannot convert from a row that it cannot convert.
 //!
 //! PostgreSQL reports both alike: "integer out of range" names no value. A key is to blame if one of the query's
-//! conversions fails with the same SQLSTATE on the key alone. No row can have such a key.
+//! conversions fails with the same SQLSTATE and message on the key alone. No row can have such a key.
 
 use std::fmt::Write;
 
 use bytes::Bytes;
 use postgres_types::Type;
-use tokio_postgres::error::SqlState;
+use tokio_postgres::error::{DbError, SqlState};
 
 use crate::cache::LoadError;
 use crate::origin::postgres::error::of_statement;
@@ -22,7 +22,7 @@ pub(super) struct FailedKey {
     /// Its number in the load.
     pub(super) number: usize,
     pub(super) key: Bytes,
-    pub(super) state: SqlState,
+    pub(super) reported: Box<DbError>,
     pub(super) error: LoadError,
 }
 
@@ -42,18 +42,22 @@ pub(super) async fn uncastable(
     array: &Type,
     failed: &[FailedKey],
 ) -> Result<Vec<usize>, LoadError> {
+    let errors = failed
+        .iter()
+        .map(|FailedKey { reported, .. }| [reported.code().code(), reported.message()].concat());
+    let errors: Vec<String> = errors.collect();
     let text = format!(
-        "DO $$ DECLARE keys bytea[] := {keys}; states bytea[] := {states}; casts bytea[] := {casts}; \
+        "DO $$ DECLARE keys bytea[] := {keys}; errors bytea[] := {errors}; casts bytea[] := {casts}; \
            expression bytea; positions text := ''; \
          BEGIN FOR i IN 1..cardinality(keys) LOOP FOREACH expression IN ARRAY casts LOOP \
            BEGIN EXECUTE 'SELECT ' || convert_from(expression, 'UTF8') \
              USING ARRAY[convert_from(keys[i], 'UTF8')]::pg_catalog.{array}; \
-           EXCEPTION WHEN OTHERS THEN IF SQLSTATE = convert_from(states[i], 'UTF8') THEN \
+           EXCEPTION WHEN OTHERS THEN IF SQLSTATE || SQLERRM = convert_from(errors[i], 'UTF8') THEN \
              positions := positions || ' ' || (i - 1); EXIT; END IF; END; \
          END LOOP; END LOOP; \
          RAISE USING ERRCODE = '{RESULT_STATE}', MESSAGE = '{RESULT_PREFIX}' || positions; END $$",
         keys = hex_array(failed.iter().map(|failed| &failed.key[..])),
-        states = hex_array(failed.iter().map(|failed| failed.state.code().as_bytes())),
+        errors = hex_array(errors.iter().map(String::as_bytes)),
         casts = hex_array(casts.iter().map(String::as_bytes)),
         array = array.name(),
     );
