@@ -166,11 +166,6 @@ impl Shared {
         std::iter::once(&self.primary).chain(self.replicas.servers())
     }
 
-    /// A seat for one statement of `group` at the primary.
-    async fn seat(&self, group: GroupId) -> Result<Seat<Connection, GroupId>, LoadError> {
-        self.seat_on(&self.primary, group).await
-    }
-
     /// A seat for one statement in `lane`, on a connection that is open.
     async fn seat_on(
         &self,

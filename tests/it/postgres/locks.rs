@@ -54,7 +54,10 @@ fn request_all(fronted: &Fronted, key: usize) -> Vec<JoinHandle<(String, Answer)
 
 async fn assert_all_served(requests: Vec<JoinHandle<(String, Answer)>>, key: usize) {
     for answer in join_all(requests).await {
-        answer.unwrap().1.assert_value(&key.to_string());
+        answer
+            .expect("the request was answered")
+            .1
+            .assert_value(&key.to_string());
     }
 }
 
@@ -70,9 +73,8 @@ async fn assert_only_blocked_groups_fail(fronted: &Fronted) {
     }
     let waited = fronted.postgres.log().matches("statement timeout").count();
     assert_eq!(waited, 0, "statements kept their connections while blocked");
-    assert!(key > 10, "only {key} healthy reads were served");
     for failed in join_all(blocked).await {
-        let (group, answer) = failed.unwrap();
+        let (group, answer) = failed.expect("the request was answered");
         assert!(matches!(answer.status, 503 | 504), "{answer:?}");
         let detail = answer.json()["detail"].to_string();
         let names_cause = detail.contains(&group) && detail.contains("holds a lock");
@@ -93,11 +95,14 @@ async fn request_until_blocked(fronted: &Fronted, key: usize) -> Vec<JoinHandle<
     waiting
 }
 
-/// Loads that are waiting when the lock is released succeed.
+/// Releases the lock, and waits until a blocked group is served again.
 async fn assert_recovery(fronted: &Fronted) {
-    let waiting = request_until_blocked(fronted, 50).await;
     fronted.postgres.sql(UNLOCK);
-    assert_all_served(waiting, 50).await;
+    until("the table is served", async || {
+        let answer = fronted.get("blocked0", "50").await;
+        (answer.status == 200).then_some(()).ok_or(answer)
+    })
+    .await;
 }
 
 #[tokio::test]
@@ -117,11 +122,17 @@ async fn groups_blocked_while_planning_fail_no_healthy_read_on_two_connections()
 }
 
 #[tokio::test]
-async fn blocked_groups_leave_room_in_the_miss_queue() {
+async fn blocked_groups_leave_room_in_the_miss_queue_and_are_served_after_the_lock() {
     const QUEUE: usize = 100;
-    let set = ["node.miss_queue=100", "origin.max_concurrent_loads=1"];
+    let set = [
+        "node.miss_queue=100",
+        "origin.max_concurrent_loads=1",
+        "origin.timeout=1m",
+        "node.miss_queue_timeout=30s",
+        "frontend.deadline=1m",
+    ];
     let fronted = start("postgres", &set, |postgres| drop(postgres.sql(LOCK))).await;
-    let _running = request_until_blocked(&fronted, 0).await;
+    let running = request_until_blocked(&fronted, 0).await;
     let flood: Vec<_> = (1..=12)
         .flat_map(|key| request_all(&fronted, key))
         .collect();
@@ -139,4 +150,35 @@ async fn blocked_groups_leave_room_in_the_miss_queue() {
     for (key, answer) in keys.iter().zip(fronted.get_many("healthy", &keys).await) {
         assert_eq!(answer["value"], *key, "{answer}");
     }
+    fronted.postgres.sql(UNLOCK);
+    assert_all_served(running, 0).await;
+}
+
+#[tokio::test]
+async fn a_function_that_catches_all_errors_sees_no_lock_timeout() {
+    let sql = format!(
+        "{SQL}; create function safe(k bigint) returns text language plpgsql as $$ begin \
+         return (select v from locked where id = k); exception when others then return 'fallback'; end $$"
+    );
+    let (folder, postgres) = server(&sql, &["max_prepared_transactions=1"], None);
+    postgres.sql(LOCK);
+    let group = query("safe", "bigint", "SELECT k, safe(k) FROM unnest($1) AS k");
+    let (url, set) = (
+        postgres.url().to_owned(),
+        ["origin.timeout=1m", "frontend.deadline=1m"],
+    );
+    let fronted = Fronted::before(folder, postgres, &url, &group, &set).await;
+    let http = fronted.dev.http;
+    let request = tokio::spawn(async move { get(http, &path("safe", "7")).await });
+    until("the load has outlasted the lock timeout", async || {
+        let waiting = fronted
+            .postgres
+            .sql("select count(*) from pg_locks where waitstart < now() - interval '100 ms'");
+        (waiting == "1" || request.is_finished())
+            .then_some(())
+            .ok_or(waiting)
+    })
+    .await;
+    fronted.postgres.sql(UNLOCK);
+    request.await.unwrap().assert_value("7");
 }

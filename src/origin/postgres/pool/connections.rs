@@ -155,7 +155,8 @@ impl Connections {
             address.config.user(user);
         }
         let credentials = credentials(&mut address, section, login)?;
-        let session = Session::new(section.pooler, statement_timeout);
+        let session = Session::new(section.pooler, statement_timeout)
+            .with_replicas(!section.replicas.is_empty());
         let config = address.config.clone();
         let places = Places::new(section.max_connections);
         let patience = (section.connect_timeout, places.clone());

@@ -23,7 +23,7 @@ const BACKOFF_MAX: Duration = Duration::from_millis(200);
 /// The least time between the starts of two unsuccessful paced retries on a server.
 const PACE: Duration = Duration::from_millis(50);
 
-/// A paced retry that fails is followed by a pause of this many times its duration, which includes any planning.
+/// A retry that fails is followed by a pause of this many times its duration, which includes any planning.
 const REST_FACTOR: u32 = 4;
 
 /// A paced retry that runs for this long is probably not blocked, and passes the turn on.
@@ -33,7 +33,10 @@ const TURN_MAX: Duration = Duration::from_millis(200);
 /// exclusive locks that follow each other without a gap.
 const QUEUED_MAX: Duration = Duration::from_secs(1);
 
-/// The number of lanes from which one can be spared for that.
+/// The same where no connection can be spared. An unsuccessful wait is then followed by a rest.
+const QUEUED_MAX_SCARCE: Duration = Duration::from_millis(250);
+
+/// The number of lanes from which one can be spared.
 const QUEUED_MIN_LANES: usize = 4;
 
 /// The blocked statements of one server.
@@ -41,8 +44,8 @@ const QUEUED_MIN_LANES: usize = 4;
 pub(super) struct LockRetries {
     /// The earliest start of the next paced retry. The mutex serves waiters in order.
     next: tokio::sync::Mutex<Option<Instant>>,
-    /// Held by the statement in PostgreSQL's lock queue.
-    queued: tokio::sync::Mutex<()>,
+    /// Held by the statement in PostgreSQL's lock queue. Has the earliest start of the next one.
+    queued: tokio::sync::Mutex<Option<Instant>>,
     /// Until when each group counts as blocked, unless a retry succeeds first.
     blocked: Mutex<HashMap<GroupId, Instant>>,
 }
@@ -130,7 +133,9 @@ impl Server {
         let due = async {
             // Also spaces the attempts of a query that fails at once, as with NOWAIT.
             sleep(BACKOFF_MIN).await;
-            if can_spare && let Ok(queued) = self.locks.queued.try_lock() {
+            if let Ok(queued) = self.locks.queued.try_lock()
+                && queued.is_none_or(|at| at <= Instant::now())
+            {
                 return (Some(queued), None);
             }
             if is_first {
@@ -145,12 +150,18 @@ impl Server {
         };
         let (queued, turn) = timeout_at(deadline, due).await.ok()?;
         let left = deadline.checked_duration_since(Instant::now())?;
-        let lane = if queued.is_some() {
-            Lane::LockQueue(left.min(QUEUED_MAX))
-        } else {
-            Lane::Group(group)
-        };
-        let mut running = pin!(attempt(lane));
+        if let Some(mut next) = queued {
+            let wait = if can_spare {
+                QUEUED_MAX
+            } else {
+                QUEUED_MAX_SCARCE
+            };
+            let result = attempt(Lane::LockQueue(left.min(wait))).await;
+            *next =
+                (!can_spare && is_blocked(&result)).then(|| Instant::now() + wait * REST_FACTOR);
+            return Some(result);
+        }
+        let mut running = pin!(attempt(Lane::Group(group)));
         if let Some(mut next) = turn {
             let began = Instant::now();
             *next = Some(began + PACE);

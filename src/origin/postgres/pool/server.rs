@@ -15,7 +15,7 @@ use super::connections::{Connection, Connections};
 use super::dial::{Role, WARMING_UP, history};
 use super::lanes::{Lanes, Limits, Seat};
 use super::lock_retry::LockRetries;
-use super::session::lock_queue_transaction;
+use super::session::with_lock_timeout;
 use crate::cache::LoadError;
 use crate::config::{self, Pooler};
 use crate::ids::GroupId;
@@ -265,7 +265,8 @@ impl Server {
             let open = || async {
                 let mut connection = self.connection().await?;
                 if let Some(wait) = lock_wait {
-                    connection.begin = Some(lock_queue_transaction(wait));
+                    let begin = with_lock_timeout(connection.begin.as_deref(), Some(wait));
+                    connection.begin = Some(begin.into());
                 }
                 Ok::<_, Refusal>(connection)
             };

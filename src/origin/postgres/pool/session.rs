@@ -48,14 +48,21 @@ const KEEPALIVES: [(&str, u32); 3] = [
     ("tcp_keepalives_count", 3),
 ];
 
-/// How long a statement may occupy its connection while it waits for a lock. It is then retried (`lock_retry`), or sent
-/// from a replica to the primary.
+/// How long a statement may occupy its connection while it waits for a lock. It is then retried (`lock_retry`).
 const LOCK_TIMEOUT: Duration = Duration::from_millis(5);
 
-/// Begins a transaction that waits up to `wait` for a lock, in a session of our own.
-pub(super) fn lock_queue_transaction(wait: Duration) -> Arc<str> {
-    let wait = wait.max(LOCK_TIMEOUT).as_millis();
-    format!("BEGIN READ ONLY; SET LOCAL lock_timeout = {wait}").into()
+/// The same on a read replica, after which the group moves to the primary. A replayed lock is held until its commit is
+/// replayed, which can be long after the primary has released it.
+const REPLICA_LOCK_TIMEOUT: Duration = Duration::from_millis(100);
+
+/// Begins a transaction like `begin`, with this lock timeout or none.
+pub(in crate::origin::postgres) fn with_lock_timeout(
+    begin: Option<&str>,
+    limit: Option<Duration>,
+) -> String {
+    let begin = begin.unwrap_or("BEGIN READ ONLY");
+    let limit = limit.map_or(0, |limit| limit.max(LOCK_TIMEOUT).as_millis());
+    format!("{begin}; SET LOCAL lock_timeout = {limit}")
 }
 
 /// How sessions begin.
@@ -64,6 +71,8 @@ pub(in crate::origin::postgres) struct Session {
     pooler: Pooler,
     /// A statement that takes longer is ended by PostgreSQL.
     statement_timeout: Duration,
+    /// A server in recovery is a read replica, whose loads can fall back to the primary.
+    has_replicas: bool,
     /// Begins each transaction behind a pooler. Clones share it, and each login updates it.
     transaction: Arc<Mutex<Option<Arc<str>>>>,
 }
@@ -83,7 +92,18 @@ impl Session {
         let session = Self {
             pooler,
             statement_timeout,
+            has_replicas: false,
             transaction: Arc::default(),
+        };
+        session.set_transaction(&[]);
+        session
+    }
+
+    /// Applies the replicas' lock timeout on servers in recovery, if the origin has read replicas.
+    pub(super) fn with_replicas(self, has_replicas: bool) -> Self {
+        let session = Self {
+            has_replicas,
+            ..self
         };
         session.set_transaction(&[]);
         session
@@ -180,7 +200,11 @@ impl Session {
     fn timeouts(&self, is_local: bool) -> String {
         let statement = lower_timeout("statement_timeout", self.statement_timeout, is_local);
         let lock = lower_timeout("lock_timeout", LOCK_TIMEOUT, is_local);
-        format!("{statement} || {lock}")
+        if !self.has_replicas {
+            return format!("{statement} || {lock}");
+        }
+        let on_replica = lower_timeout("lock_timeout", REPLICA_LOCK_TIMEOUT, is_local);
+        format!("{statement} || CASE WHEN pg_is_in_recovery() THEN {on_replica} ELSE {lock} END")
     }
 }
 

@@ -77,7 +77,7 @@ impl Connection {
     ///
     /// # Errors
     /// Those of [`Self::ask`].
-    async fn ask_after<'a>(
+    pub(super) async fn ask_after<'a>(
         &'a self,
         begin: &str,
         text: &'a str,

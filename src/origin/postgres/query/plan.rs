@@ -12,8 +12,8 @@ use crate::cache::{LoadError, LoadErrorKind};
 use crate::origin::postgres::error::bad_statement;
 use crate::origin::postgres::pool::connections::Connection;
 use crate::origin::postgres::validate::columns::{Column, columns};
-use crate::origin::postgres::validate::hidden_rows;
 use crate::origin::postgres::validate::query_check::check_query;
+use crate::origin::postgres::validate::{hidden_rows, lock_handlers};
 use crate::topology::model::group::{GroupSpec, Source};
 use crate::topology::model::keys::{KeyFormat, KeyType};
 use crate::topology::model::names::TableName;
@@ -41,6 +41,8 @@ pub(in crate::origin::postgres) struct Plan {
     pub(in crate::origin::postgres) is_planned_anew: bool,
     /// A key's result can depend on the other keys, so each statement must have one key.
     pub(in crate::origin::postgres) is_batch_dependent: bool,
+    /// A function could turn a lock timeout into a value, so the statement must run without one.
+    pub(in crate::origin::postgres) catches_lock_timeouts: bool,
     /// Problems that do not prevent the use of the plan, for `group plan`, the log and the readiness probe.
     pub(in crate::origin::postgres) warnings: Vec<String>,
 }
@@ -92,6 +94,9 @@ impl Plan {
         );
         let is_batch_dependent = made.batch_warning.is_some();
         let mut warnings = hidden_rows::warnings(connection, &made.statement).await?;
+        let lock_warning = lock_handlers::warning(connection, &made.statement).await?;
+        let catches_lock_timeouts = lock_warning.is_some();
+        warnings.extend(lock_warning);
         warnings.extend(made.batch_warning);
         Ok(Self {
             text,
@@ -102,6 +107,7 @@ impl Plan {
             is_exact: made.facts.is_exact,
             is_planned_anew: made.is_planned_anew,
             is_batch_dependent,
+            catches_lock_timeouts,
             warnings,
         })
     }

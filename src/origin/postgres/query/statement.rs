@@ -17,6 +17,7 @@ use crate::cache::{LoadError, LoadErrorKind};
 use crate::origin::Row;
 use crate::origin::postgres::error::{Failure, Scope, bad_statement, is_outdated};
 use crate::origin::postgres::pool::connections::Connection;
+use crate::origin::postgres::pool::session::with_lock_timeout;
 use crate::origin::postgres::replica::replayed;
 use crate::ownership::fences::Need;
 
@@ -103,6 +104,11 @@ async fn begin<'a>(
     plan: &'a Plan,
     parameters: &'a [Parameter<'a>],
 ) -> Result<(RowStream, End<'a>), tokio_postgres::Error> {
+    if plan.catches_lock_timeouts {
+        let begin = with_lock_timeout(connection.begin.as_deref(), None);
+        // Boxed to keep the future of every statement small.
+        return Box::pin(connection.ask_after(&begin, &plan.text, parameters)).await;
+    }
     if plan.is_planned_anew || connection.begin.is_some() {
         return connection.ask(&plan.text, parameters).await;
     }
