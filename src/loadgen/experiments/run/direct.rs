@@ -55,7 +55,9 @@ pub(super) async fn drive(
         .context("the experiment's cache group no longer exists")?
         .id;
     let shares = shares(&view, group, keys);
-    let config: Config = load(&Layers::default())?.config;
+    let mut config: Config = load(&Layers::default())?.config;
+    // A saturated node with a CPU cap is throttled for longer than the default allows.
+    config.pipeline.ping_timeout = PATIENCE;
     let shutdown = Shutdown::new();
     let mut lines = Vec::new();
     for (member, keys) in view.members().iter().zip(&shares) {
