@@ -11,8 +11,8 @@ mod tests;
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use anyhow::bail;
@@ -138,6 +138,7 @@ pub async fn start(config: &Config, parts: Parts) -> anyhow::Result<Addresses> {
         clock: Clock::start(),
         shutdown: parts.shutdown.clone(),
         addresses: &addresses,
+        node_probe: OnceLock::new(),
     };
     world.origin.register(&world.registry);
     parts.lost.register(&world.registry);
@@ -165,7 +166,8 @@ pub async fn start(config: &Config, parts: Parts) -> anyhow::Result<Addresses> {
     }
     let ready = world.frontend(http, access);
     let has_groups = Arc::new(AtomicBool::new(false));
-    let whole = with_groups(Arc::clone(&ready), Arc::clone(&has_groups));
+    let node = world.node_probe.get().cloned();
+    let whole = with_groups(Arc::clone(&ready), node, Arc::clone(&has_groups));
     world.admin(admin, whole, targets);
     let rest = Box::pin(async {
         forming.formed().await?;
@@ -177,13 +179,17 @@ pub async fn start(config: &Config, parts: Parts) -> anyhow::Result<Addresses> {
     Ok(addresses)
 }
 
-/// A frontend that is ready, and that has the groups it was started for.
-fn with_groups(ready: Probe, has_groups: Arc<AtomicBool>) -> Probe {
+/// A frontend that is ready, and that has the groups it was started for. Includes what `node` reports about them.
+fn with_groups(ready: Probe, node: Option<Probe>, has_groups: Arc<AtomicBool>) -> Probe {
     Arc::new(move || {
         let mut readiness = ready();
-        let applied = has_groups.load(Ordering::Relaxed);
-        let lacks = || "the groups are not applied yet".to_owned();
-        readiness.check("groups", applied.then_some(None).ok_or_else(lacks));
+        if has_groups.load(Ordering::Relaxed) {
+            let checks = node.iter().flat_map(|node| node().checks);
+            let groups = checks.filter(|check| check.name == "groups");
+            readiness.checks.extend(groups);
+        } else {
+            readiness.check("groups", Err("the groups are not applied yet".to_owned()));
+        }
         readiness
     })
 }
@@ -223,6 +229,8 @@ struct World<'a> {
     clock: Clock,
     shutdown: Shutdown,
     addresses: &'a Addresses,
+    /// The readiness of the first node. All nodes share the origin, so it speaks for them about groups.
+    node_probe: OnceLock<Probe>,
 }
 
 impl World<'_> {
@@ -269,7 +277,9 @@ impl World<'_> {
             shutdown: self.shutdown.clone(),
         };
         // What the process waits for at its start is more than a node alone can say.
-        Ok(node::start(self.config, parts).targets)
+        let started = node::start(self.config, parts);
+        self.node_probe.get_or_init(|| started.ready);
+        Ok(started.targets)
     }
 
     /// Returns what a node says of itself.

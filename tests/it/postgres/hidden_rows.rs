@@ -1,8 +1,11 @@
 //! Row-level security and unpopulated materialized views get a warning from `group plan` and in the readiness probe.
 
 use super::group_checks::{assert_one, of};
+use crate::harness::dev::Dev;
 use crate::harness::fronted::{query, server, table};
 use crate::harness::grown::Grown;
+use crate::testkit::http::get;
+use crate::testkit::wait::until;
 
 const SQL: &str = r#"create role reader login password 'sesame'; create role owner; create role staff;
     grant staff to reader; grant create on schema public to owner, reader;
@@ -145,4 +148,21 @@ async fn exactly_the_groups_with_hidden_rows_get_a_warning_and_all_are_applied()
     postgres.sql(advice);
     let planned = grown.json(&["group", "plan", "groups.toml"]).await;
     assert_eq!(of(&planned, "warned0"), [], "after {advice}");
+}
+
+#[tokio::test]
+async fn the_readiness_of_dev_has_the_warning_too() {
+    let (folder, postgres) = server(SQL, &[], None);
+    let url = postgres.url_of("reader", "sesame", "postgres");
+    let file = folder.path().join("groups.toml");
+    std::fs::write(&file, group("hidden", WARNED[0].0)).unwrap();
+    let file = file.to_str().unwrap();
+    let dev = Dev::start(&["--nodes", "1", "--origin", &url, "--groups", file]).await;
+    until("readiness names the group", async || {
+        get(dev.http, "/v1/hidden/1").await;
+        let text = get(dev.admin, "/readyz?verbose").await.text();
+        let is_named = text.starts_with("ready") && text.contains("[!] groups: hidden: ");
+        is_named.then_some(()).ok_or(text)
+    })
+    .await;
 }
