@@ -77,7 +77,10 @@ fn level(word: &str) -> Option<&str> {
 /// Whether `directive` sets the default level, or selects spans or a known module.
 fn is_effective(directive: &str) -> bool {
     let name = directive.split('=').next().unwrap_or(directive).trim();
-    let is_known = |known: &&str| name.starts_with(*known) || known.starts_with(name);
+    // `trac` is a misspelled level, although it also selects the crate `tracing`.
+    let is_abbreviation = !LEVELS.iter().any(|level| level.starts_with(name));
+    let is_known =
+        |known: &&str| name.starts_with(*known) || (is_abbreviation && known.starts_with(name));
     level(directive).is_some() || name.contains('[') || CRATES.iter().any(is_known)
 }
 
@@ -168,6 +171,7 @@ mod tests {
     fn a_filter_that_would_silence_the_log_is_refused() {
         for (filter, cause) in [
             ("verbose", "\"verbose\": did you mean debug?"),
+            ("trac", "did you mean trace?"),
             ("inof", "did you mean info?"),
             ("h2=warn,degub", "use one of off, error"),
             ("info,gcache=debgu", "did you mean debug?"),
