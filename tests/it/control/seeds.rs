@@ -288,11 +288,11 @@ async fn an_operators_mistakes_are_told_and_change_nothing() {
     let grown = Grown::start(1, 0).await;
     grown.write(
         "wrong.toml",
-        "[groups.Scores]\ntable = 'a b'\n[groups.x]\nttl = 1\n",
+        "[groups.Scores]\ntable = 'a.b.c'\n[groups.x]\nttl = 1\n",
     );
     let ended = grown.operate(&["group", "apply", "wrong.toml"]).await;
     assert_eq!(ended.code, Some(2));
-    for words in ["Scores", "a b", "groups.x.ttl"] {
+    for words in ["Scores", "a.b.c", "groups.x.ttl"] {
         assert!(ended.stderr.contains(words), "{words} in {}", ended.stderr);
     }
     assert_eq!(grown.json(&["group", "list"]).await["groups"], json!([]));
