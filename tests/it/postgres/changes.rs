@@ -74,7 +74,12 @@ async fn a_table_that_changes_is_noticed_by_the_next_load() {
         fronted.postgres.sql(change);
         served("early", key, "again").await;
     }
-    assert!(fronted.dev.sum("gcache_origin_unusable_groups").await <= 1.0);
+    // `late` and `bytes` stay counted until the next check.
+    until("no group is reported as unusable", async || {
+        let unusable = fronted.dev.sum("gcache_origin_unusable_groups").await;
+        (unusable == 0.0).then_some(()).ok_or(unusable)
+    })
+    .await;
 }
 
 /// Each connection has prepared the statement for itself: what it remembers may be older than the plan.
