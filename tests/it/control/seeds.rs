@@ -299,7 +299,7 @@ async fn an_operators_mistakes_are_told_and_change_nothing() {
     for (args, words) in [
         (
             &["group", "list", "--seeds", "a b"][..],
-            "list of seeds (HOST",
+            "separate seeds with commas",
         ),
         (&["node", "--seeds", "127.0.0.1"], "--data-dir"),
         (
