@@ -1,35 +1,19 @@
 //! The node: owns partitions, keeps their values in memory, and loads what it lacks from the origin.
 
-mod answers;
-mod care;
-mod compact;
 pub mod control;
-mod demand;
-mod explain;
-mod fencing;
-mod follow;
-mod groups;
-mod inspect;
+mod diagnostics;
 mod known;
 mod leader;
 mod lease;
-mod lending;
-mod loader;
+mod maintenance;
 mod me;
 mod member;
-mod metrics;
 mod moves;
 mod place;
-mod probe;
-mod read;
-mod reclaim;
-mod service;
+mod request;
 pub(crate) mod settings;
-mod sweep;
-mod targets;
 #[cfg(test)]
 mod tests;
-mod yielding;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -40,8 +24,11 @@ use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
+use self::diagnostics::{explain, inspect, metrics, probe, targets};
 use self::known::Known;
+use self::maintenance::{care, compact, follow, groups, sweep};
 pub use self::place::Place;
+use self::request::{fencing, lending, loader, read, service};
 use self::settings::{cache_limits, loader_settings, max_message, read_settings, service_settings};
 use crate::admin::{Probe, Targets};
 use crate::cache::Cache;

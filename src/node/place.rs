@@ -5,9 +5,10 @@ use std::sync::Arc;
 
 use tokio::sync::watch;
 
+use super::control;
+use super::diagnostics::inspect;
 use super::known::Known;
 use super::lease::Held;
-use super::{control, inspect};
 use crate::clock::Clock;
 use crate::ids::NodeId;
 use crate::metrics::Registry;

@@ -1,6 +1,6 @@
 //! Derives the settings of each part of a node from the configuration.
 
-use super::{loader, read, service};
+use super::request::{loader, read, service};
 use crate::cache::Limits;
 use crate::config::Config;
 use crate::machine::cache_bytes;

@@ -19,7 +19,6 @@ use parking_lot::{Mutex, RwLock};
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 
-use super::inspect::Inspector;
 use super::member::{Life, Obstacles, Renewer, Shared, empty_view};
 use crate::clock::Clock;
 use crate::config::Seed;
@@ -28,6 +27,7 @@ use crate::identity::protection::Agent;
 use crate::membership::leaving::Stage;
 use crate::metrics::Registry;
 use crate::net::{Caller, Gate};
+use crate::node::diagnostics::inspect::Inspector;
 use crate::node::me::Me;
 use crate::raft::driver::Settings;
 use crate::shutdown::Shutdown;
@@ -111,8 +111,8 @@ pub(super) fn start(
         root: OnceLock::new(),
         running: RwLock::new(None),
         renewer: Arc::new(Renewer::new(clock, registry)),
-        paused: super::metrics::paused(registry),
-        collected: super::metrics::collected(registry),
+        paused: crate::node::diagnostics::metrics::paused(registry),
+        collected: crate::node::diagnostics::metrics::collected(registry),
         stage: watch::Sender::new(Stage::Stays),
         shutdown: shutdown.clone(),
         has_been_up: watch::Sender::new(false),

@@ -16,7 +16,7 @@ use crate::membership::obstacle::{Kind, Obstacle};
 use crate::membership::readiness::{Membership, Verdict, checks};
 use crate::net::{Whom, speaks_for};
 use crate::node::Known;
-use crate::node::inspect::Inspector;
+use crate::node::diagnostics::inspect::Inspector;
 use crate::node::member::proposals::{PATIENCE, members, redirect};
 use crate::node::member::superseded::promised;
 use crate::node::member::{Leaver, Running, Shared};

@@ -13,7 +13,7 @@ use tonic::Streaming;
 use super::Moves;
 use crate::cache::{Entry, Feed, Item, Role, Walk, Worth};
 use crate::net::Connection;
-use crate::node::yielding::Lateness;
+use crate::node::maintenance::yielding::Lateness;
 use crate::ownership::streams::CopyStamps;
 use crate::rpc::proto::cache_client::CacheClient;
 use crate::rpc::proto::hand_over_message::What;

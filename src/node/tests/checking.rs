@@ -7,12 +7,12 @@ use bytes::Bytes;
 use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
 
-use super::super::groups::Checker;
 use super::{groups, members};
 use crate::cache::LoadError;
 use crate::hash::PARTITIONS;
 use crate::ids::{Epoch, Generation, GroupId, NodeId};
 use crate::metrics::Registry;
+use crate::node::maintenance::groups::Checker;
 use crate::origin::{BoxFuture, Land, Origin};
 use crate::shutdown::Shutdown;
 use crate::topology::model::group::{Group, Source};

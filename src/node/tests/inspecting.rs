@@ -8,10 +8,10 @@ use bytes::Bytes;
 use tokio::sync::Notify;
 use tonic::Code;
 
-use super::super::inspect::Inspector;
 use super::groups;
 use crate::cache::LoadError;
 use crate::config::{Config, Layers, load};
+use crate::node::diagnostics::inspect::Inspector;
 use crate::origin::{BoxFuture, Land, Origin};
 use crate::rpc::control_proto::CheckGroupsReply;
 use crate::topology::GroupSpec;

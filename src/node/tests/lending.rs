@@ -5,11 +5,11 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::StreamExt;
 
-use super::super::lending::Borrower;
-use super::super::read::{Begun, lent};
 use super::{GROUP, Inside, call, lender, status, view};
 use crate::hash::KeyHash;
 use crate::ids::{Epoch, Millis};
+use crate::node::request::lending::Borrower;
+use crate::node::request::read::{Begun, lent};
 use crate::rpc::outbox::{BatchLimits, Care, Outbox, Sending, Sent, outbox};
 use crate::rpc::proto::{Call, Op, PipelineReply, Role, Status, Via};
 use crate::rpc::unsent::Unsent;

@@ -19,19 +19,19 @@ use futures_util::future::BoxFuture;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
 
-pub(super) use self::lend::lent;
+pub(in crate::node) use self::lend::lent;
 use self::parts::{ISOLATED, Judged, Parts};
 use self::told::tell;
 use super::answers::{self, Provenance, refusal};
-use super::lease::Held;
 use super::lending::Lending;
 use super::loader::Loader;
-use super::me::Me;
-use super::metrics::{CallOutcome, ReadMetrics};
 use crate::cache::{Cache, Entry, Found, Lead, Phase, Refused, Request, Role, Wait};
 use crate::clock::Clock;
 use crate::hash::KeyHash;
 use crate::ids::{Epoch, GroupId, Millis, as_millis};
+use crate::node::diagnostics::metrics::{CallOutcome, ReadMetrics};
+use crate::node::lease::Held;
+use crate::node::me::Me;
 use crate::overload::queues::Class;
 use crate::ownership::answer::{self, Answer};
 use crate::rpc::proto::{Call, Detail, Op, Status, Via};
@@ -42,18 +42,18 @@ use crate::trace::Span;
 
 /// The bounds of the read path.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Settings {
+pub(in crate::node) struct Settings {
     /// How long a call with a newer epoch waits until this node has applied that epoch.
-    pub(super) epoch_wait: Duration,
+    pub(in crate::node) epoch_wait: Duration,
     /// The longest time a call may take, even if its caller allows more.
-    pub(super) max_deadline: Duration,
+    pub(in crate::node) max_deadline: Duration,
     /// The largest value that can be sent.
-    pub(super) max_value_bytes: usize,
+    pub(in crate::node) max_value_bytes: usize,
 }
 
 /// Everything a call needs. Cheap to clone.
 #[derive(Clone)]
-pub(super) struct ReadPath {
+pub(in crate::node) struct ReadPath {
     shared: Arc<Shared>,
 }
 
@@ -64,7 +64,7 @@ struct Shared {
 }
 
 /// An answer, or the rest of the work for it.
-pub(super) enum Begun {
+pub(in crate::node) enum Begun {
     /// Answered without waiting.
     Now(AnswerItem),
     /// The answer takes a wait, in a task of its own.
@@ -72,7 +72,7 @@ pub(super) enum Begun {
 }
 
 /// A call that waits for one of [`WaitsFor`].
-pub(super) struct Later {
+pub(in crate::node) struct Later {
     path: ReadPath,
     call: Call,
     until: Instant,
@@ -82,7 +82,7 @@ pub(super) struct Later {
 
 /// Who made a call, which decides what it may receive while the database primary is unreachable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Caller {
+pub(in crate::node) enum Caller {
     /// A frontend that marks reads from a replica, and can ask another node.
     Frontend,
     /// A frontend that would serve such a read unmarked.
@@ -110,13 +110,13 @@ struct Load {
 
 impl ReadPath {
     /// Says that these keys are asked for next.
-    pub(super) fn fetch_ahead(&self, keys: impl Iterator<Item = KeyHash>) {
+    pub(in crate::node) fn fetch_ahead(&self, keys: impl Iterator<Item = KeyHash>) {
         self.parts().cache.fetch_ahead(keys);
     }
 
     /// A read path for member `me`.
     #[must_use]
-    pub(super) fn new(
+    pub(in crate::node) fn new(
         (me, held, lending): (Me, Held, Lending),
         cache: Cache,
         loader: Loader,
@@ -152,17 +152,17 @@ impl ReadPath {
 
     /// The current view, by which calls are judged.
     #[must_use]
-    pub(super) fn view(&self) -> Arc<View> {
+    pub(in crate::node) fn view(&self) -> Arc<View> {
         self.parts().view()
     }
 
     /// The views, as they change.
-    pub(super) fn views(&self) -> watch::Receiver<Arc<View>> {
+    pub(in crate::node) fn views(&self) -> watch::Receiver<Arc<View>> {
         self.parts().views()
     }
 
     /// Refuses a call that exceeds the bound `limit` of its pipeline, and counts it.
-    pub(super) fn limited(
+    pub(in crate::node) fn limited(
         &self,
         (id, group): (u64, GroupId),
         view: &View,
@@ -178,7 +178,7 @@ impl ReadPath {
     /// Begins a call, whose `span` ends with its answer. Never blocks: hits, refusals, and deletes that wait for
     /// nothing are answered here.
     #[must_use]
-    pub(super) fn begin(&self, call: Call, key: Bytes, view: &View, span: Span) -> Begun {
+    pub(in crate::node) fn begin(&self, call: Call, key: Bytes, view: &View, span: Span) -> Begun {
         let mut begun = if call.epoch > view.epoch().0 {
             let until = self.parts().until(&call);
             Begun::Later(self.later(call, until, WaitsFor::Epoch(key)))
@@ -371,7 +371,7 @@ impl ReadPath {
 
 impl Later {
     /// Waits for the answer, no longer than the call's deadline. Cancel-safe.
-    pub(super) async fn answer(self, caller: Caller) -> AnswerItem {
+    pub(in crate::node) async fn answer(self, caller: Caller) -> AnswerItem {
         let Self {
             path,
             call,

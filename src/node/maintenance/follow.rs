@@ -6,12 +6,12 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::known::Known;
-use super::lending::Lending;
-use super::moves;
 use super::reclaim::Reclaimer;
 use super::yielding::Yielding;
 use crate::cache::Cache;
+use crate::node::known::Known;
+use crate::node::moves;
+use crate::node::request::lending::Lending;
 use crate::ownership::streams;
 use crate::shutdown::Shutdown;
 use crate::topology::model::group::{Admission, Group};
@@ -41,7 +41,7 @@ fn list_groups(cache: &Cache, view: &View) {
 /// flight that the view ends, and no frontend answers with a value that it voids. (No
 /// call joins a flight of a group that the view resets either: the stamp of the flight prevents it.) Memory
 /// of void entries is reclaimed after that. When the cluster changes, the whole cache is dropped.
-pub(super) async fn follow(
+pub(in crate::node) async fn follow(
     known: Known,
     moves: Option<moves::Moves>,
     (cache, lending): (Cache, Lending),

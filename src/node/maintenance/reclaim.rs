@@ -17,7 +17,7 @@ type Resets = BTreeMap<GroupId, Generation>;
 
 /// Reclaims memory. Clones are the same.
 #[derive(Clone, Default)]
-pub(super) struct Reclaimer(Arc<Shared>);
+pub(in crate::node) struct Reclaimer(Arc<Shared>);
 
 #[derive(Default)]
 struct Shared {
@@ -27,13 +27,17 @@ struct Shared {
 
 impl Reclaimer {
     /// Has the next walk reclaim what `group` had before this generation.
-    pub(super) fn add(&self, group: GroupId, generation: Generation) {
+    pub(in crate::node) fn add(&self, group: GroupId, generation: Generation) {
         self.0.due.lock().insert(group, generation);
         self.0.is_due.notify_one();
     }
 
     /// Runs `walk` for what is due, again and again until shutdown. It may take seconds: it has a thread of its own.
-    pub(super) async fn run(self, walk: impl Fn(&Resets) + Send + Sync + 'static, stop: Shutdown) {
+    pub(in crate::node) async fn run(
+        self,
+        walk: impl Fn(&Resets) + Send + Sync + 'static,
+        stop: Shutdown,
+    ) {
         let walk = Arc::new(walk);
         loop {
             tokio::select! {

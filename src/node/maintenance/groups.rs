@@ -45,16 +45,16 @@ const LONG: Duration = Duration::from_millis(100);
 const RESTS: [u32; 2] = [1, 9];
 
 /// The origin's reason for each group that it cannot load, by the group's name.
-pub(super) type Unusable = Arc<Mutex<BTreeMap<Arc<str>, String>>>;
+pub(in crate::node) type Unusable = Arc<Mutex<BTreeMap<Arc<str>, String>>>;
 
 /// Checks the groups of the view against the origin.
-pub(super) struct Checker {
+pub(in crate::node) struct Checker {
     me: Me,
     origin: Arc<dyn Origin>,
     view: watch::Receiver<Arc<View>>,
     /// How long the check of one group may take.
     patience: Duration,
-    pub(super) unusable: Unusable,
+    pub(in crate::node) unusable: Unusable,
     count: Gauge,
     /// The groups whose tables have changed since their last check.
     changed: Mutex<HashSet<GroupId>>,
@@ -69,7 +69,7 @@ fn is_new(checked: &View, group: &Group) -> bool {
 
 impl Checker {
     /// A checker that has found no group unusable yet. It waits `patience` for the origin's word on one group.
-    pub(super) fn new(
+    pub(in crate::node) fn new(
         me: Me,
         origin: Arc<dyn Origin>,
         view: watch::Receiver<Arc<View>>,
@@ -90,7 +90,7 @@ impl Checker {
 
     /// Checks groups every few seconds, and new ones at once, until shutdown. By this check the origin
     /// also learns how to load a group: a node that joins has done so before a caller asks it for a key.
-    pub(super) async fn run(self, shutdown: Shutdown) {
+    pub(in crate::node) async fn run(self, shutdown: Shutdown) {
         let rounds = async {
             let mut before = None;
             for round in 0_u64.. {

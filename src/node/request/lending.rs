@@ -22,7 +22,7 @@ use crate::rpc::proto::PipelineReply;
 
 /// The loans of this node. Clones are the same.
 #[derive(Clone)]
-pub(super) struct Lending(Arc<Shared>);
+pub(in crate::node) struct Lending(Arc<Shared>);
 
 struct Shared {
     /// The longest loan that it makes; 0: none.
@@ -37,7 +37,7 @@ struct Shared {
 
 /// A frontend's end of a stream, as far as values are lent there. Clones are the same.
 #[derive(Clone)]
-pub(super) struct Borrower(Arc<Stream>);
+pub(in crate::node) struct Borrower(Arc<Stream>);
 
 impl PartialEq for Borrower {
     fn eq(&self, other: &Self) -> bool {
@@ -53,13 +53,13 @@ struct Stream {
 
 impl Borrower {
     /// Who reads what is pushed to `outbox`, and has borrowed nothing.
-    pub(super) fn new(outbox: Outbox<PipelineReply>) -> Self {
+    pub(in crate::node) fn new(outbox: Outbox<PipelineReply>) -> Self {
         let returned = watch::Sender::new(0);
         Self(Arc::new(Stream { outbox, returned }))
     }
 
     /// The frontend has given back what was recalled up to this number.
-    pub(super) fn has_returned(&self, number: u64) {
+    pub(in crate::node) fn has_returned(&self, number: u64) {
         self.0.returned.send_replace(number);
     }
 
@@ -72,7 +72,7 @@ impl Borrower {
 
 impl Lending {
     /// Makes loans of `max_age` at most; none if that is 0.
-    pub(super) fn new(max_age: Duration, clock: Clock, registry: &Registry) -> Self {
+    pub(in crate::node) fn new(max_age: Duration, clock: Clock, registry: &Registry) -> Self {
         let recalled =
             |outcome| registry.counter("gcache_node_recalled_keys_total", &[("outcome", outcome)]);
         Self(Arc::new(Shared {
@@ -86,12 +86,18 @@ impl Lending {
     }
 
     /// The longest loan that it makes, in milliseconds.
-    pub(super) fn max_ms(&self) -> u64 {
+    pub(in crate::node) fn max_ms(&self) -> u64 {
         self.0.max_ms
     }
 
     /// Notes a loan of `term_ms` that begins `now`. To be called before the value is looked up. False if it is not to be made.
-    pub(super) fn note(&self, hash: KeyHash, to: &Borrower, term_ms: u64, now: Millis) -> bool {
+    pub(in crate::node) fn note(
+        &self,
+        hash: KeyHash,
+        to: &Borrower,
+        term_ms: u64,
+        now: Millis,
+    ) -> bool {
         let loan = Loan {
             hash,
             to: to.clone(),
@@ -101,14 +107,14 @@ impl Lending {
     }
 
     /// On how many streams a key is on loan, or was a moment ago.
-    pub(super) fn count(&self, hash: KeyHash) -> usize {
+    pub(in crate::node) fn count(&self, hash: KeyHash) -> usize {
         let now = self.0.clock.now();
         self.0.loans.lock().of(hash, now).len()
     }
 
     /// Recalls a key. To be called after the value was dropped. A frontend may answer with what it had of it until
     /// [`Recalled::returned`] says that none does.
-    pub(super) fn recall(&self, hash: KeyHash) -> Recalled<'_> {
+    pub(in crate::node) fn recall(&self, hash: KeyHash) -> Recalled<'_> {
         let loans = match self.0.max_ms {
             0 => Vec::new(),
             _ => self.0.loans.lock().of(hash, self.0.clock.now()),
@@ -118,7 +124,7 @@ impl Lending {
 
     /// Recalls all keys, and returns once no frontend answers any more with what it had. The first time it takes as long as a
     /// loan: nobody knows here what an earlier start of this node has lent, which may have ended a moment ago.
-    pub(super) async fn recall_all(&self) {
+    pub(in crate::node) async fn recall_all(&self) {
         if self.0.max_ms == 0 {
             return;
         }
@@ -132,7 +138,7 @@ impl Lending {
 }
 
 /// Loans that are recalled, each with the number of its recall.
-pub(super) struct Recalled<'a> {
+pub(in crate::node) struct Recalled<'a> {
     lending: &'a Lending,
     loans: Vec<(Loan<Borrower>, u64)>,
 }
@@ -151,12 +157,12 @@ impl<'a> Recalled<'a> {
     }
 
     /// Whether no frontend has anything to return.
-    pub(super) fn is_empty(&self) -> bool {
+    pub(in crate::node) fn is_empty(&self) -> bool {
         self.loans.is_empty()
     }
 
     /// Waits until each frontend has returned what it had, or its loan is over.
-    pub(super) async fn returned(self) {
+    pub(in crate::node) async fn returned(self) {
         let Shared {
             clock,
             returned,

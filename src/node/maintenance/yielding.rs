@@ -28,15 +28,15 @@ const REST_MAX: Duration = Duration::from_millis(20);
 
 /// How late timers fire in this process, watched while somebody wants to know.
 #[derive(Default)]
-pub(super) struct Yielding(Mutex<Weak<Lateness>>);
+pub(in crate::node) struct Yielding(Mutex<Weak<Lateness>>);
 
 /// The lateness of late. It is watched until the last of its holders drops it.
 #[derive(Debug, Default)]
-pub(super) struct Lateness(AtomicU64);
+pub(in crate::node) struct Lateness(AtomicU64);
 
 impl Yielding {
     /// Begins to watch on these runtimes, unless another stream has.
-    pub(super) fn watched(&self, runtimes: &[Shutdown]) -> Arc<Lateness> {
+    pub(in crate::node) fn watched(&self, runtimes: &[Shutdown]) -> Arc<Lateness> {
         let mut known = self.0.lock();
         if let Some(lateness) = known.upgrade() {
             return lateness;
@@ -70,7 +70,7 @@ impl Lateness {
     }
 
     /// Returns how long to rest before the next piece of work; nothing while timers fire in time.
-    pub(super) fn rest(&self) -> Duration {
+    pub(in crate::node) fn rest(&self) -> Duration {
         let late = Duration::from_micros(self.0.load(Ordering::Relaxed));
         (late.saturating_sub(USUAL) * REST_FACTOR).min(REST_MAX)
     }

@@ -10,14 +10,14 @@ use parking_lot::{MappedMutexGuard, Mutex, MutexGuard};
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep_until, timeout};
 
-use super::known::Known;
-use super::lease::Held;
-use super::me::Me;
 use crate::cache::{Lead, Role};
 use crate::clock::Clock;
 use crate::hash::KeyHash;
 use crate::ids::{Partition, Tenure};
 use crate::metrics::Registry;
+use crate::node::known::Known;
+use crate::node::lease::Held;
+use crate::node::me::Me;
 use crate::origin::{Origin, Timelines};
 use crate::ownership::Duty;
 use crate::ownership::fences::{FENCED_KEYS_MAX, Fences, Loaded, Need};
@@ -35,7 +35,7 @@ const ASK_AGAIN_MAX: Duration = Duration::from_secs(5);
 const POSITION_TIMEOUT: Duration = Duration::from_mins(1);
 
 /// What a node knows of its partitions.
-pub(super) struct Owned {
+pub(in crate::node) struct Owned {
     me: Me,
     view: watch::Receiver<Arc<View>>,
     held: Held,
@@ -43,7 +43,7 @@ pub(super) struct Owned {
 }
 
 impl Owned {
-    pub(super) fn of(known: &Known, clock: Clock) -> Self {
+    pub(in crate::node) fn of(known: &Known, clock: Clock) -> Self {
         Self {
             me: known.me.clone(),
             view: known.view.clone(),
@@ -66,7 +66,7 @@ impl Owned {
 
 /// The fences of a node. Clones are the same.
 #[derive(Clone, Default)]
-pub(super) struct Fencing(Option<Arc<Shared>>);
+pub(in crate::node) struct Fencing(Option<Arc<Shared>>);
 
 struct Shared {
     fences: Mutex<EpochFences>,
@@ -101,7 +101,7 @@ impl Shared {
 
 impl Fencing {
     /// Begins to keep fences, if `origin` has replicas.
-    pub(super) fn start(
+    pub(in crate::node) fn start(
         origin: &Arc<dyn Origin>,
         owned: Owned,
         registry: &Registry,
@@ -140,7 +140,7 @@ impl Fencing {
     }
 
     /// Fences a key. To be called before it is acknowledged that the key is deleted or expired.
-    pub(super) fn key(&self, hash: KeyHash) {
+    pub(in crate::node) fn key(&self, hash: KeyHash) {
         if let Some(shared) = &self.0 {
             shared.fences().key(hash);
             shared.waits.notify_one();
@@ -148,7 +148,10 @@ impl Fencing {
     }
 
     /// What loads need that begin now; none if there are no replicas.
-    pub(super) fn needs<'a>(&self, leads: impl Iterator<Item = &'a Lead>) -> Option<Vec<Need>> {
+    pub(in crate::node) fn needs<'a>(
+        &self,
+        leads: impl Iterator<Item = &'a Lead>,
+    ) -> Option<Vec<Need>> {
         let shared = self.0.as_ref()?;
         let mut fences = shared.fences();
         let need = |lead: &Lead| {

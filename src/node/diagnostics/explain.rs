@@ -8,12 +8,12 @@ use std::sync::Arc;
 
 use tokio::sync::watch;
 
-use super::lending::Lending;
-use super::me::Me;
 use crate::cache::{Cache, Entry, Kind, Phase, Role, Stamps, Worth};
 use crate::clock::Clock;
 use crate::hash::{KeyHash, MAX_KEY_BYTES};
 use crate::ids::{GroupId, Millis};
+use crate::node::me::Me;
+use crate::node::request::lending::Lending;
 use crate::rpc::proto::{
     CachedEntry, EntryKind, EntryPhase, EntryStanding, ExplainReply, ExplainRequest, Part,
 };
@@ -21,17 +21,17 @@ use crate::topology::view::{Role as ViewRole, View};
 
 /// Explains keys. Cheap to clone.
 #[derive(Clone)]
-pub(super) struct Explainer {
+pub(in crate::node) struct Explainer {
     me: Me,
-    pub(super) cache: Cache,
+    pub(in crate::node) cache: Cache,
     lending: Lending,
     view: watch::Receiver<Arc<View>>,
-    pub(super) clock: Clock,
+    pub(in crate::node) clock: Clock,
 }
 
 impl Explainer {
     /// An explainer of what `cache` holds and of what is lent, for member `me` by `view`.
-    pub(super) fn new(
+    pub(in crate::node) fn new(
         me: Me,
         (cache, lending): (Cache, Lending),
         view: watch::Receiver<Arc<View>>,
@@ -50,7 +50,10 @@ impl Explainer {
     ///
     /// # Errors
     /// The bytes are not a valid key: empty or too long.
-    pub(super) fn explain(&self, request: &ExplainRequest) -> Result<ExplainReply, String> {
+    pub(in crate::node) fn explain(
+        &self,
+        request: &ExplainRequest,
+    ) -> Result<ExplainReply, String> {
         let key = &request.key[..];
         if key.is_empty() || key.len() > MAX_KEY_BYTES {
             return Err(format!(

@@ -5,14 +5,14 @@ use std::sync::Arc;
 
 use serde_json::{Value, json};
 
-use super::control::Service;
 use crate::admin::Targets;
 use crate::config::Config;
 use crate::net::ClusterName;
+use crate::node::control::Service;
 use crate::rpc::control_proto::Process;
 
 /// What a node lists at `/targets`, if it has a control plane.
-pub(super) fn targets(control: Option<&Service>, config: &Config) -> Option<Targets> {
+pub(in crate::node) fn targets(control: Option<&Service>, config: &Config) -> Option<Targets> {
     let control = control?.clone();
     let cluster: ClusterName = config.cluster.name.as_str().into();
     Some(Arc::new(move || {

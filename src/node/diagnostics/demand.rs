@@ -14,7 +14,7 @@ const KEYS_MAX: usize = 1_000;
 
 impl Explainer {
     /// Says what callers ask for. Look-ups that are counted wait for a moment meanwhile.
-    pub(super) fn demand(&self, request: &DemandRequest) -> DemandReply {
+    pub(in crate::node) fn demand(&self, request: &DemandRequest) -> DemandReply {
         let now = self.clock.now();
         let only = request.group.map(GroupId);
         let groups = self.cache.estimates(now).into_iter();
@@ -52,7 +52,7 @@ fn group(id: GroupId, found: &Estimate) -> GroupDemand {
 }
 
 /// The same as metrics, without the keys.
-pub(super) struct DemandMetrics {
+pub(in crate::node) struct DemandMetrics {
     registry: Registry,
     hot: [Gauge; HOTTEST.len()],
     groups: ByGroup<[OfSize; SIZES.len()]>,
@@ -65,7 +65,7 @@ struct OfSize {
 }
 
 impl DemandMetrics {
-    pub(super) fn register(registry: &Registry) -> Self {
+    pub(in crate::node) fn register(registry: &Registry) -> Self {
         let hot = |top: usize| {
             let labels = [("top", &*top.to_string())];
             registry.gauge("gcache_node_hot_calls_ratio", &labels)
@@ -78,7 +78,7 @@ impl DemandMetrics {
     }
 
     /// Publishes what `cache` estimates now, of each group in `view`.
-    pub(super) fn show(&self, cache: &Cache, now: Millis, view: &View) {
+    pub(in crate::node) fn show(&self, cache: &Cache, now: Millis, view: &View) {
         for (gauge, share) in self.hot.iter().zip(cache.hot_shares(now)) {
             gauge.set(share);
         }

@@ -7,7 +7,7 @@ use crate::rpc::status;
 use crate::rpc::wire::AnswerItem;
 
 /// An answer without a value, with its reason.
-pub(super) fn refusal(id: u64, status: Status, message: &str) -> AnswerItem {
+pub(in crate::node) fn refusal(id: u64, status: Status, message: &str) -> AnswerItem {
     AnswerItem {
         answer: Answer {
             id,
@@ -20,12 +20,12 @@ pub(super) fn refusal(id: u64, status: Status, message: &str) -> AnswerItem {
 }
 
 /// The answer to a delete or expire that was carried out.
-pub(super) fn done(id: u64) -> AnswerItem {
+pub(in crate::node) fn done(id: u64) -> AnswerItem {
     refusal(id, Status::Ok, "")
 }
 
 /// The answer of a node that, by its view of `epoch`, does not answer for the key.
-pub(super) fn not_owner(id: u64, epoch: Epoch) -> AnswerItem {
+pub(in crate::node) fn not_owner(id: u64, epoch: Epoch) -> AnswerItem {
     let mut item = refusal(id, Status::NotOwner, "another member owns this key");
     item.answer.epoch = epoch.0;
     item
@@ -33,16 +33,16 @@ pub(super) fn not_owner(id: u64, epoch: Epoch) -> AnswerItem {
 
 /// Where an answer came from.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Provenance {
-    pub(super) via: Via,
-    pub(super) stored: bool,
-    pub(super) collapsed: bool,
-    pub(super) detail: Detail,
+pub(in crate::node) struct Provenance {
+    pub(in crate::node) via: Via,
+    pub(in crate::node) stored: bool,
+    pub(in crate::node) collapsed: bool,
+    pub(in crate::node) detail: Detail,
 }
 
 impl Provenance {
     /// The provenance of a value from the cache.
-    pub(super) fn of(via: Via, detail: Detail) -> Self {
+    pub(in crate::node) fn of(via: Via, detail: Detail) -> Self {
         Self {
             via,
             stored: false,
@@ -53,7 +53,12 @@ impl Provenance {
 }
 
 /// The answer that an entry gives: a value, the absence of one, or the reason why it could not be loaded.
-pub(super) fn of_entry(id: u64, entry: Entry, provenance: Provenance, now: Millis) -> AnswerItem {
+pub(in crate::node) fn of_entry(
+    id: u64,
+    entry: Entry,
+    provenance: Provenance,
+    now: Millis,
+) -> AnswerItem {
     let (status, message) = match entry.kind() {
         Kind::Value => (Status::Ok, String::new()),
         Kind::Negative => (

@@ -6,18 +6,18 @@ use std::time::Duration;
 use ::metrics::Gauge;
 use tokio::sync::watch;
 
-use super::demand::DemandMetrics;
-use super::known::Known;
-use super::lease::Held;
-use super::loader::Loader;
-use super::me::Me;
-use super::metrics::{self, ReadMetrics};
 use crate::cache::{Cache, Round};
 use crate::clock::Clock;
 use crate::config::{CacheMemory, Config};
 use crate::ids::Millis;
 use crate::machine::changed_cache_bytes;
 use crate::metrics::Registry;
+use crate::node::diagnostics::demand::DemandMetrics;
+use crate::node::diagnostics::metrics::{self, ReadMetrics};
+use crate::node::known::Known;
+use crate::node::lease::Held;
+use crate::node::me::Me;
+use crate::node::request::loader::Loader;
 use crate::shutdown::Shutdown;
 use crate::topology::view::View;
 
@@ -28,7 +28,7 @@ const SWEPT_AT_ONCE: usize = 1_000;
 const SHARDS_AT_ONCE: usize = 16;
 
 /// Drops expired entries, and publishes metrics of the cache and of the lease.
-pub(super) struct Sweeper {
+pub(in crate::node) struct Sweeper {
     cache: Cache,
     clock: Clock,
     view: watch::Receiver<Arc<View>>,
@@ -45,7 +45,7 @@ pub(super) struct Sweeper {
 
 impl Sweeper {
     /// The sweeper of a node with this id, view and lease. `counted` are those that count by group.
-    pub(super) fn new(
+    pub(in crate::node) fn new(
         known: &Known,
         cache: &Cache,
         clock: Clock,
@@ -69,7 +69,7 @@ impl Sweeper {
     }
 
     /// Sweeps once per `every`, until shutdown.
-    pub(super) async fn run(mut self, every: Duration, shutdown: Shutdown) {
+    pub(in crate::node) async fn run(mut self, every: Duration, shutdown: Shutdown) {
         let mut ticks = tokio::time::interval(every);
         ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         loop {

@@ -63,7 +63,7 @@ fn next_pause(pause: Duration, before: &Heap, after: &Heap) -> Duration {
 }
 
 /// Looks after the memory that `heap` tells of, until shutdown.
-pub(super) async fn run(
+pub(in crate::node) async fn run(
     cache: Cache,
     heap: impl Fn() -> Option<Heap> + Send,
     (felt, registry): (Arc<[Shutdown]>, Registry),

@@ -4,14 +4,15 @@ use std::sync::Arc;
 
 use tokio::sync::watch;
 
-use super::{control, groups};
 use crate::admin::{Probe, Readiness};
+use crate::node::control;
+use crate::node::maintenance::groups;
 use crate::origin::Origin;
 use crate::shutdown::Shutdown;
 use crate::topology::view::View;
 
 /// The probe of a node, which is ready from when it has been up until shutdown begins.
-pub(super) fn probe(
+pub(in crate::node) fn probe(
     origin: Arc<dyn Origin>,
     view: watch::Receiver<Arc<View>>,
     unusable: groups::Unusable,

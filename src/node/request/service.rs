@@ -12,14 +12,14 @@ use tokio_util::task::TaskTracker;
 use tonic::metadata::{Ascii, MetadataValue};
 use tonic::{Code, Request, Response, Status, Streaming};
 
-use super::explain::Explainer;
 use super::lending::Borrower;
-use super::metrics::Batches;
-use super::moves::Moves;
 use super::read::{Begun, Caller, Later, ReadPath, lent};
 use crate::hash::KeyHash;
 use crate::ids::{Epoch, GroupId};
 use crate::net::{Carried, Core, Gate as ClusterGate, Whom};
+use crate::node::diagnostics::explain::Explainer;
+use crate::node::diagnostics::metrics::Batches;
+use crate::node::moves::Moves;
 use crate::overload::shares::{Bounds, Full, Gate, Place};
 use crate::rpc::admission::{Purpose, Ticket};
 use crate::rpc::crowded::say_crowded;
@@ -42,18 +42,18 @@ use crate::trace::Tracer;
 
 /// The bounds of a node's pipelines.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Settings {
+pub(in crate::node) struct Settings {
     /// The most that one message holds.
-    pub(super) batch: BatchLimits,
+    pub(in crate::node) batch: BatchLimits,
     /// The most calls of one pipeline that wait for loads; further ones are answered as overloaded. Calls
     /// whose callers have left still count: they wait here until their deadline, though no longer at the
     /// frontend.
-    pub(super) max_in_flight: Bounds,
+    pub(in crate::node) max_in_flight: Bounds,
 }
 
 /// Serves calls. Cheap to clone.
 #[derive(Clone)]
-pub(super) struct Service {
+pub(in crate::node) struct Service {
     gate: ClusterGate,
     path: ReadPath,
     settings: Settings,
@@ -71,7 +71,7 @@ pub(super) struct Service {
 impl Service {
     /// A service whose pipelines end with `shutdown`.
     #[must_use]
-    pub(super) fn new(
+    pub(in crate::node) fn new(
         gate: ClusterGate,
         path: ReadPath,
         (settings, unsent): (Settings, Unsent),
@@ -96,7 +96,7 @@ impl Service {
     }
 
     /// The same on another core.
-    pub(super) fn on(&self, core: &Core) -> Self {
+    pub(in crate::node) fn on(&self, core: &Core) -> Self {
         Self {
             core: core.clone(),
             ..self.clone()

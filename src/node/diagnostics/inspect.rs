@@ -12,10 +12,10 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout_at};
 use tonic::Status;
 
-use super::settings::transport_limit;
 use crate::cache::{LoadError, LoadErrorKind};
 use crate::config::Config;
 use crate::ids::{Epoch, Generation, GroupId};
+use crate::node::settings::transport_limit;
 use crate::origin::{Finding, Origin};
 use crate::rpc::control_proto::{self, CheckGroupsReply, CheckedGroup};
 use crate::topology::commands::Command;
@@ -30,7 +30,7 @@ const NO_GROUP: GroupId = GroupId(0);
 
 /// Inspects groups at the origin. Cheap to clone.
 #[derive(Clone)]
-pub(super) struct Inspector {
+pub(in crate::node) struct Inspector {
     origin: Arc<dyn Origin>,
     /// Where loads are run: they use the connections that an inspection opens.
     runtime: Handle,
@@ -51,7 +51,7 @@ const DEADLINE_MAX: Duration = Duration::from_secs(20);
 impl Inspector {
     /// An inspector of `origin`. One group may take `origin.timeout`, and all groups of a request
     /// `node.max_deadline` or [`DEADLINE_MAX`], whichever is less.
-    pub(super) fn new(origin: Arc<dyn Origin>, config: &Config) -> Self {
+    pub(in crate::node) fn new(origin: Arc<dyn Origin>, config: &Config) -> Self {
         Self {
             origin,
             runtime: Handle::current(),
@@ -64,7 +64,7 @@ impl Inspector {
     }
 
     /// The origin that it inspects groups at.
-    pub(super) fn origin(&self) -> &Arc<dyn Origin> {
+    pub(in crate::node) fn origin(&self) -> &Arc<dyn Origin> {
         &self.origin
     }
 
@@ -73,7 +73,7 @@ impl Inspector {
     ///
     /// # Errors
     /// The bytes are no `SetGroups`, its groups break the rules, or too many requests are made at once.
-    pub(super) async fn check(&self, command: &[u8]) -> Result<CheckGroupsReply, Status> {
+    pub(in crate::node) async fn check(&self, command: &[u8]) -> Result<CheckGroupsReply, Status> {
         let groups = groups_of(command)?;
         let busy = || Status::resource_exhausted("too many concurrent group checks, try again");
         let _place = self.queue.try_acquire().map_err(|_| busy())?;

@@ -6,7 +6,7 @@ use tokio::time::{Instant, timeout_at};
 use super::{Caller, Load, ReadPath};
 use crate::cache::{Fallback, Kind, Landed, LoadOutcome};
 use crate::ids::Epoch;
-use crate::node::answers::{self, Provenance, refusal};
+use crate::node::request::answers::{self, Provenance, refusal};
 use crate::rpc::proto::{Call, Detail, Role, Status, Via};
 use crate::rpc::replica_read;
 use crate::rpc::wire::AnswerItem;

@@ -15,7 +15,7 @@ const EVERY: Duration = Duration::from_secs(3);
 const PATIENCE: Duration = Duration::from_secs(5);
 
 /// Goes on until shutdown. What the origin cannot do now the next load is told, too.
-pub(super) async fn care(origin: Arc<dyn Origin>, shutdown: Shutdown) {
+pub(in crate::node) async fn care(origin: Arc<dyn Origin>, shutdown: Shutdown) {
     let caring = async {
         loop {
             sleep(EVERY).await;

@@ -19,13 +19,13 @@ use tokio::time::Instant;
 use self::call::run;
 use self::metrics::Metrics;
 use super::fencing::Fencing;
-use super::moves::{Moves, Peek};
 use crate::cache::{
     Fallback, Fill, Freshness, Lead, LoadError, LoadErrorKind, Loaded, Role, Stamps,
 };
 use crate::clock::Clock;
 use crate::ids::{GroupId, Millis, as_millis};
 use crate::metrics::Registry;
+use crate::node::moves::{Moves, Peek};
 use crate::origin::{Origin, Row, redacted};
 use crate::overload::queues::{Bounds, Class, Entered, QueueId, Queued, Queues};
 use crate::rpc::transfer::CameEntry;
@@ -40,23 +40,23 @@ const BLOCKED_QUEUE_DIVISOR: usize = 4;
 
 /// The bounds of a loader, from the settings of `[origin]` and `[node]`.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Settings {
+pub(in crate::node) struct Settings {
     /// The longest that one call may take.
-    pub(super) timeout: Duration,
+    pub(in crate::node) timeout: Duration,
     /// The most keys in one call.
-    pub(super) max_batch: usize,
+    pub(in crate::node) max_batch: usize,
     /// The most calls of one group in flight for misses.
-    pub(super) max_concurrent_loads: usize,
+    pub(in crate::node) max_concurrent_loads: usize,
     /// The most calls of one group in flight for refreshes.
-    pub(super) max_concurrent_refreshes: usize,
+    pub(in crate::node) max_concurrent_refreshes: usize,
     /// The most misses that queue on this node.
-    pub(super) miss_queue: usize,
+    pub(in crate::node) miss_queue: usize,
     /// The longest that a miss or a refresh may queue.
-    pub(super) miss_queue_timeout: Duration,
+    pub(in crate::node) miss_queue_timeout: Duration,
     /// The most refreshes of one group that queue.
-    pub(super) refresh_queue: usize,
+    pub(in crate::node) refresh_queue: usize,
     /// The largest value that can be sent to a frontend.
-    pub(super) transport_bytes: u64,
+    pub(in crate::node) transport_bytes: u64,
 }
 
 impl Settings {
@@ -136,7 +136,7 @@ impl Bound {
 
 /// Runs the loads of one node. Cheap to clone.
 #[derive(Clone)]
-pub(super) struct Loader {
+pub(in crate::node) struct Loader {
     shared: Arc<Shared>,
 }
 
@@ -158,7 +158,7 @@ struct Shared {
 impl Loader {
     /// A loader on `origin` whose loads end with `shutdown`.
     #[must_use]
-    pub(super) fn new(
+    pub(in crate::node) fn new(
         (origin, fencing): (Arc<dyn Origin>, Fencing),
         view: watch::Receiver<Arc<View>>,
         clock: Clock,
@@ -185,17 +185,21 @@ impl Loader {
     }
 
     /// The fences that loads go by.
-    pub(super) fn fencing(&self) -> &Fencing {
+    pub(in crate::node) fn fencing(&self) -> &Fencing {
         &self.shared.fencing
     }
 
     /// Checks the key of an invalidation: see [`Origin::check_key`].
-    pub(super) async fn check_key(&self, group: &Group, key: &[u8]) -> Result<(), LoadError> {
+    pub(in crate::node) async fn check_key(
+        &self,
+        group: &Group,
+        key: &[u8],
+    ) -> Result<(), LoadError> {
         self.shared.origin.check_key(group, key).await
     }
 
     /// Begins to count the loads of a group, from 0.
-    pub(super) fn begin(&self, group: &Group) {
+    pub(in crate::node) fn begin(&self, group: &Group) {
         self.shared.metrics.begin(group);
     }
 
@@ -207,7 +211,13 @@ impl Loader {
     ///
     /// A miss of a partition that has just moved here is first asked of its previous owner. A refresh is not:
     /// the entry here is as new as the one there.
-    pub(super) fn submit(&self, mut lead: Lead, class: Class, until: Millis, parent: &Span) {
+    pub(in crate::node) fn submit(
+        &self,
+        mut lead: Lead,
+        class: Class,
+        until: Millis,
+        parent: &Span,
+    ) {
         let peek = (class == Class::Miss).then(|| self.shared.peek(&lead));
         let began = Instant::now();
         let span = parent.part("load", SpanKind::Internal);

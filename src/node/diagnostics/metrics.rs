@@ -14,7 +14,7 @@ use crate::topology::view::{MemberIndex, Moving, Route, View};
 
 /// The outcome of a call of a known group: every such call counts as exactly one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum CallOutcome {
+pub(in crate::node) enum CallOutcome {
     /// A value from the cache, fresh.
     Hit,
     /// "No such key" from the cache.
@@ -56,7 +56,7 @@ impl CallOutcome {
 
     /// The kind of hit that a fresh entry is.
     #[must_use]
-    pub(super) fn of_fresh(kind: Kind) -> Self {
+    pub(in crate::node) fn of_fresh(kind: Kind) -> Self {
         match kind {
             Kind::Value => Self::Hit,
             Kind::Negative => Self::NegativeHit,
@@ -66,7 +66,7 @@ impl CallOutcome {
 
     /// The kind of stale answer, of two.
     #[must_use]
-    pub(super) fn of_stale(via: Via) -> Self {
+    pub(in crate::node) fn of_stale(via: Via) -> Self {
         if via == Via::StaleIfError {
             Self::StaleIfError
         } else {
@@ -93,7 +93,7 @@ struct OfGroup {
 
 /// Counts calls by group and outcome.
 #[derive(Clone)]
-pub(super) struct ReadMetrics {
+pub(in crate::node) struct ReadMetrics {
     registry: Registry,
     groups: ByGroup<OfGroup>,
     waiters: Histogram,
@@ -102,7 +102,7 @@ pub(super) struct ReadMetrics {
 impl ReadMetrics {
     /// Registers what has no group: a group's counters appear with it.
     #[must_use]
-    pub(super) fn register(registry: &Registry) -> Self {
+    pub(in crate::node) fn register(registry: &Registry) -> Self {
         Self {
             registry: registry.clone(),
             groups: ByGroup::default(),
@@ -111,7 +111,7 @@ impl ReadMetrics {
     }
 
     /// Begins to count the calls of a group, from 0.
-    pub(super) fn begin(&self, group: &Group) {
+    pub(in crate::node) fn begin(&self, group: &Group) {
         self.of(group, |_| ());
     }
 
@@ -131,7 +131,7 @@ impl ReadMetrics {
     }
 
     /// Counts a call of `group` that may not wait because of a bound; `limit` is the setting's name.
-    pub(super) fn limited(&self, group: &Group, limit: &'static str) {
+    pub(in crate::node) fn limited(&self, group: &Group, limit: &'static str) {
         self.of(group, |counters| {
             let own = LIMITS.iter().position(|known| *known == limit);
             if let Some(own) = own {
@@ -141,7 +141,7 @@ impl ReadMetrics {
     }
 
     /// Counts a call of `group`.
-    pub(super) fn count(&self, group: &Group, outcome: CallOutcome) {
+    pub(in crate::node) fn count(&self, group: &Group, outcome: CallOutcome) {
         // The discriminant is the index in ALL, which a test checks.
         self.of(group, |counters| {
             counters.by_outcome[outcome as usize].increment(1);
@@ -149,7 +149,7 @@ impl ReadMetrics {
     }
 
     /// Notes how long a caller waited that joined a load.
-    pub(super) fn waited(&self, took: Duration) {
+    pub(in crate::node) fn waited(&self, took: Duration) {
         self.waiters.record(took);
     }
 }
@@ -165,7 +165,7 @@ struct Share {
 
 /// The state of a node's cache, as gauges and counters that are set from its own statistics.
 #[derive(Clone)]
-pub(super) struct CacheMetrics {
+pub(in crate::node) struct CacheMetrics {
     registry: Registry,
     memory: Gauge,
     budget: Gauge,
@@ -189,7 +189,7 @@ const CAUSES: [&str; 5] = ["evicted", "expired", "displaced", "voided", "deleted
 impl CacheMetrics {
     /// Registers the cache's metrics.
     #[must_use]
-    pub(super) fn register(registry: &Registry) -> Self {
+    pub(in crate::node) fn register(registry: &Registry) -> Self {
         let removed = |cause| {
             let labels = [("cause", cause)];
             registry.counter("gcache_cache_removed_entries_total", &labels)
@@ -212,7 +212,7 @@ impl CacheMetrics {
     }
 
     /// Publishes `stats`, those of each group under its name in `view`.
-    pub(super) fn show(&self, stats: &Stats, budget_bytes: u64, view: &View) {
+    pub(in crate::node) fn show(&self, stats: &Stats, budget_bytes: u64, view: &View) {
         self.memory.set(stats.bytes as f64);
         self.budget.set(budget_bytes as f64);
         self.entries.set(stats.entries as f64);
@@ -266,7 +266,7 @@ impl CacheMetrics {
 }
 
 /// What a node has of the ring.
-pub(super) struct RingMetrics {
+pub(in crate::node) struct RingMetrics {
     epoch: Gauge,
     owned: Gauge,
     standby: Gauge,
@@ -277,7 +277,7 @@ pub(super) struct RingMetrics {
 }
 
 impl RingMetrics {
-    pub(super) fn register(registry: &Registry) -> Self {
+    pub(in crate::node) fn register(registry: &Registry) -> Self {
         let moving = |direction| {
             let labels = [("direction", direction)];
             registry.gauge("gcache_node_moving_partitions", &labels)
@@ -293,7 +293,7 @@ impl RingMetrics {
     }
 
     /// Shows what member `me` has in `view`.
-    pub(super) fn show(&mut self, view: &View, me: NodeId) {
+    pub(in crate::node) fn show(&mut self, view: &View, me: NodeId) {
         let shown = (view.epoch(), me);
         if std::mem::replace(&mut self.shown, shown) == shown {
             return;
@@ -321,37 +321,37 @@ impl RingMetrics {
 const MEBIBYTE: f64 = 1_048_576.0;
 
 /// Registers the gauge that shows whether the node holds no lease.
-pub(super) fn isolated(registry: &Registry) -> Gauge {
+pub(in crate::node) fn isolated(registry: &Registry) -> Gauge {
     registry.gauge("gcache_node_isolated_info", &[])
 }
 
 /// Registers the gauge of the time that is left of the lease.
-pub(super) fn lease_left(registry: &Registry) -> Gauge {
+pub(in crate::node) fn lease_left(registry: &Registry) -> Gauge {
     registry.gauge("gcache_node_lease_left_seconds", &[])
 }
 
 /// Registers the gauge that shows whether the ring is paused.
-pub(super) fn paused(registry: &Registry) -> Gauge {
+pub(in crate::node) fn paused(registry: &Registry) -> Gauge {
     registry.gauge("gcache_node_ring_paused_info", &[])
 }
 
 /// Registers the counter of directories that the node has deleted.
-pub(super) fn collected(registry: &Registry) -> Counter {
+pub(in crate::node) fn collected(registry: &Registry) -> Counter {
     registry.counter("gcache_node_collected_directories_total", &[])
 }
 
 /// What is recorded of the messages of pipelines.
 #[derive(Clone)]
-pub(super) struct Batches {
+pub(in crate::node) struct Batches {
     /// The replies that go out together.
-    pub(super) sent: Sent,
+    pub(in crate::node) sent: Sent,
     /// What the calls of a message took that needed no load.
-    pub(super) served: Histogram,
+    pub(in crate::node) served: Histogram,
 }
 
 impl Batches {
     /// Registers them.
-    pub(super) fn register(registry: &Registry) -> Self {
+    pub(in crate::node) fn register(registry: &Registry) -> Self {
         Self {
             sent: Sent {
                 items: registry.histogram("gcache_node_sent_batch_calls", &[]),

@@ -9,7 +9,7 @@ use super::ReadPath;
 use crate::cache::Role;
 use crate::hash::KeyHash;
 use crate::ids::GroupId;
-use crate::node::lending::Borrower;
+use crate::node::request::lending::Borrower;
 use crate::ownership::loans::term_ms;
 use crate::rpc::proto::{Call, Detail, Status, Via};
 use crate::rpc::wire::AnswerItem;

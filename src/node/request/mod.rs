@@ -1,0 +1,8 @@
+//! The request path: the gRPC service, reads, invalidations and loads.
+
+pub(super) mod answers;
+pub(super) mod fencing;
+pub(super) mod lending;
+pub(super) mod loader;
+pub(super) mod read;
+pub(super) mod service;
