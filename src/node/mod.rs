@@ -29,6 +29,7 @@ use self::known::Known;
 use self::maintenance::{care, compact, follow, groups, sweep};
 pub use self::place::Place;
 use self::request::{fencing, lending, loader, read, service};
+use self::request::startup::StartupGate;
 use self::settings::{cache_limits, loader_settings, max_message, read_settings, service_settings};
 use crate::admin::{Probe, Targets};
 use crate::cache::Cache;
@@ -140,7 +141,8 @@ pub fn start(config: &Config, parts: Parts) -> Node {
         stages.pipelines.clone(),
         explainer,
         moves,
-    );
+    )
+    .gated_by(StartupGate(origin.timelines()));
     let services = (service, control.clone());
     let serving = serve((listener, cores), services, (config, on), &stages.pipelines);
     let server = tokio::spawn(stages.pipelines.supervise("gRPC port", serving));

@@ -73,7 +73,7 @@ impl Timelines {
     }
 
     /// Waits until logins are not held. Cancel-safe.
-    pub(super) async fn released(&self) {
+    pub(crate) async fn released(&self) {
         let mut is_held = self.0.is_held.subscribe();
         // The sender lives as long as `self`.
         let _released = is_held.wait_for(|is_held| !*is_held).await;

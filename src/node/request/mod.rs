@@ -6,3 +6,4 @@ pub(super) mod lending;
 pub(super) mod loader;
 pub(super) mod read;
 pub(super) mod service;
+pub(super) mod startup;

@@ -14,6 +14,7 @@ use tonic::{Code, Request, Response, Status, Streaming};
 
 use super::lending::Borrower;
 use super::read::{Begun, Caller, Later, ReadPath, lent};
+use super::startup::StartupGate;
 use crate::hash::KeyHash;
 use crate::ids::{Epoch, GroupId};
 use crate::net::{Carried, Core, Gate as ClusterGate, Whom};
@@ -66,6 +67,7 @@ pub(in crate::node) struct Service {
     /// Where calls wait: loads end there. To wake each on its core would take a call of the kernel for each.
     waits_on: Handle,
     core: Core,
+    startup: StartupGate,
 }
 
 impl Service {
@@ -92,7 +94,14 @@ impl Service {
             moves,
             waits_on: Handle::current(),
             core: Core::default(),
+            startup: StartupGate::default(),
         }
+    }
+
+    /// The same, but it opens no pipeline before `startup` allows it.
+    #[must_use]
+    pub(in crate::node) fn gated_by(self, startup: StartupGate) -> Self {
+        Self { startup, ..self }
     }
 
     /// The same on another core.
@@ -137,6 +146,7 @@ impl Cache for Service {
         let meant = Meant::new(meant(request.metadata()));
         meant.check(&self.path.view())?;
         Ticket::of(&request).admit(Purpose::Lookups)?;
+        self.startup.opened().await?;
         let care = Care::Count {
             unsent: self.unsent.clone(),
             in_parts: takes_parts(request.metadata()),

@@ -131,6 +131,36 @@ async fn a_former_primary_is_refused_across_restarts_until_a_restore_is_accepted
 }
 
 #[tokio::test]
+async fn other_nodes_serve_the_keys_of_a_node_that_restarts_without_a_leader() {
+    let (_folder, postgres) = primary();
+    let mut grown = Grown::new(4);
+    grown.origin = url(&[&postgres]);
+    (0..3).for_each(|node| grown.run(node));
+    grown.complete(3).await;
+    grown.run(3);
+    grown.front();
+    grown.complete(4).await;
+    grown.write("groups.toml", &groups());
+    grown.json(&["group", "apply", "groups.toml"]).await;
+    grown.ready(0).await;
+    grown.applies(3, "rows", 1).await;
+
+    // Node 3 is the learner, so its return does not restore the quorum.
+    grown.kill(&[1, 2, 3]);
+    until_loads_return(grown.http(0), "old").await;
+    grown.run(3);
+    until("the node stops waiting for a leader", async || {
+        load(grown.http(0)).await.assert_value("old");
+        let log = grown.process(3).stderr();
+        log.contains("no raft leader, using")
+            .then_some(())
+            .ok_or(())
+    })
+    .await;
+    until_loads_return(grown.http(0), "old").await;
+}
+
+#[tokio::test]
 async fn the_first_load_of_a_new_cluster_comes_from_the_highest_timeline() {
     let (_folder, first) = primary();
     let (_second_folder, second) = standby(&first);
