@@ -19,6 +19,9 @@ use super::wait::PATIENCE;
 const SCRIPT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/postgres");
 const PASSWORD: &str = "gcache";
 
+/// Applied before a test's own settings. gcache must work with PostgreSQL's default `wal_level` unless a group has `follow`.
+const DEFAULT_SETTINGS: [&str; 4] = ["-c", "wal_level=replica", "-c", "synchronous_commit=off"];
+
 /// The variable that selects the server's major version. The script inherits it.
 const VERSION: &str = "GCACHE_TEST_POSTGRES";
 
@@ -191,7 +194,7 @@ impl Postgres {
             command.arg("--tls-cert").arg(cert);
             command.arg("--tls-key").arg(key);
         }
-        command.arg("--");
+        command.arg("--").args(DEFAULT_SETTINGS);
         command.args(self.settings.iter().flat_map(|setting| ["-c", setting]));
         let mut script = command
             .stdin(Stdio::piped())
