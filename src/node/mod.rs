@@ -1,5 +1,6 @@
 //! The node: owns partitions, keeps their values in memory, and loads what it lacks from the origin.
 
+mod changes;
 pub mod control;
 mod diagnostics;
 mod known;

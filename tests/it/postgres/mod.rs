@@ -9,6 +9,7 @@ mod changes;
 mod connections;
 mod crowds;
 mod failures;
+mod follow;
 mod group_checks;
 mod hidden_rows;
 mod init;

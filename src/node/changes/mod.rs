@@ -1,0 +1,1 @@
+//! Invalidation from the WAL: the reader, its spare, and the link between the reader and every node.

@@ -1,0 +1,260 @@
+//! A cluster that follows the WAL of a PostgreSQL server of the test's own.
+
+use std::time::Duration;
+
+use serde_json::Value;
+use tempfile::TempDir;
+use tokio_postgres::{Client, NoTls};
+
+use super::fronted::{path, server, table};
+use super::grown::Grown;
+use super::metrics;
+use crate::testkit::http::{Answer, ask_raw, request};
+use crate::testkit::postgres::Postgres;
+use crate::testkit::wait::{until, until_every};
+
+/// The interval between two runs of `gcache changes status`, each of which starts a process.
+const STATUS_INTERVAL: Duration = Duration::from_millis(100);
+
+/// Creates the nodes' role, which is not a superuser. It exists before the test's SQL runs.
+const ROLE: &str = "create role cache login replication password 'sesame'; \
+    alter default privileges grant select on tables to cache; \
+    alter default privileges grant usage on schemas to cache;";
+
+/// Publishes every logged table, unless the test's SQL has created the publication.
+const PUBLISH: &str = "do $$ declare t regclass; begin \
+    if exists (select from pg_publication where pubname = 'gcache') then return; end if; \
+    create publication gcache; \
+    if current_setting('server_version_num')::int >= 180000 then \
+      execute 'alter publication gcache set (publish_generated_columns = stored)'; end if; \
+    for t in select oid from pg_class where relkind in ('r', 'p') and relpersistence = 'p' \
+      and not relispartition and oid >= 16384 loop \
+      execute format('alter publication gcache add table %s', t); end loop; end $$";
+
+/// What [`Followed::start`] starts. The default is one node without tables or groups.
+#[derive(Clone, Copy)]
+pub(crate) struct Options<'a> {
+    pub(crate) nodes: usize,
+    /// Creates the tables, as superuser.
+    pub(crate) sql: &'a str,
+    /// The groups file.
+    pub(crate) groups: &'a str,
+    /// Settings of all gcache processes, as `section.key=value`.
+    pub(crate) set: &'a [&'a str],
+    /// PostgreSQL settings in addition to `wal_level=logical` and `synchronous_commit=on`, which they override.
+    pub(crate) postgres: &'a [&'a str],
+}
+
+impl Default for Options<'_> {
+    fn default() -> Self {
+        Self {
+            nodes: 1,
+            sql: "",
+            groups: "",
+            set: &[],
+            postgres: &[],
+        }
+    }
+}
+
+/// Nodes, one frontend and their database. The server outlives gcache.
+pub(crate) struct Followed {
+    pub(crate) cluster: Grown,
+    pub(crate) postgres: Postgres,
+    _folder: TempDir,
+}
+
+/// A server with logical WAL, the role `cache`, the tables of `options.sql` and the publication `gcache`.
+pub(crate) fn logical_server(options: &Options<'_>) -> (TempDir, Postgres) {
+    let defaults = ["wal_level=logical", "synchronous_commit=on"];
+    let (folder, postgres) = server(ROLE, &[&defaults, options.postgres].concat(), None);
+    postgres.sql(options.sql);
+    postgres.sql(PUBLISH);
+    (folder, postgres)
+}
+
+/// The URL of these servers for the role `cache`.
+pub(crate) fn origin_url(servers: &[&Postgres]) -> String {
+    let host = |server: &&Postgres| format!("127.0.0.1:{}", server.port());
+    let hosts: Vec<String> = servers.iter().map(host).collect();
+    format!("postgres://cache:sesame@{}/postgres", hosts.join(","))
+}
+
+/// A table group with `follow = true`. Its TTL outlasts every test, and more fields can be appended.
+pub(crate) fn followed_table(name: &str, relation: &str, key: &str, value: &str) -> String {
+    table(name, relation, key, value).replace("'60s'", "'1h'") + "follow = true\n"
+}
+
+/// Whether the response is marked `detail=behind`.
+pub(crate) fn is_behind(answer: &Answer) -> bool {
+    answer.cache_status().contains("behind")
+}
+
+/// Whether the response came from the cache.
+pub(crate) fn is_hit(answer: &Answer) -> bool {
+    let mut parameters = answer.cache_status().split(';');
+    parameters.any(|parameter| parameter.trim() == "hit")
+}
+
+impl Followed {
+    /// Starts everything, applies the groups, and waits until every node is current.
+    pub(crate) async fn start(options: Options<'_>) -> Self {
+        let (folder, postgres) = logical_server(&options);
+        let url = origin_url(&[&postgres]);
+        let followed = Self::without_groups(folder, postgres, &url, &options).await;
+        followed.apply(options.groups).await;
+        followed.current().await;
+        followed
+    }
+
+    /// Starts a cluster without groups whose origin is `url`.
+    pub(crate) async fn without_groups(
+        folder: TempDir,
+        postgres: Postgres,
+        url: &str,
+        options: &Options<'_>,
+    ) -> Self {
+        let mut cluster = Grown::new(options.nodes);
+        cluster.origin = url.to_owned();
+        cluster.set = options.set.iter().map(|&set| set.to_owned()).collect();
+        for node in 0..options.nodes {
+            cluster.run(node);
+        }
+        cluster.front();
+        cluster.complete(options.nodes).await;
+        cluster.ready(0).await;
+        Self {
+            cluster,
+            postgres,
+            _folder: folder,
+        }
+    }
+
+    /// Applies a groups file, which must succeed. The file is `groups.toml` in the cluster's folder.
+    pub(crate) async fn apply(&self, groups: &str) {
+        self.cluster.write("groups.toml", groups);
+        let args = ["group", "apply", "groups.toml"];
+        self.cluster.json(&args).await;
+    }
+
+    /// The output of `gcache changes status --json`.
+    pub(crate) async fn status(&self) -> Value {
+        self.cluster.json(&["changes", "status"]).await
+    }
+
+    /// Waits until the status satisfies `condition`, and returns it. The command may fail meanwhile.
+    pub(crate) async fn until_status(
+        &self,
+        claim: &str,
+        condition: impl Fn(&Value) -> bool,
+    ) -> Value {
+        until_every(STATUS_INTERVAL, claim, async || {
+            let ended = self.cluster.operate(&["changes", "status", "--json"]).await;
+            match serde_json::from_str(&ended.stdout) {
+                Ok(status) if condition(&status) => Ok(status),
+                _ => Err(ended.stdout + &ended.stderr),
+            }
+        })
+        .await
+    }
+
+    /// Waits until every running node has applied the newest epoch and is current for all followed groups.
+    pub(crate) async fn current(&self) {
+        const TIMEOUT: Duration = Duration::from_secs(5);
+        let agreed = async || self.cluster.agreed(TIMEOUT).await;
+        let epoch = until("the leader responds", agreed).await.epoch();
+        for node in self.cluster.running() {
+            until("the node applies the epoch", async || {
+                let applied = self.cluster.applied(node, TIMEOUT).await?.epoch();
+                (applied >= epoch).then_some(()).ok_or(applied.to_string())
+            })
+            .await;
+            self.cluster.tells(node, "changes: current").await;
+        }
+    }
+
+    /// The index of the reader.
+    pub(crate) async fn reader(&self) -> usize {
+        let has_reader = |status: &Value| status["reader"].is_string();
+        node_index(&self.until_status("there is a reader", has_reader).await["reader"])
+    }
+
+    /// The index of the spare, once it has a copy of the reader's slot.
+    pub(crate) async fn spare(&self) -> usize {
+        let is_ready = |status: &Value| status["spare_ready"] == true;
+        node_index(&self.until_status("the spare has a copy", is_ready).await["spare"])
+    }
+
+    /// Runs SQL as superuser.
+    pub(crate) fn sql(&self, text: &str) -> String {
+        self.postgres.sql(text)
+    }
+
+    /// A superuser's connection, for open transactions and for many statements in a row.
+    pub(crate) async fn connect(&self) -> Client {
+        let connected = tokio_postgres::connect(self.postgres.url(), NoTls).await;
+        let (client, connection) = connected.expect("the server accepts its superuser");
+        tokio::spawn(connection);
+        client
+    }
+
+    /// A `Gcache-After` token for everything committed so far.
+    pub(crate) fn token(&self) -> String {
+        self.sql(
+            "select left(pg_walfile_name(l), 8) || ':' || l from pg_current_wal_insert_lsn() l",
+        )
+    }
+
+    /// Reads one key, which is percent-encoded here.
+    pub(crate) async fn get(&self, group: &str, key: &str) -> Answer {
+        self.cluster.get(0, &path(group, key)).await
+    }
+
+    /// Reads one key with `Gcache-After`.
+    pub(crate) async fn get_after(&self, group: &str, key: &str, after: &str) -> Answer {
+        let request = request("GET", &path(group, key), &[("gcache-after", after)], b"");
+        ask_raw(self.cluster.http(0), &request).await
+    }
+
+    /// Waits until the key is an unmarked hit with this value.
+    pub(crate) async fn cached(&self, group: &str, key: &str, value: &str) {
+        until(&format!("{group}/{key} is cached as {value}"), async || {
+            let answer = self.get(group, key).await;
+            let is_cached = is_hit(&answer) && !is_behind(&answer);
+            let is_expected = is_cached && answer.status == 200 && answer.text() == value;
+            is_expected.then_some(()).ok_or(answer)
+        })
+        .await;
+    }
+
+    /// Waits until reads of the key return 404.
+    pub(crate) async fn absent(&self, group: &str, key: &str) {
+        until(&format!("{group}/{key} is absent"), async || {
+            let answer = self.get(group, key).await;
+            (answer.status == 404).then_some(()).ok_or(answer)
+        })
+        .await;
+    }
+
+    /// The group's generation according to the leader. Every reset increases it.
+    pub(crate) async fn generation(&self, group: &str) -> u32 {
+        let agreed = async || self.cluster.agreed(Duration::from_secs(5)).await;
+        let state = until("the leader responds", agreed).await;
+        let found = state.groups().find(|known| *known.name == *group);
+        found.expect("the group was applied").generation.0
+    }
+
+    /// The sum of a metric over all running nodes. Labels are written as `name="value"`.
+    pub(crate) async fn metric(&self, name: &str, labels: &[&str]) -> f64 {
+        let mut sum = 0.0;
+        for node in self.cluster.running() {
+            sum += metrics::sum(self.cluster.node_admin(node), name, labels).await;
+        }
+        sum
+    }
+}
+
+fn node_index(name: &Value) -> usize {
+    let name = name.as_str().expect("the status names the node");
+    name[1..].parse::<usize>().expect("nodes are numbered") - 1
+}

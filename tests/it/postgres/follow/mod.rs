@@ -1,0 +1,1 @@
+//! Groups with `follow`: the cache invalidates itself from the WAL.
