@@ -49,6 +49,14 @@ def databases(stacks: Stacks) -> Iterator[str]:
             yield f"{name}: deleting it deletes its automated backups"
 
 
+def logical_replication(stacks: Stacks) -> Iterator[str]:
+    """Logical WAL is larger for every table, and turning it on or off needs a reboot."""
+    is_wanted = stacks["data"].values["LogicalReplication"] == "true"
+    for name, group in of(stacks, "AWS::RDS::DBParameterGroup"):
+        if (group["Parameters"].get("rds.logical_replication") == "1") != is_wanted:
+            yield f"{name}: rds.logical_replication differs from LogicalReplication"
+
+
 def nat_gateways(stacks: Stacks) -> Iterator[str]:
     """With a gateway per zone, the loss of a zone leaves the other zones their route to AWS APIs."""
     network = stacks["network"]
@@ -123,4 +131,5 @@ def load_balancer(stacks: Stacks) -> Iterator[str]:
 def check(stacks: Stacks) -> list[str]:
     """Returns the violations of all rules in this file."""
     rules = [creation, databases, nat_gateways, endpoints, monitoring, snapshots, idle_frontends, load_balancer]
+    rules += [logical_replication]
     return [found for rule in rules for found in rule(stacks)]

@@ -29,6 +29,7 @@ SCENARIOS: dict[str, dict[str, str]] = {
         "Egress": "endpoints",
         "Zones": "us-east-1b,us-east-1d,us-east-1f",
         "Replicas": "5",
+        "LogicalReplication": "true",
         "OwnDatabaseCa": "true",
         "CertificateArn": "",
         "HostedZoneId": "Z0123456789ABCDEFGHIJ",

@@ -123,6 +123,7 @@ class Stacks:
         watch("AWS::ElasticLoadBalancingV2::TargetGroup", region.balancer.make_group, region.balancer.drop_group)
         watch("AWS::ElasticLoadBalancingV2::ListenerRule", region.balancer.make_rule, region.balancer.drop_rule)
         watch("AWS::ElasticLoadBalancingV2::Listener", self.make_listener)
+        watch("AWS::RDS::DBParameterGroup", region.databases.set_parameters)
         watch("AWS::RDS::DBInstance", region.databases.make, self.drop_database)
         slow_before = stacks._runs_on_worker_thread
         stacks._runs_on_worker_thread = lambda kind: kind in SLOW or slow_before(kind)

@@ -52,8 +52,9 @@ class Server:
         command += ["--port", str(port), "--tls-cert", str(region.folder / f"{certificate}.pem"), "--tls-key", str(region.folder / f"{certificate}.key")]
         if follows:
             command += ["--follow", follows.url()]
+        settings = [*SETTINGS, "-c", f"cluster_name={name}", "-c", f"wal_level={region.databases.wal_level}"]
         with open(region.folder / "logs" / f"postgres-{place}.log", "ab") as log:
-            self.process = subprocess.Popen([*command, "--", *SETTINGS, "-c", f"cluster_name={name}"], stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=log, env=OWN)
+            self.process = subprocess.Popen([*command, "--", *settings], stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=log, env=OWN)
         if not self.process.stdout.readline():
             raise RuntimeError(f"PostgreSQL failed to start; see {log.name}")
 
@@ -106,10 +107,16 @@ class Databases:
         self.servers, self.standby, self.primary = {}, None, None
         # The servers of `ecs-local existing` by host name, and the URL of their database's owner.
         self.external, self.owner_url = {}, None
+        # Of servers that start from now on. Like a static parameter of RDS, it does not affect running ones.
+        self.wal_level = "replica"
         # A lost zone may need a failover.
         self.lock = threading.RLock()
         # The result of the last `begin_failover`, and the thread that runs it.
         self.failover, self.background = None, concurrent.futures.ThreadPoolExecutor(1)
+
+    def set_parameters(self, _name, properties, _attributes):
+        is_logical = properties["Parameters"].get("rds.logical_replication") == "1"
+        self.wal_level = "logical" if is_logical else "replica"
 
     def make(self, identifier, properties, attributes):
         """Starts a server for a new instance; a change of its size changes nothing here."""

@@ -7,6 +7,7 @@ from . import (
     certificates,
     database,
     database_protection,
+    database_reboot,
     groups,
     images,
     monitoring,
@@ -178,6 +179,9 @@ def deploy(options: Options) -> None:
     recovery.require_running_nodes(env)
     create_or_update(options, values)
     verification.check_database(env, values)
+    if not database.is_existing(values):
+        # Before the groups, because those with `follow` are refused until the reboot.
+        database_reboot.report(env)
     apply_groups(env, options.groups_file)
     verification.check_frontends(env)
     verification.print_summary(env, values)

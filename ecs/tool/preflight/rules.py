@@ -279,6 +279,19 @@ def check_exposure(context: Context) -> None:
             context.refuse("GrafanaCidr", "is required; set the range that may open Grafana, such as 203.0.113.0/24")
 
 
+def check_logical_replication(context: Context) -> None:
+    if not context.is_valid("LogicalReplication"):
+        return
+    wanted, data = context.values["LogicalReplication"], context.held("data")
+    if database.is_existing(context.values):
+        if wanted == "true":
+            remedy = "set rds.logical_replication=1 or wal_level=logical in yours, and remove this parameter"
+            context.refuse("LogicalReplication", f"applies only to a new database; {remedy}")
+    elif data and data.get("LogicalReplication", "false") != wanted:
+        effect = "; groups with follow stop following changes then" if wanted == "false" else ""
+        context.warnings.append(f"LogicalReplication={wanted} requires a reboot of the database{effect}")
+
+
 def check_changes(context: Context) -> None:
     """Refuses what a deployed environment cannot take, and warns about changes that remove something."""
     values, data = context.values, context.held("data")

@@ -47,6 +47,22 @@ class NewDatabase(Case):
         self.assertEqual(self.fake.named("cloudformation execute-change-set"), [])
         self.assertEqual(self.formation.change_sets, {})
 
+    def test_logical_replication_needs_a_reboot_only_of_a_running_database(self):
+        self.start(is_deployed=False)
+        self.tool(*DEPLOY, "LogicalReplication=true", never=["reboot"])
+        self.assertEqual(self.held("data")["LogicalReplication"], "true")
+
+        self.start()
+        self.account.databases["other"] = {"DBParameterGroups": [{"ParameterApplyStatus": "pending-reboot"}]}
+        self.tool(*DEPLOY, never=["reboot"])
+        commands = [f"reboot-db-instance --db-instance-identifier gcache-prod{name}\n" for name in ("", "-replica-1")]
+        self.tool(*DEPLOY, "LogicalReplication=true", says=["requires a reboot", *commands], never=["identifier other"])
+        self.tool(*DEPLOY, says=commands)
+        self.assertEqual(self.fake.named("rds reboot-db-instance"), [])
+
+        self.start("existing")
+        self.tool(*DEPLOY, "LogicalReplication=true", code=2, says=["applies only to a new database"])
+
     def test_check_and_dry_run_change_nothing(self):
         for is_deployed, says in (
             (False, ["nodes: would be created"]),

@@ -184,9 +184,12 @@ class CloudFormation:
             stack.created[name] = (kind, physical)
             self.record(stack, "CREATE_COMPLETE" if name in new else "UPDATE_COMPLETE", name, kind)
             protection = stack.values.get("DatabaseProtection", "true")
+            logical = stack.values.get("LogicalReplication", "false")
             # CloudFormation changes only what differs between two templates, and ignores drift.
             if kind == DATABASE and (name in new or protection != stack.previous.get("DatabaseProtection", "true")):
                 account.databases[physical] = {"DeletionProtection": name == "Primary" and protection == "true"}
+            elif kind == DATABASE and logical != stack.previous.get("LogicalReplication", "false"):
+                account.databases[physical]["DBParameterGroups"] = [{"ParameterApplyStatus": "pending-reboot"}]
             elif kind == SERVICE and (reason := account.ecs.deploy(stack.values, physical)):
                 return name, reason
             elif kind == SECRET and name in new:
