@@ -89,7 +89,7 @@ services:
     restart: on-failure
     command: [group, apply, /groups.toml]
     environment: *environment
-    volumes: ["./config/compose/groups.toml:/groups.toml:ro"]
+    volumes: ["./config/compose/followed.toml:/groups.toml:ro"]
     networks: [gcache]
     depends_on:
       node-1: { condition: service_healthy }
@@ -119,6 +119,7 @@ services:
 
   postgres:
     image: postgres:17
+    command: [postgres, -c, wal_level=logical]
     environment: { POSTGRES_PASSWORD: postgres, POSTGRES_DB: app }
     volumes:
       - postgres:/var/lib/postgresql/data

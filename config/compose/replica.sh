@@ -9,4 +9,4 @@ if [ ! -s "$PGDATA/PG_VERSION" ]; then
     done
 fi
 chmod 700 "$PGDATA"
-exec postgres
+exec postgres -c wal_level=logical
