@@ -227,6 +227,10 @@ bench-control *ARGS:
 bench-faults *ARGS:
     cargo bench --bench cluster -- faults "$@"
 
+# Measure latency, rate, failover and staleness of groups with `follow`; ARGS select parts
+bench-follow *ARGS:
+    cargo bench --bench cluster -- follow "$@"
+
 # Measure errors, hit ratio and latency while nodes join, leave and fail; ARGS select scenarios
 bench-moves *ARGS:
     cargo bench --bench cluster -- moves "$@"

@@ -1,11 +1,12 @@
 //! Clusters of real processes, on this machine: what their control plane costs, how fast they form and heal, and what
 //! they go through while nodes join, leave and fail under load.
 //!
-//! `just bench-control`, `just bench-faults` and `just bench-moves` run its three parts. Each starts processes on a
+//! `just bench-control`, `just bench-faults`, `just bench-follow` and `just bench-moves` run its parts. Each starts processes on a
 //! block of loopback addresses that nobody else has, as `tests/it` does, with the same equipment.
 
 mod control;
 mod faults;
+mod follow;
 mod moves;
 #[expect(dead_code, reason = "tests have more to do with it")]
 #[path = "../../testkit/mod.rs"]
@@ -22,6 +23,8 @@ enum Part {
     Control(control::Args),
     /// Measure bootstrap, failover and topology propagation times (./justw bench-faults)
     Faults(faults::Args),
+    /// Measure invalidation from PostgreSQL's WAL (./justw bench-follow)
+    Follow(follow::Args),
     /// Measure the effect of scaling and failures on a cluster under load (./justw bench-moves)
     Moves(moves::Args),
 }
@@ -30,6 +33,7 @@ fn main() -> anyhow::Result<()> {
     match Part::parse() {
         Part::Control(args) => control::measure(args),
         Part::Faults(args) => faults::measure(args),
+        Part::Follow(args) => follow::measure(&args),
         Part::Moves(args) => moves::measure(&args),
     }
 }

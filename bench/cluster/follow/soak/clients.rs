@@ -1,0 +1,205 @@
+//! The soak test's clients, which compare every response with versions read from the primary.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::fmt::Write;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep};
+
+use crate::follow::testbed::{ROWS, connect, read};
+use crate::follow::workload::{UPDATE, draw_id};
+use crate::testkit::http::{Answer, Connection};
+use crate::testkit::wait::until;
+
+const PLAIN_CLIENTS: u64 = 8;
+const SAMPLE_INTERVAL: Duration = Duration::from_millis(250);
+const RECONNECT_DELAY: Duration = Duration::from_millis(50);
+
+/// Limits the writes of the clients that read their own.
+const WRITE_PAUSE: Duration = Duration::from_millis(10);
+
+/// The details that exempt a plain read from the staleness bound.
+const MARKS: [&str; 4] = ["behind", "standby", "last-resort", "isolated"];
+
+const TOKEN: &str =
+    "select left(pg_walfile_name(l), 8) || ':' || l from pg_current_wal_insert_lsn() l";
+
+const KEPT_VIOLATIONS: usize = 20;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Mode {
+    Plain,
+    Now,
+    Token,
+}
+
+#[derive(Default)]
+struct Counts {
+    served: u64,
+    hits: u64,
+    marked: u64,
+    failed: u64,
+    /// Older than required and marked, which the guarantee allows for plain reads.
+    excused: u64,
+    violations: u64,
+}
+
+pub(super) struct Clients {
+    frontend: SocketAddr,
+    primary: String,
+    max_staleness: Duration,
+    /// For each row, a version that was committed more than `max_staleness` ago.
+    floors: Mutex<Vec<i64>>,
+    counts: Mutex<BTreeMap<Mode, Counts>>,
+    violations: Mutex<Vec<String>>,
+}
+
+impl Clients {
+    /// The clients run, and reconnect after any error, until the tasks are dropped.
+    pub(super) fn start(
+        frontend: SocketAddr,
+        primary: &str,
+        max_staleness: Duration,
+    ) -> (Arc<Self>, JoinSet<()>) {
+        let clients = Arc::new(Self {
+            frontend,
+            primary: primary.to_owned(),
+            max_staleness,
+            floors: Mutex::new(vec![0; ROWS]),
+            counts: Mutex::default(),
+            violations: Mutex::default(),
+        });
+        let mut tasks = JoinSet::new();
+        let sampler = Arc::clone(&clients);
+        tasks.spawn(async move {
+            let mut samples = VecDeque::new();
+            while sampler.sample_primary(&mut samples).await.is_err() {
+                sleep(RECONNECT_DELAY).await;
+            }
+        });
+        let modes = (0..PLAIN_CLIENTS).map(|_| Mode::Plain);
+        for (seed, mode) in (0..).zip(modes.chain([Mode::Now, Mode::Token])) {
+            let clients = Arc::clone(&clients);
+            tasks.spawn(async move {
+                let mut random = fastrand::Rng::with_seed(seed);
+                while clients.run(mode, &mut random).await.is_err() {
+                    sleep(RECONNECT_DELAY).await;
+                }
+            });
+        }
+        (clients, tasks)
+    }
+
+    /// Reads that returned a value so far.
+    pub(super) fn reads(&self) -> u64 {
+        self.counts.lock().values().map(|it| it.served).sum()
+    }
+
+    /// Waits for this many [`reads`](Self::reads), as long as they progress.
+    pub(super) async fn wait_for(&self, reads: u64) {
+        while self.reads() < reads {
+            let next = reads.min(self.reads() + 10_000);
+            until("reads succeed", async || {
+                (self.reads() >= next).then_some(()).ok_or(self.reads())
+            })
+            .await;
+        }
+    }
+
+    pub(super) fn violations(&self) -> Vec<String> {
+        self.violations.lock().clone()
+    }
+
+    pub(super) fn report(&self) -> String {
+        let mut text = String::from(
+            "\n| Read | Served | Hits | Marked | Failed | Stale and marked | Violations |\n|---|---|---|---|---|---|---|\n",
+        );
+        for (mode, it) in self.counts.lock().iter() {
+            let _infallible = writeln!(
+                text,
+                "| {mode:?} | {} | {} | {} | {} | {} | {} |",
+                it.served, it.hits, it.marked, it.failed, it.excused, it.violations
+            );
+        }
+        let writes: i64 = self.floors.lock().iter().sum();
+        format!("{text}\nWrites: {writes}.\n")
+    }
+
+    /// Raises the floors to each sample of the table once it is older than the bound.
+    async fn sample_primary(
+        &self,
+        samples: &mut VecDeque<(Instant, Vec<i64>)>,
+    ) -> anyhow::Result<()> {
+        let client = connect(&self.primary).await?;
+        let query = "select array_agg(version order by id) from accounts";
+        loop {
+            let versions = client.query_one(query, &[]).await?.get(0);
+            samples.push_back((Instant::now(), versions));
+            sleep(SAMPLE_INTERVAL).await;
+            while let Some((_, versions)) =
+                samples.pop_front_if(|(at, _)| at.elapsed() > self.max_staleness)
+            {
+                *self.floors.lock() = versions;
+            }
+        }
+    }
+
+    async fn run(&self, mode: Mode, random: &mut fastrand::Rng) -> anyhow::Result<()> {
+        let mut frontend = Connection::open(self.frontend).await?;
+        if mode == Mode::Plain {
+            loop {
+                let id = draw_id(random);
+                let floor = self.floors.lock()[id];
+                let response = read(&mut frontend, id, &[]).await?;
+                self.check(mode, id, floor, &response);
+            }
+        }
+        let client = connect(&self.primary).await?;
+        loop {
+            let id = draw_id(random);
+            let version = client.query_one(UPDATE, &[&(id as i64)]).await?.get(0);
+            let after: String = match mode {
+                Mode::Token => client.query_one(TOKEN, &[]).await?.get(0),
+                Mode::Plain | Mode::Now => "now".into(),
+            };
+            // The second read can be a hit.
+            for _ in 0..2 {
+                let response = read(&mut frontend, id, &[("gcache-after", &after)]).await?;
+                self.check(mode, id, version, &response);
+            }
+            sleep(WRITE_PAUSE).await;
+        }
+    }
+
+    fn check(&self, mode: Mode, id: usize, required: i64, response: &Answer) {
+        let mut counts = self.counts.lock();
+        let counts = counts.entry(mode).or_default();
+        if response.status >= 500 {
+            counts.failed += 1;
+            return;
+        }
+        let status = response.cache_status();
+        let is_marked = MARKS.iter().any(|mark| status.contains(mark));
+        counts.served += 1;
+        counts.hits += u64::from(status.contains("; hit"));
+        counts.marked += u64::from(is_marked);
+        let version = response.text().parse::<i64>();
+        match version {
+            Ok(version) if version >= required => {}
+            Ok(_) if is_marked && mode == Mode::Plain => counts.excused += 1,
+            _ => {
+                counts.violations += 1;
+                let mut violations = self.violations.lock();
+                if violations.len() < KEPT_VIOLATIONS {
+                    violations.push(format!(
+                        "{mode:?} read of {id} needs version {required}: {response:?}"
+                    ));
+                }
+            }
+        }
+    }
+}

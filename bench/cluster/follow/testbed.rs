@@ -1,0 +1,208 @@
+//! Three nodes and a frontend that follow the table `accounts` of a new PostgreSQL server.
+
+use std::io;
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use anyhow::{Context, ensure};
+use serde_json::Value;
+use tempfile::TempDir;
+use tokio_postgres::{Client, NoTls};
+
+use crate::testkit::http::{Answer, Connection, request, try_ask};
+use crate::testkit::metrics::sum;
+use crate::testkit::place::Place;
+use crate::testkit::postgres::Postgres;
+use crate::testkit::processes::{Processes, Seeds};
+use crate::testkit::wait::{in_time, until, until_every};
+
+pub(super) const NODES: usize = 3;
+
+/// The rows of `accounts` have the IDs below this.
+pub(super) const ROWS: usize = 20_000;
+
+pub(super) const SERVER_SETTINGS: [&str; 4] = [
+    "wal_level=logical",
+    "synchronous_commit=on",
+    "max_connections=200",
+    "max_wal_size=4GB",
+];
+
+/// The interval of polls that run a command or scrape every node.
+const SLOW_POLL: Duration = Duration::from_millis(200);
+
+/// A primary with two equal tables: gcache follows `accounts`, and `pg_recvlogical` follows `control`.
+pub(super) struct Database {
+    pub(super) server: Postgres,
+    pub(super) folder: TempDir,
+}
+
+impl Database {
+    pub(super) fn start() -> anyhow::Result<Self> {
+        let folder = tempfile::tempdir()?;
+        let server = Postgres::start(folder.path(), &SERVER_SETTINGS, None);
+        for (table, publication) in [("accounts", "gcache"), ("control", "control")] {
+            server.sql(&format!(
+                "create table {table} (id bigint primary key, version bigint not null, note text) with (fillfactor = 50); \
+                 insert into {table} select n, 0, repeat('.', 100) from generate_series(0, {ROWS} - 1) n; \
+                 create publication {publication} for table {table}; analyze {table}"
+            ));
+        }
+        Ok(Self { server, folder })
+    }
+}
+
+/// Opens a connection that lives as long as the client.
+pub(super) async fn connect(url: &str) -> anyhow::Result<Client> {
+    let (client, connection) = tokio_postgres::connect(url, NoTls).await?;
+    tokio::spawn(connection);
+    Ok(client)
+}
+
+/// Requests a row of `accounts`.
+pub(super) async fn read(
+    frontend: &mut Connection,
+    id: usize,
+    headers: &[(&str, &str)],
+) -> io::Result<Answer> {
+    let path = format!("/v1/accounts/{id}");
+    frontend.send(&request("GET", &path, headers, &[])).await?;
+    frontend.answer().await
+}
+
+/// Whether the owner has the row, without loading it.
+pub(super) async fn is_cached(frontend: &mut Connection, id: usize) -> anyhow::Result<bool> {
+    let response = read(frontend, id, &[("cache-control", "only-if-cached")]).await?;
+    let is_cached = response.status == 200;
+    ensure!(
+        is_cached || response.problem() == "not-cached",
+        "{response:?}"
+    );
+    Ok(is_cached)
+}
+
+/// Reads the row until it is cached.
+pub(super) async fn warm(frontend: &mut Connection, id: usize) -> anyhow::Result<()> {
+    in_time("the row is cached", async {
+        while !is_cached(frontend, id).await? {
+            read(frontend, id, &[]).await?;
+        }
+        Ok(())
+    })
+    .await
+}
+
+pub(super) struct Cluster {
+    pub(super) processes: Processes,
+}
+
+/// The cluster's settings beyond the defaults.
+#[derive(Default)]
+pub(super) struct Options {
+    /// Lines of the group's definition.
+    pub(super) group: &'static str,
+    /// `section.key=value` for every process.
+    pub(super) settings: Vec<String>,
+}
+
+impl Cluster {
+    /// Returns once the group is current and the spare is ready.
+    pub(super) async fn start(origin: &str, options: Options) -> anyhow::Result<Self> {
+        let mut processes = Processes::new(Place::loopback(), NODES);
+        processes.seeds = Seeds::First(NODES);
+        processes.zones = Some(NODES);
+        processes.origin = origin.to_owned();
+        processes.set = options.settings;
+        let group = "[groups.accounts]\ntable = 'accounts'\nkey_column = 'id'\nvalue_column = 'version'\n\
+            ttl = '1h'\nnegative_ttl = '5m'\nfollow = true\n";
+        processes.write("groups.toml", &format!("{group}{}", options.group));
+        (0..NODES).for_each(|node| processes.run(node));
+        processes.front();
+        let cluster = Self { processes };
+        cluster.wait_until_balanced().await;
+        cluster.json(&["group", "apply", "groups.toml"]).await?;
+        cluster.wait_until_stable().await;
+        Ok(cluster)
+    }
+
+    pub(super) fn http(&self) -> SocketAddr {
+        self.processes.http(0)
+    }
+
+    pub(super) async fn json(&self, args: &[&str]) -> anyhow::Result<Value> {
+        let ended = self.processes.operate(&[args, &["--json"]].concat()).await;
+        ensure!(ended.code == Some(0), "{args:?}: {}", ended.stderr);
+        Ok(serde_json::from_str(&ended.stdout)?)
+    }
+
+    /// The group's generation, which every reset and every gap in the stream raises.
+    pub(super) async fn generation(&self) -> anyhow::Result<u64> {
+        let groups = self.json(&["group", "list"]).await?;
+        let generation = groups["groups"][0]["generation"].as_u64();
+        generation.with_context(|| format!("no generation in {groups}"))
+    }
+
+    /// A node's metrics; empty if it does not respond.
+    pub(super) async fn metrics(&self, node: usize) -> String {
+        let response = try_ask(self.processes.node_admin(node), "GET", "/metrics").await;
+        response.map(|response| response.text()).unwrap_or_default()
+    }
+
+    /// The sum of a metric over all running nodes.
+    pub(super) async fn total(&self, name: &str) -> f64 {
+        let mut total = 0.0;
+        for node in self.processes.running() {
+            total += sum(&self.metrics(node).await, name, &[]);
+        }
+        total
+    }
+
+    /// Waits until a running node streams, and returns it.
+    pub(super) async fn reader(&self) -> usize {
+        until_every(SLOW_POLL / 4, "a node streams", async || {
+            for node in self.processes.running() {
+                if sum(&self.metrics(node).await, "gcache_changes_stream_up", &[]) > 0.0 {
+                    return Ok(node);
+                }
+            }
+            Err(())
+        })
+        .await
+    }
+
+    /// Waits until the running nodes share the partitions evenly, the spare is ready and no node is behind.
+    pub(super) async fn wait_until_stable(&self) {
+        self.wait_until_balanced().await;
+        until_every(SLOW_POLL, "the group is current", async || {
+            let spares = self.total("gcache_changes_spare_ready").await;
+            let lag = self.total("gcache_changes_lag_seconds").await;
+            let is_stable = spares > 0.0 && lag < 2.0;
+            is_stable.then_some(()).ok_or((spares, lag))
+        })
+        .await;
+        until("the frontend serves the group", async || {
+            match try_ask(self.http(), "GET", "/v1/accounts/0").await {
+                Ok(it) if it.status == 200 && !it.cache_status().contains("detail") => Ok(()),
+                other => Err(other),
+            }
+        })
+        .await;
+    }
+
+    async fn wait_until_balanced(&self) {
+        let nodes = self.processes.running().len();
+        let has_share = |member: &&Value| {
+            let owned = member["partitions"].as_u64().unwrap_or(0);
+            member["status"] == "up" && owned.abs_diff(4096 / nodes as u64) <= 1
+        };
+        until_every(SLOW_POLL, "the ring is balanced", async || {
+            let status = self.json(&["cluster", "status"]).await?;
+            let members = status["members"].as_array().context("no members")?;
+            let voters = members.iter().filter(|member| member["role"] != "learner");
+            let balanced = members.iter().filter(has_share).count();
+            ensure!(balanced == nodes && voters.count() == NODES, "{status}");
+            Ok(())
+        })
+        .await;
+    }
+}
