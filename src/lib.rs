@@ -48,6 +48,13 @@ pub mod membership;
 
 pub mod ownership;
 
+#[cfg(feature = "simulation")]
+pub mod changes;
+
+#[cfg(not(feature = "simulation"))]
+#[expect(unreachable_pub, reason = "its items are public for the simulator")]
+mod changes;
+
 pub mod config;
 
 mod escape;

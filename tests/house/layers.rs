@@ -13,6 +13,7 @@ const LAYERS: [(&str, &[&str]); 7] = [
             "overload",
             "topology",
             "ownership",
+            "changes",
             "membership",
             "config",
             "escape",

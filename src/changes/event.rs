@@ -1,0 +1,76 @@
+//! What the decoder extracts from the replication stream. Pure.
+
+use bytes::Bytes;
+
+use super::Lsn;
+use crate::ids::GroupId;
+use crate::topology::model::follow::ResetReason;
+
+/// What a changed row requires once its transaction is visible.
+///
+/// The bytes can be held for long and only their length is counted, so they must not be slices of a larger buffer.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Work {
+    /// Invalidate a key.
+    Key {
+        /// The key's group.
+        group: GroupId,
+        /// The key, in the cache's spelling.
+        key: Bytes,
+    },
+    /// Run a mapping query, and invalidate the keys that it returns.
+    Map {
+        /// The query's group.
+        group: GroupId,
+        /// The index of the query among the group's mappings.
+        mapping: u16,
+        /// The column value to pass.
+        input: Bytes,
+    },
+    /// Reset a group.
+    Reset {
+        /// The group.
+        group: GroupId,
+        /// The cause.
+        reason: ResetReason,
+    },
+}
+
+/// One step of the stream. Each `xid` is that of a top-level transaction.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Event {
+    /// A change by a transaction that may still abort.
+    Change {
+        /// The transaction.
+        xid: u32,
+        /// What the change requires.
+        work: Work,
+    },
+    /// A commit, which other sessions may not see yet.
+    Commit {
+        /// The transaction.
+        xid: u32,
+        /// The end of its commit record.
+        end: Lsn,
+    },
+    /// The abort of a whole transaction. That of a subtransaction is not reported.
+    Abort {
+        /// The transaction.
+        xid: u32,
+    },
+    /// The server has sent every commit that ends at or before `position`.
+    Keepalive {
+        /// The position of a keepalive message. That of a data message gives no such guarantee.
+        position: Lsn,
+    },
+}
+
+impl Work {
+    /// The group that the work is for.
+    #[must_use]
+    pub fn group(&self) -> GroupId {
+        match self {
+            Self::Key { group, .. } | Self::Map { group, .. } | Self::Reset { group, .. } => *group,
+        }
+    }
+}
