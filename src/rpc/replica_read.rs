@@ -14,7 +14,7 @@ const DETAIL_REPLICA: i32 = 5;
 const ACCEPT_HEADER: &str = "gcache-marks-replica-reads";
 
 /// The metadata of a unary response. `NOT_FOUND` has no message that could carry the mark.
-const DETAIL_HEADER: &str = "gcache-detail";
+pub(super) const DETAIL_HEADER: &str = "gcache-detail";
 
 /// The name of the mark in `Cache-Status`, multi-get results and gRPC metadata.
 pub(crate) const NAME: &str = "replica";

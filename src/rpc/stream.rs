@@ -14,6 +14,7 @@ use tokio::time::{Instant, MissedTickBehavior, interval, timeout};
 use tonic::Streaming;
 
 use super::admission::{is_refusal, mark_replacement};
+use super::behind;
 use super::borrowing::Borrowing;
 use super::connect::{Life, Target, connect, is_silence};
 use super::crowded::is_crowded;
@@ -317,6 +318,7 @@ async fn start_one(shared: &Shared, is_replacement: bool) -> Result<(Opened, boo
     mean(&shared.cluster, request.metadata_mut());
     take_parts(request.metadata_mut());
     replica_read::accept(request.metadata_mut());
+    behind::accept(request.metadata_mut());
     if is_replacement {
         mark_replacement(request.metadata_mut());
     }
