@@ -29,6 +29,7 @@ pub mod control_proto {
 }
 
 pub(crate) mod admission;
+pub(crate) mod after;
 pub(crate) mod behind;
 pub mod borrowing;
 pub mod codec;
