@@ -4,11 +4,18 @@
 //! `docs/change-stream.md` has the argument. This module is public only for the simulator, and is not a stable API.
 
 mod barrier;
+mod coverage;
 mod event;
+pub(crate) mod pgoutput;
 mod position;
+mod read_plan;
+pub(crate) mod rules;
 mod snapshot;
+pub mod takeover;
 
 pub use self::barrier::{Barrier, GroupStart, PartitionSet};
+pub use self::coverage::{Applied, Coverage, KeyScope, Recorded};
 pub use self::event::{Event, Work};
 pub use self::position::{After, Lsn, Position, PositionError};
+pub use self::read_plan::{Read, ReadPlan};
 pub use self::snapshot::Snapshot;

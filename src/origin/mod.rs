@@ -11,6 +11,9 @@ pub mod rows;
 mod timelines;
 
 pub(crate) use self::postgres::catalog;
+pub(crate) use self::postgres::changes;
+#[doc(hidden)]
+pub use self::postgres::changes::ChangeSource;
 #[cfg(any(test, feature = "fuzz"))]
 pub(crate) use self::postgres::fuzz;
 pub use self::postgres::role::{Reader, make_reader};
@@ -333,6 +336,16 @@ pub trait Origin: Send + Sync + std::fmt::Debug {
     /// The timelines that this origin shares with the node's control plane, if it has any.
     #[doc(hidden)]
     fn timelines(&self) -> Option<Timelines> {
+        None
+    }
+
+    /// The source of this origin's changes, at `url` or else at the origin's own address. `None` if it has no WAL. Reads
+    /// the files that `url` names, and opens no connection.
+    #[doc(hidden)]
+    fn change_source(
+        &self,
+        _url: Option<&config::PostgresUrl>,
+    ) -> Option<Result<ChangeSource, OpenError>> {
         None
     }
 

@@ -98,6 +98,11 @@ impl Refusal {
         Self::misconfigured(POOLED)
     }
 
+    /// Whether the login has revealed a pooler.
+    pub(super) fn is_pooled(&self) -> bool {
+        self.error.message == POOLED
+    }
+
     /// No more than `most` connections may be opened here, and there are as many.
     pub(super) fn of_share(most: usize) -> Self {
         let message = match most {

@@ -1,9 +1,10 @@
 //! The origin PostgreSQL: one statement loads the rows of many keys, over connections that are shared.
 //!
 //! `pool` manages connections, `query` plans and runs a group's statement, `validate` checks groups and keys,
-//! `replica` tracks read replicas, and `error` classifies failures.
+//! `replica` tracks read replicas, `changes` follows the WAL, and `error` classifies failures.
 
 pub(crate) mod catalog;
+pub(crate) mod changes;
 mod error;
 #[cfg(any(test, feature = "fuzz"))]
 pub(crate) mod fuzz;
@@ -24,9 +25,11 @@ use metrics::Counter;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
+use self::changes::ChangeSource;
 pub use self::error::OpenError;
 use self::pool::connections::Connection;
 use self::pool::lanes::Seat;
+use self::pool::reservation::Budget;
 use self::pool::server::{Lane, Login, Server};
 use self::pool::server_limit::crowded;
 use self::query::memory::{Room, Share};
@@ -88,6 +91,10 @@ struct Shared {
     inspecting: tokio::sync::Mutex<()>,
     /// How many connections to each server this process would have.
     wanted: u32,
+    budget: Mutex<Budget>,
+    /// The settings and the name with which `changes.url` connects.
+    section: config::Origin,
+    application_name: String,
     /// How many all nodes together may have; 0 if nobody says.
     all: AtomicU32,
     /// A pooler takes our connections, and not the server.
@@ -149,6 +156,9 @@ impl Postgres {
                 plans: Mutex::default(),
                 inspecting: tokio::sync::Mutex::default(),
                 wanted: u32::try_from(section.max_connections).unwrap_or(u32::MAX),
+                budget: Mutex::default(),
+                section: section.clone(),
+                application_name: name.to_owned(),
                 all: AtomicU32::new(0),
                 is_pooled: section.pooler != Pooler::None,
                 timeout: section.timeout,
@@ -164,6 +174,15 @@ impl Shared {
     /// The primary and all replicas.
     fn servers(&self) -> impl Iterator<Item = &Server> {
         std::iter::once(&self.primary).chain(self.replicas.servers())
+    }
+
+    /// Changes the division of the connections to the primary, and applies it.
+    fn update_budget(&self, update: impl FnOnce(&mut Budget)) {
+        let mut budget = self.budget.lock();
+        update(&mut budget);
+        let limits = budget.limits(self.wanted as usize);
+        self.primary.allow(limits.pool);
+        self.primary.connections.places.allow(limits.total);
     }
 
     /// A seat for one statement in `lane`, on a connection that is open.
@@ -348,7 +367,8 @@ impl Origin for Postgres {
         self.shared.all.store(all, Ordering::Relaxed);
         let wanted = self.shared.wanted;
         let most = connections.map_or(wanted, |most| most.min(wanted)) as usize;
-        self.shared.primary.allow(most);
+        let share = connections.map(|share| share as usize);
+        self.shared.update_budget(|budget| budget.share = share);
         self.shared.replicas.allow(most);
     }
 
@@ -365,6 +385,13 @@ impl Origin for Postgres {
 
     fn timelines(&self) -> Option<Timelines> {
         Some(self.shared.primary.timelines().clone())
+    }
+
+    fn change_source(
+        &self,
+        url: Option<&config::PostgresUrl>,
+    ) -> Option<Result<ChangeSource, OpenError>> {
+        Some(ChangeSource::new(Arc::clone(&self.shared), url))
     }
 
     fn watch_replicas(&self) -> BoxFuture<'_, ()> {

@@ -159,7 +159,7 @@ impl KeyFormat {
     }
 
     /// The canonical spelling of the value that `text` denotes, if it is a common spelling of one.
-    fn canonical(self, text: &str) -> Option<String> {
+    pub(crate) fn canonical(self, text: &str) -> Option<String> {
         let trimmed = text.trim().trim_end_matches('/');
         match self {
             Self::Plain(key_type) => key_type.canonical(text),

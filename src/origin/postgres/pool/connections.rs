@@ -225,9 +225,18 @@ impl Connections {
         self.pool.status().available
     }
 
+    pub(in crate::origin::postgres) fn dialer(&self) -> &Dialer {
+        &self.dialer
+    }
+
+    /// How many connections the pool may have. `places` also counts those that follow changes.
+    pub(super) fn most(&self) -> usize {
+        self.in_use.most()
+    }
+
     /// How many connections loads may use.
     pub(in crate::origin::postgres) fn for_loads(&self) -> usize {
-        match self.places.most() {
+        match self.most() {
             most if self.is_asked && most > 1 => most - 1,
             most => most,
         }
@@ -319,7 +328,7 @@ impl Connections {
             (opened, SAID.with(RefCell::take))
         });
         let (opened, said) = tried.await;
-        opened.map(|_| said)
+        opened.map(|opened| drop(opened.keep())).map(|()| said)
     }
 
     /// Whether the last log-in failed.

@@ -3,11 +3,13 @@
 //! All addresses of all hosts are tried one after the other, each for its part of the time that there is: behind one
 //! that does not answer there may be one that does.
 
+pub(in crate::origin::postgres) mod dedicated;
 pub(in crate::origin::postgres) mod history;
 mod hosts;
 pub(in crate::origin::postgres) mod login_error;
 mod opened;
 mod probe;
+pub(in crate::origin::postgres) mod replication;
 mod resolve;
 
 use std::cell::RefCell;
@@ -27,6 +29,7 @@ use tokio_postgres::tls::MakeTlsConnect;
 use tokio_postgres::{Client, Config, Error};
 use tokio_postgres_rustls::MakeRustlsConnect;
 
+use self::dedicated::Purpose;
 pub(in crate::origin::postgres) use self::hosts::Role;
 use self::opened::{Driver, Opened};
 use self::resolve::{describe, resolved, unwanted};
@@ -58,6 +61,7 @@ struct Shared {
     circuit: Mutex<Circuit>,
     places: Places,
     role: Role,
+    purpose: Purpose,
     /// The index of the host that was last accepted as the primary, and when.
     accepted: Mutex<Option<(usize, Instant)>>,
     /// Set once the timelines of all hosts have been compared.
@@ -167,6 +171,7 @@ impl Dialer {
             places,
             valid_since: Mutex::new(role.timelines.valid_since()),
             role,
+            purpose: Purpose::Pool,
             accepted: Mutex::default(),
             first_check: OnceCell::new(),
             first_check_starts: AtomicU32::new(0),
@@ -226,9 +231,7 @@ impl Dialer {
     }
 
     /// Logs in, unless the last log-ins failed and it is too early for another.
-    pub(in crate::origin::postgres) async fn log_in(
-        &self,
-    ) -> Result<(Client, JoinHandle<()>), Refusal> {
+    pub(in crate::origin::postgres) async fn log_in(&self) -> Result<Opened, Refusal> {
         self.0.await_timelines().await?;
         // One more than there may be is not even tried.
         let place = timeout(self.0.patience, self.0.places.take()).await;
@@ -295,7 +298,7 @@ impl Shared {
     }
 
     /// Tries the addresses in turn until one has the wanted server.
-    async fn open(&self, held: &Arc<permits::Place>) -> Result<(Client, JoinHandle<()>), Refusal> {
+    async fn open(&self, held: &Arc<permits::Place>) -> Result<Opened, Refusal> {
         let began = Instant::now();
         say(|said| said.began = Some(began));
         let places = self.candidates().await?;
@@ -313,7 +316,7 @@ impl Shared {
             match tried {
                 Ok(opened) if self.is_wanted(opened.is_standby) => {
                     match self.accept(*host, place, &opened).await {
-                        Ok(()) => return Ok(opened.keep()),
+                        Ok(()) => return Ok(opened),
                         Err(refusal) => former = former.or(Some(refusal)),
                     }
                 }
@@ -334,7 +337,7 @@ impl Shared {
             }
         }
         if let Some(spare) = spare {
-            return Ok(spare.keep());
+            return Ok(spare);
         }
         // A current primary that is only full must not be reported as a refused one.
         let former = former.filter(|_| !refused.as_ref().is_some_and(|other| other.is_full));
@@ -348,7 +351,7 @@ impl Shared {
     /// Accepts a server of `origin.url` for loads, unless it is a former primary.
     async fn accept(&self, host: usize, place: &Place, opened: &Opened) -> Result<(), Refusal> {
         if !self.role.is_primary {
-            return Ok(());
+            return self.accept_secondary_url(opened.history);
         }
         let timelines = &self.role.timelines;
         let accepted = match opened.history {
@@ -433,14 +436,13 @@ impl Shared {
         let socket = socket.map_err(|error| cannot(&error))?;
         let tls = MakeTlsConnect::<Socket>::make_tls_connect(&mut self.tls.clone(), place.name());
         let tls = tls.map_err(|error| cannot(&error))?;
-        let connected = Box::pin(config.connect_raw(socket, tls)).await;
-        let (client, connection) = connected.map_err(|error| login_error::refusal(&error))?;
-        // Ends when its client is dropped or the server closes it.
-        let driver = Driver(Some(tokio::spawn(async move {
-            if let Err(error) = connection.await {
-                tracing::debug!(%error, "connection to PostgreSQL lost");
-            }
-        })));
+        let (client, driver, handover) = if self.purpose == Purpose::Replication {
+            Box::pin(replication::connect(config, socket, tls)).await?
+        } else {
+            let connected = Box::pin(config.connect_raw(socket, tls)).await;
+            let (client, connection) = connected.map_err(|error| login_error::refusal(&error))?;
+            (client, Driver::spawn(connection), None)
+        };
         let (begun, mut history) = tokio::join!(
             self.session.begin(&client, mark),
             history::of_primary(&client)
@@ -459,6 +461,7 @@ impl Shared {
             driver,
             is_standby,
             history,
+            handover,
         })
     }
 
@@ -474,7 +477,7 @@ impl Shared {
 impl Connect for Dialer {
     fn connect(&self, _: &Config) -> BoxFuture<'_, Result<(Client, JoinHandle<()>), Error>> {
         Box::pin(async {
-            self.log_in().await.map_err(|refusal| {
+            self.log_in().await.map(Opened::keep).map_err(|refusal| {
                 let _outside = SAID.try_with(|said| said.borrow_mut().refusal = Some(refusal));
                 placeholder()
             })

@@ -4,8 +4,8 @@
 //!
 //! | Limit | Counts | Set by |
 //! |---|---|---|
-//! | `permits` | Every connection that the server knows, from before its login until the server has closed it | The node's share of `origin.connections`, at most `origin.max_connections` |
-//! | `connections` | Usable connections, busy or idle (deadpool). It keeps and reuses them | The same number |
+//! | `permits` | Every connection that the server knows, from before its login until the server has closed it | The node's share of `origin.connections`, at most `origin.max_connections` plus those that follow changes |
+//! | `connections` | Usable connections, busy or idle (deadpool). It keeps and reuses them | The same, less those that follow changes (`reservation`) |
 //! | `lanes` | Connections in use by statements | The same, less one for WAL position queries if there are replicas. Lower while the server refuses more, or has just recovered |
 //! | A group's lanes | The connections of one group | Three quarters of the lanes |
 //! | A lane's seats | Statements in flight on one connection | `origin.pipeline_depth`; 1 behind a pooler |
@@ -22,6 +22,7 @@ mod dns_change;
 pub(super) mod lanes;
 mod lock_retry;
 pub(super) mod permits;
+pub(super) mod reservation;
 #[cfg(feature = "cloud-map")]
 mod secrets_manager;
 #[cfg(not(feature = "cloud-map"))]

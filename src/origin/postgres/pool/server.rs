@@ -161,7 +161,7 @@ impl Server {
 
     /// Gives the connection for questions up where there is none for them. Whoever asks just now does not keep it either.
     fn give_up_aside(&self) {
-        if self.connections.places.most() <= 1
+        if self.connections.most() <= 1
             && let Ok(mut aside) = self.aside.try_lock()
         {
             *aside = None;
@@ -344,14 +344,14 @@ impl Server {
         connection.give_up();
         let answer = ask(&connection).await;
         // Kept after a question that the server refuses, too: another log-in would change nothing.
-        let may_stay = self.connections.places.most() > 1;
+        let may_stay = self.connections.most() > 1;
         *aside = Some(connection).filter(|kept| may_stay && !kept.client().is_closed());
         answer
     }
 
     /// Whether questions about the server share connections with loads.
     pub(in crate::origin::postgres) fn shares_connection(&self) -> bool {
-        !self.is_asked || self.connections.places.most() <= 1
+        !self.is_asked || self.connections.most() <= 1
     }
 
     /// How long to wait for a question that the server should answer within `limit`. Time spent behind this node's own

@@ -2,30 +2,35 @@
 
 use std::time::Duration;
 
+use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
-use tokio_postgres::Client;
+use tokio_postgres::{Client, Connection};
 
+// A cycle: a replication login returns a driver.
+use super::replication::Handover;
 use crate::topology::model::databases::History;
 
 /// How long a connection that is not kept may take to tell the server that it ends.
 const CLOSE_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// A new connection, and what its server has reported.
-pub(super) struct Opened {
+pub(in crate::origin::postgres) struct Opened {
     pub(super) client: Client,
     pub(super) driver: Driver,
     pub(super) is_standby: bool,
-    pub(super) history: Option<History>,
+    pub(in crate::origin::postgres) history: Option<History>,
+    /// The transport of a replication connection.
+    pub(in crate::origin::postgres) handover: Option<Handover>,
 }
 
 impl Opened {
-    pub(super) fn keep(self) -> (Client, JoinHandle<()>) {
+    pub(in crate::origin::postgres) fn keep(self) -> (Client, JoinHandle<()>) {
         (self.client, self.driver.keep())
     }
 
     /// Ends the session properly, so that the server logs no lost connection.
-    pub(super) async fn close(self) {
+    pub(in crate::origin::postgres) async fn close(self) {
         let Self {
             client, mut driver, ..
         } = self;
@@ -37,9 +42,22 @@ impl Opened {
 }
 
 /// The task that carries a connection. It ends if the connection is not kept.
-pub(super) struct Driver(pub(super) Option<JoinHandle<()>>);
+pub(super) struct Driver(Option<JoinHandle<()>>);
 
 impl Driver {
+    /// Runs `connection` until its client is dropped or the server closes it.
+    pub(super) fn spawn<S, T>(connection: Connection<S, T>) -> Self
+    where
+        S: AsyncRead + AsyncWrite + Send + Unpin + 'static,
+        T: AsyncRead + AsyncWrite + Send + Unpin + 'static,
+    {
+        Self(Some(tokio::spawn(async move {
+            if let Err(error) = connection.await {
+                tracing::debug!(%error, "connection to PostgreSQL lost");
+            }
+        })))
+    }
+
     fn keep(mut self) -> JoinHandle<()> {
         self.0.take().expect("it is kept once")
     }

@@ -1,0 +1,19 @@
+//! The reasons why a replication stream cannot continue. Pure.
+
+/// Why a replication stream cannot continue.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum DecodeError {
+    /// The server sent an error with this SQLSTATE.
+    #[error("PostgreSQL: {message} ({code})")]
+    Server { code: String, message: String },
+    /// The server ended the stream in an orderly way, as it does when it shuts down.
+    #[error("PostgreSQL ended the replication stream")]
+    Ended,
+    #[error("malformed replication stream: {0}")]
+    Malformed(&'static str),
+    #[error("unexpected message type {0:#04x} in the replication stream")]
+    UnknownMessage(u8),
+    /// Dropped tables count too, because the stream does not report them.
+    #[error("the replication stream has described too many tables")]
+    TooManyRelations,
+}

@@ -1,0 +1,79 @@
+//! Spells the old and the new key of a changed row. Pure.
+
+use std::borrow::Cow;
+
+use bytes::Bytes;
+
+use super::relations::{Columns, Part, Plan};
+use super::row::{Operation, Row, Tuple, Value};
+use crate::changes::rules::Spelling;
+use crate::hash::MAX_KEY_BYTES;
+use crate::topology::model::keys::joined;
+
+/// The row may affect a cached key that cannot be determined.
+pub(super) struct Undecodable;
+
+/// The distinct keys, or mapping inputs, of a row's old and new version.
+pub(super) fn of_row(
+    row: &Row,
+    plan: &Plan,
+    columns: &Columns,
+) -> Result<[Option<Bytes>; 2], Undecodable> {
+    if row.operation != Operation::Insert && !columns.is_identity {
+        return Err(Undecodable);
+    }
+    let source = Source { row, plan, columns };
+    let (old, new) = (source.key(&row.old)?, source.key(&row.new)?);
+    Ok([old.filter(|old| Some(old) != new.as_ref()), new])
+}
+
+struct Source<'a> {
+    row: &'a Row,
+    plan: &'a Plan,
+    columns: &'a Columns,
+}
+
+impl<'a> Source<'a> {
+    /// The key of one version; `None` if there is no such version, or no client can request its key.
+    fn key(&self, tuple: &Tuple) -> Result<Option<Bytes>, Undecodable> {
+        match tuple.column_count {
+            None => return Ok(None),
+            Some(count) if usize::from(count) != self.plan.column_count => return Err(Undecodable),
+            Some(_) => {}
+        }
+        let key = if let [only] = &self.columns.parts[..] {
+            self.part(tuple, only)?
+        } else {
+            let parts = self.columns.parts.iter().map(|part| self.part(tuple, part));
+            let parts = parts.collect::<Result<Option<Vec<_>>, _>>()?;
+            parts.map(|parts| joined(parts.iter().map(|part| &**part)).into())
+        };
+        let is_input = self.columns.mapping.is_some();
+        let key = key.filter(|key| is_input || (1..=MAX_KEY_BYTES).contains(&key.len()));
+        // A copy has no spare capacity, which the memory limit would not count.
+        Ok(key.map(|key| Bytes::copy_from_slice(key.as_bytes())))
+    }
+
+    fn part(&self, tuple: &Tuple, part: &Part) -> Result<Option<Cow<'a, str>>, Undecodable> {
+        let index = self.plan.captured.binary_search(&part.column);
+        let index = index.map_err(|_| Undecodable)?;
+        let value = match tuple.values.get(index) {
+            // PostgreSQL logs the old tuple whenever a column of the replica identity is TOASTed.
+            Some(Value::Unchanged) => self.row.old.values.get(index),
+            value => value,
+        };
+        // A key is short UTF-8 text, so other values cannot be cached. A mapping could still lead from them to keys.
+        let is_key = self.columns.mapping.is_none();
+        match value {
+            Some(Value::Null) => Ok(None),
+            Some(Value::Text(range)) => match std::str::from_utf8(&self.row.text[range.clone()]) {
+                Ok(text) => part.spelling.convert(text).map(Some).ok_or(Undecodable),
+                Err(_) if is_key => Ok(None),
+                Err(_) => Err(Undecodable),
+            },
+            // Other spellings remove padding, which can shorten a value enough.
+            Some(Value::TooLong) if is_key && part.spelling == Spelling::Verbatim => Ok(None),
+            Some(Value::TooLong | Value::Unchanged) | None => Err(Undecodable),
+        }
+    }
+}

@@ -1,0 +1,171 @@
+//! The messages of a replication stream, and parsers for those that are small enough to buffer. Pure.
+//!
+//! The formats are in "Logical Replication Message Formats" in the PostgreSQL manual.
+
+use super::error::DecodeError;
+use crate::changes::Lsn;
+
+pub(super) const TRUNCATED: DecodeError = DecodeError::Malformed("a message is too short");
+
+/// A message, or a part of one.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Message {
+    /// `CopyBothResponse`.
+    Started,
+    Keepalive {
+        position: Lsn,
+        is_reply_requested: bool,
+    },
+    Begin {
+        xid: u32,
+    },
+    Commit {
+        end: Lsn,
+    },
+    /// A block of changes of a transaction that is still open.
+    StreamStart {
+        xid: u32,
+    },
+    StreamStop,
+    StreamCommit {
+        xid: u32,
+        end: Lsn,
+    },
+    StreamAbort {
+        xid: u32,
+        subxid: u32,
+    },
+    Relation(Relation),
+    /// The start of an insert, update or delete.
+    RowStart {
+        relation: u32,
+    },
+    RowEnd,
+    /// One table of a `TRUNCATE`.
+    Truncate {
+        relation: u32,
+    },
+}
+
+/// The layout of a table's rows from now on.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct Relation {
+    pub(super) oid: u32,
+    pub(super) columns: Vec<Column>,
+}
+
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct Column {
+    /// Not necessarily UTF-8 in a `SQL_ASCII` database.
+    pub(super) name: Box<[u8]>,
+    /// The column is in the replica identity, so updates and deletes carry its old value.
+    pub(super) is_identity: bool,
+}
+
+/// Reads big-endian fields from the front of a buffer.
+pub(super) struct Fields<'a>(pub(super) &'a [u8]);
+
+impl<'a> Fields<'a> {
+    fn array<const N: usize>(&mut self) -> Result<[u8; N], DecodeError> {
+        let (head, rest) = self.0.split_first_chunk().ok_or(TRUNCATED)?;
+        self.0 = rest;
+        Ok(*head)
+    }
+
+    pub(super) fn skip(&mut self, bytes: usize) -> Result<&mut Self, DecodeError> {
+        self.0 = self.0.get(bytes..).ok_or(TRUNCATED)?;
+        Ok(self)
+    }
+
+    pub(super) fn u8(&mut self) -> Result<u8, DecodeError> {
+        self.array().map(u8::from_be_bytes)
+    }
+
+    pub(super) fn u16(&mut self) -> Result<u16, DecodeError> {
+        self.array().map(u16::from_be_bytes)
+    }
+
+    pub(super) fn u32(&mut self) -> Result<u32, DecodeError> {
+        self.array().map(u32::from_be_bytes)
+    }
+
+    fn lsn(&mut self) -> Result<Lsn, DecodeError> {
+        self.array().map(u64::from_be_bytes).map(Lsn)
+    }
+
+    fn string(&mut self) -> Result<&'a [u8], DecodeError> {
+        let end = self.0.iter().position(|byte| *byte == 0).ok_or(TRUNCATED)?;
+        let string = &self.0[..end];
+        self.0 = &self.0[end + 1..];
+        Ok(string)
+    }
+}
+
+/// Parses a primary keepalive message, after its type.
+pub(super) fn keepalive(mut fields: Fields<'_>) -> Result<Message, DecodeError> {
+    Ok(Message::Keepalive {
+        position: fields.lsn()?,
+        // After the server's time.
+        is_reply_requested: fields.skip(8)?.u8()? != 0,
+    })
+}
+
+/// Parses a `pgoutput` message that delimits a transaction or describes a table. Inside a streamed block, a table's
+/// description starts with an xid.
+pub(super) fn control(
+    tag: u8,
+    mut fields: Fields<'_>,
+    is_streaming: bool,
+) -> Result<Message, DecodeError> {
+    // The flags and the start of the commit record.
+    const BEFORE_END_LSN: usize = 9;
+    Ok(match tag {
+        // After the commit's position and time.
+        b'B' => Message::Begin {
+            xid: fields.skip(16)?.u32()?,
+        },
+        b'C' => Message::Commit {
+            end: fields.skip(BEFORE_END_LSN)?.lsn()?,
+        },
+        b'S' => Message::StreamStart { xid: fields.u32()? },
+        b'E' => Message::StreamStop,
+        b'c' => Message::StreamCommit {
+            xid: fields.u32()?,
+            end: fields.skip(BEFORE_END_LSN)?.lsn()?,
+        },
+        b'A' => Message::StreamAbort {
+            xid: fields.u32()?,
+            subxid: fields.u32()?,
+        },
+        b'R' => Message::Relation(relation(fields.skip(if is_streaming { 4 } else { 0 })?)?),
+        other => return Err(DecodeError::UnknownMessage(other)),
+    })
+}
+
+fn relation(fields: &mut Fields<'_>) -> Result<Relation, DecodeError> {
+    let oid = fields.u32()?;
+    let (_schema, _name, _identity) = (fields.string()?, fields.string()?, fields.u8()?);
+    let mut columns = Vec::new();
+    for _ in 0..fields.u16()? {
+        columns.push(Column {
+            is_identity: fields.u8()? & 1 != 0,
+            name: fields.string()?.into(),
+        });
+        // The type and its modifier. A change of either changes the group's fingerprint.
+        fields.skip(8)?;
+    }
+    Ok(Relation { oid, columns })
+}
+
+/// Parses an `ErrorResponse`, which may be cut short. The detail and context are left out, since they can quote a row.
+pub(super) fn server_error(body: &[u8]) -> DecodeError {
+    let field = |tag: u8| {
+        let mut fields = body.split(|byte| *byte == 0);
+        let text = fields.find_map(|field| field.strip_prefix(&[tag]));
+        String::from_utf8_lossy(text.unwrap_or_default()).replace(char::is_control, " ")
+    };
+    DecodeError::Server {
+        code: field(b'C'),
+        message: field(b'M'),
+    }
+}

@@ -1,0 +1,199 @@
+//! Turns PostgreSQL's logical replication stream (`pgoutput`, protocol 2 with streaming) into events. Pure.
+//!
+//! `decoder` splits the bytes into messages, `relations` matches tables with the groups' rules, and `keys` spells the
+//! keys of a row.
+
+mod decoder;
+mod error;
+mod keys;
+mod message;
+mod relations;
+mod row;
+
+use std::collections::HashSet;
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+use self::decoder::Decoder;
+pub(crate) use self::error::DecodeError;
+use self::message::Message;
+use self::relations::{Plan, Relations, Target};
+use super::rules::TableRule;
+use super::{Event, Lsn, Work};
+use crate::ids::GroupId;
+use crate::topology::model::follow::ResetReason;
+
+/// Extracts events from everything that the server sends after `START_REPLICATION`. It serves one stream, because the
+/// server describes each table only once.
+///
+/// Memory does not depend on the size of rows or transactions: only the key columns of one row are held.
+#[derive(Default)]
+pub(crate) struct Extractor {
+    decoder: Decoder,
+    relations: Relations,
+    /// The top-level transaction whose changes are arriving.
+    xid: Option<u32>,
+    /// The plan for the row that is being read, if a group follows its table.
+    plan: Option<Arc<Plan>>,
+    /// The groups that the current transaction, or streamed block of one, has already reset.
+    reset: HashSet<GroupId>,
+    /// The highest position of a commit or keepalive.
+    position: Lsn,
+    is_started: bool,
+    is_reply_requested: bool,
+}
+
+impl Extractor {
+    /// An extractor without groups.
+    pub(crate) fn new() -> Self {
+        Self::default()
+    }
+
+    /// Sets the rules of a group. They apply from the next row that starts.
+    pub(crate) fn set_group(&mut self, group: GroupId, rules: &[TableRule]) {
+        self.relations.set_group(group, rules);
+        self.reset.remove(&group);
+    }
+
+    /// Ignores a group's tables from the next row that starts.
+    pub(crate) fn remove_group(&mut self, group: GroupId) {
+        self.set_group(group, &[]);
+    }
+
+    /// Whether the server has accepted `START_REPLICATION`.
+    pub(crate) fn is_started(&self) -> bool {
+        self.is_started
+    }
+
+    /// Whether the server has asked for a status since the last call.
+    pub(crate) fn take_reply_request(&mut self) -> bool {
+        std::mem::take(&mut self.is_reply_requested)
+    }
+
+    /// Consumes the next bytes of the stream, which may be split anywhere, and appends their events.
+    ///
+    /// # Errors
+    /// The stream has ended or is malformed. The events before that are appended, and the extractor must be discarded.
+    pub(crate) fn feed(
+        &mut self,
+        mut input: &[u8],
+        events: &mut Vec<Event>,
+    ) -> Result<(), DecodeError> {
+        while let Some(message) = self.decoder.next(&mut input)? {
+            self.handle(message, events)?;
+        }
+        Ok(())
+    }
+
+    fn handle(&mut self, message: Message, events: &mut Vec<Event>) -> Result<(), DecodeError> {
+        const NO_TRANSACTION: DecodeError =
+            DecodeError::Malformed("a change or commit outside a transaction");
+        match message {
+            Message::Started => self.is_started = true,
+            Message::Keepalive {
+                position,
+                is_reply_requested,
+            } => {
+                // A server that resumes from a slot first reports the earlier WAL that it rereads.
+                let position = self.advance(position);
+                self.is_reply_requested |= is_reply_requested;
+                events.push(Event::Keepalive { position });
+            }
+            Message::Begin { xid } | Message::StreamStart { xid } => {
+                self.expect_no_transaction()?;
+                self.xid = Some(xid);
+                self.reset.clear();
+            }
+            Message::Commit { end } => {
+                let xid = self.xid.take().ok_or(NO_TRANSACTION)?;
+                self.advance(end);
+                events.push(Event::Commit { xid, end });
+            }
+            Message::StreamStop => self.xid = None,
+            Message::StreamCommit { xid, end } => {
+                self.expect_no_transaction()?;
+                self.advance(end);
+                events.push(Event::Commit { xid, end });
+            }
+            // The keys of an aborted subtransaction stay with their transaction: extra invalidations are harmless.
+            Message::StreamAbort { xid, subxid } if xid != subxid => {}
+            Message::StreamAbort { xid, .. } => {
+                self.expect_no_transaction()?;
+                events.push(Event::Abort { xid });
+            }
+            Message::Relation(relation) => self.relations.describe(relation)?,
+            Message::RowStart { relation } => {
+                self.plan = self.relations.plan(relation)?;
+                if let Some(plan) = &self.plan {
+                    self.decoder.capture(&plan.captured);
+                }
+            }
+            Message::RowEnd => {
+                let xid = self.xid.ok_or(NO_TRANSACTION)?;
+                if let Some(plan) = self.plan.take() {
+                    self.extract_row(xid, &plan, events);
+                }
+            }
+            Message::Truncate { relation } => {
+                let xid = self.xid.ok_or(NO_TRANSACTION)?;
+                for group in self.relations.groups(relation) {
+                    events.extend(self.reset_once(xid, group, ResetReason::Truncate));
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn expect_no_transaction(&self) -> Result<(), DecodeError> {
+        match self.xid {
+            Some(_) => Err(DecodeError::Malformed("interleaved transactions")),
+            None => Ok(()),
+        }
+    }
+
+    fn advance(&mut self, position: Lsn) -> Lsn {
+        self.position = self.position.max(position);
+        self.position
+    }
+
+    fn extract_row(&mut self, xid: u32, plan: &Plan, events: &mut Vec<Event>) {
+        for (group, target) in &plan.targets {
+            let group = *group;
+            let keys = match target {
+                Target::Columns(columns) => keys::of_row(self.decoder.row(), plan, columns)
+                    .map(|keys| (keys, columns.mapping))
+                    .map_err(|keys::Undecodable| ResetReason::UndecodableKey),
+                Target::Reset(reason) => Err(*reason),
+            };
+            match keys {
+                Ok((keys, mapping)) => {
+                    let change = |key| Event::Change {
+                        xid,
+                        work: work(group, mapping, key),
+                    };
+                    events.extend(keys.into_iter().flatten().map(change));
+                }
+                Err(reason) => events.extend(self.reset_once(xid, group, reason)),
+            }
+        }
+    }
+
+    fn reset_once(&mut self, xid: u32, group: GroupId, reason: ResetReason) -> Option<Event> {
+        let work = Work::Reset { group, reason };
+        self.reset
+            .insert(group)
+            .then_some(Event::Change { xid, work })
+    }
+}
+
+fn work(group: GroupId, mapping: Option<u16>, key: Bytes) -> Work {
+    match mapping {
+        None => Work::Key { group, key },
+        Some(mapping) => Work::Map {
+            group,
+            mapping,
+            input: key,
+        },
+    }
+}

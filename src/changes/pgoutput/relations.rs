@@ -1,0 +1,155 @@
+//! Matches the tables that the stream describes with the groups' rules. Pure.
+
+use std::collections::{BTreeMap, HashMap};
+use std::sync::Arc;
+
+use super::error::DecodeError;
+use super::message::{Column, Relation};
+use crate::changes::rules::{KeyColumn, RuleAction, Spelling, TableRule};
+use crate::ids::GroupId;
+use crate::topology::model::follow::ResetReason;
+
+/// The memory for table descriptions: enough for 50,000 partitions of 25 columns.
+const MAX_DESCRIPTION_BYTES: usize = 64 << 20;
+
+/// What the rows of one table cause.
+#[derive(Debug)]
+pub(super) struct Plan {
+    /// The number of columns that a row must have.
+    pub(super) column_count: usize,
+    /// The ascending indexes of the columns that the targets need.
+    pub(super) captured: Vec<u16>,
+    pub(super) targets: Vec<(GroupId, Target)>,
+}
+
+#[derive(Debug)]
+pub(super) enum Target {
+    Columns(Columns),
+    Reset(ResetReason),
+}
+
+/// The columns that form a key, or the input of a mapping.
+#[derive(Debug)]
+pub(super) struct Columns {
+    pub(super) parts: Vec<Part>,
+    pub(super) mapping: Option<u16>,
+    /// All of them are in the replica identity, so the old key of an update or delete is known.
+    pub(super) is_identity: bool,
+}
+
+#[derive(Debug)]
+pub(super) struct Part {
+    /// The index among all columns of the table.
+    pub(super) column: u16,
+    pub(super) spelling: Spelling,
+}
+
+/// Descriptions are kept for all published tables, because a group may follow any of them later.
+#[derive(Default)]
+pub(super) struct Relations {
+    descriptions: HashMap<u32, Vec<Column>>,
+    description_bytes: usize,
+    /// Each group's actions, by table.
+    rules: BTreeMap<GroupId, HashMap<u32, Vec<Arc<RuleAction>>>>,
+    /// Computed on first use. `None` if no group follows the table.
+    plans: HashMap<u32, Option<Arc<Plan>>>,
+}
+
+impl Relations {
+    pub(super) fn set_group(&mut self, group: GroupId, rules: &[TableRule]) {
+        self.plans.clear();
+        self.rules.remove(&group);
+        for rule in rules {
+            let (tables, action) = (
+                self.rules.entry(group).or_default(),
+                Arc::new(rule.action.clone()),
+            );
+            for relation in &rule.relations {
+                tables.entry(*relation).or_default().push(action.clone());
+            }
+        }
+    }
+
+    pub(super) fn describe(&mut self, relation: Relation) -> Result<(), DecodeError> {
+        self.plans.remove(&relation.oid);
+        self.description_bytes += description_bytes(&relation.columns);
+        if let Some(earlier) = self.descriptions.insert(relation.oid, relation.columns) {
+            self.description_bytes -= description_bytes(&earlier);
+        }
+        if self.description_bytes > MAX_DESCRIPTION_BYTES {
+            return Err(DecodeError::TooManyRelations);
+        }
+        Ok(())
+    }
+
+    /// The groups that follow a table.
+    pub(super) fn groups(&self, relation: u32) -> Vec<GroupId> {
+        let rules = self.rules.iter();
+        let following = rules.filter(|(_, tables)| tables.contains_key(&relation));
+        following.map(|(group, _)| *group).collect()
+    }
+
+    /// The plan for a table's rows; `None` if no group follows it.
+    pub(super) fn plan(&mut self, relation: u32) -> Result<Option<Arc<Plan>>, DecodeError> {
+        if let Some(plan) = self.plans.get(&relation) {
+            return Ok(plan.clone());
+        }
+        let description = self.descriptions.get(&relation);
+        let description =
+            description.ok_or(DecodeError::Malformed("a row of an undescribed table"))?;
+        let (mut targets, mut captured) = (Vec::new(), Vec::new());
+        for (group, tables) in &self.rules {
+            for action in tables.get(&relation).into_iter().flatten() {
+                let target = target(action, description);
+                if let Target::Columns(columns) = &target {
+                    captured.extend(columns.parts.iter().map(|part| part.column));
+                }
+                targets.push((*group, target));
+            }
+        }
+        captured.sort_unstable();
+        captured.dedup();
+        let plan = (!targets.is_empty()).then(|| {
+            Arc::new(Plan {
+                column_count: description.len(),
+                captured,
+                targets,
+            })
+        });
+        self.plans.insert(relation, plan.clone());
+        Ok(plan)
+    }
+}
+
+fn description_bytes(columns: &[Column]) -> usize {
+    const TABLE_BYTES: usize = 64;
+    let bytes = |column: &Column| size_of::<Column>() + column.name.len();
+    TABLE_BYTES + columns.iter().map(bytes).sum::<usize>()
+}
+
+fn target(action: &RuleAction, description: &[Column]) -> Target {
+    let (columns, mapping): (&[KeyColumn], _) = match action {
+        RuleAction::Key { columns } => (columns, None),
+        RuleAction::Map { mapping, columns } => (columns, Some(*mapping)),
+        RuleAction::Reset => return Target::Reset(ResetReason::ResetTable),
+    };
+    let (mut parts, mut is_identity) = (Vec::new(), true);
+    for KeyColumn { name, spelling } in columns {
+        let mut described = (0..=u16::MAX).zip(description);
+        // The column was renamed or dropped, or is generated and not published.
+        let Some((column, found)) = described.find(|(_, found)| *found.name == *name.as_bytes())
+        else {
+            return Target::Reset(ResetReason::UndecodableKey);
+        };
+        is_identity &= found.is_identity;
+        parts.push(Part {
+            column,
+            spelling: *spelling,
+        });
+    }
+    Target::Columns(Columns {
+        parts,
+        mapping,
+        is_identity,
+    })
+}

@@ -1,0 +1,72 @@
+//! Rules that say which cache keys a changed row affects, and how PostgreSQL's text becomes a key. Pure.
+
+use std::borrow::Cow;
+
+use crate::topology::model::keys::KeyFormat;
+
+/// How the changes of one table affect one group.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct TableRule {
+    /// The OIDs of the table and of all its partitions or child tables.
+    pub(crate) relations: Vec<u32>,
+    pub(crate) action: RuleAction,
+}
+
+/// What a changed row causes. It applies to the old and the new row. A row with NULL in one of the columns causes nothing.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum RuleAction {
+    /// Invalidates the key that these columns form.
+    Key { columns: Vec<KeyColumn> },
+    /// Runs the group's mapping with this index. The input is spelled like a key: several columns are escaped and joined.
+    Map {
+        mapping: u16,
+        columns: Vec<KeyColumn>,
+    },
+    /// Resets the group.
+    Reset,
+}
+
+/// A column that is a key or a part of one. It is found by name, because partitions can order their columns differently.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct KeyColumn {
+    pub(crate) name: String,
+    pub(crate) spelling: Spelling,
+}
+
+/// The conversion from a column's text output, with `DateStyle=ISO` and `TimeZone=UTC`, to the spelling of its key.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Spelling {
+    /// The output is the key: text, `citext`, enums, integers, `uuid` and `date`.
+    Verbatim,
+    /// `char(n)`, without its padding.
+    Char,
+    /// `numeric`, with this scale, or else without trailing zeros.
+    Numeric(Option<u16>),
+    Timestamp,
+    Timestamptz,
+}
+
+impl Spelling {
+    /// The conversion to keys of this format.
+    pub(crate) fn of(format: KeyFormat) -> Self {
+        match format {
+            KeyFormat::Plain(_) | KeyFormat::Date => Self::Verbatim,
+            KeyFormat::Char => Self::Char,
+            KeyFormat::Numeric(scale) => Self::Numeric(scale),
+            KeyFormat::Timestamp => Self::Timestamp,
+            KeyFormat::Timestamptz => Self::Timestamptz,
+        }
+    }
+
+    /// Converts a column's output. `None` if it is not a value of the expected type.
+    pub(crate) fn convert(self, output: &str) -> Option<Cow<'_, str>> {
+        let format = match self {
+            Self::Verbatim => return Some(output.into()),
+            Self::Char => return Some(output.trim_end_matches(' ').into()),
+            Self::Numeric(scale) => KeyFormat::Numeric(scale),
+            Self::Timestamp => KeyFormat::Timestamp,
+            Self::Timestamptz => KeyFormat::Timestamptz,
+        };
+        format.canonical(output).map(Cow::Owned)
+    }
+}

@@ -1,0 +1,121 @@
+//! A connection to the primary outside the pool, with the session settings that following changes needs.
+
+use std::time::Duration;
+
+use tokio::runtime::Handle;
+use tokio::task::JoinHandle;
+use tokio::time::{Instant, timeout};
+use tokio_postgres::{Client, SimpleQueryMessage, SimpleQueryRow};
+
+use super::error::{ChangeError, ChangeErrorKind, within};
+use crate::origin::Timelines;
+use crate::origin::postgres::pool::dial::dedicated::STATEMENT_TIMEOUT;
+use crate::topology::model::databases::History;
+
+/// The limit for a request that the server normally answers in milliseconds.
+pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// How long a closing connection may take to tell the server.
+pub(super) const CLOSE_TIMEOUT: Duration = Duration::from_millis(100);
+
+/// Settings of every dedicated connection, which override those of the role, the database and the URL.
+const SETTINGS: [(&str, &str); 5] = [
+    ("default_transaction_isolation", "read committed"),
+    // A frozen process must not keep table locks.
+    ("idle_in_transaction_session_timeout", "10s"),
+    // A WAL sender decodes each transaction inside one of its own.
+    ("transaction_timeout", "0"),
+    ("jit", "off"),
+    ("standard_conforming_strings", "on"),
+];
+
+/// An open connection, which is closed when this is dropped.
+pub(super) struct Dedicated {
+    pub(super) client: Client,
+    pub(super) history: History,
+    /// Taken only by `drop`.
+    driver: Option<JoinHandle<()>>,
+    timelines: Timelines,
+    accepted: Instant,
+}
+
+impl Dedicated {
+    pub(super) fn new(
+        client: Client,
+        driver: JoinHandle<()>,
+        history: History,
+        timelines: Timelines,
+    ) -> Self {
+        Self {
+            client,
+            history,
+            driver: Some(driver),
+            timelines,
+            accepted: Instant::now(),
+        }
+    }
+
+    /// Applies the common settings and `more`, except those that the server's version lacks. Then returns the only
+    /// row of `query`.
+    pub(super) async fn configure(
+        &self,
+        more: &[(&str, &str)],
+        query: &str,
+    ) -> Result<SimpleQueryRow, ChangeError> {
+        let settings = SETTINGS.iter().chain(more);
+        let values: String = settings
+            .map(|(name, value)| format!(", ('{name}', '{value}')"))
+            .collect();
+        let statement_timeout_ms = STATEMENT_TIMEOUT.as_millis();
+        let text = format!(
+            "SELECT pg_catalog.set_config(name, value, false) \
+             FROM (VALUES ('statement_timeout', '{statement_timeout_ms}'){values}) AS s (name, value) \
+             WHERE pg_catalog.current_setting(name, true) IS NOT NULL; {query}"
+        );
+        let name = "the session setup";
+        let result = within(REQUEST_TIMEOUT, name, self.client.simple_query(&text)).await?;
+        let messages = result.map_err(|error| ChangeError::of_statement(&error))?;
+        last_row(messages).ok_or_else(|| ChangeError::unexpected_result(name))
+    }
+
+    /// Fails if the node has learned of a newer primary or another database since the login.
+    pub(super) fn check_current(&self) -> Result<(), ChangeError> {
+        let highest = self.timelines.highest(self.history.system_id);
+        if self.history.timeline < highest || self.accepted < self.timelines.valid_since() {
+            let message = "the server of this connection may no longer be the current primary";
+            return Err(ChangeErrorKind::Unavailable.with(message));
+        }
+        Ok(())
+    }
+
+    /// Stops the task that reads and writes for the client.
+    pub(super) fn stop_driver(&self) {
+        if let Some(driver) = &self.driver {
+            driver.abort();
+        }
+    }
+}
+
+impl Drop for Dedicated {
+    fn drop(&mut self) {
+        let (Some(mut driver), Ok(runtime)) = (self.driver.take(), Handle::try_current()) else {
+            return;
+        };
+        // Without its client, the driver ends the session. It would first wait for every outstanding response.
+        runtime.spawn(async move {
+            let _closed = timeout(CLOSE_TIMEOUT, &mut driver).await;
+            driver.abort();
+        });
+    }
+}
+
+/// The last row of a simple query's results.
+pub(super) fn last_row(messages: Vec<SimpleQueryMessage>) -> Option<SimpleQueryRow> {
+    messages
+        .into_iter()
+        .rev()
+        .find_map(|message| match message {
+            SimpleQueryMessage::Row(row) => Some(row),
+            _ => None,
+        })
+}

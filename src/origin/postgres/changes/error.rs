@@ -1,0 +1,112 @@
+//! Failures of the connections that follow changes, classified by what the caller can do about them.
+
+use std::time::Duration;
+
+use tokio::time::timeout;
+
+use crate::changes::pgoutput::DecodeError;
+use crate::origin::postgres::error::{Refusal, of_statement};
+
+/// A failure with a message for the operator.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{message}")]
+pub(crate) struct ChangeError {
+    pub(crate) kind: ChangeErrorKind,
+    pub(crate) message: String,
+}
+
+/// What the caller can do about a failure.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum ChangeErrorKind {
+    /// An operator must change a setting or a privilege, which the message names.
+    Prerequisite,
+    /// The server does not allow slot copies, so the cluster runs without a spare.
+    CopyRefused,
+    /// The slot no longer exists, or the server has invalidated it.
+    SlotMissing,
+    /// Open write transactions delayed the creation of a slot. A later attempt can succeed.
+    Blocked,
+    /// The WAL cannot be decoded. Every copy of the slot fails at the same position, so only a new slot helps.
+    Unreadable,
+    /// The server cannot be reached, or has failed the request. A new connection can succeed.
+    Unavailable,
+}
+
+impl ChangeErrorKind {
+    pub(super) fn with(self, message: impl Into<String>) -> ChangeError {
+        ChangeError {
+            kind: self,
+            message: message.into(),
+        }
+    }
+}
+
+impl ChangeError {
+    pub(super) fn of_login(refusal: &Refusal) -> Self {
+        let message = &refusal.error.message;
+        if refusal.is_pooled() {
+            return Self::pooled();
+        }
+        if refusal.is_rejected && !refusal.is_full {
+            return ChangeErrorKind::Prerequisite.with(message.clone());
+        }
+        ChangeErrorKind::Unavailable.with(message.clone())
+    }
+
+    pub(super) fn pooled() -> Self {
+        ChangeErrorKind::Prerequisite.with(
+            "follow cannot use a connection pooler; set changes.url to the address of the primary itself",
+        )
+    }
+
+    pub(super) fn of_statement(error: &tokio_postgres::Error) -> Self {
+        let message = of_statement(error).message;
+        if error.code() == Some(&tokio_postgres::error::SqlState::INSUFFICIENT_PRIVILEGE) {
+            let fix = "GRANT the role EXECUTE on that function, or SELECT on that view";
+            return ChangeErrorKind::Prerequisite.with(format!("{message}; {fix}"));
+        }
+        ChangeErrorKind::Unavailable.with(message)
+    }
+
+    pub(super) fn of_io(error: &std::io::Error) -> Self {
+        ChangeErrorKind::Unavailable.with(format!("the replication connection was lost: {error}"))
+    }
+
+    pub(super) fn unexpected_result(request: &str) -> Self {
+        let message = format!("PostgreSQL returned an unexpected result for {request}");
+        ChangeErrorKind::Unavailable.with(message)
+    }
+}
+
+impl From<DecodeError> for ChangeError {
+    fn from(error: DecodeError) -> Self {
+        let kind = match &error {
+            DecodeError::Server { code, .. } => match code.as_str() {
+                // The slot is invalidated, or its WAL is removed.
+                "55000" | "58P01" => ChangeErrorKind::SlotMissing,
+                // Connection, transaction rollback, resources, locks and operator intervention.
+                code if matches!(code.get(..2), Some("08" | "40" | "53" | "55" | "57")) => {
+                    ChangeErrorKind::Unavailable
+                }
+                _ => ChangeErrorKind::Unreadable,
+            },
+            DecodeError::Ended | DecodeError::TooManyRelations => ChangeErrorKind::Unavailable,
+            DecodeError::Malformed(_) | DecodeError::UnknownMessage(_) => {
+                ChangeErrorKind::Unreadable
+            }
+        };
+        kind.with(error.to_string())
+    }
+}
+
+/// Limits the time of a request, which `name` describes in the error.
+pub(super) async fn within<T>(
+    limit: Duration,
+    name: &str,
+    request: impl Future<Output = T>,
+) -> Result<T, ChangeError> {
+    timeout(limit, request).await.map_err(|_| {
+        let message = format!("PostgreSQL did not respond to {name} within {limit:?}");
+        ChangeErrorKind::Unavailable.with(message)
+    })
+}

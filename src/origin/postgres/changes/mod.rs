@@ -1,0 +1,19 @@
+//! Follows PostgreSQL's changes through logical replication.
+//!
+//! `source` opens connections outside the pool. `slot` and `replication` are the phases of a replication connection, and
+//! `probe` reads snapshots and WAL positions beside it. `schema` reads the catalog.
+
+mod dedicated;
+mod error;
+mod probe;
+mod replication;
+mod slot;
+mod source;
+mod spelling;
+
+pub(crate) use self::error::{ChangeError, ChangeErrorKind};
+pub(crate) use self::probe::{BlockingTransaction, Health, Probe, ProbeConnection};
+pub(crate) use self::replication::ReplicationStream;
+pub(crate) use self::slot::{ReplicationConnection, Slot};
+pub use self::source::ChangeSource;
+pub(crate) use self::source::Reservation;

@@ -1,0 +1,177 @@
+//! The streaming phase of a replication connection: reads changes, and sends status updates.
+
+use std::io;
+use std::time::Duration;
+
+use bytes::{BufMut, BytesMut};
+use postgres_protocol::message::frontend;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::time::{Instant, timeout, timeout_at};
+
+use super::dedicated::{CLOSE_TIMEOUT, REQUEST_TIMEOUT};
+use super::error::{ChangeError, ChangeErrorKind, within};
+use crate::changes::pgoutput::Extractor;
+use crate::changes::{Event, Lsn};
+use crate::clock::unix_ms;
+use crate::origin::postgres::pool::dial::replication::Transport;
+use crate::topology::model::databases::History;
+
+/// The most bytes of one read, which bounds its events.
+const READ_BYTES: usize = 64 << 10;
+
+/// After this much silence, a status update asks for a reply. An idle server sends nothing otherwise.
+const PING_AFTER: Duration = Duration::from_secs(1);
+
+/// How long a requested reply may take. A WAL sender that skips a large transaction reads its input only every half of
+/// `wal_sender_timeout`.
+const REPLY_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// 1 January 2000, from which the protocol counts time.
+const POSTGRES_EPOCH_UNIX_MS: u64 = 946_684_800_000;
+
+/// A running stream. Dropping it closes the connection, which drops its slot.
+///
+/// It sends no status update by itself, so the server ends the stream of a caller that is stuck for 30 s.
+pub(crate) struct ReplicationStream {
+    transport: Transport,
+    extractor: Extractor,
+    history: History,
+    input: Box<[u8]>,
+    /// The unsent rest of a message, kept here so that a cancelled send does not corrupt the stream.
+    output: BytesMut,
+    /// Events that arrived together with the start of the stream.
+    early_events: Vec<Event>,
+    is_reply_requested: bool,
+    last_received: Instant,
+    /// When the oldest unanswered request for a reply times out.
+    reply_deadline: Option<Instant>,
+}
+
+impl ReplicationStream {
+    /// Sends a `START_REPLICATION` command, and waits until the server accepts it.
+    pub(super) async fn start(
+        transport: Transport,
+        command: &str,
+        extractor: Extractor,
+        history: History,
+    ) -> Result<Self, ChangeError> {
+        let mut stream = Self {
+            transport,
+            extractor,
+            history,
+            input: vec![0; READ_BYTES].into(),
+            output: BytesMut::new(),
+            early_events: Vec::new(),
+            is_reply_requested: false,
+            last_received: Instant::now(),
+            reply_deadline: None,
+        };
+        frontend::query(command, &mut stream.output).map_err(|error| ChangeError::of_io(&error))?;
+        let handshake = async {
+            let mut events = Vec::new();
+            stream.flush().await?;
+            while !stream.extractor.is_started() {
+                stream.read(&mut events).await?;
+            }
+            Ok::<_, ChangeError>(events)
+        };
+        stream.early_events = within(REQUEST_TIMEOUT, "START_REPLICATION", handshake).await??;
+        Ok(stream)
+    }
+
+    /// The extractor, for changing its groups.
+    pub(crate) fn extractor(&mut self) -> &mut Extractor {
+        &mut self.extractor
+    }
+
+    /// The system identifier and timeline of the server.
+    pub(crate) fn history(&self) -> History {
+        self.history
+    }
+
+    /// Reads once and appends the resulting events, which may be none. Cancel-safe.
+    ///
+    /// # Errors
+    /// The stream has ended, or the server has not answered a status update for 30 s.
+    pub(crate) async fn next(&mut self, events: &mut Vec<Event>) -> Result<(), ChangeError> {
+        if self.early_events.is_empty() {
+            return self.read(events).await;
+        }
+        events.append(&mut self.early_events);
+        Ok(())
+    }
+
+    /// Whether the server waits for a status update. It sends no further keepalive until it has one.
+    pub(crate) fn is_reply_requested(&self) -> bool {
+        self.is_reply_requested
+    }
+
+    /// Reports that everything before `confirmed` is processed, which lets the server remove its WAL. Zero confirms
+    /// nothing. `wants_keepalive` asks the server for its position. Cancel-safe.
+    pub(crate) async fn send_status(
+        &mut self,
+        confirmed: Lsn,
+        wants_keepalive: bool,
+    ) -> Result<(), ChangeError> {
+        let wants_keepalive = wants_keepalive || self.last_received.elapsed() >= PING_AFTER;
+        let send = async {
+            self.flush().await?;
+            put_status(&mut self.output, confirmed, wants_keepalive);
+            self.is_reply_requested = false;
+            if wants_keepalive {
+                self.reply_deadline
+                    .get_or_insert_with(|| Instant::now() + REPLY_TIMEOUT);
+            }
+            self.flush().await
+        };
+        within(REQUEST_TIMEOUT, "a replication status update", send).await?
+    }
+
+    /// Ends the session, so that the server logs no lost connection.
+    pub(crate) async fn close(mut self) {
+        frontend::terminate(&mut self.output);
+        let _sent = timeout(CLOSE_TIMEOUT, self.flush()).await;
+    }
+
+    async fn read(&mut self, events: &mut Vec<Event>) -> Result<(), ChangeError> {
+        let read = self.transport.read(&mut self.input);
+        let read = match self.reply_deadline {
+            None => read.await,
+            Some(deadline) => timeout_at(deadline, read).await.map_err(|_| {
+                let message = format!("the replication stream was silent for {REPLY_TIMEOUT:?}");
+                ChangeErrorKind::Unavailable.with(message)
+            })?,
+        };
+        let length = read.map_err(|error| ChangeError::of_io(&error))?;
+        if length == 0 {
+            return Err(ChangeError::of_io(&io::ErrorKind::UnexpectedEof.into()));
+        }
+        self.last_received = Instant::now();
+        self.reply_deadline = None;
+        self.extractor.feed(&self.input[..length], events)?;
+        self.is_reply_requested |= self.extractor.take_reply_request();
+        Ok(())
+    }
+
+    async fn flush(&mut self) -> Result<(), ChangeError> {
+        let write = async {
+            self.transport.write_all_buf(&mut self.output).await?;
+            self.transport.flush().await
+        };
+        write.await.map_err(|error| ChangeError::of_io(&error))
+    }
+}
+
+/// Appends a standby status update.
+fn put_status(output: &mut BytesMut, confirmed: Lsn, wants_reply: bool) {
+    const LENGTH: u32 = 4 + 1 + 4 * 8 + 1;
+    output.put_u8(b'd');
+    output.put_u32(LENGTH);
+    output.put_u8(b'r');
+    // The written, flushed and applied positions.
+    for _ in 0..3 {
+        output.put_u64(confirmed.0);
+    }
+    output.put_u64(unix_ms().saturating_sub(POSTGRES_EPOCH_UNIX_MS) * 1000);
+    output.put_u8(wants_reply.into());
+}

@@ -1,0 +1,218 @@
+//! Creates and copies temporary replication slots.
+//!
+//! A temporary slot lives as long as its connection, and any SQL error on that connection drops it. So each connection
+//! has at most one slot, and runs no SQL after creating it.
+
+use std::time::Duration;
+
+use tokio_postgres::error::SqlState;
+
+use super::dedicated::{Dedicated, REQUEST_TIMEOUT, last_row};
+use super::error::{ChangeError, ChangeErrorKind, within};
+use super::replication::ReplicationStream;
+use crate::changes::Lsn;
+use crate::changes::pgoutput::Extractor;
+use crate::origin::postgres::pool::dial::dedicated::STATEMENT_TIMEOUT;
+use crate::origin::postgres::pool::dial::replication::Handover;
+use crate::topology::model::databases::History;
+use crate::topology::model::names::quote_identifier;
+
+/// Longer than the statement timeout, so that the server reports why a slot was not created.
+const SLOT_TIMEOUT: Duration = STATEMENT_TIMEOUT.saturating_add(Duration::from_secs(2));
+
+/// PostgreSQL 15 is the first version that this client supports.
+const MIN_SERVER_VERSION: u32 = 150_000;
+
+const SETTINGS: [(&str, &str); 3] = [
+    // These two make the server drop the slot of a frozen process: while it streams, and while it does not.
+    ("wal_sender_timeout", "30s"),
+    ("idle_session_timeout", "30s"),
+    // Creating a slot waits for transaction locks, and decoding waits for catalog locks.
+    ("lock_timeout", "0"),
+];
+
+/// A `SQL_ASCII` database can hold any bytes, and one invalid value in any column would end a UTF-8 stream.
+const SERVER_QUERY: &str = "SELECT pg_catalog.current_setting('server_version_num'), \
+    pg_catalog.current_setting('wal_level'), \
+    CASE pg_catalog.current_setting('server_encoding') WHEN 'SQL_ASCII' \
+      THEN pg_catalog.set_config('client_encoding', 'SQL_ASCII', false) END";
+
+/// A connection to a WAL sender that has no slot yet.
+pub(crate) struct ReplicationConnection {
+    connection: Dedicated,
+    handover: Handover,
+}
+
+/// A temporary slot with its connection. The server drops the slot when this is dropped, or after 30 s without
+/// [`start`](Self::start).
+pub(crate) struct Slot {
+    owner: ReplicationConnection,
+    name: String,
+    position: Lsn,
+}
+
+impl ReplicationConnection {
+    pub(super) async fn new(
+        connection: Dedicated,
+        handover: Handover,
+    ) -> Result<Self, ChangeError> {
+        let row = connection.configure(&SETTINGS, SERVER_QUERY).await?;
+        let version = row.get(0).and_then(|version| version.parse().ok());
+        if version < Some(MIN_SERVER_VERSION) {
+            let message = "follow needs PostgreSQL 15 or later";
+            return Err(ChangeErrorKind::Prerequisite.with(message));
+        }
+        if let Some(level) = row.get(1).filter(|level| *level != "logical") {
+            return Err(ChangeErrorKind::Prerequisite.with(format!(
+                "follow needs wal_level = logical, but it is {level}; run ALTER SYSTEM SET wal_level = logical and \
+                 restart PostgreSQL, or set rds.logical_replication = 1 and reboot on RDS and Aurora"
+            )));
+        }
+        Ok(Self {
+            connection,
+            handover,
+        })
+    }
+
+    /// The system identifier and timeline of the server.
+    pub(crate) fn history(&self) -> History {
+        self.connection.history
+    }
+
+    /// The WAL that another connection's slot retains; `None` if it does not exist or is invalidated.
+    pub(crate) async fn retained_bytes(&self, slot: &str) -> Result<Option<u64>, ChangeError> {
+        const NAME: &str = "the replication slot query";
+        let text = format!("SELECT {}", retained_bytes_sql(&literal(slot)));
+        let query = self.connection.client.simple_query(&text);
+        let messages = within(REQUEST_TIMEOUT, NAME, query).await?;
+        let row = last_row(messages.map_err(|error| ChangeError::of_statement(&error))?);
+        let bytes = row.and_then(|row| row.get(0).map(str::parse).transpose().ok());
+        bytes.ok_or_else(|| ChangeError::unexpected_result(NAME))
+    }
+
+    /// Creates a slot at the end of the WAL, once the write transactions that are open now have finished.
+    pub(crate) async fn create_slot(self, name: &str) -> Result<Slot, ChangeError> {
+        // Unlike this function, the CREATE_REPLICATION_SLOT command ignores timeouts and outlives its client.
+        let call = format!(
+            "pg_create_logical_replication_slot({}, 'pgoutput', true)",
+            literal(name)
+        );
+        self.make_slot(name, &call, |code, _| {
+            let message = format!(
+                "creating the replication slot waited {STATEMENT_TIMEOUT:?} for open write transactions"
+            );
+            (*code == SqlState::QUERY_CANCELED).then(|| ChangeErrorKind::Blocked.with(message))
+        })
+        .await
+    }
+
+    /// Copies the slot `source`, with its confirmed position. Does not wait for open transactions.
+    pub(crate) async fn copy_slot(self, source: &str, name: &str) -> Result<Slot, ChangeError> {
+        let call = format!(
+            "pg_copy_logical_replication_slot({}, {}, true)",
+            literal(source),
+            literal(name)
+        );
+        self.make_slot(name, &call, |code, message| {
+            let kind = match *code {
+                SqlState::UNDEFINED_OBJECT | SqlState::OBJECT_NOT_IN_PREREQUISITE_STATE => {
+                    ChangeErrorKind::SlotMissing
+                }
+                SqlState::INSUFFICIENT_PRIVILEGE
+                | SqlState::UNDEFINED_FUNCTION
+                | SqlState::FEATURE_NOT_SUPPORTED => ChangeErrorKind::CopyRefused,
+                _ => return None,
+            };
+            let code = code.code();
+            Some(kind.with(format!(
+                "cannot copy the replication slot: {message} ({code})"
+            )))
+        })
+        .await
+    }
+
+    /// Calls a function that makes a slot. `classify` handles the errors that are specific to it.
+    async fn make_slot(
+        self,
+        name: &str,
+        call: &str,
+        classify: impl FnOnce(&SqlState, &str) -> Option<ChangeError>,
+    ) -> Result<Slot, ChangeError> {
+        const REQUEST: &str = "the creation of a replication slot";
+        let text = format!("SELECT lsn FROM pg_catalog.{call}");
+        let query = self.connection.client.simple_query(&text);
+        let messages = within(SLOT_TIMEOUT, REQUEST, query).await?;
+        let messages = messages.map_err(|error| {
+            let specific = error.as_db_error().and_then(|error| match *error.code() {
+                SqlState::CONFIGURATION_LIMIT_EXCEEDED => Some(ChangeErrorKind::Prerequisite.with(
+                    "PostgreSQL has no free replication slot (53400); drop unused slots, or raise \
+                     max_replication_slots, which requires a restart, so that 4 are free",
+                )),
+                _ => classify(error.code(), error.message()),
+            });
+            specific.unwrap_or_else(|| ChangeError::of_statement(&error))
+        })?;
+        let position = last_row(messages).and_then(|row| row.get(0)?.parse().ok());
+        Ok(Slot {
+            owner: self,
+            name: name.to_owned(),
+            position: position.ok_or_else(|| ChangeError::unexpected_result(REQUEST))?,
+        })
+    }
+}
+
+impl Slot {
+    pub(crate) fn name(&self) -> &str {
+        &self.name
+    }
+
+    /// The slot delivers every transaction that commits after this position.
+    pub(crate) fn position(&self) -> Lsn {
+        self.position
+    }
+
+    /// The system identifier and timeline of the server.
+    pub(crate) fn history(&self) -> History {
+        self.owner.history()
+    }
+
+    /// Whether the connection, and with it the slot, is known to be gone.
+    pub(crate) fn is_closed(&self) -> bool {
+        self.owner.connection.client.is_closed()
+    }
+
+    /// Starts to stream the changes of `publication` through `extractor`, which must be unused.
+    pub(crate) async fn start(
+        self,
+        publication: &str,
+        extractor: Extractor,
+    ) -> Result<ReplicationStream, ChangeError> {
+        let ReplicationConnection {
+            connection,
+            handover,
+        } = self.owner;
+        connection.check_current()?;
+        connection.stop_driver();
+        let transport = handover.take().expect("only `start` takes the transport");
+        let command = format!(
+            "START_REPLICATION SLOT {} LOGICAL 0/0 (proto_version '2', streaming 'on', publication_names {})",
+            quote_identifier(&self.name),
+            literal(&quote_identifier(publication))
+        );
+        ReplicationStream::start(transport, &command, extractor, connection.history).await
+    }
+}
+
+/// An SQL expression for the WAL that the slot with the name `slot`, another expression, retains. It is NULL if the
+/// slot does not exist or is invalidated.
+pub(super) fn retained_bytes_sql(slot: &str) -> String {
+    format!(
+        "(SELECT greatest(pg_catalog.pg_current_wal_lsn() - restart_lsn, 0)::int8 FROM pg_catalog.pg_replication_slots \
+         WHERE slot_name = {slot} AND restart_lsn IS NOT NULL AND wal_status <> 'lost')"
+    )
+}
+
+/// A string literal for replication commands, and for SQL with `standard_conforming_strings`.
+fn literal(text: &str) -> String {
+    format!("'{}'", text.replace('\'', "''"))
+}

@@ -1,0 +1,159 @@
+//! Opens the connections that follow changes, within the node's share of connections.
+
+use std::sync::Arc;
+
+use tokio_postgres::Client;
+
+use super::dedicated::{Dedicated, REQUEST_TIMEOUT, last_row};
+use super::error::{ChangeError, ChangeErrorKind, within};
+use super::probe::ProbeConnection;
+use super::slot::ReplicationConnection;
+use crate::config::{self, Pooler};
+use crate::origin::postgres::error::{OpenError, of_statement};
+use crate::origin::postgres::pool::connections::Connections;
+use crate::origin::postgres::pool::dial::Dialer;
+use crate::origin::postgres::pool::dial::dedicated::{Purpose, STATEMENT_TIMEOUT};
+use crate::origin::postgres::pool::dial::replication::Handover;
+use crate::origin::postgres::pool::server::Login;
+use crate::origin::postgres::{Shared, url};
+
+const NO_HISTORY: &str = "follow needs the database's system identifier and timeline; GRANT the role EXECUTE on \
+    pg_control_system(), pg_current_wal_insert_lsn() and pg_walfile_name(pg_lsn)";
+
+const READS_STANDBY: &str = "follow needs an origin.url that reads from the primary; remove target_session_attrs, \
+    and list standbys in origin.replicas";
+
+const OTHER_DATABASE: &str = "changes.url and origin.url lead to different databases; point both at the same \
+    database on the same primary";
+
+/// The primary of a PostgreSQL origin, as a source of changes. It holds no connection itself.
+#[derive(Clone)]
+pub struct ChangeSource {
+    origin: Arc<Shared>,
+    /// The dialer for `changes.url`, if that is set.
+    own_dialer: Option<Dialer>,
+}
+
+/// Connections that loads may not use until this is dropped.
+pub(crate) struct Reservation {
+    origin: Arc<Shared>,
+    connections: usize,
+}
+
+impl Drop for Reservation {
+    fn drop(&mut self) {
+        let connections = self.connections;
+        self.origin
+            .update_budget(|budget| budget.reserved -= connections);
+    }
+}
+
+impl ChangeSource {
+    /// A source at `url`, or else at `origin.url`. Reads the files that the URL names.
+    pub(in crate::origin::postgres) fn new(
+        origin: Arc<Shared>,
+        url: Option<&config::PostgresUrl>,
+    ) -> Result<Self, OpenError> {
+        let own_dialer = url.map(|url| dialer(&origin, url)).transpose();
+        let own_dialer = own_dialer.map_err(|why| OpenError(format!("changes.url: {why}")))?;
+        Ok(Self { origin, own_dialer })
+    }
+
+    /// Takes connections away from loads, which keep at least one. Busy ones close when their statements end.
+    pub(crate) fn reserve(&self, connections: usize) -> Reservation {
+        self.origin
+            .update_budget(|budget| budget.reserved += connections);
+        Reservation {
+            origin: Arc::clone(&self.origin),
+            connections,
+        }
+    }
+
+    /// Opens a connection for ordinary SQL. Makes one attempt and logs nothing. Cancel-safe.
+    pub(crate) async fn probe_connection(&self) -> Result<ProbeConnection, ChangeError> {
+        let (connection, _) = Box::pin(self.open(Purpose::Sql)).await?;
+        ProbeConnection::new(connection).await
+    }
+
+    /// Opens a connection to a WAL sender, and checks that the server supports logical decoding. Makes one attempt and
+    /// logs nothing. Cancel-safe.
+    pub(crate) async fn replication_connection(
+        &self,
+    ) -> Result<ReplicationConnection, ChangeError> {
+        let (connection, handover) = Box::pin(self.open(Purpose::Replication)).await?;
+        let handover = handover.expect("a replication login returns its transport");
+        ReplicationConnection::new(connection, handover).await
+    }
+
+    async fn open(&self, purpose: Purpose) -> Result<(Dedicated, Option<Handover>), ChangeError> {
+        let primary = &self.origin.primary;
+        let pool = &primary.connections;
+        // A load from a standby could cache the old row after its invalidation.
+        if !pool.dialer().wants_primary() {
+            return Err(ChangeErrorKind::Prerequisite.with(READS_STANDBY));
+        }
+        let dialer = match &self.own_dialer {
+            Some(dialer) => dialer,
+            None if self.origin.is_pooled => return Err(ChangeError::pooled()),
+            None => pool.dialer(),
+        };
+        let opened = dialer.open_dedicated(purpose, &pool.places).await;
+        let mut opened = opened.map_err(|refusal| ChangeError::of_login(&refusal))?;
+        let Some(history) = opened.history else {
+            opened.close().await;
+            return Err(ChangeErrorKind::Prerequisite.with(NO_HISTORY));
+        };
+        let handover = opened.handover.take();
+        let (client, driver) = opened.keep();
+        let connection = Dedicated::new(client, driver, history, primary.timelines().clone());
+        if self.own_dialer.is_some() {
+            self.check_same_database(&connection).await?;
+        }
+        Ok((connection, handover))
+    }
+
+    /// The changes of any other database would leave the cache stale while it appears current.
+    async fn check_same_database(&self, connection: &Dedicated) -> Result<(), ChangeError> {
+        let of_loads = self.origin.primary.ask_aside(async |pooled| {
+            let identity = identity(pooled.client()).await;
+            identity.map_err(|error| of_statement(&error))
+        });
+        let both = async { tokio::join!(Box::pin(of_loads), identity(&connection.client)) };
+        let (of_loads, own) = within(REQUEST_TIMEOUT, "the database identity query", both).await?;
+        let of_loads =
+            of_loads.map_err(|error| ChangeErrorKind::Unavailable.with(error.message))?;
+        if own.map_err(|error| ChangeError::of_statement(&error))? != of_loads {
+            return Err(ChangeErrorKind::Prerequisite.with(OTHER_DATABASE));
+        }
+        Ok(())
+    }
+}
+
+/// Identifies the database and its running server. A restored snapshot has the same system identifier and timeline,
+/// but another start time.
+async fn identity(client: &Client) -> Result<Option<String>, tokio_postgres::Error> {
+    const TEXT: &str = "SELECT pg_catalog.concat_ws(' ', (pg_catalog.pg_control_system()).system_identifier, \
+        extract(epoch FROM pg_catalog.pg_postmaster_start_time()), \
+        (SELECT oid FROM pg_catalog.pg_database WHERE datname = pg_catalog.current_database()))";
+    let row = last_row(client.simple_query(TEXT).await?);
+    Ok(row.and_then(|row| row.get(0).map(str::to_owned)))
+}
+
+/// A user or password in `changes.url` takes precedence over the origin's settings.
+fn dialer(origin: &Shared, url: &config::PostgresUrl) -> Result<Dialer, String> {
+    let address = url::parse(url.expose()).map_err(|error| error.to_string())?;
+    let mut section = origin.section.clone();
+    section.pooler = Pooler::None;
+    if address.config.get_password().is_some() {
+        section.password = None;
+        section.password_file = None;
+        section.password_command = None;
+    }
+    let login = Login {
+        user: address.config.get_user().map(str::to_owned),
+        role: Some(origin.primary.connections.role().replica()),
+        ..Login::called(&origin.application_name)
+    };
+    let connections = Connections::new(address, &section, &login, STATEMENT_TIMEOUT);
+    Ok(connections.map_err(|error| error.0)?.dialer().clone())
+}

@@ -1,0 +1,91 @@
+//! Opens connections to the primary that stay outside the pool, for following changes.
+
+use std::sync::atomic::AtomicU32;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::sync::OnceCell;
+
+use super::opened::Opened;
+// A cycle with the parent module: this file holds more methods of its types.
+use super::{Dialer, Shared, login_error};
+use crate::config::Pooler;
+use crate::origin::postgres::error::{Refusal, unavailable};
+use crate::origin::postgres::pool::permits::Places;
+use crate::origin::postgres::pool::session::Session;
+use crate::origin::postgres::url::Wanted;
+use crate::topology::model::databases::History;
+
+/// The `statement_timeout` of a dedicated connection.
+pub(in crate::origin::postgres) const STATEMENT_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// What a dialer's connections are for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::origin::postgres) enum Purpose {
+    /// Loads, through the pool.
+    Pool,
+    /// Ordinary SQL outside the pool.
+    Sql,
+    /// A logical WAL sender.
+    Replication,
+}
+
+impl Dialer {
+    /// Whether the URL accepts only a primary.
+    pub(in crate::origin::postgres) fn wants_primary(&self) -> bool {
+        self.0.address.wanted == Wanted::Primary
+    }
+
+    /// Logs in to the primary with one of `places`, without a pooler. A failure is not logged, and does not count
+    /// against the logins for loads: a role may read tables and lack `REPLICATION`.
+    pub(in crate::origin::postgres) async fn open_dedicated(
+        &self,
+        purpose: Purpose,
+        places: &Places,
+    ) -> Result<Opened, Refusal> {
+        let pool = &self.0;
+        let mut address = pool.address.clone();
+        address.wanted = Wanted::Primary;
+        let dialer = Self(Arc::new(Shared {
+            address,
+            tls: pool.tls.clone(),
+            credentials: pool.credentials.clone(),
+            session: Session::new(Pooler::None, STATEMENT_TIMEOUT),
+            patience: pool.patience,
+            circuit: Mutex::default(),
+            places: places.clone(),
+            role: pool.role.clone(),
+            purpose,
+            accepted: Mutex::new(*pool.accepted.lock()),
+            // The pool compares the timelines of the hosts.
+            first_check: OnceCell::new_with(Some(())),
+            first_check_starts: AtomicU32::new(0),
+            valid_since: Mutex::new(pool.role.timelines.valid_since()),
+            addresses: Mutex::default(),
+            counted: OnceLock::new(),
+        }));
+        login_error::unlogged(Box::pin(dialer.log_in())).await
+    }
+}
+
+impl Shared {
+    /// Refuses a former primary in `changes.url`, so that the next host is tried. Unlike a host of `origin.url`, such a
+    /// server never decides which database the node serves.
+    pub(super) fn accept_secondary_url(&self, history: Option<History>) -> Result<(), Refusal> {
+        let Some(history) = history.filter(|_| self.purpose != Purpose::Pool) else {
+            return Ok(());
+        };
+        let (timeline, highest) = (
+            history.timeline,
+            self.role.timelines.highest(history.system_id),
+        );
+        if timeline >= highest {
+            return Ok(());
+        }
+        let message = format!(
+            "changes.url leads to a former primary on timeline {timeline}; the current primary is on timeline {highest}"
+        );
+        Err(unavailable(message).into())
+    }
+}

@@ -1,0 +1,219 @@
+//! Logs in to a WAL sender through `tokio-postgres`, and takes the transport back for streaming.
+//!
+//! The driver has no replication mode, but a logical WAL sender authenticates and runs simple queries like any other
+//! backend. So the driver gets a transport that adds `replication=database` to the startup message, and replication
+//! connections share the authentication, channel binding and server checks of all others.
+
+use std::convert::Infallible;
+use std::future::{Ready, ready};
+use std::io;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
+
+use bytes::{Buf, BufMut, BytesMut};
+use parking_lot::Mutex;
+use postgres_protocol::message::frontend;
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadBuf};
+use tokio_postgres::config::{SslMode, SslNegotiation};
+use tokio_postgres::error::SqlState;
+use tokio_postgres::tls::{ChannelBinding, TlsConnect, TlsStream};
+use tokio_postgres::{Client, Config, Error};
+
+use super::login_error;
+use super::opened::Driver;
+use crate::origin::postgres::error::{Refusal, unavailable};
+use crate::origin::postgres::pool::socket::Socket;
+
+/// The startup parameter of a logical WAL sender, and the terminator of all parameters.
+const REPLICATION_PARAMETER: &[u8] = b"replication\0database\0\0";
+
+const NOT_PERMITTED: &str = "the database role may not open a replication connection (42501); run \
+    ALTER ROLE name REPLICATION, or GRANT rds_replication TO name on RDS and Aurora";
+
+const NO_WAL_SENDER: &str = "PostgreSQL has no free WAL sender (53300); raise max_wal_senders, \
+    which requires a restart, so that 4 are free";
+
+/// A connection's bytes, after TLS if it is encrypted.
+pub(in crate::origin::postgres) type Transport = Box<dyn TlsStream + Send + Unpin>;
+
+impl TlsStream for Socket {
+    fn channel_binding(&self) -> ChannelBinding {
+        ChannelBinding::none()
+    }
+}
+
+/// The transport that the driver uses, until it is taken.
+#[derive(Clone)]
+pub(in crate::origin::postgres) struct Handover(Arc<Mutex<Option<Transport>>>);
+
+impl Handover {
+    /// Takes the transport from the driver, which must have no request in flight. `None` if it was taken before.
+    pub(in crate::origin::postgres) fn take(&self) -> Option<Transport> {
+        self.0.lock().take()
+    }
+
+    fn poll<T>(
+        &self,
+        poll: impl FnOnce(Pin<&mut Transport>) -> Poll<io::Result<T>>,
+    ) -> Poll<io::Result<T>> {
+        match &mut *self.0.lock() {
+            Some(transport) => poll(Pin::new(transport)),
+            None => Poll::Ready(Err(io::ErrorKind::NotConnected.into())),
+        }
+    }
+}
+
+/// Logs in to a WAL sender over `socket`.
+pub(super) async fn connect(
+    mut config: Config,
+    socket: Socket,
+    tls: impl TlsConnect<Socket, Stream: Send + 'static>,
+) -> Result<(Client, Driver, Option<Handover>), Refusal> {
+    let transport = negotiate(config.get_ssl_mode(), socket, tls).await?;
+    let handover = Handover(Arc::new(Mutex::new(Some(transport))));
+    let shim = Shim {
+        handover: handover.clone(),
+        startup: None,
+    };
+    // With these options the driver sends nothing before the startup message, and asks the shim for channel binding.
+    config.ssl_mode(SslMode::Require);
+    config.ssl_negotiation(SslNegotiation::Direct);
+    let connected = config.connect_raw(shim, Negotiated).await;
+    let (client, connection) = connected.map_err(|error| refusal(&error))?;
+    Ok((client, Driver::spawn(connection), Some(handover)))
+}
+
+/// Starts TLS if `mode` and the server allow it.
+async fn negotiate(
+    mode: SslMode,
+    mut socket: Socket,
+    tls: impl TlsConnect<Socket, Stream: Send + 'static>,
+) -> Result<Transport, Refusal> {
+    let cannot = |why: &dyn std::fmt::Display| format!("cannot connect to PostgreSQL: {why}");
+    if mode == SslMode::Disable {
+        return Ok(Box::new(socket));
+    }
+    let mut request = BytesMut::new();
+    frontend::ssl_request(&mut request);
+    let response = async {
+        socket.write_all(&request).await?;
+        socket.read_u8().await
+    };
+    match response.await {
+        Ok(b'S') => match tls.connect(socket).await {
+            Ok(stream) => Ok(Box::new(stream)),
+            Err(error) => Err(unavailable(cannot(&error.into())).into()),
+        },
+        Ok(_) if mode == SslMode::Prefer => Ok(Box::new(socket)),
+        Ok(_) => Err(Refusal::misconfigured(cannot(
+            &"server does not support TLS",
+        ))),
+        Err(error) => Err(unavailable(cannot(&error)).into()),
+    }
+}
+
+fn refusal(error: &Error) -> Refusal {
+    let message = error.as_db_error().map_or("", |error| error.message());
+    match error.code() {
+        // The same code reports a missing CONNECT privilege, with a quoted database name.
+        Some(&SqlState::INSUFFICIENT_PRIVILEGE) if !message.contains('"') => {
+            Refusal::misconfigured(NOT_PERMITTED)
+        }
+        Some(&SqlState::TOO_MANY_CONNECTIONS) if message.contains("max_wal_senders") => {
+            Refusal::misconfigured(NO_WAL_SENDER)
+        }
+        _ => login_error::refusal(error),
+    }
+}
+
+/// A TLS connector for a transport whose encryption is already settled.
+struct Negotiated;
+
+impl TlsConnect<Shim> for Negotiated {
+    type Stream = Shim;
+    type Error = Infallible;
+    type Future = Ready<Result<Shim, Infallible>>;
+
+    fn connect(self, shim: Shim) -> Self::Future {
+        ready(Ok(shim))
+    }
+}
+
+/// The driver's view of the transport.
+struct Shim {
+    handover: Handover,
+    /// The unsent rest of the extended startup message; `None` until the driver has written its own.
+    startup: Option<BytesMut>,
+}
+
+impl Shim {
+    fn poll_startup(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        while let Some(rest) = self.startup.as_mut().filter(|rest| !rest.is_empty()) {
+            match ready!(self.handover.poll(|to| to.poll_write(context, rest)))? {
+                0 => return Poll::Ready(Err(io::ErrorKind::WriteZero.into())),
+                written => rest.advance(written),
+            }
+        }
+        Poll::Ready(Ok(()))
+    }
+}
+
+/// Adds the replication parameter to a whole startup message.
+fn extend_startup(message: &[u8]) -> Option<BytesMut> {
+    let (length, rest) = message.split_first_chunk()?;
+    let parameters = rest.strip_suffix(b"\0")?;
+    if u32::from_be_bytes(*length) as usize != message.len() {
+        return None;
+    }
+    let mut extended = BytesMut::new();
+    extended.put_u32(u32::try_from(4 + parameters.len() + REPLICATION_PARAMETER.len()).ok()?);
+    extended.put_slice(parameters);
+    extended.put_slice(REPLICATION_PARAMETER);
+    Some(extended)
+}
+
+impl TlsStream for Shim {
+    fn channel_binding(&self) -> ChannelBinding {
+        match &*self.handover.0.lock() {
+            Some(transport) => transport.channel_binding(),
+            None => ChannelBinding::none(),
+        }
+    }
+}
+
+impl AsyncRead for Shim {
+    fn poll_read(
+        self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        self.handover.poll(|from| from.poll_read(context, buffer))
+    }
+}
+
+impl AsyncWrite for Shim {
+    fn poll_write(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
+        if self.startup.is_none() {
+            self.startup = extend_startup(bytes);
+            let written = self.startup.as_ref().map(|_| bytes.len());
+            let incomplete = || io::Error::other("the driver wrote a partial startup message");
+            return Poll::Ready(written.ok_or_else(incomplete));
+        }
+        ready!(self.poll_startup(context))?;
+        self.handover.poll(|to| to.poll_write(context, bytes))
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        ready!(self.poll_startup(context))?;
+        self.handover.poll(|to| to.poll_flush(context))
+    }
+
+    fn poll_shutdown(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        self.handover.poll(|to| to.poll_shutdown(context))
+    }
+}

@@ -1,0 +1,47 @@
+//! Divides a node's connections to the primary between loads and following changes. Pure.
+
+/// The inputs of the division.
+#[derive(Clone, Copy, Debug, Default)]
+pub(in crate::origin::postgres) struct Budget {
+    /// The node's share of `origin.connections`, if the cluster has assigned shares.
+    pub(in crate::origin::postgres) share: Option<usize>,
+    /// The connections outside the pool. They count against the share, but not against `origin.max_connections`.
+    pub(in crate::origin::postgres) reserved: usize,
+}
+
+/// The resulting limits.
+#[derive(Debug, PartialEq, Eq)]
+pub(in crate::origin::postgres) struct Limits {
+    pub(in crate::origin::postgres) total: usize,
+    pub(in crate::origin::postgres) pool: usize,
+}
+
+impl Budget {
+    /// Reserved connections go first, except that loads keep one.
+    pub(in crate::origin::postgres) fn limits(self, max_connections: usize) -> Limits {
+        let wanted = max_connections + self.reserved;
+        let total = self.share.map_or(wanted, |share| share.min(wanted));
+        let pool = total.saturating_sub(self.reserved).max(total.min(1));
+        Limits { total, pool }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn reserved_connections_stay_within_the_share_and_leave_one_for_loads() {
+        for (share, reserved, total, pool) in [
+            (None, 0, 8, 8),
+            (None, 3, 11, 8),
+            (Some(20), 3, 11, 8),
+            (Some(6), 0, 6, 6),
+            (Some(6), 3, 6, 3),
+            (Some(2), 3, 2, 1),
+            (Some(0), 3, 0, 0),
+        ] {
+            assert_eq!(Budget { share, reserved }.limits(8), Limits { total, pool });
+        }
+    }
+}
