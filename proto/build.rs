@@ -15,10 +15,10 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         .codec_path("crate::rpc::codec::Codec")
         .compile_protos(&["proto/cache.proto"], &["proto"])?;
     tonic_prost_build::configure().compile_protos(&["proto/state.proto"], &["proto"])?;
-    // Between nodes only: reflection does not show it.
+    // For nodes and operators only: reflection does not show them.
     tonic_prost_build::configure()
         .bytes(".")
-        .compile_protos(&["proto/raft.proto"], &["proto"])?;
+        .compile_protos(&["proto/raft.proto", "proto/changes.proto"], &["proto"])?;
     println!("cargo:rerun-if-changed=proto");
     Ok(())
 }

@@ -157,6 +157,7 @@ enum State {
 fn uses_reserve(path: &str) -> bool {
     match path.rsplit_once('/') {
         Some(("/gcache.v1.Cache", method)) => matches!(method, "HandOver" | "Explain" | "Demand"),
+        Some(("/gcache.changes.v1.Changes", _)) => true,
         Some(("/gcache.control.v1.Control" | "/grpc.health.v1.Health", _)) => true,
         _ => false,
     }

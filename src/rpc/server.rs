@@ -13,12 +13,14 @@ use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
+use tonic::service::Routes;
 use tonic_health::ServingStatus;
 use tonic_health::pb::health_server::HealthServer;
 use tonic_health::server::HealthReporter;
 use tower::util::MapRequestLayer;
 
 use super::admission::{Admission, Capacity, Limited, identify};
+use super::changes::wire::changes_server::{Changes, ChangesServer};
 use super::connect::{CONNECTION_WINDOW_BYTES, MAX_HEADER_LIST_BYTES, STREAM_WINDOW_BYTES};
 use super::control::MAX_CONTROL_BYTES;
 use super::control_proto::control_server::{Control, ControlServer};
@@ -74,10 +76,24 @@ async fn show<C: Cache>(health: HealthReporter, mut serving: watch::Receiver<boo
 /// Why the port as a whole cannot be served.
 type Failed = Box<dyn std::error::Error + Send + Sync>;
 
+/// The services of the port beside the cache, which all cores share.
+#[derive(Clone)]
+pub(crate) struct Optional<K> {
+    control: Option<K>,
+    changes: Routes,
+}
+
+impl<K> Optional<K> {
+    pub(crate) fn new(control: Option<K>, changes: impl Changes) -> Self {
+        let changes = Routes::new(ChangesServer::new(changes));
+        Self { control, changes }
+    }
+}
+
 /// What one core answers with.
 struct Services<C, K> {
     cache: C,
-    control: Option<K>,
+    optional: Optional<K>,
     health: HealthReporter,
     counting: Counting,
     limits: Limits,
@@ -109,6 +125,7 @@ impl<C: Cache, K: Control> Services<C, K> {
             .timeout(limits.call_timeout)
             .layer(MapRequestLayer::new(identify))
             .layer(self.counting)
+            .add_routes(self.optional.changes)
             .add_service(HealthServer::new(Reported::by(&self.health)))
             // Both versions: older clients know only the second.
             .add_service(builder(()).build_v1()?)
@@ -118,7 +135,7 @@ impl<C: Cache, K: Control> Services<C, K> {
                     .max_decoding_message_size(limits.max_message_bytes)
                     .max_encoding_message_size(limits.max_message_bytes),
             )
-            .add_optional_service(self.control.map(|control| {
+            .add_optional_service(self.optional.control.map(|control| {
                 ControlServer::new(control)
                     .max_decoding_message_size(MAX_CONTROL_BYTES)
                     .max_encoding_message_size(MAX_CONTROL_BYTES)
@@ -150,9 +167,23 @@ fn capacity(max_connections: usize) -> Capacity {
 /// # Errors
 /// If the transport fails as a whole; a broken connection is not that.
 pub async fn serve<C: Cache, K: Control + Clone>(
-    (listener, cores): (TcpListener, Cores),
+    port: (TcpListener, Cores),
     cache: impl Fn(&Core) -> C,
     control: Option<K>,
+    limits: (Limits, &Registry, Security),
+    serving: watch::Receiver<bool>,
+    stop: impl Future<Output = ()>,
+) -> Result<(), Failed> {
+    let changes = Routes::default();
+    let optional = Optional { control, changes };
+    serve_with(port, cache, optional, limits, serving, stop).await
+}
+
+/// Like [`serve`], with the `Changes` service too.
+pub(crate) async fn serve_with<C: Cache, K: Control + Clone>(
+    (listener, cores): (TcpListener, Cores),
+    cache: impl Fn(&Core) -> C,
+    optional: Optional<K>,
     (limits, registry, security): (Limits, &Registry, Security),
     serving: watch::Receiver<bool>,
     stop: impl Future<Output = ()>,
@@ -167,7 +198,7 @@ pub async fn serve<C: Cache, K: Control + Clone>(
     for core in cores.iter() {
         let services = Services {
             cache: cache(core),
-            control: control.clone(),
+            optional: optional.clone(),
             health: health.clone(),
             counting: counting.clone(),
             limits,

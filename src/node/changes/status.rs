@@ -1,0 +1,106 @@
+//! The status that the reader publishes for `gcache changes status`.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use crate::changes::Lsn;
+use crate::ids::{GroupId, as_millis};
+use crate::rpc::changes::{SpareStatus, wire};
+
+/// The state of the reader and its replication stream.
+#[derive(Clone, Debug, Default)]
+pub(in crate::node) struct ReaderStatus {
+    pub(in crate::node) term: u64,
+    pub(in crate::node) phase: Phase,
+    /// Why the reader is not streaming, with the remedy.
+    pub(in crate::node) problem: Option<String>,
+    pub(in crate::node) slot: Option<String>,
+    pub(in crate::node) received: Option<Lsn>,
+    pub(in crate::node) confirmed: Option<Lsn>,
+    pub(in crate::node) lag: Option<Duration>,
+    pub(in crate::node) retained_bytes: Option<u64>,
+    pub(in crate::node) max_retained_bytes: u64,
+    pub(in crate::node) pending_bytes: u64,
+    pub(in crate::node) spare: SpareStatus,
+    pub(in crate::node) blocking: Vec<BlockingTransaction>,
+    pub(in crate::node) groups: BTreeMap<GroupId, GroupStatus>,
+}
+
+/// What the reader is doing.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(in crate::node) enum Phase {
+    #[default]
+    Connecting,
+    CreatingSlot,
+    Streaming,
+    Stopped,
+}
+
+/// An open transaction that delays the creation of a slot or the start of a group, or that retains WAL.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(in crate::node) struct BlockingTransaction {
+    pub(in crate::node) pid: u32,
+    pub(in crate::node) age: Duration,
+    pub(in crate::node) user: String,
+    pub(in crate::node) application: String,
+    pub(in crate::node) state: String,
+}
+
+/// Whether the reader follows a group.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(in crate::node) enum GroupStatus {
+    Following,
+    Starting { waits_for: String },
+    Failed { reason: String },
+}
+
+impl Phase {
+    fn name(self) -> &'static str {
+        match self {
+            Self::Connecting => "connecting",
+            Self::CreatingSlot => "creating_slot",
+            Self::Streaming => "streaming",
+            Self::Stopped => "stopped",
+        }
+    }
+}
+
+impl From<ReaderStatus> for wire::ReaderStatus {
+    fn from(status: ReaderStatus) -> Self {
+        let transaction = |transaction: BlockingTransaction| wire::BlockingTransaction {
+            pid: transaction.pid,
+            age_ms: as_millis(transaction.age),
+            user: transaction.user,
+            application: transaction.application,
+            state: transaction.state,
+        };
+        let group = |(id, group): (GroupId, GroupStatus)| {
+            use wire::group_status::State;
+            let (state, detail) = match group {
+                GroupStatus::Following => (State::Following, String::new()),
+                GroupStatus::Starting { waits_for } => (State::Starting, waits_for),
+                GroupStatus::Failed { reason } => (State::Failed, reason),
+            };
+            wire::GroupStatus {
+                group: id.0,
+                state: state.into(),
+                detail,
+            }
+        };
+        Self {
+            term: status.term,
+            phase: status.phase.name().into(),
+            problem: status.problem,
+            slot: status.slot,
+            received_lsn: status.received.map(|lsn| lsn.0),
+            confirmed_lsn: status.confirmed.map(|lsn| lsn.0),
+            lag_ms: status.lag.map(as_millis),
+            retained_bytes: status.retained_bytes,
+            max_retained_bytes: status.max_retained_bytes,
+            pending_bytes: status.pending_bytes,
+            spare: Some(status.spare.into()),
+            blocking: status.blocking.into_iter().map(transaction).collect(),
+            groups: status.groups.into_iter().map(group).collect(),
+        }
+    }
+}

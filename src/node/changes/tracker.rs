@@ -1,0 +1,242 @@
+//! What a node knows from its stream to the reader. Reads, the checker and the spare share it with the subscriber.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+use tokio::sync::{Notify, watch};
+use tokio::time::{Instant, timeout_at};
+
+use crate::changes::{Coverage, KeyScope};
+use crate::clock::Clock;
+use crate::rpc::changes::{ChangedKey, Session, SpareStatus};
+
+/// The most changed keys that are kept for the checker.
+const MAX_RECENT_KEYS: usize = 256;
+
+/// The most keys of one batch among them, so that a large transaction is cheap and does not displace all others.
+const SAMPLES_PER_BATCH: usize = 8;
+
+/// A node's coverage, and its requests to the reader. Cheap to clone. Without a subscriber, nothing is covered.
+#[derive(Clone)]
+pub(in crate::node) struct ChangeTracker(Arc<Shared>);
+
+struct Shared {
+    clock: Clock,
+    coverage: Coverage,
+    /// The highest request number that a read waits for.
+    wanted: AtomicU64,
+    /// Wakes the subscriber when `wanted` rises.
+    demand: Notify,
+    /// Wakes waiters after a barrier, and when the stream ends.
+    progress: Notify,
+    is_connected: AtomicBool,
+    /// Why the last stream ended, or could not be opened.
+    last_error: Mutex<Option<String>>,
+    session: watch::Sender<Option<Session>>,
+    spare: watch::Sender<Option<SpareReport>>,
+    recent: Mutex<VecDeque<ChangedKey>>,
+}
+
+/// The spare's status for the reader of one term.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct SpareReport {
+    pub(super) term: u64,
+    pub(super) status: SpareStatus,
+}
+
+impl ChangeTracker {
+    /// `clock` must be the one by which reads check the coverage.
+    pub(in crate::node) fn new(clock: Clock) -> Self {
+        Self(Arc::new(Shared {
+            clock,
+            // Random, so that no response to an earlier process matches a request of this one.
+            coverage: Coverage::new(fastrand::u64(1..1 << 62)),
+            wanted: AtomicU64::new(0),
+            demand: Notify::new(),
+            progress: Notify::new(),
+            is_connected: AtomicBool::new(false),
+            last_error: Mutex::default(),
+            session: watch::Sender::new(None),
+            spare: watch::Sender::new(None),
+            recent: Mutex::default(),
+        }))
+    }
+
+    #[inline]
+    pub(in crate::node) fn coverage(&self) -> &Coverage {
+        &self.0.coverage
+    }
+
+    /// Returns the number of a barrier request that is sent after this call, as soon as possible. All calls before it
+    /// is sent share it.
+    pub(in crate::node) fn request_barrier(&self) -> u64 {
+        let request = self.0.coverage.next_request();
+        if self.0.wanted.fetch_max(request, Ordering::SeqCst) < request {
+            self.0.demand.notify_one();
+        }
+        request
+    }
+
+    /// Waits until `condition` holds, and checks it again after each barrier. Returns false at `deadline`, and at once
+    /// if there is no stream to the reader. Cancel-safe.
+    pub(in crate::node) async fn wait_until(
+        &self,
+        deadline: Instant,
+        mut condition: impl FnMut(&Coverage) -> bool,
+    ) -> bool {
+        loop {
+            // Created before the check, so that no barrier in between is missed.
+            let progress = self.0.progress.notified();
+            if condition(&self.0.coverage) {
+                return true;
+            }
+            if !self.is_connected() || timeout_at(deadline, progress).await.is_err() {
+                return condition(&self.0.coverage);
+            }
+        }
+    }
+
+    /// Waits for the barrier of a periodic request that is sent after this call, which also covers DDL. `scope` returns
+    /// the key's scope in the latest view. Fails like [`wait_until`](Self::wait_until).
+    pub(in crate::node) fn periodic_barrier(
+        &self,
+        scope: impl Fn() -> Option<KeyScope>,
+        deadline: Instant,
+    ) -> impl Future<Output = bool> {
+        let request = self.0.coverage.next_request();
+        self.wait_until(deadline, move |coverage| {
+            scope().is_some_and(|scope| coverage.covers_periodic(&scope, request))
+        })
+    }
+
+    /// Takes a sample of the keys that this node has invalidated since the last call, oldest first.
+    pub(in crate::node) fn recently_changed(&self) -> Vec<ChangedKey> {
+        self.0.recent.lock().drain(..).collect()
+    }
+
+    /// The latest session that a reader has announced. Its term can be older than the view's.
+    pub(in crate::node) fn sessions(&self) -> watch::Receiver<Option<Session>> {
+        self.0.session.subscribe()
+    }
+
+    /// Reports the spare's status to the reader of `term`, now and after each reconnection.
+    pub(in crate::node) fn report_spare(&self, term: u64, status: SpareStatus) {
+        let report = Some(SpareReport { term, status });
+        self.0.spare.send_replace(report);
+    }
+
+    /// Why this node has no stream to the reader; `None` if it has one.
+    pub(super) fn connection_error(&self) -> Option<String> {
+        (!self.is_connected()).then(|| {
+            let error = self.0.last_error.lock().clone();
+            error.unwrap_or_else(|| "not connected to a reader yet".into())
+        })
+    }
+
+    fn is_connected(&self) -> bool {
+        self.0.is_connected.load(Ordering::SeqCst)
+    }
+
+    pub(super) fn connected(&self) {
+        self.0.is_connected.store(true, Ordering::SeqCst);
+    }
+
+    pub(super) fn disconnected(&self, error: Option<String>) {
+        *self.0.last_error.lock() = error;
+        self.0.is_connected.store(false, Ordering::SeqCst);
+        self.wake_waiters();
+    }
+
+    pub(super) fn wake_waiters(&self) {
+        self.0.progress.notify_waiters();
+    }
+
+    /// Waits until a read needs a request that has not begun. Cancel-safe.
+    pub(super) async fn demand(&self) {
+        while self.0.wanted.load(Ordering::SeqCst) < self.0.coverage.next_request() {
+            self.0.demand.notified().await;
+        }
+    }
+
+    /// Records the time of a request that is about to be sent, and returns its number.
+    pub(super) fn begin_request(&self, is_periodic: bool) -> u64 {
+        self.0.coverage.request(self.0.clock.now(), is_periodic)
+    }
+
+    pub(super) fn set_session(&self, session: Session) {
+        self.0.session.send_replace(Some(session));
+    }
+
+    pub(super) fn spare_reports(&self) -> watch::Receiver<Option<SpareReport>> {
+        self.0.spare.subscribe()
+    }
+
+    /// Keeps a sample of a batch for the checker.
+    pub(super) fn sample(&self, keys: &[ChangedKey]) {
+        let step = keys.len().div_ceil(SAMPLES_PER_BATCH).max(1);
+        let mut recent = self.0.recent.lock();
+        for changed in keys.iter().step_by(step) {
+            if recent.len() == MAX_RECENT_KEYS {
+                recent.pop_front();
+            }
+            recent.push_back(ChangedKey {
+                group: changed.group,
+                // A slice would keep the whole message in memory.
+                key: Bytes::copy_from_slice(&changed.key),
+            });
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use futures_util::FutureExt;
+
+    use super::*;
+    use crate::ids::GroupId;
+
+    #[tokio::test(start_paused = true)]
+    async fn reads_share_a_request_only_until_it_begins() {
+        let tracker = ChangeTracker::new(Clock::start());
+        assert!(tracker.demand().now_or_never().is_none());
+        let first = tracker.request_barrier();
+        assert_eq!(tracker.request_barrier(), first);
+        assert!(tracker.demand().now_or_never().is_some());
+        assert_eq!(tracker.begin_request(true), first);
+        assert!(tracker.demand().now_or_never().is_none());
+        assert!(tracker.request_barrier() > first);
+        assert!(tracker.demand().now_or_never().is_some());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_wait_ends_at_its_deadline_or_with_the_stream() {
+        let tracker = ChangeTracker::new(Clock::start());
+        let deadline = Instant::now() + Duration::from_secs(1);
+        assert!(!tracker.wait_until(deadline, |_| false).await);
+        tracker.connected();
+        let disconnect = async { tracker.disconnected(None) };
+        let (is_covered, ()) =
+            futures_util::future::join(tracker.wait_until(deadline, |_| false), disconnect).await;
+        assert!(!is_covered && Instant::now() < deadline);
+        tracker.connected();
+        assert!(!tracker.wait_until(deadline, |_| false).await);
+        assert!(Instant::now() >= deadline);
+    }
+
+    #[tokio::test]
+    async fn the_sample_of_changed_keys_is_bounded() {
+        let tracker = ChangeTracker::new(Clock::start());
+        let (group, key) = (GroupId(1), Bytes::from_static(b"7"));
+        let batch = vec![ChangedKey { group, key }; 1_000];
+        tracker.sample(&batch);
+        assert_eq!(tracker.recently_changed().len(), SAMPLES_PER_BATCH);
+        (0..100).for_each(|_| tracker.sample(&batch));
+        assert_eq!(tracker.recently_changed().len(), MAX_RECENT_KEYS);
+        assert_eq!(tracker.recently_changed(), []);
+    }
+}
