@@ -9,9 +9,10 @@ const PREFIX: &str = "gcache_";
 
 /// The components that have metrics. A component that is missing here is new to operators too: add it
 /// together with its dashboard.
-const COMPONENTS: [&str; 14] = [
+const COMPONENTS: [&str; 15] = [
     "admin",
     "cache",
+    "changes",
     "discovery",
     "experiment",
     "fault",

@@ -4,6 +4,7 @@
 //! dashboards are checked against it. There is a file for each part of gcache.
 
 mod cache;
+mod changes;
 mod consensus;
 mod experiment;
 mod frontend;
@@ -65,11 +66,12 @@ pub enum Values {
 }
 
 /// The parts, in the order in which a request meets them.
-pub const PARTS: [Part; 8] = [
+pub const PARTS: [Part; 9] = [
     frontend::PART,
     node::PART,
     cache::PART,
     origin::PART,
+    changes::PART,
     consensus::PART,
     security::PART,
     process::PART,
