@@ -203,23 +203,23 @@ impl From<Barrier> for wire::Barrier {
     }
 }
 
-impl TryFrom<wire::Barrier> for Barrier {
-    type Error = Malformed;
-
-    fn try_from(barrier: wire::Barrier) -> Result<Self, Malformed> {
+impl wire::Barrier {
+    /// # Errors
+    /// A field is missing or has the wrong length.
+    pub(crate) fn into_barrier(self) -> Result<Barrier, Malformed> {
         let group = |group: &wire::GroupStart| GroupStart {
             group: GroupId(group.group),
             start: group.start,
         };
-        let position = barrier.position.ok_or(Malformed("no position"))?;
-        let pending = PartitionSet::from_bytes(&barrier.pending_partitions);
-        Ok(Self {
-            request: barrier.request,
-            is_periodic: barrier.is_periodic,
-            term: barrier.term,
-            epoch: Epoch(barrier.epoch),
+        let position = self.position.ok_or(Malformed("no position"))?;
+        let pending = PartitionSet::from_bytes(&self.pending_partitions);
+        Ok(Barrier {
+            request: self.request,
+            is_periodic: self.is_periodic,
+            term: self.term,
+            epoch: Epoch(self.epoch),
             position: position.into(),
-            groups: barrier.groups.iter().map(group).collect(),
+            groups: self.groups.iter().map(group).collect(),
             pending: pending.ok_or(Malformed("the partition set has the wrong length"))?,
         })
     }
@@ -292,19 +292,17 @@ mod tests {
             pending: [Partition(4_095)].into_iter().collect(),
         };
         let encoded = wire::Barrier::from(barrier.clone());
-        assert_eq!(Barrier::try_from(encoded.clone()), Ok(barrier));
+        assert_eq!(encoded.clone().into_barrier(), Ok(barrier));
         let truncated = wire::Barrier {
             pending_partitions: encoded.pending_partitions.slice(1..),
             ..encoded.clone()
         };
-        assert!(Barrier::try_from(truncated).is_err());
+        assert!(truncated.into_barrier().is_err());
         let position = None;
-        assert!(
-            Barrier::try_from(wire::Barrier {
-                position,
-                ..encoded
-            })
-            .is_err()
-        );
+        let incomplete = wire::Barrier {
+            position,
+            ..encoded
+        };
+        assert!(incomplete.into_barrier().is_err());
     }
 }
