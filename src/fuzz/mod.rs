@@ -10,10 +10,10 @@ mod state;
 use crate::property::Property;
 pub use crate::property::allocation_limit;
 use crate::raft;
-use crate::{frontend, http, origin, rpc, security, trace};
+use crate::{changes, frontend, http, origin, rpc, security, trace};
 
 /// Each target's name and properties.
-const TARGETS: [(&str, &[&[Property]]); 6] = [
+const TARGETS: [(&str, &[&[Property]]); 7] = [
     (
         "http",
         &[
@@ -51,6 +51,7 @@ const TARGETS: [(&str, &[&[Property]]); 6] = [
             origin::rows::fuzz::PROPERTIES,
         ],
     ),
+    ("pgoutput", &[changes::pgoutput::fuzz::PROPERTIES]),
 ];
 
 /// A fuzz target. The first byte of an input selects one of its properties, which gets the other bytes.
@@ -139,6 +140,11 @@ mod tests {
     #[test]
     fn settings_properties_hold() {
         check("settings", 100);
+    }
+
+    #[test]
+    fn pgoutput_properties_hold() {
+        check("pgoutput", 2_000);
     }
 
     #[test]

@@ -5,10 +5,16 @@
 
 mod decoder;
 mod error;
+#[cfg(any(test, feature = "fuzz"))]
+pub(crate) mod fuzz;
 mod keys;
 mod message;
 mod relations;
 mod row;
+#[cfg(test)]
+mod tests;
+#[cfg(any(test, feature = "fuzz"))]
+mod writer;
 
 use std::collections::HashSet;
 use std::sync::Arc;

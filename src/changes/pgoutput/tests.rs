@@ -1,0 +1,231 @@
+//! The events of streams that are encoded as PostgreSQL does.
+
+use super::decoder::MAX_VALUE_BYTES;
+use super::writer::Cell::{Null, Text, Unchanged};
+use super::writer::{Cell, Writer};
+use super::*;
+use crate::changes::rules::{KeyColumn, RuleAction, Spelling};
+use crate::hash::MAX_KEY_BYTES;
+
+const GROUP: GroupId = GroupId(1);
+const TABLE: u32 = 16_400;
+const PARTITION: u32 = 16_401;
+
+fn column(spelling: Spelling) -> Vec<KeyColumn> {
+    let name = "k".to_owned();
+    vec![KeyColumn { name, spelling }]
+}
+
+fn key(spelling: Spelling) -> RuleAction {
+    let columns = column(spelling);
+    RuleAction::Key { columns }
+}
+
+fn rules(action: RuleAction) -> [TableRule; 1] {
+    let relations = vec![TABLE, PARTITION];
+    [TableRule { relations, action }]
+}
+
+fn following(action: RuleAction) -> Extractor {
+    let mut extractor = Extractor::new();
+    extractor.set_group(GROUP, &rules(action));
+    extractor
+}
+
+/// Feeds what `writer` has written since the last call, and describes the events.
+fn feed(extractor: &mut Extractor, writer: &mut Writer) -> Vec<String> {
+    let mut events = Vec::new();
+    let bytes = std::mem::take(&mut writer.bytes);
+    extractor.feed(&bytes, &mut events).unwrap();
+    let describe = |event| match event {
+        Event::Change { xid, work } => match work {
+            Work::Key { key, .. } => format!("{xid} key {}", key.escape_ascii()),
+            Work::Map { mapping, input, .. } => format!("{xid} map {mapping} {}", input.len()),
+            Work::Reset { reason, .. } => format!("{xid} {reason:?}"),
+        },
+        Event::Commit { xid, end } => format!("{xid} commit {}", end.0),
+        Event::Abort { xid } => format!("{xid} abort"),
+        Event::Keepalive { position } => format!("keepalive {}", position.0),
+    };
+    events.into_iter().map(describe).collect()
+}
+
+/// The events of one row in transaction 7.
+fn of_row(action: RuleAction, columns: &[&str], tag: u8, tuples: &[(u8, &[Cell<'_>])]) -> String {
+    let mut writer = Writer::default();
+    writer.begin(7).relation(TABLE, columns);
+    feed(&mut following(action), writer.row(tag, TABLE, tuples)).join(", ")
+}
+
+fn of_insert(action: RuleAction, cell: Cell<'_>) -> String {
+    of_row(action, &["*k"], b'I', &[(b'N', &[cell])])
+}
+
+#[test]
+fn an_update_yields_each_distinct_key_once() {
+    let update =
+        |tuples: &[(u8, &[Cell<'_>])]| of_row(key(Spelling::Verbatim), &["v", "*k"], b'U', tuples);
+    let (one, two) = ([Null, Text(b"1")], [Text(b"value"), Text(b"2")]);
+    assert_eq!(update(&[(b'N', &two)]), "7 key 2");
+    assert_eq!(update(&[(b'K', &one), (b'N', &two)]), "7 key 1, 7 key 2");
+    assert_eq!(update(&[(b'O', &two), (b'N', &two)]), "7 key 2");
+    assert_eq!(update(&[(b'O', &[Null, Null]), (b'N', &two)]), "7 key 2");
+    let toasted = [Text(b"value"), Unchanged];
+    assert_eq!(update(&[(b'K', &one), (b'N', &toasted)]), "7 key 1");
+    assert_eq!(update(&[(b'N', &toasted)]), "7 UndecodableKey");
+}
+
+#[test]
+fn a_key_that_the_stream_does_not_carry_resets_the_group() {
+    let row = |columns: &[&str], tag, marker| {
+        let cells = [Text(b"1"), Text(b"2")];
+        of_row(key(Spelling::Verbatim), columns, tag, &[(marker, &cells)])
+    };
+    assert_eq!(row(&["*id", "k"], b'I', b'N'), "7 key 2");
+    assert_eq!(row(&["*id", "k"], b'U', b'N'), "7 UndecodableKey");
+    assert_eq!(row(&["*id", "k"], b'D', b'K'), "7 UndecodableKey");
+    assert_eq!(row(&["*id", "renamed"], b'I', b'N'), "7 UndecodableKey");
+    assert_eq!(row(&["*k", "a", "b"], b'I', b'N'), "7 UndecodableKey");
+    let other_type = of_insert(key(Spelling::Timestamp), Text(b"28.02.2026"));
+    assert_eq!(other_type, "7 UndecodableKey");
+}
+
+#[test]
+fn a_value_that_cannot_be_a_key_is_skipped_unless_it_can_lead_to_one() {
+    let mapping = || RuleAction::Map {
+        mapping: 3,
+        columns: column(Spelling::Verbatim),
+    };
+    let long = [b'x'; MAX_KEY_BYTES + 1];
+    let mut padded = vec![b' '; MAX_VALUE_BYTES + 1];
+    padded[0] = b'x';
+    for (cell, mapped) in [
+        (Null, ""),
+        (Text(b""), "7 map 3 0"),
+        (Text(&long), "7 map 3 513"),
+        (Text(b"\xe9"), "7 UndecodableKey"),
+        (Text(&padded), "7 UndecodableKey"),
+    ] {
+        assert_eq!(of_insert(key(Spelling::Verbatim), cell), "");
+        assert_eq!(of_insert(mapping(), cell), mapped);
+    }
+    let of_char = |value: &[u8]| of_insert(key(Spelling::Char), Text(value));
+    assert_eq!(of_char(&padded[..MAX_VALUE_BYTES]), "7 key x");
+    assert_eq!(of_char(&padded), "7 UndecodableKey");
+}
+
+#[test]
+fn columns_are_found_by_name_in_each_partition_and_after_a_new_description() {
+    let mut writer = Writer::default();
+    let row: [(u8, &[Cell<'_>]); 1] = [(b'N', &[Text(b"first"), Text(b"second")])];
+    writer.begin(7).relation(TABLE, &["*k", "v"]);
+    writer.relation(PARTITION, &["v", "*k"]);
+    writer.row(b'I', TABLE, &row).row(b'I', PARTITION, &row);
+    writer.relation(TABLE, &["v", "*k"]).row(b'I', TABLE, &row);
+    assert_eq!(
+        feed(&mut following(key(Spelling::Verbatim)), &mut writer),
+        ["7 key first", "7 key second", "7 key second"]
+    );
+}
+
+#[test]
+fn a_group_can_follow_a_table_that_was_described_earlier() {
+    let (mut extractor, mut writer) = (Extractor::new(), Writer::default());
+    writer.begin(7).relation(TABLE, &["*k"]);
+    let mut insert = |extractor: &mut Extractor| {
+        feed(extractor, writer.row(b'I', TABLE, &[(b'N', &[Text(b"1")])]))
+    };
+    assert!(insert(&mut extractor).is_empty());
+    extractor.set_group(GROUP, &rules(key(Spelling::Verbatim)));
+    assert_eq!(insert(&mut extractor), ["7 key 1"]);
+    extractor.set_group(GroupId(2), &rules(RuleAction::Reset));
+    assert_eq!(insert(&mut extractor), ["7 key 1", "7 ResetTable"]);
+    extractor.remove_group(GROUP);
+    assert!(insert(&mut extractor).is_empty());
+    // A group that starts again has lost the earlier reset.
+    extractor.set_group(GroupId(2), &rules(RuleAction::Reset));
+    assert_eq!(insert(&mut extractor), ["7 ResetTable"]);
+}
+
+#[test]
+fn streamed_changes_belong_to_the_top_level_transaction() {
+    let mut writer = Writer::default();
+    let row: [(u8, &[Cell<'_>]); 1] = [(b'N', &[Text(b"1")])];
+    writer.stream_start(7).relation(TABLE, &["*k"]);
+    writer.row(b'I', TABLE, &row).stream_stop();
+    writer
+        .begin(20)
+        .truncate(&[5, TABLE, PARTITION])
+        .commit(100);
+    writer.stream_start(30).truncate(&[TABLE]).stream_stop();
+    writer.stream_abort(7, 8).stream_abort(30, 30);
+    writer.stream_commit(7, 200);
+    assert_eq!(
+        feed(&mut following(key(Spelling::Verbatim)), &mut writer).join(", "),
+        "7 key 1, 20 Truncate, 20 commit 100, 30 Truncate, 30 abort, 7 commit 200"
+    );
+}
+
+#[test]
+fn keepalives_never_go_back_and_other_messages_are_skipped() {
+    let (mut extractor, mut writer) = (Extractor::new(), Writer::default());
+    writer.frame(b'N', b"Mnotice\0\0").frame(b'W', &[0; 3]);
+    writer.keepalive(50, true).keepalive(10, false).begin(7);
+    writer.message(b'O', &[b"origin"]).message(b'Y', &[b"type"]);
+    assert_eq!(
+        feed(&mut extractor, writer.commit(60).keepalive(55, false)),
+        [
+            "keepalive 50",
+            "keepalive 50",
+            "7 commit 60",
+            "keepalive 60"
+        ]
+    );
+    assert!(extractor.is_started() && extractor.take_reply_request());
+    assert!(!extractor.take_reply_request());
+}
+
+#[test]
+fn a_gigabyte_column_is_skipped_as_it_arrives() {
+    const GIGABYTE: u32 = 1 << 30;
+    let (mut extractor, mut writer) = (following(key(Spelling::Verbatim)), Writer::default());
+    feed(
+        &mut extractor,
+        writer.begin(7).relation(TABLE, &["v", "*k"]),
+    );
+    writer.row(b'I', TABLE, &[(b'N', &[Text(b""), Text(b"1")])]);
+    let key_column = writer.bytes.split_off(writer.bytes.len() - 6);
+    // Patches the lengths of the frame and of the empty column.
+    let end = writer.bytes.len();
+    writer.bytes[1..5].copy_from_slice(&(GIGABYTE + end as u32 + 5).to_be_bytes());
+    writer.bytes[end - 4..].copy_from_slice(&GIGABYTE.to_be_bytes());
+    assert!(feed(&mut extractor, &mut writer).is_empty());
+    let megabyte = vec![b'x'; 1 << 20];
+    for _ in 0..1024 {
+        extractor.feed(&megabyte, &mut Vec::new()).unwrap();
+    }
+    assert!(format!("{:?}", extractor.decoder).len() < 1_000);
+    writer.bytes = key_column;
+    assert_eq!(feed(&mut extractor, &mut writer), ["7 key 1"]);
+}
+
+#[test]
+fn a_stream_that_cannot_continue_names_the_cause() {
+    let error = |write: fn(&mut Writer) -> &mut Writer| {
+        let mut writer = Writer::default();
+        let bytes = &write(&mut writer).bytes;
+        let result = following(key(Spelling::Verbatim)).feed(bytes, &mut Vec::new());
+        result.unwrap_err().to_string()
+    };
+    assert_eq!(
+        error(|w| w.frame(b'E', b"SFATAL\0C57P01\0Mshutting\ndown\0Drow data\0\0")),
+        "PostgreSQL: shutting down (57P01)"
+    );
+    assert!(error(|w| w.frame(b'c', b"")).contains("ended"));
+    assert!(error(|w| w.commit(1)).contains("outside a transaction"));
+    assert!(error(|w| w.begin(1).stream_start(2)).contains("interleaved"));
+    assert!(error(|w| w.begin(1).row(b'I', TABLE, &[])).contains("undescribed"));
+    assert!(error(|w| w.message(b'B', &[b"short"])).contains("too short"));
+    assert!(error(|w| w.message(b'R', &[&vec![0; 1 << 20]])).contains("too long"));
+    assert!(error(|w| w.message(b'P', &[])).contains("0x50"));
+}
