@@ -1,1 +1,4 @@
 //! Groups with `follow`: the cache invalidates itself from the WAL.
+
+mod connections;
+mod encodings;
