@@ -46,12 +46,15 @@ fn is_known(state: &State, command: &Command) -> bool {
             known.is_some_and(|member| member.votes_last == set.votes_last)
         }
         Command::Database(DatabaseCommand::Observe(seen)) => !seen.is_new(state.databases()),
+        Command::Database(DatabaseCommand::Follow(command)) => command
+            .header()
+            .is_some_and(|it| state.changes().has_applied(it.term, it.group, it.sequence)),
         _ => false,
     }
 }
 
-/// The member that a join, a resume, a leave, a word on its vote or a timeline report is from, 0 for one that
-/// joins; none for any other command.
+/// The member that a join, a resume, a leave, a word on its vote, a timeline report or a command of the change reader
+/// is from, 0 for one that joins; none for any other command.
 #[must_use]
 pub fn member_of(command: &Command) -> Option<NodeId> {
     match command {
@@ -60,6 +63,7 @@ pub fn member_of(command: &Command) -> Option<NodeId> {
         Command::SetStatus(set) if set.status == MemberStatus::Leaving => Some(set.id),
         Command::SetVoting(set) => Some(set.id),
         Command::Database(DatabaseCommand::Observe(seen)) => Some(seen.reporter),
+        Command::Database(DatabaseCommand::Follow(command)) => command.proposer(),
         _ => None,
     }
 }

@@ -9,6 +9,7 @@
 //! A process that starts again on an old state could have a larger share than it has given back. So it has no more than
 //! one connection until it holds a lease: by then it has applied all that it ever reported.
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use crate::ids::{Epoch, NodeId};
@@ -50,11 +51,13 @@ struct Part {
     held: u32,
     /// How many it would use, if its share may change now.
     wanted: Option<u32>,
+    /// How many more it needs as the change reader or its spare.
+    reserved: u32,
 }
 
 impl Part {
     /// What is known of a member. `reported`: what this start of it has reported.
-    fn of(record: &MemberRecord, reported: Option<&Connections>) -> Self {
+    fn of(record: &MemberRecord, reported: Option<&Connections>, reserved: u32) -> Self {
         let share = record.share;
         let has_complied = reported.is_some_and(|reported| reported.keeps_to >= share.since);
         let is_here = match record.status {
@@ -70,6 +73,7 @@ impl Part {
             most: share.most,
             held: if has_complied { share.most } else { share.held },
             wanted: wanted.filter(|wanted| is_here && *wanted > 0),
+            reserved,
         }
     }
 
@@ -88,7 +92,10 @@ pub fn plan(state: &State, reports: &BTreeMap<NodeId, Connections>) -> Option<Co
     let budget = state.connections();
     let mut parts: Vec<Part> = state
         .members()
-        .map(|record| Part::of(record, reports.get(&record.id)))
+        .map(|record| {
+            let reserved = state.changes().reserved_connections(record.id);
+            Part::of(record, reports.get(&record.id), reserved)
+        })
         .collect();
     let fixed = parts.iter().filter(|part| part.wanted.is_none());
     let fixed: u32 = fixed.map(|part| part.held).sum();
@@ -130,7 +137,8 @@ fn grow(parts: &mut [Part], targets: &[u32], mut free: u32) {
 }
 
 /// The fair share of each member whose share may change; of the others what they have. First one for each, those before
-/// the others that have some; then as much more for each as it wants and as is left.
+/// the others that have some; then what the change reader and its spare need; then as much more for each as it wants and as
+/// is left.
 fn fair(parts: &[Part], room: u32) -> Vec<u32> {
     let mut targets: Vec<u32> = parts.iter().map(|part| part.most).collect();
     let mut takers: Vec<(u32, usize)> = parts
@@ -144,7 +152,15 @@ fn fair(parts: &[Part], room: u32) -> Vec<u32> {
         let has_one = (number as u64) < u64::from(ones) || parts[*at].most > 0;
         targets[*at] = u32::from(has_one);
     }
-    let mut left = room.saturating_sub(ones + SPARE);
+    let mut left = room - ones;
+    // The reader needs more than the spare, and comes first.
+    takers.sort_by_key(|(_, at)| Reverse(parts[*at].reserved));
+    for (_, at) in &takers {
+        let reserved = parts[*at].reserved.min(left);
+        targets[*at] += reserved;
+        left -= reserved;
+    }
+    left = left.saturating_sub(SPARE);
     takers.sort_unstable();
     for (number, (wanted, at)) in takers.iter().enumerate() {
         let others = u32::try_from(takers.len() - number).unwrap_or(u32::MAX);

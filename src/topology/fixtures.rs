@@ -133,3 +133,18 @@ pub(super) fn set_groups(
         note: format!("after {expected}"),
     }
 }
+
+/// A cluster at the current version with members 1 to `count`, and the followed groups `a` and `b`.
+#[cfg(test)]
+pub(super) fn following(count: u64) -> State {
+    let mut state = cluster(count);
+    for member in state.members.values_mut() {
+        member.version = COMMAND_VERSION;
+    }
+    state.set_version(COMMAND_VERSION);
+    let follow = crate::topology::model::follow::Follow::default();
+    let groups = ["a", "b"].map(|name| (name, table_spec(name, 60).with_follow(Some(&follow))));
+    let set = Command::SetGroups(set_groups(0, &groups, &[]));
+    state.apply(&set).unwrap();
+    state
+}

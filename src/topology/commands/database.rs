@@ -1,9 +1,10 @@
 //! The commands that change what the cluster knows about its database. Pure.
 
+use super::follow::FollowCommand;
 use crate::ids::NodeId;
 use crate::topology::model::databases::{Databases, History};
 
-/// A change to the remembered system identifiers and timelines.
+/// A change to the remembered system identifiers and timelines, or to the state of the change stream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum DatabaseCommand {
@@ -11,6 +12,9 @@ pub enum DatabaseCommand {
     Observe(Observation),
     /// Forgets the highest timelines and resets all groups.
     AcceptRestore,
+    /// Assigns the change reader or records its progress.
+    #[doc(hidden)]
+    Follow(FollowCommand),
 }
 
 /// The highest timeline that a member has seen for the database that it loads from.

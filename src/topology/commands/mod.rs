@@ -5,16 +5,20 @@
 //! version might do in another way.
 
 mod database;
+mod follow;
 pub mod refusal;
 pub(super) mod runs;
 
 use std::sync::Arc;
 
 pub use self::database::{DatabaseCommand, Observation};
+#[doc(hidden)]
+pub use self::follow::{FollowCommand, ReaderHeader};
 use crate::hash::{HASH_NAME, PARTITIONS};
 use crate::ids::{Epoch, Generation, GroupId, Incarnation, NodeId, Partition, Tenure};
 use crate::topology::model::audit::AUDIT_VERSION;
 use crate::topology::model::databases::DATABASES_VERSION;
+use crate::topology::model::follow::FOLLOW_VERSION;
 use crate::topology::model::group::{
     Admission, GroupSpec, OnIsolated, OnOversize, OnPrimaryDown, Source, TableValue,
 };
@@ -29,11 +33,11 @@ use crate::topology::model::member::{MemberStatus, Zone};
 /// and [`Command::Audited`]. 7: [`GroupSpec::admission`]. 8: groups with `on_oversize = "refuse"`.
 /// 9: [`Command::Database`]. 10: groups with `on_primary_down = "replica"`. 11: groups with `columns` or
 /// `uuid_columns`, with names that are not plain ASCII identifiers or with `$2` in a query's comments and strings;
-/// UUID keys are normalized.
+/// UUID keys are normalized. 12: groups with `follow`, and the commands of the change reader.
 ///
 /// An executable that is one release older must be able to follow until the operator says otherwise. So
 /// commands above [`UNFINALIZED_VERSION`] are used only once the cluster is finalized at their version.
-pub const COMMAND_VERSION: u32 = 11;
+pub const COMMAND_VERSION: u32 = 12;
 
 /// Commands up to this version are used as soon as every member knows them, without the operator's word: the
 /// oldest release that later ones live with knows them.
@@ -448,6 +452,7 @@ impl Command {
             Self::SetVoting(_) => 3,
             Self::SetTiming(_) | Self::LowerDown(_) => 3,
             Self::SetConnections(_) | Self::ShareConnections(_) => SHARES_VERSION,
+            Self::Database(DatabaseCommand::Follow(_)) => FOLLOW_VERSION,
             Self::Database(_) => DATABASES_VERSION,
             Self::Audited(audited) => {
                 let ordered = audited.command.as_deref().map_or(1, Self::version);
@@ -458,8 +463,17 @@ impl Command {
     }
 }
 
+impl From<FollowCommand> for Command {
+    fn from(command: FollowCommand) -> Self {
+        Self::Database(DatabaseCommand::Follow(command))
+    }
+}
+
 /// The lowest version whose executables know all fields that a group uses.
 fn version_of(spec: &GroupSpec) -> u32 {
+    if spec.is_followed() {
+        return FOLLOW_VERSION;
+    }
     if spec.has_extended_syntax() || spec.uuid_columns() != 0 {
         return 11;
     }

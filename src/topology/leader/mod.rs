@@ -8,6 +8,7 @@
 //! - `event`: what happens to a leader, and what it wants done. `settings`, and the mistakes of simulations.
 //! - `term`: all that it knows, which begins and ends with its term.
 //! - `decide`: the autopilot, which chooses the next step; `facts`, `vote` and `removal` are its parts.
+//! - `reader`: the members that read the database's changes.
 //! - `removing`: the removals that operators ask for. `heir`: the voter that takes over when a leader stops.
 //!
 //! The idea of driving the product's own decisions in a simulation is that of Neon's safekeepers.
@@ -17,6 +18,7 @@ pub mod event;
 mod facts;
 mod heir;
 pub mod mistake;
+mod reader;
 mod removal;
 mod removing;
 mod settings;

@@ -8,6 +8,7 @@ use super::decide::{Next, Step, decide};
 use super::event::{Answer, Around, Caller, Effect, Outcome, Report, Settled};
 use super::facts::{Facts, Heard, Noted, Since};
 use super::mistake::Mistake;
+use super::reader;
 use super::removing::{Removals, Taken};
 use super::settings::Settings;
 use crate::ids::{Epoch, Millis, NodeId};
@@ -207,6 +208,7 @@ impl Term {
             return None;
         }
         let due = self.fail_over(now, state, settings);
+        let due = due.or_else(|| reader::assign(state, me));
         let due = due.or_else(|| self.end_moves(now, state, settings, effects));
         let due = due.or_else(|| self.lower_down(now, state, settings));
         let due = due.or_else(|| self.share_connections(state, settings));

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use super::follow::{Follow, SEPARATOR};
 use super::keys::KeyType;
 use crate::ids::{Epoch, Generation, GroupId};
 
@@ -27,7 +28,7 @@ pub struct Group {
 pub struct GroupSpec {
     /// Where the rows are.
     pub source: Source,
-    /// The `Content-Type` of a value.
+    /// The `Content-Type` of a value. In a group with `follow`, a NUL and those options come after it.
     pub content_type: String,
     /// How long a value is fresh, before jitter.
     pub ttl: Duration,
@@ -42,8 +43,8 @@ pub struct GroupSpec {
     pub negative_ttl: Duration,
     /// How long a failed load is remembered before the origin is asked again: 100 ms to 1 s.
     pub error_ttl: Duration,
-    /// The largest value that is cached. The top 11 bits are not part of the size: they hold `on_oversize`,
-    /// `on_primary_down`, `uuid_columns`, and whether the source needs command version 11.
+    /// The largest value that is cached. The top 12 bits are not part of the size: they hold `on_oversize`,
+    /// `on_primary_down`, `uuid_columns`, whether the source needs command version 11, and whether `follow` is set.
     pub max_value_bytes: u64,
     /// What a node answers while it may have been replaced without knowing it.
     pub on_isolated: OnIsolated,
@@ -68,10 +69,59 @@ const EXTENDED_SYNTAX: u64 = 1 << 61;
 /// The position of the eight bits behind [`GroupSpec::uuid_columns`].
 const UUID_COLUMNS_SHIFT: u32 = 53;
 
+/// The bit behind [`GroupSpec::is_followed`].
+const FOLLOWED: u64 = 1 << 52;
+
 /// The bits that hold the size.
-const SIZE_MASK: u64 = (1 << UUID_COLUMNS_SHIFT) - 1;
+const SIZE_MASK: u64 = FOLLOWED - 1;
 
 impl GroupSpec {
+    /// Whether the group has `follow`.
+    #[inline]
+    pub(crate) fn is_followed(&self) -> bool {
+        self.max_value_bytes & FOLLOWED != 0
+    }
+
+    /// The `Content-Type` of a value.
+    #[inline]
+    pub(crate) fn media_type(&self) -> &str {
+        let parts = self.split_content_type();
+        parts.map_or(&self.content_type, |(media_type, _)| media_type)
+    }
+
+    /// Parses the `follow` options. The request path uses [`View::following`](crate::topology::View::following).
+    pub(crate) fn follow(&self) -> Option<Follow> {
+        Follow::unpack(self.split_content_type()?.1)
+    }
+
+    /// Returns the spec with these `follow` options, or without any.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_follow(mut self, follow: Option<&Follow>) -> Self {
+        self.content_type.truncate(self.media_type().len());
+        self.max_value_bytes &= !FOLLOWED;
+        if let Some(follow) = follow {
+            follow.pack(&mut self.content_type);
+            self.max_value_bytes |= FOLLOWED;
+        }
+        self
+    }
+
+    /// Whether both specs have the same `follow` field, whatever its other options.
+    pub(crate) fn follows_same_tables(&self, other: &Self) -> bool {
+        let tables = |spec: &Self| spec.follow().map(|follow| follow.tables);
+        tables(self) == tables(other)
+    }
+
+    /// The media type and the packed `follow` options of a followed group.
+    #[inline]
+    fn split_content_type(&self) -> Option<(&str, &str)> {
+        if !self.is_followed() {
+            return None;
+        }
+        self.content_type.split_once(SEPARATOR)
+    }
+
     /// The size of the largest value that is cached.
     pub(crate) fn max_cached_bytes(&self) -> u64 {
         self.max_value_bytes & SIZE_MASK
@@ -344,6 +394,14 @@ pub enum Source {
 }
 
 impl Source {
+    /// The number of parts in a key.
+    pub(crate) fn key_parts(&self) -> usize {
+        match self {
+            Self::Table { key_columns, .. } => key_columns.len(),
+            Self::Query { .. } => 1,
+        }
+    }
+
     /// A table that is looked up by one column for the value of another.
     #[must_use]
     pub fn table(table: &str, key_column: &str, value_column: &str) -> Self {

@@ -3,8 +3,12 @@
 //! Plain data with its own rules; nothing here knows of the log or of placement.
 
 pub mod audit;
+#[doc(hidden)]
+pub mod changes;
 pub mod connections;
 pub(crate) mod databases;
+#[doc(hidden)]
+pub mod follow;
 pub mod group;
 pub mod keys;
 pub mod member;

@@ -128,7 +128,7 @@ pub(crate) fn is_statement(text: &str) -> bool {
 }
 
 /// Whether `text` is trimmed, within the size limit and free of NUL.
-fn is_statement_text(text: &str) -> bool {
+pub(super) fn is_statement_text(text: &str) -> bool {
     !text.is_empty()
         && text.trim().trim_end_matches(';').trim_end() == text
         && text.len() <= MAX_STATEMENT_BYTES
@@ -205,6 +205,15 @@ fn wrong_source_field(source: &Source, is_extended: bool) -> Option<&'static str
     }
 }
 
+/// Whether `spec` has no `follow`, or one that fits its source.
+fn is_follow_valid(spec: &GroupSpec) -> bool {
+    let Some(follow) = spec.follow() else {
+        return !spec.is_followed();
+    };
+    let has_tables = matches!(spec.source, Source::Table { .. }) || !follow.tables.is_empty();
+    has_tables && follow.is_valid(spec.source.key_parts())
+}
+
 /// The first field of `spec` that the groups file does not allow, if any.
 pub(crate) fn wrong_field(spec: &GroupSpec) -> Option<&'static str> {
     let is_window = |window: Duration| window <= MAX_TTL;
@@ -220,7 +229,8 @@ pub(crate) fn wrong_field(spec: &GroupSpec) -> Option<&'static str> {
     let uuid_span = u8::BITS - spec.uuid_columns().leading_zeros();
     let others = [
         ("uuid_columns", uuid_span as usize <= composite_parts),
-        ("content_type", is_content_type(&spec.content_type)),
+        ("content_type", is_content_type(spec.media_type())),
+        ("follow", is_follow_valid(spec)),
         ("ttl", (MIN_TTL..=MAX_TTL).contains(&spec.ttl)),
         ("ttl_jitter", is_jitter),
         ("stale", is_window(spec.stale)),

@@ -16,6 +16,7 @@ use crate::ids::{ClusterId, Epoch, GroupId, Incarnation, NodeId};
 use crate::topology::commands::refusal::Refusal;
 use crate::topology::commands::{Agreed, Joiner, SHARES_VERSION};
 use crate::topology::model::audit::Noted;
+use crate::topology::model::changes::ChangesState;
 use crate::topology::model::connections::{CONNECTIONS, Share};
 use crate::topology::model::databases::Databases;
 use crate::topology::model::group::{Group, GroupSpec};
@@ -104,6 +105,8 @@ pub struct State {
     pub(super) audit: Arc<Vec<Noted>>,
     /// The highest timeline of each database. Empty before version 9.
     pub(super) databases: Databases,
+    /// The change reader and the followed groups. Empty before version 12.
+    pub(super) changes: ChangesState,
 }
 
 impl State {
@@ -152,6 +155,7 @@ impl State {
             connections: CONNECTIONS,
             audit: Arc::default(),
             databases: Databases::default(),
+            changes: ChangesState::default(),
         }
     }
 
@@ -178,6 +182,7 @@ impl State {
             connections: CONNECTIONS,
             audit: Arc::default(),
             databases: Databases::default(),
+            changes: ChangesState::default(),
         }
     }
 
@@ -277,6 +282,13 @@ impl State {
     /// The highest timeline of each database.
     pub(crate) fn databases(&self) -> &Databases {
         &self.databases
+    }
+
+    /// The change reader, its spare and the progress of the followed groups.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn changes(&self) -> &ChangesState {
+        &self.changes
     }
 
     /// The clusters that this one continues, the oldest first.
@@ -409,7 +421,8 @@ impl State {
         let groups = self.groups.values().cloned().collect();
         let cluster = self.cluster.to_string();
         let view = View::new(cluster, self.epoch, self.ring(), &self.table, groups)?;
-        Ok(view.at_version(self.version))
+        let view = view.at_version(self.version);
+        Ok(view.with_changes(self.changes.clone()))
     }
 
     /// The members in the form that placement uses.

@@ -66,6 +66,12 @@ impl State {
                 .map(Generation)
                 .ok_or(Refusal::Exhausted("generations"))?;
         }
+        let mut changes = self.changes.clone();
+        (changes.reader, changes.spare) = (None, None);
+        for (id, progress) in &mut changes.groups {
+            progress.started = None;
+            progress.retained_from = groups[id].generation;
+        }
         let mut tombstones = self.tombstones.clone();
         tombstones.extend(self.members.values().map(tombstone));
         tombstones.drain(..tombstones.len().saturating_sub(KEPT_TOMBSTONES));
@@ -91,6 +97,7 @@ impl State {
             },
             table: Arc::new(table),
             groups,
+            changes,
             cluster_name: founder_name,
             ..self.clone()
         })

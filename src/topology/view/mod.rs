@@ -14,6 +14,7 @@ use std::sync::Arc;
 use crate::hash::KeyHash;
 use crate::ids::{Epoch, GroupId, NodeId, Partition, Tenure};
 
+use crate::topology::model::changes::{ChangesState, Following};
 use crate::topology::model::group::Group;
 use crate::topology::model::keys::uuid_case::{NORMALIZED_UUIDS_VERSION, lowercase_uuids};
 use crate::topology::model::member::{Member, MemberStatus};
@@ -39,6 +40,9 @@ pub struct View {
     groups: Box<[Arc<Group>]>,
     groups_by_name: HashMap<Arc<str>, Arc<Group>>,
     normalizes_uuids: bool,
+    changes: ChangesState,
+    /// In ascending order of the group ids.
+    following: Box<[(GroupId, Following)]>,
 }
 
 /// The index of a member in [`View::members`]: small and dense, so that a frontend can keep its data of each
@@ -162,6 +166,8 @@ impl View {
             groups_by_name: groups.iter().map(|g| (g.name.clone(), g.clone())).collect(),
             groups,
             normalizes_uuids: false,
+            changes: ChangesState::default(),
+            following: Box::default(),
         })
     }
 
@@ -169,6 +175,40 @@ impl View {
     pub(super) fn at_version(mut self, version: u32) -> Self {
         self.normalizes_uuids = version >= NORMALIZED_UUIDS_VERSION;
         self
+    }
+
+    /// Returns the view with this state of the change stream.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_changes(mut self, changes: ChangesState) -> Self {
+        let following = changes.groups.iter().filter_map(|(id, progress)| {
+            let following = Following {
+                follow: self.group(*id)?.spec.follow()?,
+                definition: progress.definition,
+                started: progress.started,
+                retained_from: progress.retained_from,
+            };
+            Some((*id, following))
+        });
+        self.following = following.collect();
+        self.changes = changes;
+        self
+    }
+
+    /// The change reader, its spare and the progress of the followed groups.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn changes(&self) -> &ChangesState {
+        &self.changes
+    }
+
+    /// The options and progress of a group with `follow`. A binary search among the followed groups.
+    #[doc(hidden)]
+    #[must_use]
+    #[inline]
+    pub fn following(&self, id: GroupId) -> Option<&Following> {
+        let place = self.following.binary_search_by_key(&id, |(id, _)| *id);
+        place.ok().map(|place| &self.following[place].1)
     }
 
     /// Whether a process that takes a key from a client [lowercases its UUIDs](lowercase_uuids) before routing it.

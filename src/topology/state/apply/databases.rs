@@ -1,6 +1,8 @@
 //! The effect of commands on the remembered system identifiers and timelines. Pure.
 
-use super::{audit, groups};
+use super::epoch::bump;
+// An import cycle: the start of a followed group records a timeline, and a new timeline stops followed groups.
+use super::{audit, changes, groups};
 use crate::topology::commands::refusal::Refusal;
 use crate::topology::commands::{Change, DatabaseCommand, Observation};
 use crate::topology::state::State;
@@ -10,14 +12,16 @@ pub(super) fn apply(state: &mut State, command: &DatabaseCommand) -> Result<Chan
         DatabaseCommand::Observe(observation) => observe(state, observation),
         DatabaseCommand::AcceptRestore => {
             state.databases.accept_restore();
+            changes::restart_all(state);
             groups::reset_all(state)
         }
+        DatabaseCommand::Follow(command) => changes::apply(state, command),
     }
 }
 
 /// Only an unknown system identifier resets the groups, so two databases that alternate cause one reset. A timeline is
-/// not part of the topology and makes no epoch.
-fn observe(state: &mut State, observation: &Observation) -> Result<Change, Refusal> {
+/// not part of the topology and makes no epoch, unless it stops followed groups.
+pub(super) fn observe(state: &mut State, observation: &Observation) -> Result<Change, Refusal> {
     let reporter = state.known(observation.reporter)?.name.clone();
     let databases = &mut state.databases;
     if !observation.is_new(databases) {
@@ -27,9 +31,13 @@ fn observe(state: &mut State, observation: &Observation) -> Result<Change, Refus
     let is_replacement = !databases.known.is_empty() && databases.get(system_id).is_none();
     databases.record(observation.history);
     if !is_replacement {
+        if changes::stop_before(state, observation.history) {
+            return Ok(bump(state));
+        }
         return Ok(Change::Nothing);
     }
     databases.changed_at_unix_ms = observation.at_unix_ms;
+    changes::restart_all(state);
     let change = groups::reset_all(state)?;
     let what = format!("new database system identifier {system_id}: all groups reset");
     audit::note(state, observation.at_unix_ms, reporter, what.into());

@@ -6,8 +6,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use super::copies;
 use super::epoch::{bump, next_epoch};
+// An import cycle: a changed group restarts following, and the change reader resets groups.
+use super::{changes, copies};
 use crate::ids::{Epoch, Generation, GroupId};
 use crate::topology::commands::refusal::Refusal;
 use crate::topology::commands::{Change, GroupRef, GroupsChange, SetGroups};
@@ -54,6 +55,9 @@ pub(super) fn set(state: &mut State, set: &SetGroups) -> Result<Change, Refusal>
     state
         .groups
         .retain(|_, group| !set.removed.contains(&group.name));
+    let remaining = &state.groups;
+    let followed = &mut state.changes.groups;
+    followed.retain(|id, _| remaining.contains_key(id));
     let mut changed = Vec::new();
     for (name, spec) in upserts {
         let (id, generation) = upsert(state, name, spec)?;
@@ -169,18 +173,21 @@ fn upsert(
         };
         let generation = group.generation;
         state.groups.insert(id, group);
+        changes::define(state, id, None);
         return Ok((id, generation));
     };
     let at = next_epoch(state);
-    let group = group_mut(state, id);
-    if !group.spec.has_same_source(spec) {
-        group.generation = next_generation(group)?;
+    if !state.groups[&id].spec.has_same_source(spec) {
+        raise_generation(state, id)?;
     }
+    let group = group_mut(state, id);
     if group.spec.copies != spec.copies {
         group.copies_since = at;
     }
-    group.spec = spec.clone();
-    Ok((id, group.generation))
+    let before = std::mem::replace(&mut group.spec, spec.clone());
+    let generation = group.generation;
+    changes::define(state, id, Some(&before));
+    Ok((id, generation))
 }
 
 /// Makes every entry of a group void.
@@ -190,17 +197,15 @@ pub(super) fn reset(state: &mut State, group: &GroupRef) -> Result<Change, Refus
         GroupRef::Id(id) if state.groups.contains_key(id) => *id,
         GroupRef::Id(id) => return Err(Refusal::UnknownGroupId(*id)),
     };
-    let group = group_mut(state, id);
-    let generation = next_generation(group)?;
-    group.generation = generation;
+    let generation = raise_generation(state, id)?;
     bump(state);
     Ok(Change::Reset(id, generation))
 }
 
 /// Invalidates every entry of every group.
 pub(super) fn reset_all(state: &mut State) -> Result<Change, Refusal> {
-    for group in state.groups.values_mut() {
-        group.generation = next_generation(group)?;
+    for id in state.groups.keys().copied().collect::<Vec<_>>() {
+        raise_generation(state, id)?;
     }
     Ok(bump(state))
 }
@@ -220,10 +225,16 @@ fn group_mut(state: &mut State, id: GroupId) -> &mut Group {
         .expect("the caller has found this group")
 }
 
-fn next_generation(group: &Group) -> Result<Generation, Refusal> {
+/// Invalidates every entry of a group, including those retained across a gap in the change stream.
+pub(super) fn raise_generation(state: &mut State, id: GroupId) -> Result<Generation, Refusal> {
+    let group = group_mut(state, id);
     let next = group.generation.0.checked_add(1);
-    next.map(Generation)
-        .ok_or(Refusal::Exhausted("generations"))
+    let next = Generation(next.ok_or(Refusal::Exhausted("generations"))?);
+    group.generation = next;
+    if let Some(progress) = state.changes.groups.get_mut(&id) {
+        progress.retained_from = next;
+    }
+    Ok(next)
 }
 
 /// Drops the oldest revisions beyond the bounds; never the latest.

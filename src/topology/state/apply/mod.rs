@@ -5,6 +5,7 @@
 //! is refused, so they never have to undo anything.
 
 mod audit;
+mod changes;
 mod connections;
 mod copies;
 mod databases;

@@ -1,12 +1,12 @@
 //! Commands as messages. Pure.
 
-use super::databases;
 use super::error::{DecodeError, bad, malformed};
 use super::group::{spec, spec_to_wire};
 use super::member::{joiner, joiner_to_wire, maybe_id, maybe_number, status, status_to_wire};
 use super::pb;
 use super::pb::command_envelope::Command as Wire;
 use super::pb::reset_group::Group as WireGroup;
+use super::{changes, databases};
 use crate::ids::{Epoch, GroupId, Incarnation, NodeId, Partition, Tenure};
 use crate::topology::commands::{
     AbortRun, ActivateRun, Assign, Audited, Command, CopiesRun, DatabaseCommand, FailOver,
@@ -170,6 +170,7 @@ pub(super) fn from_wire(envelope: pb::CommandEnvelope) -> Result<Command, Decode
         Wire::SetConnections(set) => Command::SetConnections(set.most),
         Wire::ObserveDatabase(wire) => databases::observation(&wire),
         Wire::AcceptRestore(_) => Command::Database(DatabaseCommand::AcceptRestore),
+        Wire::Follow(wire) => changes::command(wire)?.into(),
         Wire::Audited(wire) => audited(*wire)?,
         Wire::ShareConnections(plan) => Command::ShareConnections(ShareConnections {
             expected: Epoch(plan.expected_epoch),

@@ -1,7 +1,7 @@
 //! System identifiers, timelines and their commands as messages. Pure.
 
 use super::error::{DecodeError, bad};
-use super::pb;
+use super::{changes, pb};
 use crate::ids::NodeId;
 use crate::topology::commands::{Command, DatabaseCommand, Observation};
 use crate::topology::model::databases::{
@@ -20,6 +20,7 @@ pub(super) fn command_to_wire(command: &DatabaseCommand) -> pb::command_envelope
             at_unix_ms: observation.at_unix_ms,
         }),
         DatabaseCommand::AcceptRestore => Wire::AcceptRestore(pb::AcceptRestore {}),
+        DatabaseCommand::Follow(command) => Wire::Follow(changes::command_to_wire(command)),
     }
 }
 

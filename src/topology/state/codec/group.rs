@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::error::{DecodeError, bad};
-use super::pb;
+use super::{changes, pb};
 use crate::topology::model::group::{
     Admission, GroupSpec, OnIsolated, OnOversize, OnPrimaryDown, Selection, Source, TableValue,
 };
@@ -18,7 +18,7 @@ pub(super) fn spec_to_wire(name: &str, spec: &GroupSpec) -> pb::GroupSpec {
     pb::GroupSpec {
         name: name.to_owned(),
         source: Some(source_to_wire(spec)),
-        content_type: spec.content_type.clone(),
+        content_type: spec.media_type().to_owned(),
         ttl_ns: ns(spec.ttl),
         ttl_jitter_bits: spec.ttl_jitter.to_bits(),
         stale_ns: ns(spec.stale),
@@ -37,6 +37,7 @@ pub(super) fn spec_to_wire(name: &str, spec: &GroupSpec) -> pb::GroupSpec {
         falls_back_to_replica: spec.on_primary_down() == OnPrimaryDown::Replica,
         has_extended_syntax: spec.has_extended_syntax(),
         uuid_columns: spec.uuid_columns().into(),
+        follow: spec.follow().map(changes::follow_to_wire),
     }
 }
 
@@ -72,7 +73,9 @@ pub(super) fn spec(wire: pb::GroupSpec) -> Result<(Arc<str>, GroupSpec), DecodeE
             false => Admission::Auto,
         },
     };
+    let follow = wire.follow.map(changes::follow).transpose()?;
     let spec = spec
+        .with_follow(follow.as_ref())
         .with_on_primary_down(on_primary_down)
         .with_uuid_columns(u8::try_from(wire.uuid_columns).map_err(|_| bad("uuid_columns"))?)
         .with_extended_syntax(wire.has_extended_syntax);

@@ -4,6 +4,7 @@
 //! a field that this executable does not know is an error and is never dropped, and all nodes that decode the
 //! same bytes get the same value.
 
+mod changes;
 mod command;
 mod databases;
 mod error;

@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use super::databases;
 use super::error::{DecodeError, bad, malformed};
 use super::group::{spec, spec_to_wire};
 use super::member::{
@@ -12,6 +11,7 @@ use super::member::{
 use super::pb;
 use super::table::{table, table_to_wire};
 use super::timing;
+use super::{changes, databases};
 use crate::ids::{ClusterId, Epoch, Generation, GroupId, NodeId};
 use crate::topology::model::audit::{
     AUDIT_VERSION, KEPT_CHANGES, MAX_WHAT_BYTES, MAX_WHO_BYTES, Noted,
@@ -78,6 +78,7 @@ pub(super) fn to_wire(state: &State) -> pb::State {
         },
         audit: state.audit.iter().map(noted_to_wire).collect(),
         databases: databases::to_wire(&state.databases),
+        changes: changes::to_wire(&state.changes),
     }
 }
 
@@ -141,6 +142,7 @@ pub(super) fn from_wire(wire: pb::State) -> Result<State, DecodeError> {
         },
         audit: Arc::new(wire.audit.into_iter().map(noted).collect()),
         databases: databases::from_wire(wire.databases),
+        changes: changes::from_wire(wire.changes)?,
     })
 }
 
@@ -213,6 +215,7 @@ pub(super) fn check(state: &State) -> Result<(), DecodeError> {
     check_audit(state)?;
     databases::check(state)?;
     check_groups(state)?;
+    changes::check(state)?;
     state.view().map_err(malformed)?;
     Ok(())
 }

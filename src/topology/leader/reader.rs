@@ -1,0 +1,62 @@
+//! Chooses the member that reads the database's changes, and its spare. Pure.
+
+use crate::ids::NodeId;
+use crate::topology::commands::{Command, FollowCommand};
+use crate::topology::model::changes::Assignee;
+use crate::topology::model::member::{MemberRecord, MemberStatus};
+use crate::topology::state::State;
+
+/// The command that fills or clears the two roles, if they need a change.
+///
+/// A working reader is never replaced. One that is leaving resigns by itself, once the spare has copied its slot.
+pub(super) fn assign(state: &State, leader: NodeId) -> Option<Command> {
+    let changes = state.changes();
+    let (reader, spare) = if changes.groups.is_empty() {
+        (None, None)
+    } else {
+        choose(state, leader)
+    };
+    let command = FollowCommand::SetReader {
+        expected_term: changes.term,
+        reader,
+        spare,
+    };
+    ((reader, spare) != (changes.reader, changes.spare)).then(|| command.into())
+}
+
+/// Returns the reader and the spare.
+fn choose(state: &State, leader: NodeId) -> (Option<Assignee>, Option<Assignee>) {
+    let running = |assignee: Option<Assignee>| {
+        let assignee = assignee?;
+        state.member(assignee.node).filter(|member| {
+            member.incarnation == assignee.incarnation
+                && matches!(member.status, MemberStatus::Up | MemberStatus::Leaving)
+        })
+    };
+    let candidates = || state.members().filter(|it| it.status == MemberStatus::Up);
+    // Spot capacity is lost more often. Losing the Raft leader would add an election to the reader's failover.
+    let cost = |member: &MemberRecord| (member.votes_last, member.id == leader);
+    let spare = running(state.changes().spare);
+    let reader = running(state.changes().reader).or(spare);
+    let Some(reader) = reader.or_else(|| candidates().min_by_key(|it| cost(it))) else {
+        return (None, None);
+    };
+    let others = candidates().filter(|member| member.id != reader.id);
+    let spare = others.min_by_key(|member| {
+        // A leaving reader has no time for a better spare to copy its slot.
+        let shares_zone = member.zone == reader.zone && reader.status == MemberStatus::Up;
+        let is_new = spare.is_none_or(|spare| spare.id != member.id);
+        (shares_zone, is_new, cost(member))
+    });
+    (Some(assignee(reader)), spare.map(assignee))
+}
+
+fn assignee(member: &MemberRecord) -> Assignee {
+    Assignee {
+        node: member.id,
+        incarnation: member.incarnation,
+    }
+}
+
+#[cfg(test)]
+mod tests;

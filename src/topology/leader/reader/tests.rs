@@ -1,0 +1,122 @@
+//! The leader's choice of the reader and its spare, and their connections.
+
+use std::collections::BTreeMap;
+
+use super::*;
+use crate::ids::Incarnation;
+use crate::topology::commands::{COMMAND_VERSION, Joiner, Resume};
+use crate::topology::connections::{self, Connections};
+use crate::topology::fixtures::{cluster, following, joiner, set_groups, status};
+use crate::topology::model::changes::connections_to_follow;
+
+const LEADER: NodeId = NodeId(1);
+
+/// Applies the leader's decision, which must be stable. Returns the ids of the reader and the spare, 0 for none.
+fn roles(state: &mut State) -> [u64; 2] {
+    if let Some(command) = assign(state, LEADER) {
+        state.apply(&command).unwrap();
+    }
+    assert_eq!(assign(state, LEADER), None);
+    [state.changes().reader, state.changes().spare].map(|it| it.map_or(0, |it| it.node.0))
+}
+
+fn set(state: &mut State, id: u64, to: MemberStatus) {
+    state.apply(&status(id, to)).unwrap();
+}
+
+#[test]
+fn only_a_cluster_with_followed_groups_has_a_reader() {
+    assert_eq!(assign(&cluster(3), LEADER), None);
+    assert_eq!(roles(&mut following(1)), [1, 0]);
+    let mut state = following(3);
+    assert_eq!(roles(&mut state), [2, 3]);
+    assert_eq!(
+        assign(&state, NodeId(2)),
+        None,
+        "an election changes no role"
+    );
+    let remove = Command::SetGroups(set_groups(1, &[], &["a", "b"]));
+    state.apply(&remove).unwrap();
+    assert_eq!(roles(&mut state), [0, 0]);
+}
+
+#[test]
+fn the_spare_succeeds_a_reader_that_is_down_or_restarted() {
+    let restart = Command::Resume(Resume {
+        id: NodeId(2),
+        node: Joiner {
+            incarnation: Incarnation(2),
+            version: COMMAND_VERSION,
+            ..joiner(2)
+        },
+    });
+    for (loss, spare) in [(status(2, MemberStatus::Down), 4), (restart, 2)] {
+        let mut state = following(4);
+        assert_eq!(roles(&mut state), [2, 3]);
+        state.apply(&loss).unwrap();
+        assert_eq!(roles(&mut state), [3, spare]);
+        assert_eq!(state.changes().term, 2);
+    }
+}
+
+#[test]
+fn a_leaving_reader_stays_and_a_leaving_spare_is_replaced() {
+    let mut state = following(4);
+    assert_eq!(roles(&mut state), [2, 3]);
+    set(&mut state, 2, MemberStatus::Leaving);
+    assert_eq!(roles(&mut state), [2, 3]);
+    set(&mut state, 3, MemberStatus::Leaving);
+    assert_eq!(roles(&mut state), [2, 4]);
+    assert_eq!(state.changes().term, 1);
+}
+
+#[test]
+fn the_spare_is_in_another_zone_when_possible() {
+    // Members 2 and 5 share a zone.
+    let mut state = following(5);
+    for id in [1, 3, 4] {
+        set(&mut state, id, MemberStatus::Down);
+    }
+    assert_eq!(roles(&mut state), [2, 5]);
+    set(&mut state, 4, MemberStatus::Up);
+    assert_eq!(roles(&mut state), [2, 4]);
+    set(&mut state, 3, MemberStatus::Up);
+    assert_eq!(roles(&mut state), [2, 4]);
+}
+
+/// Plans shares until they are stable, with every member complying and wanting eight connections for loads.
+fn shares(state: &mut State) -> Vec<u32> {
+    for _ in 0..9 {
+        let report = Connections {
+            keeps_to: state.epoch(),
+            wanted: 8,
+        };
+        let reports: BTreeMap<_, _> = state.members().map(|it| (it.id, report)).collect();
+        let Some(command) = connections::plan(state, &reports) else {
+            let shares: Vec<_> = state.members().map(|it| it.share.most).collect();
+            assert!(shares.iter().sum::<u32>() <= state.connections());
+            return shares;
+        };
+        state.apply(&command).unwrap();
+    }
+    panic!("the shares do not settle");
+}
+
+#[test]
+fn both_roles_get_their_connections_within_the_budget() {
+    let mut state = following(3);
+    assert_eq!(shares(&mut state), [8, 8, 8]);
+    assert_eq!(roles(&mut state), [2, 3]);
+    assert_eq!(shares(&mut state), [8, 11, 10]);
+    let least = Command::SetConnections(connections_to_follow(3));
+    state.apply(&least).unwrap();
+    assert_eq!(shares(&mut state), [1, 4, 3]);
+    let (node, term) = (NodeId(2), 1);
+    let resign = FollowCommand::Resign { node, term };
+    state.apply(&resign.into()).unwrap();
+    assert_eq!(roles(&mut state), [3, 2]);
+    assert_eq!(shares(&mut state), [1, 3, 4]);
+    // The reader comes before the spare.
+    state.apply(&Command::SetConnections(6)).unwrap();
+    assert_eq!(shares(&mut state), [1, 1, 4]);
+}

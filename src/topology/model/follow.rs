@@ -1,0 +1,280 @@
+//! The `follow` options of a group: which tables invalidate it, and how stale its entries may be. Pure.
+
+use std::time::Duration;
+
+// An import cycle: a group carries these options, and the rules for a group include those here.
+use super::group::MAX_KEY_COLUMNS;
+use super::names::TableName;
+use super::rules::{are_distinct, is_quotable, is_statement_text};
+
+/// The first command version with followed groups.
+pub const FOLLOW_VERSION: u32 = 12;
+
+/// The most entries in a `follow` list.
+pub(crate) const MAX_FOLLOWED_TABLES: usize = 64;
+
+/// The lowest `max_staleness`: four periodic barriers.
+pub(crate) const MIN_STALENESS: Duration = Duration::from_secs(1);
+
+/// The highest `max_staleness`.
+pub(crate) const MAX_STALENESS: Duration = Duration::from_hours(1);
+
+/// Precedes each field of the packed form. No valid name or statement contains it.
+pub(super) const SEPARATOR: char = '\0';
+
+/// How a group follows the database's changes. The default is `follow = true` with no other option.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Follow {
+    /// Empty for `follow = true`, which follows a table group's own table by its key columns. A table can have several
+    /// entries, as for a row that refers to two keys.
+    pub tables: Vec<FollowedTable>,
+    /// A key is behind if it may miss a commit that is older than this. Whole milliseconds.
+    pub max_staleness: Duration,
+    /// How a key is read while it is behind.
+    pub on_behind: OnBehind,
+    /// The guarantee of a read without `Gcache-After`.
+    pub consistency: Consistency,
+    /// What happens to an entry whose row changed.
+    pub on_change: OnChange,
+}
+
+impl Default for Follow {
+    fn default() -> Self {
+        Self {
+            tables: Vec::new(),
+            // Outlasts the failover of a node.
+            max_staleness: Duration::from_secs(10),
+            on_behind: OnBehind::Serve,
+            consistency: Consistency::Bounded,
+            on_change: OnChange::Drop,
+        }
+    }
+}
+
+/// An entry of a `follow` list.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct FollowedTable {
+    /// `table` or `schema.table`, spelled like the `table` of a [`Source`](super::group::Source).
+    pub table: String,
+    /// The effect of a changed row.
+    pub action: FollowAction,
+}
+
+/// The effect of a changed row on a group. Column names are unquoted.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum FollowAction {
+    /// Invalidates the key in these columns.
+    Keys {
+        /// One column for each part of the group's key, in the same order.
+        columns: Vec<String>,
+    },
+    /// Invalidates the keys that a query returns.
+    Mapping {
+        /// The column whose changed values are the array `$1`: exactly one.
+        columns: Vec<String>,
+        /// One statement without a terminator, which returns one column for each part of the group's key.
+        query: String,
+    },
+    /// Resets the group.
+    Reset,
+    /// Has no effect: the TTL bounds the staleness.
+    Ignore,
+}
+
+/// Defines an enum whose variants have names in files, JSON and labels.
+macro_rules! named {
+    ($(#[$doc:meta])* $name:ident { $( $(#[$variant_doc:meta])* $variant:ident = $text:literal, )* }) => {
+        $(#[$doc])*
+        #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+        pub enum $name {
+            $( $(#[$variant_doc])* $variant, )*
+        }
+
+        impl $name {
+            /// Every variant.
+            pub const ALL: &'static [Self] = &[$( Self::$variant, )*];
+
+            /// The name for users, which is also stored in the replicated state.
+            #[must_use]
+            pub fn name(self) -> &'static str {
+                match self {
+                    $( Self::$variant => $text, )*
+                }
+            }
+
+            /// The variant with this [`name`](Self::name).
+            #[must_use]
+            pub fn from_name(name: &str) -> Option<Self> {
+                Self::ALL.iter().copied().find(|variant| variant.name() == name)
+            }
+        }
+    };
+}
+
+named! {
+    /// How a key is read while it is behind.
+    OnBehind {
+        /// From the cache, marked `behind`.
+        Serve = "serve",
+        /// From the primary, or not at all.
+        Origin = "origin",
+    }
+}
+
+named! {
+    /// The guarantee of a read without `Gcache-After`.
+    Consistency {
+        /// It reflects every commit older than `max_staleness`.
+        Bounded = "bounded",
+        /// It reflects every commit that has returned.
+        Strict = "strict",
+    }
+}
+
+named! {
+    /// What happens to an entry whose row changed.
+    OnChange {
+        /// It is invalidated.
+        Drop = "drop",
+        /// It is invalidated, and reloaded if it is hot.
+        Refresh = "refresh",
+    }
+}
+
+named! {
+    /// Why a followed group got a new generation.
+    ResetReason {
+        /// A followed table was truncated.
+        Truncate = "truncate",
+        /// A changed row did not yield a key.
+        UndecodableKey = "undecodable_key",
+        /// A mapping query failed or exceeded a limit.
+        MappingFailed = "mapping_failed",
+        /// Pending invalidations exceeded `changes.max_pending`.
+        Overflow = "overflow",
+        /// A table with `reset = true` changed.
+        ResetTable = "reset_table",
+        /// The catalog fingerprint changed.
+        SchemaChange = "schema_change",
+        /// The stream restarted from a new slot, so changes may have been missed.
+        NewSlot = "new_slot",
+        /// A standby was promoted.
+        NewTimeline = "new_timeline",
+        /// The database was replaced or restored.
+        NewDatabase = "new_database",
+        /// The group's source or `follow` list is new or changed.
+        NewDefinition = "new_definition",
+    }
+}
+
+impl FollowAction {
+    /// The columns that are read from a changed row.
+    #[must_use]
+    pub fn columns(&self) -> &[String] {
+        match self {
+            Self::Keys { columns } | Self::Mapping { columns, .. } => columns,
+            Self::Reset | Self::Ignore => &[],
+        }
+    }
+
+    /// The mapping query, if there is one.
+    #[must_use]
+    pub fn query(&self) -> Option<&str> {
+        match self {
+            Self::Mapping { query, .. } => Some(query),
+            _ => None,
+        }
+    }
+
+    /// The name of the variant, as stored.
+    pub(crate) fn kind(&self) -> &'static str {
+        match self {
+            Self::Keys { .. } => "keys",
+            Self::Mapping { .. } => "mapping",
+            Self::Reset => "reset",
+            Self::Ignore => "ignore",
+        }
+    }
+
+    /// The action of this [`kind`](Self::kind). Parts that it does not have are dropped.
+    pub(crate) fn from_parts(kind: &str, columns: Vec<String>, query: String) -> Option<Self> {
+        match kind {
+            "keys" => Some(Self::Keys { columns }),
+            "mapping" => Some(Self::Mapping { columns, query }),
+            "reset" => Some(Self::Reset),
+            "ignore" => Some(Self::Ignore),
+            _ => None,
+        }
+    }
+}
+
+impl FollowedTable {
+    fn is_valid(&self, key_parts: usize) -> bool {
+        let is_canonical =
+            TableName::parse(&self.table).is_some_and(|name| name.to_string() == self.table);
+        let has_columns = |count: usize| {
+            let columns = self.action.columns();
+            columns.len() == count
+                && are_distinct(columns, MAX_KEY_COLUMNS)
+                && columns.iter().all(|name| is_quotable(name))
+        };
+        is_canonical
+            && match &self.action {
+                FollowAction::Keys { .. } => has_columns(key_parts),
+                FollowAction::Mapping { query, .. } => {
+                    has_columns(1) && is_statement_text(query) && query.contains("$1")
+                }
+                FollowAction::Reset | FollowAction::Ignore => true,
+            }
+    }
+}
+
+impl Follow {
+    /// Whether the options are within their limits, for a group whose key has `key_parts` parts.
+    pub(super) fn is_valid(&self, key_parts: usize) -> bool {
+        (MIN_STALENESS..=MAX_STALENESS).contains(&self.max_staleness)
+            && self.tables.len() <= MAX_FOLLOWED_TABLES
+            && self.tables.iter().all(|table| table.is_valid(key_parts))
+    }
+
+    /// Appends the packed form, in which a [`GroupSpec`](super::group::GroupSpec) carries the options in memory.
+    pub(super) fn pack(&self, text: &mut String) {
+        let mut push = |field: &str| {
+            text.push(SEPARATOR);
+            text.push_str(field);
+        };
+        push(&self.max_staleness.as_millis().to_string());
+        push(self.on_behind.name());
+        push(self.consistency.name());
+        push(self.on_change.name());
+        for FollowedTable { table, action } in &self.tables {
+            push(table);
+            push(action.kind());
+            push(action.query().unwrap_or_default());
+            push(&action.columns().len().to_string());
+            action.columns().iter().for_each(|name| push(name));
+        }
+    }
+
+    /// Parses the packed form, after its first separator.
+    pub(super) fn unpack(text: &str) -> Option<Self> {
+        let mut fields = text.split(SEPARATOR);
+        let mut follow = Self {
+            max_staleness: Duration::from_millis(fields.next()?.parse().ok()?),
+            on_behind: OnBehind::from_name(fields.next()?)?,
+            consistency: Consistency::from_name(fields.next()?)?,
+            on_change: OnChange::from_name(fields.next()?)?,
+            tables: Vec::new(),
+        };
+        while let Some(table) = fields.next() {
+            let (kind, query) = (fields.next()?, fields.next()?);
+            let count: usize = fields.next()?.parse().ok()?;
+            let columns = fields.by_ref().take(count).map(str::to_owned).collect();
+            follow.tables.push(FollowedTable {
+                table: table.to_owned(),
+                action: FollowAction::from_parts(kind, columns, query.to_owned())?,
+            });
+        }
+        Some(follow)
+    }
+}

@@ -1,0 +1,259 @@
+//! The effect of commands on the change reader and the followed groups. Pure.
+
+use super::epoch::{bump, next_epoch};
+use super::{databases, groups};
+use crate::ids::{GroupId, NodeId};
+use crate::topology::commands::refusal::Refusal;
+use crate::topology::commands::{Change, FollowCommand, Observation, ReaderHeader};
+use crate::topology::model::changes::{Assignee, GroupProgress, KEPT_RESETS, ResetRecord, Started};
+use crate::topology::model::databases::History;
+use crate::topology::model::follow::{OnBehind, ResetReason};
+use crate::topology::model::group::GroupSpec;
+use crate::topology::state::State;
+
+pub(super) fn apply(state: &mut State, command: &FollowCommand) -> Result<Change, Refusal> {
+    if let Some(header) = command.header()
+        && !advance(state, header)?
+    {
+        return Ok(Change::Nothing);
+    }
+    match *command {
+        FollowCommand::SetReader {
+            expected_term,
+            reader,
+            spare,
+        } => {
+            check_term(state, expected_term)?;
+            set_reader(state, reader, spare)
+        }
+        FollowCommand::Resign { node, term } => {
+            check_reader(state, node, term)?;
+            let successor = state.changes.spare.take().or(state.changes.reader);
+            begin_term(state, successor);
+            Ok(bump(state))
+        }
+        FollowCommand::StartFollowing {
+            header,
+            definition,
+            started,
+            keep_entries,
+            reason,
+            at_unix_ms,
+        } => {
+            if progress(state, header.group).definition != definition {
+                let expects = "the group's current definition";
+                return Err(invalid("definition", definition.0, expects));
+            }
+            let record = ResetRecord {
+                reason,
+                at_unix_ms,
+                kept_entries: keep_entries,
+            };
+            start(state, header, started, record)
+        }
+        FollowCommand::StopFollowing { header } => {
+            progress(state, header.group).started = None;
+            Ok(bump(state))
+        }
+        FollowCommand::ResetFollowed {
+            header,
+            reason,
+            at_unix_ms,
+        } => {
+            let record = ResetRecord {
+                reason,
+                at_unix_ms,
+                kept_entries: false,
+            };
+            reset(state, header.group, record)
+        }
+    }
+}
+
+fn invalid(field: &'static str, found: u64, expects: &'static str) -> Refusal {
+    Refusal::BadField {
+        field,
+        found: found.to_string(),
+        expects,
+    }
+}
+
+fn check_term(state: &State, term: u64) -> Result<(), Refusal> {
+    if state.changes.term != term {
+        return Err(invalid("term", term, "the change reader's current term"));
+    }
+    Ok(())
+}
+
+fn check_reader(state: &State, node: NodeId, term: u64) -> Result<(), Refusal> {
+    check_term(state, term)?;
+    if state.changes.reader.map(|reader| reader.node) != Some(node) {
+        return Err(invalid("member", node.0, "the change reader"));
+    }
+    Ok(())
+}
+
+/// Checks the header and records its sequence number. Returns false for a command that is already applied.
+fn advance(state: &mut State, header: ReaderHeader) -> Result<bool, Refusal> {
+    check_reader(state, header.node, header.term)?;
+    let Some(progress) = state.changes.groups.get_mut(&header.group) else {
+        return Err(invalid("group", header.group.0.into(), "a followed group"));
+    };
+    let is_new = header.sequence > progress.sequence;
+    progress.sequence = progress.sequence.max(header.sequence);
+    Ok(is_new)
+}
+
+fn progress(state: &mut State, group: GroupId) -> &mut GroupProgress {
+    let progress = state.changes.groups.get_mut(&group);
+    progress.expect("the header names a followed group")
+}
+
+fn set_reader(
+    state: &mut State,
+    reader: Option<Assignee>,
+    spare: Option<Assignee>,
+) -> Result<Change, Refusal> {
+    for assignee in reader.iter().chain(&spare) {
+        state.known_at(assignee.node, assignee.incarnation)?;
+    }
+    if let Some(spare) = spare
+        && reader.is_none_or(|reader| reader.node == spare.node)
+    {
+        let expects = "the spare of a reader on another node";
+        return Err(invalid("member", spare.node.0, expects));
+    }
+    if (reader, spare) == (state.changes.reader, state.changes.spare) {
+        return Ok(Change::Nothing);
+    }
+    if reader != state.changes.reader {
+        begin_term(state, reader);
+    }
+    state.changes.spare = spare;
+    Ok(bump(state))
+}
+
+fn begin_term(state: &mut State, reader: Option<Assignee>) {
+    state.changes.term += 1;
+    state.changes.reader = reader;
+    for progress in state.changes.groups.values_mut() {
+        progress.sequence = 0;
+    }
+}
+
+fn start(
+    state: &mut State,
+    header: ReaderHeader,
+    started: Started,
+    mut record: ResetRecord,
+) -> Result<Change, Refusal> {
+    if started.term != header.term || started.stream > started.term {
+        return Err(invalid("stream", started.stream, "a stream of this term"));
+    }
+    if started.timeline < state.databases.highest(started.system_id) {
+        let expects = "the database's highest timeline";
+        return Err(invalid("timeline", started.timeline.into(), expects));
+    }
+    let observation = Observation {
+        reporter: header.node,
+        history: History {
+            system_id: started.system_id,
+            timeline: started.timeline,
+        },
+        restores: state.databases.restores,
+        at_unix_ms: record.at_unix_ms,
+    };
+    // A command makes one epoch, even if the observation makes one too.
+    let epoch = state.epoch;
+    databases::observe(state, &observation)?;
+    state.epoch = epoch;
+
+    let serves_behind = serves_behind(&state.groups[&header.group].spec);
+    let progress = progress(state, header.group);
+    let is_gap = progress.started.replace(started).is_some_and(|before| {
+        (before.system_id, before.timeline) == (started.system_id, started.timeline)
+            && before.fingerprint == started.fingerprint
+            && before.lsn <= started.lsn
+    });
+    record.kept_entries &= is_gap && serves_behind;
+    record.reason = progress.restart_reason.take().unwrap_or(record.reason);
+    reset(state, header.group, record)
+}
+
+fn reset(state: &mut State, group: GroupId, record: ResetRecord) -> Result<Change, Refusal> {
+    let retained_from = progress(state, group).retained_from;
+    let generation = groups::raise_generation(state, group)?;
+    let progress = progress(state, group);
+    if record.kept_entries {
+        progress.retained_from = retained_from;
+    }
+    if progress.resets.len() == KEPT_RESETS {
+        progress.resets.remove(0);
+    }
+    progress.resets.push(record);
+    bump(state);
+    Ok(Change::Reset(group, generation))
+}
+
+fn serves_behind(spec: &GroupSpec) -> bool {
+    let follow = spec.follow();
+    follow.is_some_and(|follow| follow.on_behind == OnBehind::Serve)
+}
+
+/// Updates the progress of a group that was just created, or changed from `before`.
+pub(super) fn define(state: &mut State, id: GroupId, before: Option<&GroupSpec>) {
+    let definition = next_epoch(state);
+    let group = &state.groups[&id];
+    if !group.spec.is_followed() {
+        state.changes.groups.remove(&id);
+        return;
+    }
+    let progress = state.changes.groups.entry(id).or_insert(GroupProgress {
+        definition,
+        started: None,
+        restart_reason: None,
+        retained_from: group.generation,
+        sequence: 0,
+        resets: Vec::new(),
+    });
+    let is_same = |before: &GroupSpec| {
+        before.has_same_source(&group.spec) && before.follows_same_tables(&group.spec)
+    };
+    if !before.is_some_and(is_same) {
+        progress.definition = definition;
+        progress.started = None;
+        progress.restart_reason = Some(ResetReason::NewDefinition);
+    }
+    if !serves_behind(&group.spec) {
+        progress.retained_from = group.generation;
+    }
+}
+
+/// Makes every followed group start again, after the database was replaced or restored. The caller makes the epoch.
+pub(super) fn restart_all(state: &mut State) {
+    let definition = next_epoch(state);
+    for progress in state.changes.groups.values_mut() {
+        progress.definition = definition;
+        progress.started = None;
+        progress.restart_reason = Some(ResetReason::NewDatabase);
+    }
+}
+
+/// Stops the groups that follow a former primary, which receives no writes and so would look current forever. Returns
+/// whether there were any.
+pub(super) fn stop_before(state: &mut State, history: History) -> bool {
+    let is_former = |started: &mut Started| {
+        started.system_id == history.system_id && started.timeline < history.timeline
+    };
+    let mut has_stopped = false;
+    for progress in state.changes.groups.values_mut() {
+        if progress.started.take_if(is_former).is_some() {
+            progress.restart_reason = Some(ResetReason::NewTimeline);
+            has_stopped = true;
+        }
+    }
+    has_stopped
+}
+
+#[cfg(test)]
+mod tests;
