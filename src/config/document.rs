@@ -247,6 +247,22 @@ impl<'d, 'a> Fields<'d, 'a> {
         }
     }
 
+    /// The elements of a field that is an array of tables; `None` if it is missing or anything else.
+    pub(super) fn entries(&mut self, key: &'static str) -> Option<Vec<Self>> {
+        let DeValue::Array(values) = self.table.get(key)?.get_ref() else {
+            return None;
+        };
+        self.known.push(key);
+        let entries = values.iter().enumerate().map(|(index, value)| {
+            let DeValue::Table(table) = value.get_ref() else {
+                return None;
+            };
+            let name = format!("{}.{key}[{index}]", self.name);
+            Some(Self::new(self.document, table, name, value.span().start))
+        });
+        entries.collect()
+    }
+
     /// Whether the field is there.
     pub(super) fn has(&self, key: &str) -> bool {
         self.table.contains_key(key)
@@ -259,9 +275,20 @@ impl<'d, 'a> Fields<'d, 'a> {
 
     /// Notes a field that is there and must not be beside others.
     pub(super) fn refuse(&mut self, key: &'static str, right: &str, mistakes: &mut Mistakes) {
+        self.reject(key, "conflicts with another field", right, mistakes);
+    }
+
+    /// Reports the field, if it is present, with `what` as the end of a sentence about it.
+    pub(super) fn reject(
+        &mut self,
+        key: &'static str,
+        what: &str,
+        right: &str,
+        mistakes: &mut Mistakes,
+    ) {
         self.known.push(key);
         if let Some(value) = self.table.get(key) {
-            let what = format!("{}.{key} conflicts with another field", self.name);
+            let what = format!("{}.{key} {what}", self.name);
             let place = self.document.place(value.span().start);
             mistakes.push(place, what, right.to_owned());
         }

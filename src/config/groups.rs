@@ -10,12 +10,14 @@
 //!
 //! Pure: whether the table exists is for the origin to find out. Called by `cli` and the roles.
 
+mod follow;
 mod query;
 
 use std::time::Duration;
 
 use toml::de::DeValue;
 
+use self::follow::read_follow;
 use self::query::Query;
 use super::ConfigError;
 use super::document::{Document, Fields, describe};
@@ -290,6 +292,7 @@ fn read_group(mut fields: Fields<'_, '_>, mistakes: &mut Mistakes) -> Option<Gro
     let admission = fields.optional("admission", &ADMISSION, auto, mistakes);
     let fail = OnPrimaryDown::Fail;
     let on_primary_down = fields.optional("on_primary_down", &ON_PRIMARY_DOWN, fail, mistakes);
+    let follow = read_follow(&mut fields, source.as_ref(), mistakes);
     fields.finish(mistakes);
     let spec = GroupSpec {
         source: source?,
@@ -308,6 +311,7 @@ fn read_group(mut fields: Fields<'_, '_>, mistakes: &mut Mistakes) -> Option<Gro
     };
     let is_extended = needs_extended_syntax(&spec.source);
     let spec = spec
+        .with_follow(follow?.as_ref())
         .with_extended_syntax(is_extended)
         .with_uuid_columns(uuid_columns?);
     Some(spec.with_on_primary_down(on_primary_down?))

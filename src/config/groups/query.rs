@@ -35,6 +35,30 @@ impl Rule for Query {
     }
 }
 
+/// The rule for `keys` in a `follow` list.
+pub(super) struct Mapping;
+
+impl Rule for Mapping {
+    type Out = String;
+
+    fn read(&self, given: &Given) -> Option<String> {
+        Query.read(given)
+    }
+
+    fn expects(&self) -> String {
+        "a SELECT that returns the group's keys, with the array of changed values $1 as its only parameter"
+            .to_owned()
+    }
+
+    fn syntax_hint(&self, given: &Given) -> Option<&'static str> {
+        Query.syntax_hint(given)
+    }
+
+    fn show(&self, value: &String) -> String {
+        Query.show(value)
+    }
+}
+
 /// Returns the statement without its terminator, or the rule that it breaks.
 fn statement(text: &str) -> Result<String, &'static str> {
     let tokens = tokenize(text);

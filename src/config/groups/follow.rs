@@ -1,0 +1,309 @@
+//! The `follow` field of a group and its options. Pure.
+
+use super::query::Mapping;
+use super::{KEY_COLUMNS, TABLE};
+use crate::config::document::Fields;
+use crate::config::report::Mistakes;
+use crate::config::rule::{Rule, Span, Switch, Text};
+use crate::config::value::Given;
+use crate::topology::model::follow::{
+    Consistency, Follow, FollowAction, FollowedTable, MAX_FOLLOWED_TABLES, MAX_STALENESS,
+    MIN_STALENESS, OnBehind, OnChange,
+};
+use crate::topology::model::group::Source;
+
+/// The fields that need `follow`.
+const OPTIONS: [&str; 4] = ["max_staleness", "on_behind", "consistency", "on_change"];
+
+const EXAMPLE: &str = "[{ table = \"orders\", columns = [\"id\"] }]";
+
+const STALENESS: Span = Span {
+    min: MIN_STALENESS,
+    max: MAX_STALENESS,
+};
+
+const ON_BEHIND: Text<OnBehind> = Text {
+    expects: "\"serve\" or \"origin\"",
+    read: OnBehind::from_name,
+    write: |choice| choice.name().to_owned(),
+};
+
+const CONSISTENCY: Text<Consistency> = Text {
+    expects: "\"bounded\" or \"strict\"",
+    read: Consistency::from_name,
+    write: |choice| choice.name().to_owned(),
+};
+
+const ON_CHANGE: Text<OnChange> = Text {
+    expects: "\"drop\" or \"refresh\"",
+    read: OnChange::from_name,
+    write: |choice| choice.name().to_owned(),
+};
+
+/// The rule for a `follow` that is not a list of tables.
+struct Enabled;
+
+impl Rule for Enabled {
+    type Out = bool;
+
+    fn read(&self, given: &Given) -> Option<bool> {
+        Switch.read(given)
+    }
+
+    fn expects(&self) -> String {
+        format!("true, false, or a list of tables such as {EXAMPLE}")
+    }
+
+    fn show(&self, value: &bool) -> String {
+        value.to_string()
+    }
+}
+
+/// Reads a group's `follow` and its options. `source`, like the outer result, is `None` if it has a mistake.
+pub(super) fn read_follow(
+    fields: &mut Fields<'_, '_>,
+    source: Option<&Source>,
+    mistakes: &mut Mistakes,
+) -> Option<Option<Follow>> {
+    let tables = if let Some(entries) = fields.entries("follow") {
+        read_tables(fields, entries, source, mistakes)
+    } else {
+        match fields.optional("follow", &Enabled, false, mistakes) {
+            Some(false) => {
+                for option in OPTIONS {
+                    let right = "add follow = true, or remove the field";
+                    fields.reject(option, "is set without follow", right, mistakes);
+                }
+                return Some(None);
+            }
+            Some(true) if matches!(source, Some(Source::Query { .. })) => {
+                let right =
+                    format!("list the tables that the query reads, as in follow = {EXAMPLE}");
+                fields.reject("follow", "is true in a query group", &right, mistakes);
+                None
+            }
+            Some(true) => Some(Vec::new()),
+            None => None,
+        }
+    };
+    let default = Follow::default();
+    let staleness = fields.optional("max_staleness", &STALENESS, default.max_staleness, mistakes);
+    let on_behind = fields.optional("on_behind", &ON_BEHIND, default.on_behind, mistakes);
+    let consistency = fields.optional("consistency", &CONSISTENCY, default.consistency, mistakes);
+    let on_change = fields.optional("on_change", &ON_CHANGE, default.on_change, mistakes);
+    Some(Some(Follow {
+        tables: tables?,
+        max_staleness: staleness?,
+        on_behind: on_behind?,
+        consistency: consistency?,
+        on_change: on_change?,
+    }))
+}
+
+/// Reads a `follow` list. It is sorted, so that reordering it does not reset the group.
+fn read_tables(
+    group: &mut Fields<'_, '_>,
+    entries: Vec<Fields<'_, '_>>,
+    source: Option<&Source>,
+    mistakes: &mut Mistakes,
+) -> Option<Vec<FollowedTable>> {
+    if !(1..=MAX_FOLLOWED_TABLES).contains(&entries.len()) {
+        let what = format!("has {} entries", entries.len());
+        let right = format!("expected 1 to {MAX_FOLLOWED_TABLES}, as in {EXAMPLE}");
+        group.reject("follow", &what, &right, mistakes);
+        return None;
+    }
+    let mut tables: Vec<FollowedTable> = Vec::new();
+    let count = entries.len();
+    for mut entry in entries {
+        let table = entry.required("table", &TABLE, mistakes);
+        let action = read_action(&mut entry, source, mistakes);
+        if let (Some(table), Some(action)) = (table, action) {
+            let is_exclusive = |action: &FollowAction| action.columns().is_empty();
+            let conflicts = |other: &FollowedTable| {
+                other.table == table
+                    && (other.action == action
+                        || is_exclusive(&action)
+                        || is_exclusive(&other.action))
+            };
+            if tables.iter().any(conflicts) {
+                let right = "a table can have several entries only with different columns or keys";
+                entry.reject("table", "is already listed", right, mistakes);
+            } else {
+                tables.push(FollowedTable { table, action });
+            }
+        }
+        entry.finish(mistakes);
+    }
+    if tables.len() < count {
+        return None;
+    }
+    if tables.iter().all(|it| it.action == FollowAction::Ignore) {
+        let right = "follow at least one table, or remove follow";
+        group.reject("follow", "ignores every table", right, mistakes);
+        return None;
+    }
+    tables.sort();
+    Some(tables)
+}
+
+fn read_action(
+    entry: &mut Fields<'_, '_>,
+    source: Option<&Source>,
+    mistakes: &mut Mistakes,
+) -> Option<FollowAction> {
+    const ONE_ACTION: &str = "expected exactly one of columns, reset = true and ignore = true";
+    let reset = entry.optional("reset", &Switch, false, mistakes);
+    let ignore = entry.optional("ignore", &Switch, false, mistakes);
+    let columns = entry.maybe("columns", &KEY_COLUMNS, mistakes);
+    let query = entry.maybe("keys", &Mapping, mistakes);
+    match (columns?, query?, reset?, ignore?) {
+        (None, None, true, false) => return Some(FollowAction::Reset),
+        (None, None, false, true) => return Some(FollowAction::Ignore),
+        (Some(columns), None, false, false) => {
+            let parts = source?.key_parts();
+            if columns.len() == parts {
+                return Some(FollowAction::Keys { columns });
+            }
+            let right = format!(
+                "expected {parts}: one column for each part of the group's key, or one column and a keys query"
+            );
+            let what = format!("has a length of {}", columns.len());
+            entry.reject("columns", &what, &right, mistakes);
+        }
+        (Some(columns), Some(query), false, false) => {
+            if columns.len() == 1 {
+                return Some(FollowAction::Mapping { columns, query });
+            }
+            let right = "expected one column, whose changed values the keys query receives as $1";
+            let what = format!("has a length of {}", columns.len());
+            entry.reject("columns", &what, right, mistakes);
+        }
+        (None, Some(_), false, false) => {
+            let right = "expected the column whose changed values the keys query receives as $1";
+            entry.lacks("columns", right, mistakes);
+        }
+        (None, None, false, false) => entry.lacks("columns, reset or ignore", ONE_ACTION, mistakes),
+        (_, _, true, _) => entry.refuse("reset", ONE_ACTION, mistakes),
+        (_, _, false, true) => entry.refuse("ignore", ONE_ACTION, mistakes),
+    }
+    None
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+    use crate::config::{SourceFile, read_groups};
+    use crate::topology::GroupSpec;
+    use crate::topology::model::rules::wrong_field;
+
+    const TABLE_GROUP: &str = "table = 't'\nkey_column = 'k'\nvalue = 'row'";
+    const QUERY_GROUP: &str = "query = 'SELECT k, v FROM t WHERE k = ANY($1)'";
+
+    fn read(source: &str, options: &str) -> Result<GroupSpec, String> {
+        let text = &format!("[groups.g]\nttl = '1m'\n{source}\n{options}\n");
+        let groups = read_groups(SourceFile {
+            name: "g.toml",
+            text,
+        });
+        let spec = groups.map_err(|error| error.to_string())?.remove(0).1;
+        assert_eq!(wrong_field(&spec), None, "{options}");
+        Ok(spec)
+    }
+
+    #[test]
+    fn follow_has_defaults_and_changes_no_other_field() {
+        let plain = read(TABLE_GROUP, "").unwrap();
+        assert_eq!(read(TABLE_GROUP, "follow = false").unwrap(), plain);
+        let followed = read(TABLE_GROUP, "follow = true").unwrap();
+        assert_eq!(followed.follow(), Some(Follow::default()));
+        assert_eq!(followed.media_type(), "application/json");
+        assert_eq!(followed.max_cached_bytes(), 1 << 20);
+        assert_eq!(followed.with_follow(None), plain);
+    }
+
+    #[test]
+    fn a_list_is_read_in_any_order_and_syntax() {
+        let options = "max_staleness = '1.5s'\non_behind = 'origin'\nconsistency = 'strict'\non_change = 'refresh'";
+        let mut entries = [
+            "table = 'a'; columns = ['from_id']",
+            "table = 'a'; columns = ['to_id']",
+            "table = 'b'; columns = ['id']; keys = 'SELECT k FROM a WHERE b = ANY($1)'",
+            "table = 's.\"c;d\"'; reset = true",
+            "table = 'z'; ignore = true; reset = false",
+        ];
+        let inline = entries.map(|entry| format!("{{ {} }}", entry.replace("; ", ", ")));
+        let inline = format!("{options}\nfollow = [{}]", inline.join(", "));
+        let spec = read(QUERY_GROUP, &inline).unwrap();
+        entries.reverse();
+        let headed = entries.map(|it| format!("[[groups.g.follow]]\n{}\n", it.replace("; ", "\n")));
+        let headed = format!("{options}\n{}", headed.concat());
+        assert_eq!(read(QUERY_GROUP, &headed).unwrap(), spec);
+
+        let follow = spec.follow().unwrap();
+        let kinds: Vec<_> = follow.tables.iter().map(|it| it.action.kind()).collect();
+        assert_eq!(kinds, ["keys", "keys", "mapping", "reset", "ignore"]);
+        assert_eq!(follow.tables[3].table, "s.\"c;d\"");
+        assert_eq!(follow.max_staleness, Duration::from_millis(1_500));
+        assert_eq!(follow.on_behind, OnBehind::Origin);
+        assert_eq!(follow.consistency, Consistency::Strict);
+        assert_eq!(follow.on_change, OnChange::Refresh);
+    }
+
+    #[test]
+    fn each_mistake_is_named() {
+        let many = format!("follow = [{}]", "{ table = 't', reset = true },".repeat(65));
+        for (options, expected) in [
+            ("follow = true", "list the tables that the query reads"),
+            ("follow = 'yes'", "true, false, or a list of tables"),
+            ("follow = ['t']", "true, false, or a list of tables"),
+            (
+                "follow = { table = 't' }",
+                "true, false, or a list of tables",
+            ),
+            ("follow = []", "has 0 entries"),
+            (many.as_str(), "has 65 entries"),
+            (
+                "consistency = 'strict'",
+                "consistency is set without follow",
+            ),
+            ("folow = true", "did you mean"),
+        ] {
+            let error = read(QUERY_GROUP, options).unwrap_err();
+            assert!(error.contains(expected), "{options}: {error}");
+        }
+        for (entry, expected) in [
+            ("", "follow[0] has no columns, reset or ignore"),
+            (", ignore = true", "ignores every table"),
+            (", columns = ['a', 'b']", "one column for each part"),
+            (", columns = []", "distinct column names"),
+            (", column = 'a'", "unknown field \"column\""),
+            (", columns = ['a'], reset = true", "exactly one of"),
+            (", reset = true, ignore = true", "exactly one of"),
+            (", keys = 'SELECT $1'", "has no columns"),
+            (", columns = ['a'], keys = 'SELECT 1'", "does not use $1"),
+            (
+                ", columns = ['a', 'b'], keys = 'SELECT $1'",
+                "expected one column",
+            ),
+            (
+                ", reset = true }, { table = 't', columns = ['a']",
+                "follow[1].table is already listed",
+            ),
+        ] {
+            let error =
+                read(QUERY_GROUP, &format!("follow = [{{ table = 't'{entry} }}]")).unwrap_err();
+            assert!(error.contains(expected), "{entry}: {error}");
+        }
+        for option in [
+            "max_staleness = '999ms'",
+            "max_staleness = '61m'",
+            "on_behind = 'refuse'",
+        ] {
+            let error = read(TABLE_GROUP, &format!("follow = true\n{option}")).unwrap_err();
+            assert!(error.contains("expected"), "{option}: {error}");
+        }
+    }
+}
