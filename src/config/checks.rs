@@ -48,9 +48,11 @@ pub(crate) fn warnings(config: &Config) -> Vec<String> {
         _ => None,
     };
     let data_dir = config.cluster.data_dir.as_deref();
+    let changes_url = config.changes().url.as_ref();
     let values = [
         ("cluster.data_dir", data_dir.and_then(|path| path.to_str())),
         ("origin.url", url),
+        ("changes.url", changes_url.map(|url| url.expose())),
         ("origin.password", password.as_ref().map(|it| it.expose())),
     ];
     let warn = |(setting, value): (&str, Option<&str>)| {

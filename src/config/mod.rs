@@ -8,6 +8,7 @@
 //! To add a setting: a line in `sections`, and its default with an explanation in `default.toml`.
 //! Then regenerate docs/configuration.md: see `tests/reference.rs`.
 
+mod changes;
 mod checks;
 mod document;
 mod front;
@@ -68,6 +69,7 @@ pub(crate) use document::from_toml;
 pub(crate) use redact::{
     HIDDEN, URL_PARAMETERS, redact, redact_path, redact_rejected, redact_variable,
 };
+pub(crate) use sections::Changes;
 pub(crate) use seeds::parse_seeds;
 pub(crate) use token_file::{TokenList, TokenWarning};
 pub(crate) use units::read_duration;
@@ -112,7 +114,7 @@ pub struct Config {
 impl Config {
     /// Reads settings that were checked when they were laid.
     fn read(settings: &Settings) -> Self {
-        Self {
+        let config = Self {
             process: Process::read(settings),
             cluster: Cluster::read(settings),
             tls: Tls::read(settings),
@@ -124,7 +126,8 @@ impl Config {
             pipeline: Pipeline::read(settings),
             hot: Hot::read(settings),
             trace: Trace::read(settings),
-        }
+        };
+        config.with_changes(Changes::read(settings))
     }
 }
 

@@ -5,9 +5,12 @@
 use std::fmt;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use super::redact::{HIDDEN, redact, redact_path};
 use super::rule::{Rule, Switch, Text};
+// An import cycle: `origin.url` carries the `[changes]` section, which has a URL of its own.
+use super::sections::Changes;
 use super::seeds::NodeAddress;
 use super::value::{Given, without_line_ending};
 use crate::topology::model::rules::is_name;
@@ -91,7 +94,10 @@ impl OriginUrl {
         match text.split_once(':')? {
             ("memory", file) if !file.is_empty() => Some(Self::Memory(PathBuf::from(file))),
             ("postgres" | "postgresql", rest) if rest.len() > 2 && rest.starts_with("//") => {
-                Some(Self::Postgres(PostgresUrl(text.to_owned())))
+                Some(Self::Postgres(PostgresUrl {
+                    text: text.to_owned(),
+                    changes: None,
+                }))
             }
             _ => None,
         }
@@ -99,26 +105,32 @@ impl OriginUrl {
 }
 
 /// A `postgres://` URL. `Debug` and `Display` hide its credentials.
-#[derive(Clone, PartialEq, Eq)]
-pub struct PostgresUrl(String);
+#[derive(Clone, PartialEq)]
+pub struct PostgresUrl {
+    text: String,
+    /// The `[changes]` settings of `origin.url`, unless they are the defaults.
+    pub(super) changes: Option<Arc<Changes>>,
+}
+
+impl Eq for PostgresUrl {}
 
 impl PostgresUrl {
     /// The URL with its credentials: for the database driver only, never for a message.
     #[must_use]
     pub fn expose(&self) -> &str {
-        &self.0
+        &self.text
     }
 }
 
 impl fmt::Display for PostgresUrl {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&redact(&self.0))
+        f.write_str(&redact(&self.text))
     }
 }
 
 impl fmt::Debug for PostgresUrl {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "PostgresUrl({:?})", redact(&self.0))
+        write!(f, "PostgresUrl({:?})", redact(&self.text))
     }
 }
 

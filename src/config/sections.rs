@@ -8,13 +8,14 @@ use std::net::IpAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use super::changes::{OPTIONAL_POSTGRES_URL, PUBLICATION};
 use super::front::{ACCESS_LOG, AccessLog, AutoSpan};
 use super::log_filter::LogFilter;
 use super::memory::{CacheMemory, Memory};
 use super::names::{
     CAPACITY, CLUSTER_NAME, Capacity, HOST, Host, LOG_FORMAT, LogFormat, MayVote, OPTIONAL_ADDRESS,
     OPTIONAL_COLLECTOR, OPTIONAL_COMMAND, OPTIONAL_DIRECTORY, OPTIONAL_FILE, OPTIONAL_ORIGIN,
-    OPTIONAL_USER, OriginUrl, PROCESS_ID, PROCESS_ZONE, ProcessId, ProcessZone, Vote,
+    OPTIONAL_USER, OriginUrl, PROCESS_ID, PROCESS_ZONE, PostgresUrl, ProcessId, ProcessZone, Vote,
 };
 use super::pooler::{POOLER, Pooler};
 use super::replicas::{Replica, Replicas};
@@ -28,18 +29,18 @@ use super::tokens::{ACCESS, Access, Token, Tokens};
 use super::value::ByteSize;
 use crate::ownership::loans::LOAN_MAX_MS;
 
-/// Declares sections: `/// doc` `Struct("section") { /// doc` `key: Type = rule; … }`.
+/// Declares sections: `/// doc` `pub Struct("section") { /// doc` `key: Type = rule; … }`.
 macro_rules! sections {
     ($(
         $(#[$doc:meta])*
-        $name:ident($section:literal) {
+        $vis:vis $name:ident($section:literal) {
             $( $(#[$key_doc:meta])* $key:ident: $type:ty = $rule:expr; )*
         }
     )*) => {
         $(
             $(#[$doc])*
             #[derive(Clone, PartialEq)]
-            pub struct $name {
+            $vis struct $name {
                 $( $(#[$key_doc])* pub $key: $type, )*
             }
 
@@ -96,7 +97,7 @@ const SHARE: Share = Share { min: 0.0, max: 1.0 };
 
 sections! {
     /// The process as such, whatever its role.
-    Process("process") {
+    pub Process("process") {
         /// The name of this process, or where to take it from.
         id: ProcessId = PROCESS_ID;
         /// Listeners bind to it and outgoing connections leave from it: see [`Process::address`].
@@ -120,7 +121,7 @@ sections! {
     }
 
     /// What the cluster is made of.
-    Cluster("cluster") {
+    pub Cluster("cluster") {
         /// The name that all its processes have in common.
         name: String = CLUSTER_NAME;
         /// The directory of the nodes' logs, which nodes may share.
@@ -130,7 +131,7 @@ sections! {
     }
 
     /// How the processes of the cluster speak to each other.
-    Tls("tls") {
+    pub Tls("tls") {
         /// Whether connections between them are encrypted.
         mode: TlsMode = TLS_MODE;
         /// The authorities of this process's role, by which it makes its own certificates.
@@ -146,7 +147,7 @@ sections! {
     }
 
     /// The node: the cache and its limits.
-    Node("node") {
+    pub Node("node") {
         /// The port of the data plane and of control; 0 is any free one.
         grpc_port: u16 = PORT;
         /// The port of Raft; 0 is any free one.
@@ -182,7 +183,7 @@ sections! {
     }
 
     /// Raft: the log that the nodes agree on.
-    Raft("raft") {
+    pub Raft("raft") {
         /// Entries after which a snapshot takes their place.
         snapshot_entries: u64 = Count { min: 1, max: 1_000_000 };
         /// Entries before a snapshot that are kept for nodes that lag.
@@ -196,7 +197,7 @@ sections! {
     }
 
     /// Transfers: what a node sends of partitions that move to another.
-    Transfer("transfer") {
+    pub Transfer("transfer") {
         /// Whether partitions are handed over warm.
         enabled: bool = Switch;
         /// How many bytes a second one transfer may send.
@@ -204,7 +205,7 @@ sections! {
     }
 
     /// The origin: where rows come from, and how hard it may be asked.
-    Origin("origin") {
+    pub Origin("origin") {
         /// Where the rows come from; a node needs one.
         url: Option<OriginUrl> = OPTIONAL_ORIGIN;
         /// The database user, in place of the URL's.
@@ -255,8 +256,24 @@ sections! {
         read_only: bool = Switch;
     }
 
+    /// The change stream of groups with `follow`.
+    pub(crate) Changes("changes") {
+        /// A direct connection to the primary; none: `origin.url`.
+        url: Option<PostgresUrl> = OPTIONAL_POSTGRES_URL;
+        /// The publication that contains the followed tables.
+        publication: String = PUBLICATION;
+        /// The most WAL that a replication slot may retain.
+        max_retained: ByteSize = Size { min: ByteSize::mib(1), max: ByteSize::gib(1024) };
+        /// The most memory for invalidations that are not acknowledged yet.
+        max_pending: ByteSize = Size { min: ByteSize::kib(64), max: ByteSize::gib(16) };
+        /// How long a strict or token read waits for the stream before it reads the primary.
+        wait: Duration = span_ms(0, MINUTE);
+        /// How many cached entries a node compares with the primary per second; 0 disables the checker.
+        checks_per_second: u32 = Count { min: 0, max: 1000 };
+    }
+
     /// The frontend: HTTP and its limits.
-    Frontend("frontend") {
+    pub Frontend("frontend") {
         /// The port of HTTP; 0 is any free one.
         port: u16 = PORT;
         /// How many look-ups may wait for their nodes.
@@ -311,7 +328,7 @@ sections! {
     }
 
     /// The pipeline from a frontend to a node.
-    Pipeline("pipeline") {
+    pub Pipeline("pipeline") {
         /// The pause between two pings.
         ping_interval: Duration = span_ms(10, 10 * SECOND);
         /// How long a ping may stay unanswered before the node counts as unreachable.
@@ -333,7 +350,7 @@ sections! {
     }
 
     /// Keys that are asked for all the time.
-    Hot("hot") {
+    pub Hot("hot") {
         /// How long a frontend may answer for one without asking its owner; 0 is never.
         max_age: Duration = span_ms(0, LOAN_MAX_MS);
         /// How much memory a frontend may take for that.
@@ -341,7 +358,7 @@ sections! {
     }
 
     /// Traces of single requests.
-    Trace("trace") {
+    pub Trace("trace") {
         /// The collector that gets them; none: nothing is traced.
         endpoint: Option<String> = OPTIONAL_COLLECTOR;
         /// The share of requests without a `traceparent` that is traced.

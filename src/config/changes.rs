@@ -1,0 +1,117 @@
+//! The `[changes]` section: its rules, and how a [`Config`] carries it. Pure.
+//!
+//! A new field would break every program that builds a `Config` literal. The section applies only to a PostgreSQL
+//! origin, so it is attached to `origin.url`, whose fields are private.
+
+use std::sync::{Arc, LazyLock};
+
+use super::Config;
+use super::layers::{Layers, lay_all};
+use super::names::{OriginUrl, PostgresUrl};
+use super::report::Mistakes;
+use super::rule::Text;
+use super::sections::{Changes, SCHEMA};
+use super::settings::Settings;
+use crate::topology::model::rules::is_identifier;
+
+/// A PostgreSQL URL, or none.
+pub(super) const OPTIONAL_POSTGRES_URL: Text<Option<PostgresUrl>> = Text {
+    expects: "\"postgres://…\" or \"postgresql://…\", or \"\" to use origin.url",
+    read: |text| match OriginUrl::parse(text) {
+        Some(OriginUrl::Postgres(url)) => Some(Some(url)),
+        _ => text.is_empty().then_some(None),
+    },
+    write: |url| url.as_ref().map(ToString::to_string).unwrap_or_default(),
+};
+
+/// A publication name that is the same with and without quotes.
+pub(super) const PUBLICATION: Text<String> = Text {
+    expects: "a name of 1 to 63 characters (a-z, 0-9 and \"_\") that does not start with a digit",
+    read: |text| {
+        let is_lowercase = !text.bytes().any(|byte| byte.is_ascii_uppercase());
+        (is_identifier(text) && is_lowercase).then(|| text.to_owned())
+    },
+    write: String::clone,
+};
+
+static DEFAULTS: LazyLock<Changes> = LazyLock::new(|| {
+    let mut settings = Settings::new(SCHEMA);
+    lay_all(&Layers::default(), &mut settings, &mut Mistakes::default());
+    Changes::read(&settings)
+});
+
+impl PostgresUrl {
+    /// The `[changes]` settings that were loaded with this `origin.url`; the defaults for any other URL.
+    pub(crate) fn changes(&self) -> &Changes {
+        self.changes.as_deref().unwrap_or(&DEFAULTS)
+    }
+}
+
+impl Config {
+    /// The `[changes]` settings; the defaults unless `origin.url` was loaded as a PostgreSQL URL.
+    pub(crate) fn changes(&self) -> &Changes {
+        match &self.origin.url {
+            Some(OriginUrl::Postgres(url)) => url.changes(),
+            _ => &DEFAULTS,
+        }
+    }
+
+    /// Returns the configuration with these `[changes]` settings.
+    pub(super) fn with_changes(mut self, changes: Changes) -> Self {
+        if let Some(OriginUrl::Postgres(url)) = &mut self.origin.url {
+            // With the defaults, the URL stays equal to one that is parsed from the same text.
+            url.changes = (changes != *DEFAULTS).then(|| Arc::new(changes));
+        }
+        self
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::config::{ConfigError, Loaded, load};
+
+    const ORIGIN: &str = "origin.url=postgres://pooler/app";
+
+    fn with(sets: &[&str]) -> Result<Loaded, ConfigError> {
+        load(&Layers {
+            sets: sets.iter().map(|set| (*set).into()).collect(),
+            ..Layers::default()
+        })
+    }
+
+    #[test]
+    fn the_settings_travel_with_the_origin_url_and_show_no_password() {
+        let plain = with(&[ORIGIN]).unwrap().config;
+        assert_eq!(plain.changes().publication, "gcache");
+        assert_eq!(plain.origin.url, OriginUrl::parse("postgres://pooler/app"));
+
+        let direct = "changes.url=postgres://u:sesame@primary/app";
+        let loaded = with(&[ORIGIN, direct, "changes.publication=p_2"]).unwrap();
+        let changes = loaded.config.changes();
+        assert_eq!(changes.publication, "p_2");
+        assert!(changes.url.as_ref().unwrap().expose().contains("sesame"));
+        assert_ne!(loaded.config, plain);
+        assert!(!format!("{loaded:?} {changes:?}").contains("sesame"));
+    }
+
+    #[test]
+    fn invalid_values_are_refused_without_quoting_a_password() {
+        for set in [
+            "changes.url=memory:rows.csv",
+            "changes.url=mysql://u:sesame@primary/app",
+            "changes.url=host=primary password=sesame",
+            "changes.publication=",
+            "changes.publication=Upper",
+            "changes.publication=a,b",
+            "changes.publication=a'b",
+            "changes.checks_per_second=1001",
+        ] {
+            let error = with(&[ORIGIN, set]).unwrap_err().to_string();
+            assert!(
+                error.contains("expected") && !error.contains("sesame"),
+                "{error}"
+            );
+        }
+    }
+}
