@@ -18,6 +18,7 @@ use crate::clock::unix_ms;
 use crate::ids::Epoch;
 use crate::telemetry::complain;
 use crate::topology::commands::{Command, SetGroups};
+use crate::topology::model::changes::connections_to_follow;
 use crate::topology::model::group::GroupSpec;
 use crate::topology::state::State;
 
@@ -48,7 +49,7 @@ pub(in crate::cli) struct GroupFile {
 struct Difference {
     upserts: Vec<(Arc<str>, GroupSpec)>,
     removed: Vec<Arc<str>>,
-    /// Those of `upserts` whose statement the origin has not seen.
+    /// Those of `upserts` whose statement or followed tables the origin has not seen.
     unseen: Vec<(Arc<str>, GroupSpec)>,
     /// The other `upserts` whose `max_value_bytes` grows, possibly beyond what a node can send.
     enlarged: Vec<(Arc<str>, GroupSpec)>,
@@ -70,15 +71,16 @@ fn difference(state: &State, wanted: Vec<(String, GroupSpec)>, is_pruned: bool) 
         let known = state.groups().find(|group| *group.name == *name);
         let change = match known {
             Some(group) if group.spec == spec => "same",
-            Some(group) if group.spec.has_same_source(&spec) => "freshness",
-            Some(_) => "statement",
+            Some(group) if !group.spec.has_same_source(&spec) => "statement",
+            Some(group) if !group.spec.follows_same_tables(&spec) => "follow",
+            Some(_) => "freshness",
             None => "new",
         };
         difference
             .rows
             .push(json!({ "group": name, "change": change }));
         let name: Arc<str> = name.into();
-        if matches!(change, "new" | "statement") {
+        if matches!(change, "new" | "statement") || change == "follow" && spec.is_followed() {
             difference.unseen.push((name.clone(), spec.clone()));
         } else if known.is_some_and(|it| it.spec.max_cached_bytes() < spec.max_cached_bytes()) {
             difference.enlarged.push((name.clone(), spec.clone()));
@@ -164,12 +166,29 @@ fn check_accepted(
     state
         .check_members_support(&command)
         .map_err(Failure::Failed)?;
+    if difference.unseen.iter().any(|(_, spec)| spec.is_followed()) {
+        check_connections(state)?;
+    }
     if !is_applied && let Err(refusal) = state.clone().apply(&command) {
         return Err(Failure::Failed(format!(
             "group apply would be refused: {refusal}"
         )));
     }
     Ok(())
+}
+
+/// Fails if `origin.connections` leaves no room for the change reader and its spare.
+fn check_connections(state: &State) -> Result<(), Failure> {
+    let members = state.members().len();
+    let needed = connections_to_follow(members);
+    if needed <= state.connections() {
+        return Ok(());
+    }
+    Err(Failure::Failed(format!(
+        "follow needs origin.connections of at least {needed} with {members} members, but it is {}: run gcache \
+         settings set origin.connections={needed}",
+        state.connections()
+    )))
 }
 
 fn counted(errors: usize) -> String {

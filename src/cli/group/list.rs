@@ -17,7 +17,8 @@ pub(super) async fn list(reach: &Reach) -> Result<(), Failure> {
             "id": group.id.0,
             "generation": group.generation.0,
             "ttl_ms": crate::ids::as_millis(group.spec.ttl),
-            "content_type": group.spec.content_type,
+            "content_type": group.spec.media_type(),
+            "follow": group.spec.is_followed(),
         })
     };
     let groups: Vec<_> = state.groups().map(group).collect();
@@ -29,7 +30,10 @@ pub(super) async fn list(reach: &Reach) -> Result<(), Failure> {
             "groups": groups,
         }));
     }
-    let columns = ["name", "id", "generation", "ttl_ms", "content_type"];
+    let mut columns = vec!["name", "id", "generation", "ttl_ms", "content_type"];
+    if state.groups().any(|group| group.spec.is_followed()) {
+        columns.push("follow");
+    }
     let text = look.mark() + &table(&columns, &groups);
     write(text.as_bytes(), false)
 }

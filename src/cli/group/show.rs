@@ -2,7 +2,7 @@
 
 use std::fmt::Write as _;
 
-use serde_json::json;
+use serde_json::{Value, json};
 
 use crate::cli::args::Reach;
 use crate::cli::cluster_client::Cluster;
@@ -10,6 +10,7 @@ use crate::cli::failure::Failure;
 use crate::cli::print::{plain, print_json, write};
 use crate::config::show_duration;
 use crate::escape;
+use crate::topology::model::follow::{Follow, FollowAction, FollowedTable};
 use crate::topology::model::group::{GroupSpec, Selection, Source};
 use crate::topology::model::names::spelling;
 
@@ -20,6 +21,8 @@ pub(super) async fn show(name: &str, reach: &Reach) -> Result<(), Failure> {
     let state = Cluster::of(reach).await?.state().await?;
     let group = state.groups().find(|group| *group.name == *name);
     let group = group.ok_or_else(|| Failure::Failed(format!("group {name:?} does not exist")))?;
+    let follow = group.spec.follow();
+    let follow = follow.as_ref();
     let answer = json!({
         "name": name,
         "id": group.id.0,
@@ -27,7 +30,7 @@ pub(super) async fn show(name: &str, reach: &Reach) -> Result<(), Failure> {
         "source": source(&group.spec.source),
         "columns": columns(&group.spec.source),
         "uuid_columns": uuid_columns(&group.spec),
-        "content_type": group.spec.content_type,
+        "content_type": group.spec.media_type(),
         "ttl": show_duration(group.spec.ttl),
         "ttl_jitter": group.spec.ttl_jitter,
         "stale": show_duration(group.spec.stale),
@@ -41,22 +44,58 @@ pub(super) async fn show(name: &str, reach: &Reach) -> Result<(), Failure> {
         "copies": group.spec.copies,
         "max_age_ms": crate::ids::as_millis(group.spec.max_age),
         "admission": group.spec.admission.name(),
+        "follow": follow.map_or(Value::Bool(false), followed_tables),
+        "max_staleness": follow.map(|it| show_duration(it.max_staleness)),
+        "on_behind": follow.map(|it| it.on_behind.name()),
+        "consistency": follow.map(|it| it.consistency.name()),
+        "on_change": follow.map(|it| it.on_change.name()),
     });
     if reach.json {
         return print_json(&answer);
     }
     let mut text = String::new();
     for (field, value) in answer.as_object().into_iter().flatten() {
-        let shown = match &group.spec.source {
-            // Line breaks and tabs are kept, so that the query can be pasted into psql.
-            Source::Query { statement, .. } if field == "source" => {
-                escape::text(statement.trim()).replace('\n', &format!("\n{:NAME_WIDTH$} ", ""))
+        // Line breaks and tabs are kept, so that a query can be pasted into psql.
+        let lines =
+            |text: &str| escape::text(text).replace('\n', &format!("\n{:NAME_WIDTH$} ", ""));
+        let shown = match (&group.spec.source, follow) {
+            (Source::Query { statement, .. }, _) if field == "source" => lines(statement.trim()),
+            (_, Some(follow)) if field == "follow" && value.is_array() => {
+                let entries: Vec<_> = follow.tables.iter().map(describe_entry).collect();
+                lines(&entries.join("\n"))
             }
             _ => plain(value),
         };
         let _infallible = writeln!(text, "{field:<NAME_WIDTH$} {shown}");
     }
     write(text.as_bytes(), false)
+}
+
+/// The value of `follow` as the groups file has it.
+fn followed_tables(follow: &Follow) -> Value {
+    if follow.tables.is_empty() {
+        return Value::Bool(true);
+    }
+    let entry = |FollowedTable { table, action }: &FollowedTable| match action {
+        FollowAction::Keys { columns } => json!({ "table": table, "columns": columns }),
+        FollowAction::Mapping { columns, query } => {
+            json!({ "table": table, "columns": columns, "keys": query })
+        }
+        FollowAction::Reset => json!({ "table": table, "reset": true }),
+        FollowAction::Ignore => json!({ "table": table, "ignore": true }),
+    };
+    follow.tables.iter().map(entry).collect()
+}
+
+fn describe_entry(FollowedTable { table, action }: &FollowedTable) -> String {
+    let columns: Vec<_> = action.columns().iter().map(|name| spelling(name)).collect();
+    let columns = columns.join(", ");
+    match action {
+        FollowAction::Keys { .. } => format!("{table} ({columns})"),
+        FollowAction::Mapping { query, .. } => format!("{table} ({columns}) through {query}"),
+        FollowAction::Reset => format!("{table} resets the group"),
+        FollowAction::Ignore => format!("{table} is ignored"),
+    }
 }
 
 /// The group's `columns` list, if it has one.
