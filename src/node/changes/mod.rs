@@ -1,8 +1,13 @@
 //! Invalidation from the WAL: the reader, its spare, and the link between the reader and every node.
 
 mod hub;
+mod lag;
+pub(in crate::node) mod link;
+mod service;
 mod status;
+mod subscriber;
 mod tracker;
 
 pub(in crate::node) use self::hub::Hub;
+pub(in crate::node) use self::service::Service;
 pub(in crate::node) use self::tracker::ChangeTracker;

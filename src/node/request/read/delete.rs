@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until, timeout_at};
 
 use super::parts::{ISOLATED, Judged, Parts};
@@ -21,6 +22,7 @@ use crate::ownership::settle::{self, AfterDrop, AfterWait, Unsettled};
 use crate::rpc::proto::{Call, Op, Status};
 use crate::rpc::status;
 use crate::rpc::wire::AnswerItem;
+use crate::topology::view::View;
 
 /// The reason of an owner when the other member of a move, or the standby with copies, does not answer.
 const UNHEARD: &str =
@@ -29,6 +31,30 @@ const UNHEARD: &str =
 /// The reason of an owner that not all members know yet.
 const ARRIVING: &str =
     "the partition has a new owner, and not all members have applied the change yet";
+
+/// What the attempts of one delete share.
+pub(super) struct Attempts {
+    views: watch::Receiver<Arc<View>>,
+    taps: watch::Receiver<()>,
+    /// The deadline, which the first wait sets.
+    until: Option<Instant>,
+}
+
+impl Attempts {
+    pub(super) fn new(parts: &Parts) -> Self {
+        Self {
+            views: parts.views(),
+            taps: parts.cache.tap_changes(),
+            until: None,
+        }
+    }
+
+    /// The view for the next attempt. Call it before the drop, so that no later change is missed.
+    pub(super) fn next_view(&mut self) -> Arc<View> {
+        self.taps.mark_unchanged();
+        Arc::clone(&self.views.borrow_and_update())
+    }
+}
 
 impl Parts {
     /// Drops the cached value and closes the flight, and recalls what frontends have of it. Then it answers "done" once this
@@ -42,15 +68,9 @@ impl Parts {
     /// A key that a read would reject is rejected, but only after it has been invalidated: the key types can be
     /// outdated, and an entry can date from before a column's type changed.
     pub(super) async fn take_back(&self, call: &Call, key: &Bytes, loader: &Loader) -> AnswerItem {
-        let (mut views, mut taps) = (self.views(), self.cache.tap_changes());
-        let mut until = None;
-        let mut patience = |patience: Duration| {
-            *until.get_or_insert_with(|| self.until(call).min(Instant::now() + patience))
-        };
+        let mut attempts = Attempts::new(self);
         loop {
-            // Seen before the drop, so that no change after it is missed.
-            taps.mark_unchanged();
-            let view = Arc::clone(&views.borrow_and_update());
+            let view = attempts.next_view();
             let judged = match self.judge(call, key, &view) {
                 Ok(judged) => judged,
                 Err(refusal) => return refusal,
@@ -59,38 +79,7 @@ impl Parts {
             if judged.role != Role::Owner {
                 return self.not_owner(call, judged.group, judged.epoch);
             }
-            let route = settle::acts_by(&judged.standing, Some(judged.group));
-            // Before anybody can load the key again.
-            self.fencing.key(judged.hash);
-            let voided = self.drop_value(call, key, &judged);
-            let recalled = self.lending.recall(judged.hash);
-            let others_have_it = !voided.receipts.is_empty() || !recalled.is_empty();
-            let duty = (self.held.state()).duty(Role::Owner, &route, self.clock.now());
-            let is_latest = self.view.borrow().epoch() == judged.epoch;
-            let after = match settle::after_drop(duty, others_have_it, is_latest) {
-                AfterDrop::Acknowledge => AfterWait::Acknowledge,
-                AfterDrop::WaitForReceipts(wait) => {
-                    let until = patience(wait);
-                    // However long the caller waits: a loan is over soon.
-                    recalled.returned().await;
-                    let heard = heard(voided.receipts, until).await;
-                    if let Heard::Ended(_) = heard {
-                        // The member is heard of no more: that ends with another view, or with another feed.
-                        tokio::select! {
-                            _ = views.changed() => {}
-                            _ = taps.changed() => {}
-                            () = sleep_until(until) => {}
-                        }
-                    }
-                    let is_over = Instant::now() >= until;
-                    settle::after_receipts(heard, self.is_done(call, key), is_over)
-                }
-                AfterDrop::WaitToAct(wait) => {
-                    let acts = self.held.acts(&route, self.clock, patience(wait));
-                    settle::after_arrival(acts.await)
-                }
-            };
-            match after {
+            match self.attempt_delete(call, key, &judged, &mut attempts).await {
                 AfterWait::Acknowledge => {
                     if let Err(error) = loader.check_key(judged.group, key).await {
                         let status = status::of_load(error.kind);
@@ -103,6 +92,51 @@ impl Parts {
                     return refusal(call.id, Status::Isolated, because(reason));
                 }
                 AfterWait::Again => {}
+            }
+        }
+    }
+
+    /// Drops the value once at the key's owner, and waits for whatever that requires. Counts nothing. Cancel-safe.
+    pub(super) async fn attempt_delete(
+        &self,
+        call: &Call,
+        key: &[u8],
+        judged: &Judged<'_>,
+        attempts: &mut Attempts,
+    ) -> AfterWait {
+        let Attempts { views, taps, until } = attempts;
+        let mut patience = |patience: Duration| {
+            *until.get_or_insert_with(|| self.until(call).min(Instant::now() + patience))
+        };
+        let route = settle::acts_by(&judged.standing, Some(judged.group));
+        // Before anybody can load the key again.
+        self.fencing.key(judged.hash);
+        let voided = self.drop_value(call, key, judged);
+        let recalled = self.lending.recall(judged.hash);
+        let others_have_it = !voided.receipts.is_empty() || !recalled.is_empty();
+        let duty = (self.held.state()).duty(Role::Owner, &route, self.clock.now());
+        let is_latest = self.view.borrow().epoch() == judged.epoch;
+        match settle::after_drop(duty, others_have_it, is_latest) {
+            AfterDrop::Acknowledge => AfterWait::Acknowledge,
+            AfterDrop::WaitForReceipts(wait) => {
+                let until = patience(wait);
+                // However long the caller waits: a loan is over soon.
+                recalled.returned().await;
+                let heard = heard(voided.receipts, until).await;
+                if let Heard::Ended(_) = heard {
+                    // The member is heard of no more: that ends with another view, or with another feed.
+                    tokio::select! {
+                        _ = views.changed() => {}
+                        _ = taps.changed() => {}
+                        () = sleep_until(until) => {}
+                    }
+                }
+                let is_over = Instant::now() >= until;
+                settle::after_receipts(heard, self.is_done(call, key), is_over)
+            }
+            AfterDrop::WaitToAct(wait) => {
+                let acts = self.held.acts(&route, self.clock, patience(wait));
+                settle::after_arrival(acts.await)
             }
         }
     }

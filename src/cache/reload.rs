@@ -1,0 +1,25 @@
+//! Reloading a hot key right after its invalidation, before a reader misses it.
+
+// A cycle with the parent module: this file holds more methods of `Cache`.
+use super::Cache;
+use super::lead::Lead;
+use super::request::Request;
+use super::retained::Retention;
+use crate::hash::KeyHash;
+
+impl Cache {
+    /// Whether the key is cached and has been read often. Does not count as a use.
+    pub(crate) fn is_frequently_used(&self, hash: KeyHash) -> bool {
+        self.shard(hash).entries.is_frequently_used(hash)
+    }
+
+    /// Opens a flight that nobody waits for. Returns `None` if the key has an entry or is being loaded.
+    pub(crate) fn reload(&self, request: &Request<'_>) -> Option<Lead> {
+        let mut shard = self.shard(request.hash);
+        let key = (request.group, request.key, request.hash);
+        if shard.peek(key).is_some() {
+            return None;
+        }
+        self.refresh(&mut shard, request, Retention::NONE)
+    }
+}

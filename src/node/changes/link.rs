@@ -1,0 +1,62 @@
+//! Starts a node's end of the link to the reader.
+
+use std::sync::Arc;
+
+use tokio::sync::watch;
+
+use super::hub::Hub;
+use super::lag::Lag;
+use super::service::Service;
+use super::subscriber::Subscriber;
+use super::tracker::ChangeTracker;
+use crate::clock::Clock;
+use crate::metrics::Registry;
+use crate::net::{Caller, Gate};
+use crate::node::me::Me;
+use crate::node::request::read::{Invalidator, ReadPath};
+use crate::shutdown::Shutdown;
+use crate::topology::view::View;
+
+/// What the link needs from its node.
+pub(in crate::node) struct Parts {
+    pub(in crate::node) me: Me,
+    pub(in crate::node) view: watch::Receiver<Arc<View>>,
+    pub(in crate::node) from: Caller,
+    pub(in crate::node) gate: Gate,
+    pub(in crate::node) tracker: ChangeTracker,
+    pub(in crate::node) hub: Hub,
+    pub(in crate::node) path: ReadPath,
+    pub(in crate::node) clock: Clock,
+}
+
+/// Starts the subscriber, which is idle while the view has no reader, and returns the service for the gRPC port.
+pub(in crate::node) fn start(parts: Parts, registry: &Registry, shutdown: &Shutdown) -> Service {
+    let lag = Lag {
+        views: parts.view.clone(),
+        tracker: parts.tracker.clone(),
+        clock: parts.clock,
+    };
+    let subscriber = Subscriber {
+        me: parts.me,
+        views: parts.view.clone(),
+        from: parts.from,
+        tracker: parts.tracker.clone(),
+        invalidator: Invalidator::new(parts.path, registry),
+    };
+    let service = Service {
+        gate: parts.gate,
+        views: parts.view,
+        hub: parts.hub,
+        tracker: parts.tracker,
+        lag: lag.clone(),
+    };
+    let (registry, stop) = (registry.clone(), shutdown.clone());
+    shutdown.spawn_critical("change subscriber", async move {
+        tokio::select! {
+            never = Box::pin(subscriber.run()) => match never {},
+            never = lag.export(&registry) => match never {},
+            () = stop.begun() => subscriber.tracker.disconnected(None),
+        }
+    });
+    service
+}

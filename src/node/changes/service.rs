@@ -1,0 +1,139 @@
+//! The `Changes` gRPC service: admits the nodes' streams to the reader, and reports this node's status.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::stream::{self, BoxStream, StreamExt};
+use tokio::sync::watch;
+use tokio::time::timeout;
+use tonic::{Extensions, Request, Response, Status, Streaming};
+
+use super::hub::{Hub, Subscription};
+use super::lag::Lag;
+use super::tracker::ChangeTracker;
+use crate::admin::{Probe, Readiness};
+use crate::ids::NodeId;
+use crate::net::{Gate, Whom, speaks_for};
+use crate::rpc::changes::wire::changes_server::Changes;
+use crate::rpc::changes::wire::node_message::Message as Upstream;
+use crate::rpc::changes::{NodeMessage, wire};
+use crate::topology::view::View;
+
+/// How long a caller may take to send its `Hello`.
+const HELLO_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// A stream that is idle for this long gets a heartbeat.
+const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Cheap to clone.
+#[derive(Clone)]
+pub(in crate::node) struct Service {
+    pub(super) gate: Gate,
+    pub(super) views: watch::Receiver<Arc<View>>,
+    pub(super) hub: Hub,
+    pub(super) tracker: ChangeTracker,
+    pub(super) lag: Lag,
+}
+
+impl Service {
+    /// Adds a check to `probe` while any group is followed. A node that is behind stays ready, because it still serves.
+    pub(in crate::node) fn extend_probe(&self, probe: Probe) -> Probe {
+        let service = self.clone();
+        Arc::new(move || {
+            let mut readiness = probe();
+            service.report(&mut readiness);
+            readiness
+        })
+    }
+
+    fn report(&self, readiness: &mut Readiness) {
+        let groups = self.lag.groups();
+        if groups.is_empty() {
+            return;
+        }
+        let behind = groups.iter().filter(|group| !group.is_current);
+        let behind: Vec<&str> = behind.map(|group| &*group.name).collect();
+        if behind.is_empty() {
+            return readiness.check("changes", Ok(Some("current".into())));
+        }
+        let cause = self.tracker.connection_error();
+        let cause = cause.unwrap_or_else(|| "see `gcache changes status`".into());
+        let warning = format!("behind: {}; {cause}", behind.join(", "));
+        readiness.warn("changes", warning);
+    }
+
+    /// Checks that the caller is the member of this cluster that it claims to be.
+    fn admit(&self, hello: wire::Hello, connection: &Extensions) -> Result<Subscription, Status> {
+        let view = Arc::clone(&self.views.borrow());
+        if hello.cluster != view.cluster() {
+            return Err(Status::failed_precondition(format!(
+                "this node belongs to cluster {}, but the caller belongs to another",
+                view.cluster()
+            )));
+        }
+        let node = NodeId(hello.node);
+        let member = view.member(node);
+        let member =
+            member.ok_or_else(|| Status::unavailable("the caller is not a known member"))?;
+        if !speaks_for(connection, &member.name) {
+            return Err(Status::permission_denied(format!(
+                "the caller claims to be {}, but its certificate belongs to another process",
+                member.name
+            )));
+        }
+        Ok(Subscription {
+            node,
+            term: hello.term,
+            highest: hello.highest.map(Into::into),
+        })
+    }
+}
+
+#[tonic::async_trait]
+impl Changes for Service {
+    type SubscribeStream = BoxStream<'static, Result<wire::ReaderMessage, Status>>;
+
+    async fn subscribe(
+        &self,
+        request: Request<Streaming<wire::NodeMessage>>,
+    ) -> Result<Response<Self::SubscribeStream>, Status> {
+        self.gate.admit(&request, Whom::Nodes)?;
+        let (_, connection, mut messages) = request.into_parts();
+        let first = timeout(HELLO_TIMEOUT, messages.message()).await;
+        let first = first.unwrap_or(Ok(None))?.and_then(|first| first.message);
+        let Some(Upstream::Hello(hello)) = first else {
+            return Err(Status::invalid_argument("the stream must start with Hello"));
+        };
+        let subscription = self.admit(hello, &connection)?;
+        let term = subscription.term;
+        let messages = messages.map(|message| NodeMessage::decode(message.ok()?));
+        let Some(outgoing) = self.hub.accept(subscription, messages).await else {
+            let reason = format!("it is not reading changes in term {term}");
+            return Err(Status::unavailable(reason));
+        };
+        let outgoing = stream::unfold(outgoing, async |mut outgoing| {
+            let next = timeout(HEARTBEAT_INTERVAL, outgoing.recv()).await;
+            let message = next.unwrap_or(Some(wire::ReaderMessage::default()))?;
+            Some((Ok(message), outgoing))
+        });
+        Ok(Response::new(outgoing.boxed()))
+    }
+
+    async fn get_status(
+        &self,
+        request: Request<wire::StatusRequest>,
+    ) -> Result<Response<wire::StatusResponse>, Status> {
+        self.gate.admit(&request, Whom::Operators)?;
+        let groups = self.lag.groups().into_iter();
+        let groups = groups.map(|group| wire::GroupLag {
+            group: group.id.0,
+            lag_ms: group.lag_ms,
+            is_current: group.is_current,
+        });
+        Ok(Response::new(wire::StatusResponse {
+            groups: groups.collect(),
+            connection_error: self.tracker.connection_error().unwrap_or_default(),
+            reader: self.hub.status().map(Into::into),
+        }))
+    }
+}

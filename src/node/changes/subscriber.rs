@@ -1,0 +1,302 @@
+//! A node's stream to the reader: applies its invalidations, requests barriers and records them.
+
+use std::collections::VecDeque;
+use std::convert::Infallible;
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::StreamExt;
+use futures_util::stream::{BoxStream, SelectAll};
+use tokio::sync::{mpsc, watch};
+use tokio::time::{Instant, MissedTickBehavior, interval, sleep, timeout};
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::Streaming;
+
+use super::tracker::ChangeTracker;
+use crate::changes::{Applied, Barrier, Recorded};
+use crate::net::{Caller, Expiry, jittered};
+use crate::node::me::Me;
+use crate::node::request::read::Invalidator;
+use crate::rpc::changes::wire::changes_client::ChangesClient;
+use crate::rpc::changes::wire::node_message::Message as Upstream;
+use crate::rpc::changes::wire::reader_message::Message as Downstream;
+use crate::rpc::changes::{Acknowledge, Malformed, wire};
+use crate::rpc::pipeline::Target;
+use crate::rpc::renewal;
+use crate::topology::view::View;
+
+/// The interval between periodic barrier requests: a quarter of the lowest `max_staleness`.
+const REQUEST_INTERVAL: Duration = Duration::from_millis(250);
+
+/// How long connecting may take, and then the reader's response. The reader can wait a second for its view.
+const OPEN_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// A reader that is silent for this long is frozen or unreachable: it sends a heartbeat every second.
+const SILENCE_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// The range of pauses between attempts to connect to one reader.
+const MIN_BACKOFF: Duration = Duration::from_millis(20);
+const MAX_BACKOFF: Duration = Duration::from_secs(1);
+
+/// The most messages that wait for the reader.
+const MAX_QUEUED_MESSAGES: usize = 256;
+
+/// With this many requests unanswered, waiting reads share the next one instead of causing more.
+const MAX_UNANSWERED_REQUESTS: u64 = 8;
+
+/// The most barriers that wait for their epoch. The oldest is discarded, which only delays reads.
+const MAX_EARLY_BARRIERS: usize = 64;
+
+/// Keeps a stream open to the reader that the view names.
+pub(super) struct Subscriber {
+    pub(super) me: Me,
+    pub(super) views: watch::Receiver<Arc<View>>,
+    pub(super) from: Caller,
+    pub(super) tracker: ChangeTracker,
+    pub(super) invalidator: Invalidator,
+}
+
+/// The reader of one term.
+#[derive(Clone, Debug, PartialEq, Eq)]
+struct Assignment {
+    cluster: String,
+    term: u64,
+    name: Arc<str>,
+    target: Target,
+}
+
+/// Why a stream ended, or could not be opened.
+#[derive(Debug, thiserror::Error)]
+enum StreamError {
+    #[error("{0}")]
+    Failed(String),
+    #[error("no response within {0:?}")]
+    Timeout(Duration),
+    #[error("the reader closed the stream")]
+    Closed,
+    #[error("a certificate of the connection is being renewed")]
+    Renewal,
+    #[error(transparent)]
+    Malformed(#[from] Malformed),
+}
+
+impl From<tonic::Status> for StreamError {
+    fn from(status: tonic::Status) -> Self {
+        Self::Failed(status.message().to_owned())
+    }
+}
+
+impl Subscriber {
+    /// Runs until it is dropped.
+    pub(super) async fn run(&self) -> Infallible {
+        let mut views = self.views.clone();
+        loop {
+            let assignment = self.assignment(&views.borrow_and_update());
+            let subscribed = async {
+                match &assignment {
+                    Some(assignment) => self.subscribe(assignment).await,
+                    None => std::future::pending().await,
+                }
+            };
+            let reassigned = async {
+                let changed = views.wait_for(|view| self.assignment(view) != assignment);
+                if changed.await.is_err() {
+                    std::future::pending::<()>().await;
+                }
+            };
+            tokio::select! {
+                never = subscribed => return never,
+                () = reassigned => self.tracker.disconnected(None),
+            }
+        }
+    }
+
+    fn assignment(&self, view: &View) -> Option<Assignment> {
+        let changes = view.changes();
+        let reader = view.member(changes.reader?.node)?;
+        Some(Assignment {
+            cluster: view.cluster().to_owned(),
+            term: changes.term,
+            name: Arc::clone(&reader.name),
+            target: Target::of(reader, &self.from),
+        })
+    }
+
+    /// Connects to one reader, again whenever the stream ends.
+    async fn subscribe(&self, assignment: &Assignment) -> Infallible {
+        let mut backoff = MIN_BACKOFF;
+        loop {
+            let error = match self.open(assignment).await {
+                Ok(stream) => {
+                    self.tracker.connected();
+                    let opened = Instant::now();
+                    let Err(error) = stream.run().await;
+                    if opened.elapsed() >= MAX_BACKOFF {
+                        backoff = MIN_BACKOFF;
+                    }
+                    error
+                }
+                Err(error) => error,
+            };
+            let reader = &*assignment.name;
+            tracing::debug!(reader, %error, "no change stream from the reader");
+            let error = format!("no stream from the reader {reader}: {error}");
+            self.tracker.disconnected(Some(error));
+            sleep(jittered(backoff)).await;
+            backoff = (backoff * 2).min(MAX_BACKOFF);
+        }
+    }
+
+    async fn open(&self, assignment: &Assignment) -> Result<Stream<'_>, StreamError> {
+        let opened = renewal::open(&assignment.target, OPEN_TIMEOUT).await;
+        let (connection, expiry) = opened.map_err(StreamError::Failed)?;
+        let coverage = self.tracker.coverage();
+        let hello = Upstream::Hello(wire::Hello {
+            cluster: assignment.cluster.clone(),
+            node: self.me.get().0,
+            term: assignment.term,
+            highest: coverage.highest().map(Into::into),
+        });
+        let (outbox, outgoing) = mpsc::channel(MAX_QUEUED_MESSAGES);
+        send(&outbox, hello).await?;
+        let mut client = ChangesClient::new(connection);
+        let call = client.subscribe(ReceiverStream::new(outgoing));
+        let response = timeout(OPEN_TIMEOUT, call).await;
+        let response = response.map_err(|_| StreamError::Timeout(OPEN_TIMEOUT))??;
+        Ok(Stream {
+            subscriber: self,
+            term: assignment.term,
+            outbox,
+            incoming: response.into_inner(),
+            expiry,
+            batches: SelectAll::new(),
+            early: VecDeque::new(),
+            first_unanswered: coverage.next_request(),
+        })
+    }
+}
+
+async fn send(
+    outbox: &mpsc::Sender<wire::NodeMessage>,
+    message: Upstream,
+) -> Result<(), StreamError> {
+    let message = Some(message);
+    let sent = timeout(SILENCE_TIMEOUT, outbox.send(wire::NodeMessage { message })).await;
+    let sent = sent.map_err(|_| StreamError::Timeout(SILENCE_TIMEOUT))?;
+    sent.map_err(|_| StreamError::Closed)
+}
+
+/// An open stream. When it ends, the reader sends the unacknowledged keys again.
+struct Stream<'a> {
+    subscriber: &'a Subscriber,
+    term: u64,
+    outbox: mpsc::Sender<wire::NodeMessage>,
+    incoming: Streaming<wire::ReaderMessage>,
+    expiry: Expiry,
+    /// The batches in progress.
+    batches: SelectAll<BoxStream<'static, Acknowledge>>,
+    /// Barriers whose epoch this node has not applied yet.
+    early: VecDeque<Barrier>,
+    first_unanswered: u64,
+}
+
+impl Stream<'_> {
+    async fn run(mut self) -> Result<Infallible, StreamError> {
+        let tracker = &self.subscriber.tracker;
+        let mut views = self.subscriber.views.clone();
+        let mut spare_reports = tracker.spare_reports();
+        spare_reports.mark_changed();
+        let mut ticks = interval(REQUEST_INTERVAL);
+        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let expiry = self.expiry.clone();
+        let mut renewal = pin!(expiry.due());
+        // Counted in ticks, so that a pause of this process is not taken for the reader's silence.
+        let mut silence = Duration::ZERO;
+        loop {
+            let next_request = tracker.coverage().next_request();
+            let unanswered = next_request.saturating_sub(self.first_unanswered);
+            let message = tokio::select! {
+                message = self.incoming.message() => {
+                    silence = Duration::ZERO;
+                    self.receive(message?.ok_or(StreamError::Closed)?)?;
+                    continue;
+                }
+                Some(acknowledge) = self.batches.next() => Upstream::Acknowledge(acknowledge),
+                () = tracker.demand(), if unanswered < MAX_UNANSWERED_REQUESTS => request(tracker, false),
+                _ = ticks.tick() => {
+                    silence += REQUEST_INTERVAL;
+                    if silence > SILENCE_TIMEOUT {
+                        return Err(StreamError::Timeout(SILENCE_TIMEOUT));
+                    }
+                    request(tracker, true)
+                }
+                Ok(()) = views.changed(), if !self.early.is_empty() => {
+                    for barrier in std::mem::take(&mut self.early) {
+                        self.record(barrier);
+                    }
+                    continue;
+                }
+                Ok(()) = spare_reports.changed() => {
+                    let report = spare_reports.borrow_and_update().clone();
+                    let Some(report) = report.filter(|report| report.term == self.term) else {
+                        continue;
+                    };
+                    Upstream::SpareStatus(report.status.into())
+                }
+                () = &mut renewal => return Err(StreamError::Renewal),
+            };
+            send(&self.outbox, message).await?;
+        }
+    }
+
+    fn receive(&mut self, message: wire::ReaderMessage) -> Result<(), Malformed> {
+        let Subscriber {
+            tracker,
+            invalidator,
+            ..
+        } = self.subscriber;
+        match message.message {
+            Some(Downstream::Invalidate(invalidate)) => {
+                let batch = invalidate.batch;
+                let keys = invalidate.into_keys()?;
+                tracker.sample(&keys);
+                self.batches.push(invalidator.invalidate(batch, keys));
+            }
+            Some(Downstream::Barrier(barrier)) => {
+                let answered = barrier.request.saturating_add(1);
+                self.first_unanswered = self.first_unanswered.max(answered);
+                self.record(barrier.into_barrier()?);
+            }
+            Some(Downstream::Session(session)) => tracker.set_session(session),
+            None => {}
+        }
+        Ok(())
+    }
+
+    fn record(&mut self, barrier: Barrier) {
+        let Subscriber { views, tracker, .. } = self.subscriber;
+        let view = Arc::clone(&views.borrow());
+        let applied = Applied {
+            epoch: view.epoch(),
+            term: view.changes().term,
+        };
+        match tracker.coverage().record(&barrier, applied) {
+            Recorded::Counted => tracker.wake_waiters(),
+            Recorded::Void => {}
+            Recorded::Early => {
+                if self.early.len() == MAX_EARLY_BARRIERS {
+                    self.early.pop_front();
+                }
+                self.early.push_back(barrier);
+            }
+        }
+    }
+}
+
+fn request(tracker: &ChangeTracker, is_periodic: bool) -> Upstream {
+    Upstream::BarrierRequest(wire::BarrierRequest {
+        request: tracker.begin_request(is_periodic),
+        is_periodic,
+    })
+}

@@ -1,0 +1,243 @@
+//! Invalidates batches of changed keys for the reader, and reloads the hot ones.
+//!
+//! Each key is an ordinary delete, so its acknowledgment covers moves, copies, loans and replicas.
+
+use std::collections::{BTreeSet, HashSet, VecDeque};
+use std::sync::Arc;
+
+use futures_util::stream::{self, BoxStream, FuturesUnordered};
+use futures_util::{FutureExt, StreamExt};
+use metrics::Counter;
+use parking_lot::Mutex;
+use tokio::sync::Semaphore;
+
+use super::ReadPath;
+use super::delete::Attempts;
+use super::parts::Judged;
+use crate::cache::{FEED_VOIDS_MAX, Request, Role};
+use crate::hash::{KeyHash, MAX_KEY_BYTES};
+use crate::ids::{Millis, as_millis};
+use crate::metrics::{ByGroup, Registry};
+use crate::overload::queues::Class;
+use crate::ownership::settle::AfterWait;
+use crate::rpc::changes::{Acknowledge, ChangedKey, MAX_BATCH_KEYS};
+use crate::rpc::proto::{Call, Op};
+use crate::topology::model::follow::OnChange;
+use crate::topology::model::group::Group;
+use crate::topology::view::View;
+use crate::trace::Span;
+
+/// The most deletes that wait at once. Further keys fail, so that the stream to a standby does not overflow.
+const MAX_WAITING_KEYS: usize = FEED_VOIDS_MAX as usize / 2;
+
+/// The least time between two reloads of one key.
+const RELOAD_INTERVAL_MS: u64 = 1_000;
+
+/// The most reloads that a node begins within that time. Other hot keys are loaded by their next read.
+const MAX_RELOADS: usize = 1_024;
+
+/// Applies the reader's batches to this node's cache. Cheap to clone.
+#[derive(Clone)]
+pub(in crate::node) struct Invalidator(Arc<Shared>);
+
+struct Shared {
+    path: ReadPath,
+    permits: Semaphore,
+    registry: Registry,
+    counters: ByGroup<Counters>,
+    reloads: Mutex<ReloadLimiter>,
+}
+
+struct Counters {
+    keys: Counter,
+    reloads: Counter,
+}
+
+impl Invalidator {
+    pub(in crate::node) fn new(path: ReadPath, registry: &Registry) -> Self {
+        Self(Arc::new(Shared {
+            path,
+            permits: Semaphore::new(MAX_WAITING_KEYS),
+            registry: registry.clone(),
+            counters: ByGroup::default(),
+            reloads: Mutex::default(),
+        }))
+    }
+
+    /// Drops the keys' entries before it returns. The stream has an acknowledgment whenever more keys have an outcome,
+    /// so a key that waits for another process delays no other key. Dropping the stream undoes nothing.
+    pub(in crate::node) fn invalidate(
+        &self,
+        batch: u64,
+        keys: Vec<ChangedKey>,
+    ) -> BoxStream<'static, Acknowledge> {
+        let is_empty = keys.is_empty();
+        let mut outcomes = Vec::with_capacity(keys.len());
+        let waiting = FuturesUnordered::new();
+        let mut late = BTreeSet::new();
+        for (index, key) in (0..).zip(keys) {
+            let shared = Arc::clone(&self.0);
+            let mut delete = Box::pin(async move { (index, shared.delete(&key).await) });
+            if let Some(outcome) = (&mut delete).now_or_never() {
+                outcomes.push(outcome);
+            } else {
+                late.insert(index);
+                waiting.push(delete);
+            }
+        }
+        let immediate = (is_empty || !outcomes.is_empty()).then_some(outcomes);
+        let acknowledge = move |outcomes: Vec<(u32, bool)>| {
+            let mut failed = Vec::new();
+            for (index, is_done) in outcomes {
+                late.remove(&index);
+                if !is_done {
+                    failed.push(index);
+                }
+            }
+            let late = late.iter().copied().collect();
+            Acknowledge {
+                batch,
+                failed,
+                late,
+            }
+        };
+        let outcomes = stream::iter(immediate).chain(waiting.ready_chunks(MAX_BATCH_KEYS));
+        outcomes.map(acknowledge).boxed()
+    }
+}
+
+impl Shared {
+    /// Returns whether no member will serve the key's old value again.
+    async fn delete(&self, changed: &ChangedKey) -> bool {
+        let key = &changed.key[..];
+        // No read can have cached such a key.
+        if key.is_empty() || key.len() > MAX_KEY_BYTES {
+            return true;
+        }
+        let Ok(_permit) = self.permits.try_acquire() else {
+            return false;
+        };
+        let parts = self.path.parts();
+        let call = Call {
+            group: changed.group.0,
+            op: Op::Delete.into(),
+            ..Call::default()
+        };
+        let hash = KeyHash::of(changed.group, key);
+        let mut attempts = Attempts::new(parts);
+        let mut is_hot = false;
+        loop {
+            let view = attempts.next_view();
+            let me = parts.me.get();
+            let group = view.group(changed.group);
+            let Some(group) = group.filter(|_| view.is_owner(me, hash.partition())) else {
+                return false;
+            };
+            is_hot = is_hot || self.is_worth_reloading(&view, group, hash);
+            let judged = Judged {
+                group,
+                hash,
+                standing: view.standing(me, hash.partition()),
+                role: Role::Owner,
+                epoch: view.epoch(),
+            };
+            let attempt = parts.attempt_delete(&call, key, &judged, &mut attempts);
+            match attempt.await {
+                AfterWait::Acknowledge => {
+                    self.count(group, |counters| &counters.keys);
+                    if is_hot {
+                        self.reload(key, &judged);
+                    }
+                    return true;
+                }
+                AfterWait::GiveUp(_) => return false,
+                AfterWait::Again => {}
+            }
+        }
+    }
+
+    fn is_worth_reloading(&self, view: &View, group: &Group, hash: KeyHash) -> bool {
+        let parts = self.path.parts();
+        let following = view.following(group.id);
+        // A key on loan is read at frontends, which the cache does not see.
+        following.is_some_and(|following| following.follow.on_change == OnChange::Refresh)
+            && (parts.cache.is_frequently_used(hash) || parts.lending.count(hash) > 0)
+    }
+
+    /// Loads the key in the background, within the group's refresh budget.
+    fn reload(&self, key: &[u8], judged: &Judged<'_>) {
+        let parts = self.path.parts();
+        let now = parts.clock.now();
+        // After a wait, the partition can be another node's.
+        let is_latest = parts.view.borrow().epoch() == judged.epoch;
+        if !is_latest || !self.reloads.lock().admit(judged.hash, now) {
+            return;
+        }
+        let request = Request {
+            group: judged.group.id,
+            key,
+            hash: judged.hash,
+            role: Role::Owner,
+            stamps: judged.standing.stamps(judged.group),
+            now,
+        };
+        if let Some(lead) = parts.cache.reload(&request) {
+            self.count(judged.group, |counters| &counters.reloads);
+            let until = now.plus(as_millis(parts.max_deadline));
+            let loader = &self.path.shared.loader;
+            loader.submit(lead, Class::Refresh, until, &Span::default());
+        }
+    }
+
+    fn count(&self, group: &Group, counter: impl FnOnce(&Counters) -> &Counter) {
+        let register = |name: &str| {
+            let (registry, labels) = (&self.registry, [("group", name)]);
+            Counters {
+                keys: registry.counter("gcache_changes_keys_total", &labels),
+                reloads: registry.counter("gcache_changes_refreshed_keys_total", &labels),
+            }
+        };
+        let increment = |counters: &Counters| counter(counters).increment(1);
+        self.counters.with(group, register, increment);
+    }
+}
+
+/// Limits reloads per key and in total.
+#[derive(Default)]
+struct ReloadLimiter {
+    /// The reloads of the last interval, oldest first.
+    recent: VecDeque<(Millis, KeyHash)>,
+    hashes: HashSet<KeyHash>,
+}
+
+impl ReloadLimiter {
+    fn admit(&mut self, hash: KeyHash, now: Millis) -> bool {
+        while let Some(&(at, oldest)) = self.recent.front()
+            && now.since(at) >= RELOAD_INTERVAL_MS
+        {
+            self.recent.pop_front();
+            self.hashes.remove(&oldest);
+        }
+        let is_admitted = self.recent.len() < MAX_RELOADS && self.hashes.insert(hash);
+        if is_admitted {
+            self.recent.push_back((now, hash));
+        }
+        is_admitted
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn reloads_are_limited_per_key_and_in_total() {
+        let mut limiter = ReloadLimiter::default();
+        assert!(limiter.admit(KeyHash(0), Millis(500)));
+        assert!(!limiter.admit(KeyHash(0), Millis(1_499)));
+        assert!(limiter.admit(KeyHash(0), Millis(1_500)));
+        let others = (1..5_000).filter(|key| limiter.admit(KeyHash(*key), Millis(1_600)));
+        assert_eq!(others.count(), MAX_RELOADS - 1);
+        assert!(limiter.admit(KeyHash(4_999), Millis(2_500)));
+    }
+}
