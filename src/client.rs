@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use http::{HeaderValue, Method, Request, StatusCode, Uri, header};
+use http::{HeaderMap, HeaderValue, Method, Request, StatusCode, Uri, header};
 use http_body_util::{BodyExt, Full, Limited};
 use hyper::client::conn::http1;
 use hyper_util::rt::TokioIo;
@@ -103,7 +103,22 @@ pub async fn ask_as(
     url: &str,
     bounds: Bounds,
 ) -> Result<Answer, ClientError> {
-    send(visitor, (method, url), None, bounds).await
+    let sent = send(visitor, (method, url), Content::default(), bounds).await;
+    sent.map(|(answer, _)| answer)
+}
+
+/// Sends a GET with additional headers, and returns the headers of the response too.
+pub(crate) async fn get_with_headers(
+    visitor: &Visitor,
+    url: &str,
+    headers: HeaderMap,
+    bounds: Bounds,
+) -> Result<(Answer, HeaderMap), ClientError> {
+    let content = Content {
+        headers,
+        body: Bytes::new(),
+    };
+    send(visitor, (Method::GET, url), content, bounds).await
 }
 
 /// Sends JSON and reads the whole answer, within `bounds`.
@@ -129,21 +144,28 @@ pub async fn send_text(
     json: String,
     bounds: Bounds,
 ) -> Result<Answer, ClientError> {
-    send(
-        &Visitor::default(),
-        (method, url),
-        Some(json.into()),
-        bounds,
-    )
-    .await
+    let kind = HeaderValue::from_static("application/json");
+    let content = Content {
+        headers: HeaderMap::from_iter([(header::CONTENT_TYPE, kind)]),
+        body: json.into(),
+    };
+    let sent = send(&Visitor::default(), (method, url), content, bounds).await;
+    sent.map(|(answer, _)| answer)
+}
+
+/// The body of a request, and its headers apart from `Host` and `Authorization`.
+#[derive(Default)]
+struct Content {
+    headers: HeaderMap,
+    body: Bytes,
 }
 
 async fn send(
     visitor: &Visitor,
     (method, url): (Method, &str),
-    json: Option<Bytes>,
+    content: Content,
     bounds: Bounds,
-) -> Result<Answer, ClientError> {
+) -> Result<(Answer, HeaderMap), ClientError> {
     let bad_url = |reason: String| ClientError::Url {
         url: url.to_owned(),
         reason,
@@ -164,12 +186,9 @@ async fn send(
         .method(method)
         .uri(uri.path_and_query().map_or("/", |path| path.as_str()))
         .header(header::HOST, authority.as_str())
-        .body(Full::new(json.clone().unwrap_or_default()))
+        .body(Full::new(content.body))
         .map_err(|error| bad_url(error.to_string()))?;
-    if json.is_some() {
-        let kind = HeaderValue::from_static("application/json");
-        request.headers_mut().insert(header::CONTENT_TYPE, kind);
-    }
+    request.headers_mut().extend(content.headers);
     visitor.sign(request.headers_mut());
     let host = authority.host().trim_matches(['[', ']']);
     let port = authority
@@ -196,16 +215,13 @@ async fn exchange(
     stream: Stream,
     request: Request<Full<Bytes>>,
     max_bytes: usize,
-) -> Result<Answer, Broken> {
+) -> Result<(Answer, HeaderMap), Broken> {
     let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
     let mut exchange = std::pin::pin!(async {
-        let response = sender.send_request(request).await?;
-        let status = response.status();
-        let body = Limited::new(response.into_body(), max_bytes)
-            .collect()
-            .await?;
-        let body = body.to_bytes();
-        Ok(Answer { status, body })
+        let (head, body) = sender.send_request(request).await?.into_parts();
+        let body = Limited::new(body, max_bytes).collect().await?.to_bytes();
+        let status = head.status;
+        Ok((Answer { status, body }, head.headers))
     });
     tokio::select! {
         answer = &mut exchange => answer,

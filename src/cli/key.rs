@@ -5,14 +5,16 @@ use std::os::unix::ffi::OsStrExt;
 use std::time::Duration;
 
 use clap::Args as ClapArgs;
-use http::Method;
+use http::{HeaderMap, HeaderValue, Method};
 
 use super::args::help::FRONTEND;
 use super::args::{Visitor, duration};
 use super::failure::Failure;
 use super::print::{write, write_raw};
 use super::security;
-use crate::client::{Answer, Bounds, OF_COMMANDS, ask_as, key_url};
+use crate::changes::After;
+use crate::client::{Answer, Bounds, OF_COMMANDS, ask_as, get_with_headers, key_url};
+use crate::rpc::after;
 
 /// Where a command finds a frontend.
 #[derive(Debug, ClapArgs)]
@@ -33,6 +35,9 @@ pub(super) struct Get {
     pub(super) group: String,
     /// Key to look up
     pub(super) key: std::ffi::OsString,
+    /// Commits that the value must reflect, in a group with `follow`: `now`, or a token such as 00000001:16/B374D848
+    #[arg(long, value_name = "TOKEN")]
+    pub(super) after: Option<After>,
     #[command(flatten)]
     pub(super) url: Url,
 }
@@ -50,8 +55,30 @@ pub(super) struct Del {
     pub(super) url: Url,
 }
 
+impl Url {
+    fn bounds(&self) -> Bounds {
+        Bounds {
+            deadline: self.timeout,
+            ..OF_COMMANDS
+        }
+    }
+}
+
 pub(super) async fn get(args: Get) -> Result<(), Failure> {
-    let answer = request(Method::GET, &args.url, &args.group, args.key.as_bytes(), "").await?;
+    let visitor = security::visitor(&args.url.visitor)?;
+    let url = key_url(&args.url.url, &args.group, args.key.as_bytes());
+    let mut headers = HeaderMap::new();
+    if let Some(after) = args.after {
+        let value = HeaderValue::try_from(after.to_string()).expect("a position is ASCII");
+        headers.insert(after::HEADER, value);
+    }
+    let (answer, headers) = get_with_headers(&visitor, &url, headers, args.url.bounds()).await?;
+    check(&answer)?;
+    if args.after.is_some() && !headers.contains_key(after::HEADER) {
+        let message =
+            "the frontend ignored --after: upgrade it, or let proxies pass the Gcache-After header";
+        return Err(Failure::Failed(message.into()));
+    }
     if std::io::stdout().is_terminal() {
         write(&answer.body, true)
     } else {
@@ -60,37 +87,18 @@ pub(super) async fn get(args: Get) -> Result<(), Failure> {
 }
 
 pub(super) async fn del(args: Del) -> Result<(), Failure> {
+    let visitor = security::visitor(&args.url.visitor)?;
     let query = if args.expire { "?expire" } else { "" };
-    request(
-        Method::DELETE,
-        &args.url,
-        &args.group,
-        args.key.as_bytes(),
-        query,
-    )
-    .await?;
-    Ok(())
+    let url = key_url(&args.url.url, &args.group, args.key.as_bytes()) + query;
+    check(&ask_as(&visitor, Method::DELETE, &url, args.url.bounds()).await?)
 }
 
-/// Asks a frontend about a key; any status but a success is a failure, in the frontend's words.
-async fn request(
-    method: Method,
-    url: &Url,
-    group: &str,
-    key: &[u8],
-    query: &str,
-) -> Result<Answer, Failure> {
-    let visitor = security::visitor(&url.visitor)?;
-    let bounds = Bounds {
-        deadline: url.timeout,
-        ..OF_COMMANDS
-    };
-    let url = format!("{}{query}", key_url(&url.url, group, key));
-    let answer = ask_as(&visitor, method, &url, bounds).await?;
+/// Any status but a success is a failure, in the frontend's words.
+fn check(answer: &Answer) -> Result<(), Failure> {
     if answer.status.is_success() {
-        return Ok(answer);
+        return Ok(());
     }
-    Err(Failure::Failed(describe(&answer)))
+    Err(Failure::Failed(describe(answer)))
 }
 
 /// Describes a problem in one line: the detail if there is one, else the title, and the status.

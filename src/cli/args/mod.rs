@@ -79,7 +79,7 @@ pub(super) enum Command {
     ]))]
     Frontend(Frontend),
     /// Print the value of a key
-    #[command(after_help = examples(&["gcache get scores Tom"]))]
+    #[command(after_help = examples(&["gcache get scores Tom", "gcache get accounts 7 --after now"]))]
     Get(Get),
     /// Invalidate a cached key
     ///
