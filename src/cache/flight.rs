@@ -6,7 +6,7 @@
 
 use std::collections::HashMap;
 use std::fmt;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use tokio::sync::Notify;
@@ -14,6 +14,7 @@ use tokio::sync::Notify;
 use super::entry::Entry;
 use super::load::Fallback;
 use super::request::{Refused, Request, Role, STANDBY_MS};
+use super::retained::Retention;
 use super::waiters::Waiters;
 use crate::hash::KeyHash;
 use crate::ids::{Generation, GroupId, Millis, SpanContext, Tenure};
@@ -66,6 +67,9 @@ pub(super) struct Flight {
     pub(super) role: Role,
     pub(super) token: Token,
     pub(super) started: Millis,
+    pub(super) retention: Retention,
+    /// When the load left its queue for the origin, or `u64::MAX` until then.
+    dispatched_at: AtomicU64,
     /// Raised under the shard's lock, so that the bound is exact; lowered without it.
     waiting: AtomicUsize,
     waiters: Arc<Waiters>,
@@ -74,7 +78,11 @@ pub(super) struct Flight {
 }
 
 impl Flight {
-    pub(super) fn new(request: &Request<'_>, waiters: &Arc<Waiters>) -> Arc<Self> {
+    pub(super) fn new(
+        request: &Request<'_>,
+        retention: Retention,
+        waiters: &Arc<Waiters>,
+    ) -> Arc<Self> {
         Arc::new(Self {
             group: request.group,
             key: request.key.into(),
@@ -85,6 +93,8 @@ impl Flight {
                 generation: request.stamps.generation,
             },
             started: request.now,
+            retention,
+            dispatched_at: AtomicU64::new(u64::MAX),
             waiting: AtomicUsize::new(0),
             waiters: Arc::clone(waiters),
             outcome: OnceLock::new(),
@@ -110,6 +120,15 @@ impl Flight {
         let first = self.outcome.set(Landed { outcome, fallback }).is_ok();
         debug_assert!(first, "a flight lands once");
         self.landed.notify_waiters();
+    }
+
+    pub(super) fn dispatch(&self, now: Millis) {
+        self.dispatched_at.store(now.0, Ordering::SeqCst);
+    }
+
+    /// Whether the origin is queried after `moment`, which must not be in the future.
+    pub(super) fn queries_after(&self, moment: Millis) -> bool {
+        self.dispatched_at.load(Ordering::SeqCst) > moment.0
     }
 
     pub(super) fn is_awaited(&self) -> bool {

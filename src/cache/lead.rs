@@ -87,6 +87,11 @@ impl Lead {
         self.flight.started
     }
 
+    /// Records that the origin is about to be queried. Until then, a read that needs a current value may join the flight.
+    pub(crate) fn dispatch(&self, now: Millis) {
+        self.flight.dispatch(now);
+    }
+
     /// Ends the flight: everyone who waits gets the answer, and it is stored if
     ///  - the flight is still open: no delete, expire, reset or loss of ownership came between,
     ///  - its token is valid under `at.stamps`,

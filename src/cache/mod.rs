@@ -39,8 +39,11 @@ mod freshness;
 mod invalidate;
 mod lead;
 mod load;
+mod reload;
 mod request;
 mod resize;
+mod retained;
+mod scan;
 mod shard;
 mod stats;
 mod store;
@@ -75,6 +78,8 @@ pub use self::lead::Lead;
 pub(crate) use self::load::Fallback;
 pub use self::load::{LoadError, LoadErrorKind, Loaded, MAX_MESSAGE_BYTES};
 pub use self::request::{Limits, Refused, Request, Role, STANDBY_MS};
+pub(crate) use self::retained::Retention;
+pub(crate) use self::scan::Scan;
 pub use self::stats::{AGES_MS, Ages, Counts, GroupStats, Stats};
 pub use self::taps::{PartitionSet, Walk};
 
@@ -143,17 +148,23 @@ impl Cache {
     /// flight. So a caller that gets a `Lead` knows that no other load of the key is in the air *and* that
     /// none has landed since it looked: the second look inside the flight, which caches with two
     /// locks need, has nothing left to find.
+    #[inline]
     pub fn get_or_join(&self, request: &Request<'_>) -> Found {
+        self.get_or_join_with(request, Retention::NONE)
+    }
+
+    /// As [`get_or_join`](Self::get_or_join). A retained entry is [`Found::Fresh`] with a generation below the request's.
+    pub(crate) fn get_or_join_with(&self, request: &Request<'_>, retention: Retention) -> Found {
         let mut shard = self.shard(request.hash);
         let sampling = shard.stride.advance(request.now);
-        let found = self.find(&mut shard, request);
+        let found = self.find(&mut shard, request, retention);
         self.inner.demand.asked(request, &found, sampling);
         found
     }
 
     #[inline]
-    fn find(&self, shard: &mut Shard, request: &Request<'_>) -> Found {
-        let fallback = match shard.look(request, &self.inner.budget) {
+    fn find(&self, shard: &mut Shard, request: &Request<'_>, retention: Retention) -> Found {
+        let fallback = match shard.look(request, retention, &self.inner.budget) {
             Some((entry, Phase::Fresh)) => {
                 self.inner.taps.used(&entry, request.hash, request.now);
                 return Found::Fresh(entry);
@@ -166,20 +177,26 @@ impl Cache {
                 };
             }
             Some((entry, Phase::Stale)) => {
-                let refresh = self.refresh(shard, request);
+                let refresh = self.refresh(shard, request, retention);
                 return Found::Stale { entry, refresh };
             }
             Some((entry, _)) => Some(entry),
             None => None,
         };
-        self.join(shard, request, fallback)
+        self.join(shard, request, retention, fallback)
     }
 
     /// Finds what `request` may be answered with while nothing is loaded: an entry within its lifetime.
     /// For an isolated node. To explain a key there is [`peek`](Self::peek).
     #[must_use]
     pub fn get(&self, request: &Request<'_>) -> Option<Entry> {
-        match self.shard(request.hash).look(request, &self.inner.budget) {
+        self.get_with(request, Retention::NONE)
+    }
+
+    /// As [`get`](Self::get), for a group that may have retained entries.
+    pub(crate) fn get_with(&self, request: &Request<'_>, retention: Retention) -> Option<Entry> {
+        let mut shard = self.shard(request.hash);
+        match shard.look(request, retention, &self.inner.budget) {
             Some((entry, Phase::Fresh)) => Some(entry),
             _ => None,
         }
@@ -200,23 +217,34 @@ impl Cache {
     }
 
     /// The one refresh of a stale entry, unless it is in the air already.
-    fn refresh(&self, shard: &mut Shard, request: &Request<'_>) -> Option<Lead> {
+    fn refresh(
+        &self,
+        shard: &mut Shard,
+        request: &Request<'_>,
+        retention: Retention,
+    ) -> Option<Lead> {
         if shard.flights.joinable(request).is_some() {
             return None;
         }
-        let flight = Flight::new(request, &self.inner.waiters);
+        let flight = Flight::new(request, retention, &self.inner.waiters);
         shard.flights.add(&flight);
         Some(Lead::new(self.clone(), flight))
     }
 
-    fn join(&self, shard: &mut Shard, request: &Request<'_>, fallback: Option<Entry>) -> Found {
+    fn join(
+        &self,
+        shard: &mut Shard,
+        request: &Request<'_>,
+        retention: Retention,
+        fallback: Option<Entry>,
+    ) -> Found {
         if let Some(flight) = shard.flights.joinable(request) {
             return match flight.enter() {
                 Ok(wait) => Found::Wait { wait, fallback },
                 Err(reason) => Found::Refused { reason, fallback },
             };
         }
-        let flight = Flight::new(request, &self.inner.waiters);
+        let flight = Flight::new(request, retention, &self.inner.waiters);
         match flight.enter() {
             Ok(wait) => {
                 shard.flights.add(&flight);

@@ -12,6 +12,7 @@ use super::entries::{Cursor, Entrance, Entries, Held, History, Lessons, Tour};
 use super::entry::{Entry, Phase};
 use super::flight::Flights;
 use super::request::{Request, Role};
+use super::retained::Retention;
 use super::stats::{Counts, GroupStats, Stats};
 use crate::hash::KeyHash;
 use crate::ids::{GroupId, Millis, Partition};
@@ -80,6 +81,7 @@ impl Shard {
     pub(super) fn look(
         &mut self,
         request: &Request<'_>,
+        retention: Retention,
         budget: &Budget,
     ) -> Option<(Entry, Phase)> {
         if request.role == Role::LastResort {
@@ -89,7 +91,7 @@ impl Shard {
         let (group, key) = (request.group, request.key);
         let is_it = |entry: &Entry| entry.is_for(group, key);
         let entry = self.entries.get(request.hash, is_it)?;
-        match judge(entry, request) {
+        match judge(entry, request, retention) {
             Verdict::Serve(phase) => Some((entry.clone(), phase)),
             Verdict::Pass => None,
             Verdict::Drop(gone) => {
@@ -328,12 +330,23 @@ impl Shard {
     }
 }
 
-fn judge(entry: &Entry, request: &Request<'_>) -> Verdict {
+/// Judges an entry that is not valid by the request's stamps.
+#[cold]
+fn judge_invalid(entry: &Entry, request: &Request<'_>, retention: Retention) -> Verdict {
+    let retained = retention.stamps_for(entry, &request.stamps, request.now);
+    let stamps = retained.unwrap_or(request.stamps);
+    if retention.serves_retained && entry.is_valid(&stamps, request.role) {
+        Verdict::Serve(Phase::Fresh)
+    } else if entry.is_void(&stamps) {
+        Verdict::Drop(Gone::Voided)
+    } else {
+        Verdict::Pass
+    }
+}
+
+fn judge(entry: &Entry, request: &Request<'_>, retention: Retention) -> Verdict {
     if !entry.is_valid(&request.stamps, request.role) {
-        return match entry.is_void(&request.stamps) {
-            true => Verdict::Drop(Gone::Voided),
-            false => Verdict::Pass,
-        };
+        return judge_invalid(entry, request, retention);
     }
     match entry.phase(request.now) {
         Phase::Dead => Verdict::Drop(Gone::Expired),

@@ -78,7 +78,7 @@ impl Cache {
                 return false;
             }
             if let Kind::Error(kind) = entry.kind()
-                && outlasts_failure(old, flight.role, at)
+                && (outlasts_failure(old, flight.role, at) || flight.retention.keeps(old, at.now))
             {
                 if kind.is_remembered() {
                     old.hold(at.now, at.freshness.error_ttl_ms);

@@ -19,6 +19,7 @@ use crate::cli::failure::Failure;
 use crate::cli::print::{plain, print_json, table, write};
 use crate::hash::{KeyHash, MAX_KEY_BYTES};
 use crate::ids::{GroupId, NodeId};
+use crate::rpc::behind::STANDING_RETAINED;
 use crate::rpc::explain;
 use crate::rpc::proto::{
     CachedEntry, EntryKind, EntryPhase, EntryStanding, ExplainReply, ExplainRequest,
@@ -220,7 +221,7 @@ fn entry(answer: Option<&ExplainReply>) -> [(&'static str, Value); 10] {
         ("bytes", of(|held| held.value_bytes.into())),
         ("tenure", of(|held| held.tenure.into())),
         ("generation", of(|held| held.generation.into())),
-        ("stamps", of(|held| stamps(held.standing()).into())),
+        ("stamps", of(|held| stamps(held).into())),
         ("how", of(|held| how(held).into())),
         (
             "error",
@@ -250,8 +251,9 @@ fn phase(phase: EntryPhase) -> &'static str {
 }
 
 /// Whether the stamps let the member answer with it.
-fn stamps(standing: EntryStanding) -> &'static str {
-    match standing {
+fn stamps(held: &CachedEntry) -> &'static str {
+    match held.standing() {
+        _ if held.standing == STANDING_RETAINED => "retained",
         EntryStanding::Valid => "valid",
         EntryStanding::Void => "void",
         EntryStanding::Unused => "unused",

@@ -8,12 +8,13 @@ use std::sync::Arc;
 
 use tokio::sync::watch;
 
-use crate::cache::{Cache, Entry, Kind, Phase, Role, Stamps, Worth};
+use crate::cache::{Cache, Entry, Kind, Phase, Retention, Role, Stamps, Worth};
 use crate::clock::Clock;
 use crate::hash::{KeyHash, MAX_KEY_BYTES};
 use crate::ids::{GroupId, Millis};
 use crate::node::me::Me;
 use crate::node::request::lending::Lending;
+use crate::rpc::behind::STANDING_RETAINED;
 use crate::rpc::proto::{
     CachedEntry, EntryKind, EntryPhase, EntryStanding, ExplainReply, ExplainRequest, Part,
 };
@@ -69,8 +70,13 @@ impl Explainer {
         let group = view.group(id);
         let entry = group.and_then(|group| {
             let entry = self.cache.peek(id, key, hash)?;
-            let stamps = standing.stamps(group);
-            Some(describe(&entry, &stamps, standing.role, self.clock.now()))
+            let (stamps, now) = (standing.stamps(group), self.clock.now());
+            let retained = Retention::of(&view, id).stamps_for(&entry, &stamps, now);
+            let mut held = describe(&entry, &retained.unwrap_or(stamps), standing.role, now);
+            if retained.is_some() && held.standing() == EntryStanding::Valid {
+                held.standing = STANDING_RETAINED;
+            }
+            Some(held)
         });
         Ok(ExplainReply {
             epoch: view.epoch().0,

@@ -8,7 +8,8 @@ use tokio::time::Instant;
 
 use super::reclaim::Reclaimer;
 use super::yielding::Yielding;
-use crate::cache::Cache;
+use crate::cache::{Cache, Retention};
+use crate::ids::Generation;
 use crate::node::known::Known;
 use crate::node::moves;
 use crate::node::request::lending::Lending;
@@ -34,6 +35,11 @@ fn list_groups(cache: &Cache, view: &View) {
         .groups()
         .filter(|group| group.spec.admission == Admission::Lru);
     cache.list_groups(listed.map(|group| group.id));
+}
+
+/// The oldest generation whose entries can still be served.
+fn oldest_kept(view: &View, group: &Group) -> Generation {
+    Retention::of(view, group.id).from.min(group.generation)
 }
 
 /// Follows the views. First it closes the flights of partitions that a new view takes from this node, and recalls what
@@ -95,12 +101,12 @@ pub(in crate::node) async fn follow(
         if let Some(renewer) = &renewer {
             renewer.applied(view.epoch(), view.latest_since(me));
         }
-        let is_reset = |group: &&Arc<Group>| {
+        for group in view.groups() {
+            let oldest = oldest_kept(&view, group);
             let old = before.group(group.id);
-            old.is_some_and(|old| old.generation < group.generation)
-        };
-        for group in view.groups().filter(is_reset) {
-            reclaimer.add(group.id, group.generation);
+            if old.is_some_and(|old| oldest_kept(&before, old) < oldest) {
+                reclaimer.add(group.id, oldest);
+            }
         }
         before = view;
     }

@@ -333,6 +333,7 @@ impl Shared {
             for Queued { item, until, .. } in taken {
                 if now < until || item.lead.is_awaited() {
                     self.metrics.taken(&item, queue.1);
+                    item.lead.dispatch(now);
                     batch.push(item);
                 } else {
                     self.refuse(item, queue.1, Bound::Deadline);

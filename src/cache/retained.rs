@@ -1,0 +1,93 @@
+//! Lookups for groups that follow the database: retained entries, background revalidation, and loads from the primary.
+//!
+//! A gap in the change stream raises a group's generation, but may *retain* the entries of earlier generations. Such an
+//! entry can have missed an invalidation. It keeps its generation through moves and copies, so every node recognizes it.
+
+// A cycle with the parent module: this file holds more methods of `Cache`.
+use super::Cache;
+use super::entry::{Entry, Kind, Phase};
+use super::found::Found;
+use super::lead::Lead;
+use super::request::{Request, Role};
+use crate::ids::{Generation, GroupId, Millis};
+use crate::topology::view::{Stamps, View};
+
+/// How a lookup treats entries of earlier generations.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Retention {
+    /// The oldest generation that is kept.
+    pub(crate) from: Generation,
+    /// Whether this lookup may return a retained entry. Otherwise it is a miss, and the entry stays until it is replaced.
+    pub(crate) serves_retained: bool,
+}
+
+impl Retention {
+    /// For a group that does not follow the database.
+    pub(crate) const NONE: Self = Self {
+        from: Generation(u32::MAX),
+        serves_retained: false,
+    };
+
+    /// The retention of a group by `view`, for a lookup that accepts retained entries.
+    pub(crate) fn of(view: &View, group: GroupId) -> Self {
+        view.following(group).map_or(Self::NONE, |following| Self {
+            from: following.retained_from,
+            serves_retained: true,
+        })
+    }
+
+    /// Returns the stamps by which to judge `entry` if it is retained: of an earlier generation that is kept, within its
+    /// TTL, and not an error.
+    pub(crate) fn stamps_for(self, entry: &Entry, stamps: &Stamps, now: Millis) -> Option<Stamps> {
+        let generation = entry.generation();
+        (generation < stamps.generation && self.keeps(entry, now)).then_some(Stamps {
+            generation,
+            ..*stamps
+        })
+    }
+
+    /// Whether `entry` stays in its slot when its reload fails.
+    pub(super) fn keeps(self, entry: &Entry, now: Millis) -> bool {
+        entry.generation() >= self.from
+            && entry.phase(now) == Phase::Fresh
+            && !matches!(entry.kind(), Kind::Error(_))
+    }
+}
+
+impl Cache {
+    /// Opens a flight that reloads `entry`, which an owner's `request` has just found, while the entry is still served.
+    ///
+    /// Returns `None` if the entry has been replaced or is being loaded, or within `error_ttl` of a failed reload.
+    pub(crate) fn revalidate(
+        &self,
+        request: &Request<'_>,
+        retention: Retention,
+        entry: &Entry,
+    ) -> Option<Lead> {
+        // A standby keeps what it loads for two seconds only, so a reload would cost it its copy.
+        if request.role != Role::Owner || entry.is_held(request.now) {
+            return None;
+        }
+        let mut shard = self.shard(request.hash);
+        let present = shard.peek((request.group, request.key, request.hash))?;
+        if !present.is_same(entry) {
+            return None;
+        }
+        self.refresh(&mut shard, request, retention)
+    }
+
+    /// Joins or opens a last resort's flight whose query starts after `not_before`. The result is never a cached entry.
+    pub(crate) fn join_started_after(&self, request: &Request<'_>, not_before: Millis) -> Found {
+        let request = Request {
+            role: Role::LastResort,
+            ..*request
+        };
+        let mut shard = self.shard(request.hash);
+        if let Some(flight) = shard.flights.joinable(&request)
+            && !flight.queries_after(not_before)
+        {
+            shard.flights.remove(&flight);
+        }
+        self.join(&mut shard, &request, Retention::NONE, None)
+    }
+}
