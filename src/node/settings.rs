@@ -51,6 +51,7 @@ pub(super) fn read_settings(config: &Config) -> read::Settings {
         epoch_wait: config.node.epoch_wait,
         max_deadline: config.node.max_deadline,
         max_value_bytes: transport_limit(config),
+        barrier_wait: config.changes().wait,
     }
 }
 

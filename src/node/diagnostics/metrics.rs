@@ -75,6 +75,24 @@ impl CallOutcome {
     }
 }
 
+/// How a read of a followed group was served, unless it was an ordinary one.
+#[derive(Clone, Copy, Debug)]
+pub(in crate::node) enum FollowedOutcome {
+    /// With the mark `behind`.
+    Behind,
+    /// At once, because the stream had passed its token.
+    Covered,
+    /// After a barrier.
+    Waited,
+    /// By an uncached query on the primary.
+    Primary,
+}
+
+impl FollowedOutcome {
+    /// In the order of the variants.
+    const LABELS: [&str; 4] = ["behind", "covered", "waited", "primary"];
+}
+
 /// The settings that may keep a call from waiting.
 const LIMITS: [&str; 6] = [
     "max_waiters",
@@ -96,6 +114,7 @@ struct OfGroup {
 pub(in crate::node) struct ReadMetrics {
     registry: Registry,
     groups: ByGroup<OfGroup>,
+    followed: ByGroup<[Counter; FollowedOutcome::LABELS.len()]>,
     waiters: Histogram,
 }
 
@@ -106,6 +125,7 @@ impl ReadMetrics {
         Self {
             registry: registry.clone(),
             groups: ByGroup::default(),
+            followed: ByGroup::default(),
             waiters: registry.histogram("gcache_node_waiter_seconds", &[]),
         }
     }
@@ -113,6 +133,28 @@ impl ReadMetrics {
     /// Begins to count the calls of a group, from 0.
     pub(in crate::node) fn begin(&self, group: &Group) {
         self.of(group, |_| ());
+        if group.spec.is_followed() {
+            self.of_followed(group, |_| ());
+        }
+    }
+
+    fn of_followed(
+        &self,
+        group: &Group,
+        act: impl FnOnce(&[Counter; FollowedOutcome::LABELS.len()]),
+    ) {
+        let make = |name: &str| {
+            FollowedOutcome::LABELS.map(|outcome| {
+                let labels = [("group", name), ("outcome", outcome)];
+                self.registry.counter("gcache_changes_reads_total", &labels)
+            })
+        };
+        self.followed.with(group, make, act);
+    }
+
+    /// Counts a read of a followed group, in addition to its [`CallOutcome`].
+    pub(in crate::node) fn followed(&self, group: &Group, outcome: FollowedOutcome) {
+        self.of_followed(group, |counters| counters[outcome as usize].increment(1));
     }
 
     fn of(&self, group: &Group, act: impl FnOnce(&OfGroup)) {

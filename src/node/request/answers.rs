@@ -3,8 +3,8 @@
 use crate::cache::{Entry, Kind};
 use crate::ids::{Epoch, Millis};
 use crate::rpc::proto::{Answer, Detail, Status, Via};
-use crate::rpc::status;
 use crate::rpc::wire::AnswerItem;
+use crate::rpc::{behind, status};
 
 /// An answer without a value, with its reason.
 pub(in crate::node) fn refusal(id: u64, status: Status, message: &str) -> AnswerItem {
@@ -38,6 +38,8 @@ pub(in crate::node) struct Provenance {
     pub(in crate::node) stored: bool,
     pub(in crate::node) collapsed: bool,
     pub(in crate::node) detail: Detail,
+    /// The value may miss commits older than `max_staleness`. This mark replaces `detail`.
+    pub(in crate::node) is_behind: bool,
 }
 
 impl Provenance {
@@ -48,6 +50,7 @@ impl Provenance {
             stored: false,
             collapsed: false,
             detail,
+            is_behind: false,
         }
     }
 }
@@ -70,7 +73,7 @@ pub(in crate::node) fn of_entry(
             (status::of_load(kind), message)
         }
     };
-    let answer = Answer {
+    let mut answer = Answer {
         id,
         status: status.into(),
         via: provenance.via.into(),
@@ -82,6 +85,9 @@ pub(in crate::node) fn of_entry(
         detail: provenance.detail.into(),
         ..Answer::default()
     };
+    if provenance.is_behind && matches!(status, Status::Ok | Status::Absent) {
+        behind::mark(&mut answer);
+    }
     let value = (entry.kind() == Kind::Value).then_some(entry);
     AnswerItem { answer, value }
 }

@@ -6,9 +6,12 @@
 mod parts;
 mod told;
 
+mod batch;
 mod delete;
+mod followed;
 mod lend;
 mod loaded;
+mod lookup;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,24 +22,28 @@ use futures_util::future::BoxFuture;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
 
+pub(in crate::node) use self::batch::Invalidator;
+use self::followed::{BarrierWait, Requirement};
 pub(in crate::node) use self::lend::lent;
-use self::parts::{ISOLATED, Judged, Parts};
+use self::lookup::{Lookup, Policy};
+use self::parts::Parts;
 use self::told::tell;
 use super::answers::{self, Provenance, refusal};
 use super::lending::Lending;
 use super::loader::Loader;
-use crate::cache::{Cache, Entry, Found, Lead, Phase, Refused, Request, Role, Wait};
+use crate::cache::{Cache, Entry, Lead, Request, Wait};
 use crate::clock::Clock;
 use crate::hash::KeyHash;
 use crate::ids::{Epoch, GroupId, Millis, as_millis};
-use crate::node::diagnostics::metrics::{CallOutcome, ReadMetrics};
+use crate::node::changes::ChangeTracker;
+use crate::node::diagnostics::metrics::ReadMetrics;
 use crate::node::lease::Held;
 use crate::node::me::Me;
 use crate::overload::queues::Class;
-use crate::ownership::answer::{self, Answer};
-use crate::rpc::proto::{Call, Detail, Op, Status, Via};
+use crate::ownership::answer;
+use crate::rpc::after;
+use crate::rpc::proto::{Call, Detail, Op, Status};
 use crate::rpc::wire::AnswerItem;
-use crate::topology::model::group::Group;
 use crate::topology::view::View;
 use crate::trace::Span;
 
@@ -49,6 +56,16 @@ pub(in crate::node) struct Settings {
     pub(in crate::node) max_deadline: Duration,
     /// The largest value that can be sent.
     pub(in crate::node) max_value_bytes: usize,
+    /// How long a read waits for a barrier before it reads the primary.
+    pub(in crate::node) barrier_wait: Duration,
+}
+
+/// The state that decides whether this node may serve a read, and whether its value is current.
+pub(in crate::node) struct NodeState {
+    pub(in crate::node) me: Me,
+    pub(in crate::node) held: Held,
+    pub(in crate::node) lending: Lending,
+    pub(in crate::node) changes: ChangeTracker,
 }
 
 /// Everything a call needs. Cheap to clone.
@@ -97,6 +114,7 @@ enum WaitsFor {
     Epoch(Bytes),
     /// The answer of a delete.
     Delete(BoxFuture<'static, AnswerItem>),
+    Barrier(BarrierWait),
     Load(Load),
 }
 
@@ -106,6 +124,9 @@ struct Load {
     fallback: Option<Entry>,
     leads: bool,
     detail: Detail,
+    is_behind: bool,
+    /// Whether a replica's row is acceptable while the primary is unreachable.
+    allows_unfenced: bool,
 }
 
 impl ReadPath {
@@ -114,10 +135,10 @@ impl ReadPath {
         self.parts().cache.fetch_ahead(keys);
     }
 
-    /// A read path for member `me`.
+    /// A read path for the member of `state`.
     #[must_use]
     pub(in crate::node) fn new(
-        (me, held, lending): (Me, Held, Lending),
+        state: NodeState,
         cache: Cache,
         loader: Loader,
         view: watch::Receiver<Arc<View>>,
@@ -126,9 +147,10 @@ impl ReadPath {
         metrics: ReadMetrics,
     ) -> Self {
         let parts = Parts {
-            me,
-            held,
-            lending,
+            me: state.me,
+            held: state.held,
+            lending: state.lending,
+            changes: state.changes,
             cache,
             view,
             clock,
@@ -195,10 +217,10 @@ impl ReadPath {
         if matches!(call.op(), Op::Delete | Op::Expire) {
             return self.take_back(call, key);
         }
-        match self.parts().judge(&call, &key, view) {
-            Ok(judged) => self.read(&call, &key, &judged, span),
-            Err(refusal) => Begun::Now(refusal),
+        if after::is_attached(&call) {
+            return self.read_after(call, key, view, span);
         }
+        self.read(&call, &key, Requirement::None, view, span)
     }
 
     /// Begins a delete or expiry, which judges the call by itself.
@@ -218,122 +240,42 @@ impl ReadPath {
         }
     }
 
-    /// Looks a key up as far as the node's duty allows.
-    fn read(&self, call: &Call, key: &Bytes, judged: &Judged<'_>, span: &Span) -> Begun {
-        let (parts, group, role) = (self.parts(), judged.group, judged.role);
-        let now = parts.clock.now();
-        let duty = parts.held.state().duty(role, &judged.standing.route, now);
-        let stamps = judged.standing.stamps(group);
-        let request = |role| Request {
-            group: group.id,
-            key,
-            hash: judged.hash,
-            role,
-            stamps,
-            now,
-        };
-        match answer::answer(duty, role, group.spec.on_isolated) {
-            Answer::LookUp(role, detail) => {
-                self.get((call, span), group, &request(role), wire(detail))
-            }
-            Answer::Refusal => Begun::Now(parts.refuse(call, group, Status::Isolated, ISOLATED)),
-            Answer::CachedOrLastResort(role) => {
-                if let Some(entry) = parts.cache.get(&request(role)) {
-                    parts
-                        .metrics
-                        .count(group, CallOutcome::of_fresh(entry.kind()));
-                    let provenance = Provenance::of(Via::Hit, Detail::Isolated);
-                    return Begun::Now(self.serve(call, entry, provenance, now));
-                }
-                let last_resort = request(Role::LastResort);
-                self.get((call, span), group, &last_resort, Detail::Isolated)
-            }
-        }
-    }
-
-    fn get(
-        &self,
-        (call, span): (&Call, &Span),
-        group: &Group,
-        request: &Request<'_>,
-        detail: Detail,
-    ) -> Begun {
-        if call.op() == Op::Cached {
-            return Begun::Now(self.cached(call, group, request, detail));
-        }
-        let (wait, fallback, leads) = match self.parts().cache.get_or_join(request) {
-            Found::Fresh(entry) => {
-                self.parts()
-                    .metrics
-                    .count(group, CallOutcome::of_fresh(entry.kind()));
-                let provenance = Provenance::of(Via::Hit, detail);
-                return Begun::Now(self.serve(call, entry, provenance, request.now));
-            }
-            Found::Stale { entry, refresh } => {
-                if let Some(lead) = refresh {
-                    self.submit(lead, Class::Refresh, call, span);
-                }
-                let via = match entry.phase(request.now) {
-                    Phase::StaleOnError => Via::StaleIfError,
-                    Phase::Fresh | Phase::Stale | Phase::Dead => Via::Stale,
-                };
-                self.parts()
-                    .metrics
-                    .count(group, CallOutcome::of_stale(via));
-                let provenance = Provenance::of(via, detail);
-                return Begun::Now(self.serve(call, entry, provenance, request.now));
-            }
-            Found::Refused { reason, fallback } => {
-                self.parts().metrics.limited(group, limit_of(reason));
-                if let Some(entry) = fallback.filter(|entry| entry.serves_on_error(request.now)) {
-                    self.parts().metrics.count(group, CallOutcome::StaleIfError);
-                    let provenance = Provenance::of(Via::StaleIfError, detail);
-                    return Begun::Now(self.serve(call, entry, provenance, request.now));
-                }
-                let refusal =
-                    self.parts()
-                        .refuse(call, group, Status::Overloaded, &reason.to_string());
-                return Begun::Now(refusal);
-            }
-            Found::Lead {
-                lead,
-                wait,
-                fallback,
-            } => {
-                self.parts().metrics.count(group, CallOutcome::Miss);
-                self.submit(lead, Class::Miss, call, span);
-                (wait, fallback, true)
-            }
-            Found::Wait { wait, fallback } => {
-                self.parts().metrics.count(group, CallOutcome::Collapsed);
-                (wait, fallback, false)
-            }
-        };
-        let load = WaitsFor::Load(Load {
-            wait,
-            fallback,
-            leads,
-            detail,
-        });
-        Begun::Later(self.later(*call, self.parts().until(call), load))
-    }
-
-    /// Answers from the cache or not at all.
-    #[cold]
-    fn cached(
+    /// Begins a read by `view`.
+    fn read(
         &self,
         call: &Call,
-        group: &Group,
-        request: &Request<'_>,
-        detail: Detail,
-    ) -> AnswerItem {
+        key: &Bytes,
+        requirement: Requirement,
+        view: &View,
+        span: &Span,
+    ) -> Begun {
         let parts = self.parts();
-        let Some(entry) = parts.cache.get(request) else {
-            return parts.refuse(call, group, Status::NotCached, "");
+        let judged = match parts.judge(call, key, view) {
+            Ok(judged) => judged,
+            Err(refusal) => return Begun::Now(refusal),
         };
-        let outcome = CallOutcome::of_fresh(entry.kind());
-        parts.metrics.count(group, outcome);
-        self.serve(call, entry, Provenance::of(Via::Hit, detail), request.now)
+        let (group, role, now) = (judged.group, judged.role, parts.clock.now());
+        let duty = parts.held.state().duty(role, &judged.standing.route, now);
+        let answer = answer::answer(duty, role, group.spec.on_isolated);
+        let mut lookup = Lookup {
+            call,
+            key,
+            span,
+            group,
+            request: Request {
+                group: group.id,
+                key,
+                hash: judged.hash,
+                role,
+                stamps: judged.standing.stamps(group),
+                now,
+            },
+            policy: Policy::UNFOLLOWED,
+        };
+        if group.spec.is_followed() || !matches!(requirement, Requirement::None) {
+            return self.read_followed(&mut lookup, answer, requirement, view);
+        }
+        self.look_up(&mut lookup, answer)
     }
 
     fn submit(&self, lead: Lead, class: Class, call: &Call, span: &Span) {
@@ -379,9 +321,12 @@ impl Later {
             waits_for,
             mut span,
         } = self;
-        let answer = match waits_for {
-            WaitsFor::Load(load) => path.loaded(&call, caller, load, until, &mut span).await,
-            WaitsFor::Delete(taking) => taking.await,
+        let begun = match waits_for {
+            WaitsFor::Load(load) => {
+                Begun::Now(path.loaded(&call, caller, load, until, &mut span).await)
+            }
+            WaitsFor::Delete(taking) => Begun::Now(taking.await),
+            WaitsFor::Barrier(wait) => path.after_barrier(call, wait, until, &span).await,
             WaitsFor::Epoch(key) => {
                 let patience = Instant::now() + path.shared.settings.epoch_wait;
                 let mut views = path.parts().view.clone();
@@ -391,15 +336,18 @@ impl Later {
                     .ok()
                     .and_then(Result::ok)
                     .map(|view| Arc::clone(&view));
-                match view.map(|view| path.judge(call, key, &view, &span)) {
-                    None => answers::not_owner(call.id, path.view().epoch()),
-                    Some(Begun::Now(answer)) => answer,
-                    // Not for an epoch again: the view is new enough.
-                    Some(Begun::Later(mut later)) => {
-                        later.span = std::mem::take(&mut span);
-                        Box::pin(later.answer(caller)).await
-                    }
+                match view {
+                    Some(view) => path.judge(call, key, &view, &span),
+                    None => Begun::Now(answers::not_owner(call.id, path.view().epoch())),
                 }
+            }
+        };
+        let answer = match begun {
+            Begun::Now(answer) => answer,
+            // A call waits at most once for each: an epoch, a barrier and a load.
+            Begun::Later(mut later) => {
+                later.span = std::mem::take(&mut span);
+                Box::pin(later.answer(caller)).await
             }
         };
         if span.is_traced() {
@@ -417,23 +365,5 @@ impl Begun {
             Self::Now(answer) => tell(&mut span, answer),
             Self::Later(later) => later.span = span,
         }
-    }
-}
-
-/// The setting whose bound refused a caller, as the metric's label has it.
-fn limit_of(reason: Refused) -> &'static str {
-    match reason {
-        Refused::PerKey => "max_waiters_per_key",
-        Refused::PerGroup => "max_waiters_per_group",
-        Refused::InAll => "max_waiters",
-    }
-}
-
-/// What the wire calls it.
-fn wire(detail: answer::Detail) -> Detail {
-    match detail {
-        answer::Detail::Ordinary => Detail::None,
-        answer::Detail::Standby => Detail::Standby,
-        answer::Detail::Isolated => Detail::Isolated,
     }
 }

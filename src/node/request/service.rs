@@ -9,7 +9,7 @@ use futures_util::Stream;
 use tokio::runtime::Handle;
 use tokio::time::Instant;
 use tokio_util::task::TaskTracker;
-use tonic::metadata::{Ascii, MetadataValue};
+use tonic::metadata::{Ascii, MetadataMap, MetadataValue};
 use tonic::{Code, Request, Response, Status, Streaming};
 
 use super::lending::Borrower;
@@ -29,13 +29,13 @@ use crate::rpc::outbox::{BatchLimits, Care, Outbox, Sending, outbox};
 use crate::rpc::parts::takes_parts;
 use crate::rpc::proto::cache_server::Cache;
 use crate::rpc::proto::{
-    Call, DemandReply, DemandRequest, ExplainReply, ExplainRequest, GetReply, GetRequest,
+    Answer, Call, DemandReply, DemandRequest, ExplainReply, ExplainRequest, GetReply, GetRequest,
     HandOverMessage, HandOverReply, PipelineReply, PipelineRequest,
 };
-use crate::rpc::replica_read;
 use crate::rpc::status::to_grpc;
 use crate::rpc::unsent::Unsent;
 use crate::rpc::wire::{self, AnswerItem, Came};
+use crate::rpc::{after, behind, replica_read};
 use crate::shutdown::Shutdown;
 use crate::topology::model::group::Group;
 use crate::topology::view::View;
@@ -160,6 +160,7 @@ impl Cache for Service {
         };
         let conversation = Conversation {
             caller,
+            knows_behind: behind::is_accepted(request.metadata()),
             service: self.clone(),
             borrower: Borrower::new(outbox.clone()),
             outbox,
@@ -185,7 +186,7 @@ impl Cache for Service {
             .tracer
             .request(traceparent.map(|header| header.as_bytes()));
         span.rename("gcache.v1.Cache/Get");
-        let GetRequest { group, key } = request.into_inner();
+        let (metadata, _, GetRequest { group, key }) = request.into_parts();
         let view = self.path.view();
         if view.epoch() == Epoch(0) {
             return Err(Status::unavailable("this node has no topology yet"));
@@ -195,13 +196,20 @@ impl Cache for Service {
             let shown: String = group.chars().take(64).collect();
             Status::not_found(format!("unknown group {shown:?}"))
         })?;
-        let call = Call {
+        let values = metadata.get_all(after::HEADER).iter();
+        let after = after::parse(
+            values.map(MetadataValue::as_bytes),
+            group.spec.is_followed(),
+        )
+        .map_err(|error| Status::invalid_argument(error.to_string()))?;
+        let mut call = Call {
             group: group.id.0,
             epoch: view.epoch().0,
             ..Call::default()
         };
         let key = view.normalize_key(group, &key).map_or(key, Bytes::from);
         let asked = key.clone();
+        let key = after.map_or(key, |after| after::attach(after, &mut call, &asked));
         let AnswerItem { answer, value } = match self.path.begin(call, key, &view, span) {
             Begun::Now(item) => item,
             // In a tracked task, so that a stop of the node waits for it.
@@ -217,7 +225,7 @@ impl Cache for Service {
             {
                 status.metadata_mut().insert(OWNER, owner);
             }
-            replica_read::copy_mark(&answer, status.metadata_mut());
+            annotate(status.metadata_mut(), &metadata, &answer);
             return Err(status);
         }
         let mut response = Response::new(GetReply {
@@ -229,7 +237,7 @@ impl Cache for Service {
             collapsed: answer.collapsed,
             detail: answer.detail,
         });
-        replica_read::copy_mark(&answer, response.metadata_mut());
+        annotate(response.metadata_mut(), &metadata, &answer);
         Ok(response)
     }
 
@@ -254,6 +262,15 @@ impl Cache for Service {
     }
 }
 
+/// Adds the marks of `answer` to the metadata of a unary response, and echoes the request's `gcache-after`.
+fn annotate(response: &mut MetadataMap, request: &MetadataMap, answer: &Answer) {
+    replica_read::copy_mark(answer, response);
+    behind::copy_mark(answer, response);
+    if let Some(value) = request.get(after::HEADER) {
+        response.insert(after::HEADER, value.clone());
+    }
+}
+
 /// The metadata with the address of the member that owns a key.
 const OWNER: &str = "gcache-owner";
 
@@ -275,6 +292,8 @@ const DRAIN_PATIENCE: Duration = Duration::from_secs(2);
 /// One pipeline, from its first message to its last.
 struct Conversation {
     caller: Caller,
+    /// Whether the frontend knows the mark `behind`.
+    knows_behind: bool,
     service: Service,
     borrower: Borrower,
     outbox: Outbox<PipelineReply>,
@@ -389,6 +408,7 @@ impl Conversation {
     fn answer(&self, view: &Arc<View>, calls: impl Iterator<Item = Came>) {
         let began = Instant::now();
         let mut ready = Vec::with_capacity(calls.size_hint().0);
+        let mut barrier = None;
         for (call, key, trace) in calls {
             let span = self.service.tracer.goes_on(trace, "look up");
             let term_ms = self.service.path.lends(&call, &key, view, &self.borrower);
@@ -399,14 +419,22 @@ impl Conversation {
                     }
                     ready.push(item);
                 }
-                Begun::Later(later) => match self.places.enter(GroupId(call.group)) {
-                    Ok(place) => self.wait_for(&call, later, place),
+                Begun::Later(mut later) => match self.places.enter(GroupId(call.group)) {
+                    Ok(place) => {
+                        later.share_barrier(&mut barrier);
+                        self.wait_for(&call, later, place);
+                    }
                     Err(full) => {
                         let (limit, why) = limit_of(full);
                         let call = (call.id, GroupId(call.group));
                         ready.push(self.service.path.limited(call, view, limit, why));
                     }
                 },
+            }
+        }
+        if !self.knows_behind {
+            for item in &mut ready {
+                behind::downgrade(&mut item.answer);
             }
         }
         if ready.is_empty() {
@@ -422,9 +450,12 @@ impl Conversation {
         let outbox = self.outbox.clone();
         let path = self.service.path.clone();
         let call = (call.id, GroupId(call.group));
-        let caller = self.caller;
+        let (caller, knows_behind) = (self.caller, self.knows_behind);
         let waiting = async move {
-            let item = later.answer(caller).await;
+            let mut item = later.answer(caller).await;
+            if !knows_behind {
+                behind::downgrade(&mut item.answer);
+            }
             // Loads end even if the frontend does not read: their values are bounded here.
             if outbox.push_in_turn(item).await.is_err() {
                 let why = "the frontend is not reading its responses (node.max_unsent)";

@@ -244,11 +244,17 @@ fn lender(
         epoch_wait: Duration::from_millis(200),
         max_deadline: Duration::from_secs(10),
         max_value_bytes: MAX_VALUE_BYTES,
+        barrier_wait: Duration::from_millis(100),
     };
     let metrics = ReadMetrics::register(&registry);
     let lending = Lending::new(max_age, clock, &registry);
     let path = ReadPath::new(
-        (ME.into(), held.clone(), lending.clone()),
+        read::NodeState {
+            me: ME.into(),
+            held: held.clone(),
+            lending: lending.clone(),
+            changes: super::changes::ChangeTracker::new(clock),
+        },
         cache.clone(),
         loader,
         view,

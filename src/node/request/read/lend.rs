@@ -7,12 +7,15 @@ use std::sync::Arc;
 
 use super::ReadPath;
 use crate::cache::Role;
+use crate::changes::KeyScope;
 use crate::hash::KeyHash;
-use crate::ids::GroupId;
+use crate::ids::{GroupId, Millis, Partition};
 use crate::node::request::lending::Borrower;
 use crate::ownership::loans::term_ms;
 use crate::rpc::proto::{Call, Detail, Status, Via};
 use crate::rpc::wire::AnswerItem;
+use crate::rpc::{after, behind};
+use crate::topology::model::follow::Consistency;
 use crate::topology::view::{Role as ViewRole, View};
 
 impl ReadPath {
@@ -33,13 +36,17 @@ impl ReadPath {
     }
 
     fn note_loan(&self, call: &Call, key: &[u8], view: &Arc<View>, to: &Borrower) -> u32 {
-        let parts = self.parts();
-        let hash = KeyHash::of(GroupId(call.group), key);
+        if after::is_attached(call) {
+            return 0;
+        }
+        let (parts, group) = (self.parts(), GroupId(call.group));
+        let hash = KeyHash::of(group, key);
         let standing = view.standing(parts.me.get(), hash.partition());
         let asked_ms = parts.lending.max_ms().min(call.borrow_ms.into());
         let (lease, now) = (parts.held.state(), parts.clock.now());
         let duty = lease.duty(Role::Owner, &standing.route, now);
-        let term_ms = term_ms(asked_ms, duty, lease, now);
+        let limit_ms = self.loan_limit_ms(view, group, hash.partition(), now);
+        let term_ms = term_ms(asked_ms, duty, lease, now).min(limit_ms);
         if standing.role != ViewRole::Owner || term_ms == 0 {
             return 0;
         }
@@ -51,13 +58,27 @@ impl ReadPath {
             false => 0,
         }
     }
+
+    /// The longest loan that ends before the key can exceed its group's `max_staleness`. A strict group allows none.
+    fn loan_limit_ms(&self, view: &View, group: GroupId, partition: Partition, now: Millis) -> u64 {
+        let Some(following) = view.following(group) else {
+            return u64::MAX;
+        };
+        if following.follow.consistency == Consistency::Strict {
+            return 0;
+        }
+        let scope = KeyScope::new(view.epoch(), group, following, partition);
+        let until = self.parts().changes.coverage().current_until(&scope);
+        until.map_or(0, |until| until.since(now))
+    }
 }
 
 /// Says in an answer that it is lent for so long, if it is one from the cache: never for longer than it is fresh.
 pub(in crate::node) fn lent(item: &mut AnswerItem, term_ms: u32) {
     let answer = &mut item.answer;
     let is_value = matches!(answer.status(), Status::Ok | Status::Absent);
-    if is_value && (answer.via(), answer.detail()) == (Via::Hit, Detail::None) {
+    let is_unmarked = answer.detail() == Detail::None && !behind::is_marked(answer);
+    if is_value && is_unmarked && answer.via() == Via::Hit {
         let left_ms = answer.ttl_ms.clamp(0, term_ms.into());
         answer.lent_ms = u32::try_from(left_ms).unwrap_or_default();
     }

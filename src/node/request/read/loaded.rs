@@ -39,12 +39,14 @@ impl ReadPath {
         };
         let mut provenance = Provenance {
             collapsed,
+            is_behind: load.is_behind,
             ..Provenance::of(via, load.detail)
         };
         let is_error = |landed: &Landed| matches!(landed.outcome.entry.kind(), Kind::Error(_));
         let is_unfenced =
             |landed: &Landed| landed.fallback == Fallback::Replica && !is_error(landed);
-        let is_withheld = |landed: &Landed| is_unfenced(landed) && caller == Caller::OlderFrontend;
+        let allows_unfenced = load.allows_unfenced && caller != Caller::OlderFrontend;
+        let is_withheld = |landed: &Landed| is_unfenced(landed) && !allows_unfenced;
         let has_failed = landed
             .as_ref()
             .is_none_or(|it| is_error(it) || is_withheld(it));
@@ -62,6 +64,7 @@ impl ReadPath {
         }
         if landed.fallback == Fallback::Unverified
             && caller == Caller::Frontend
+            && allows_unfenced
             && self.has_substitute(call.role())
         {
             // The frontend passes over a node that has no topology, and asks the next one.

@@ -12,6 +12,7 @@ use crate::cache::{Cache, Role};
 use crate::clock::Clock;
 use crate::hash::{KeyHash, MAX_KEY_BYTES};
 use crate::ids::{Epoch, GroupId};
+use crate::node::changes::ChangeTracker;
 use crate::node::diagnostics::metrics::{CallOutcome, ReadMetrics};
 use crate::node::lease::Held;
 use crate::node::me::Me;
@@ -32,6 +33,7 @@ pub(super) struct Parts {
     pub(super) me: Me,
     pub(super) held: Held,
     pub(super) lending: Lending,
+    pub(super) changes: ChangeTracker,
     pub(super) cache: Cache,
     pub(super) view: watch::Receiver<Arc<View>>,
     pub(super) clock: Clock,

@@ -1,8 +1,8 @@
 //! What the trace of a call says of its answer.
 
 use crate::rpc::proto::Status;
-use crate::rpc::replica_read;
 use crate::rpc::wire::AnswerItem;
+use crate::rpc::{behind, replica_read};
 use crate::trace::Span;
 
 /// A name of the wire as a word: `VIA_STALE_IF_ERROR` as `stale-if-error`.
@@ -30,6 +30,9 @@ pub(super) fn tell(span: &mut Span, item: &AnswerItem) {
             span.set("gcache.status", word(status.as_str_name()));
             span.fail(answer.message.clone());
         }
+    }
+    if behind::is_marked(answer) {
+        span.set("gcache.behind", true);
     }
     if answer.collapsed {
         span.set("gcache.collapsed", true);

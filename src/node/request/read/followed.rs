@@ -1,0 +1,209 @@
+//! Reads of groups that follow the database: the staleness bound, `Gcache-After` and strict groups.
+//!
+//! [`Coverage::plan`](crate::changes::Coverage::plan) decides. It runs before the lookup and by the same view, so the
+//! lookup sees every invalidation and reset that the coverage rests on.
+
+use bytes::Bytes;
+use tokio::time::Instant;
+
+// A cycle with the parent module: this file holds more methods of its types.
+use super::lookup::{Lookup, Policy};
+use super::{Begun, Later, ReadPath, WaitsFor};
+use crate::cache::{Retention, Role};
+use crate::changes::{After, KeyScope, Read, ReadPlan};
+use crate::ids::{GroupId, Millis, Partition, as_millis};
+use crate::node::diagnostics::metrics::FollowedOutcome;
+use crate::ownership::answer::{self, Answer};
+use crate::rpc::after;
+use crate::rpc::proto::{Call, Detail, Op, Status};
+use crate::topology::model::follow::Consistency;
+use crate::topology::view::View;
+use crate::trace::Span;
+
+/// What a read requires beyond its group's settings.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Requirement {
+    None,
+    After(After),
+    /// It arrived at this time, and has waited for the barrier of this request, successfully or not.
+    Waited {
+        arrived: Millis,
+        request: u64,
+    },
+}
+
+/// A read that waits for a barrier.
+pub(super) struct BarrierWait {
+    key: Bytes,
+    partition: Partition,
+    arrived: Millis,
+    /// The number of the barrier request, once there is one.
+    request: Option<u64>,
+}
+
+impl ReadPath {
+    /// Begins a read that came with `Gcache-After`.
+    #[cold]
+    pub(super) fn read_after(
+        &self,
+        mut call: Call,
+        mut key: Bytes,
+        view: &View,
+        span: &Span,
+    ) -> Begun {
+        let after = after::detach(&mut call, &mut key);
+        self.read(&call, &key, Requirement::After(after), view, span)
+    }
+
+    /// Serves a read of a followed group, or one with a requirement. `answer` is what the node's duty allows.
+    #[inline]
+    pub(super) fn read_followed(
+        &self,
+        lookup: &mut Lookup<'_>,
+        answer: Answer,
+        requirement: Requirement,
+        view: &View,
+    ) -> Begun {
+        let (group, now) = (lookup.group, lookup.request.now);
+        let Some(following) = view.following(group.id) else {
+            // The frontend's view still had `follow`.
+            return self.read_primary(lookup, answer, now);
+        };
+        let partition = lookup.request.hash.partition();
+        let scope = KeyScope::new(view.epoch(), group.id, following, partition);
+        let coverage = self.parts().changes.coverage();
+        let is_owner = answer == Answer::LookUp(Role::Owner, answer::Detail::Ordinary);
+        let plan = |after| coverage.plan(&scope, Read { after, is_owner }, now);
+        let plan = match requirement {
+            Requirement::None => plan(None),
+            Requirement::After(after) => plan(Some(after)),
+            Requirement::Waited { request, .. } => {
+                coverage.plan_after_barrier(&scope, request, is_owner, now)
+            }
+        };
+        let follow = &following.follow;
+        let is_plain =
+            matches!(requirement, Requirement::None) && follow.consistency == Consistency::Bounded;
+        lookup.policy.allows_unfenced = is_plain;
+        lookup.policy.retention.from = following.retained_from;
+        if let ReadPlan::Current { serves_retained } = plan {
+            lookup.policy.retention.serves_retained = serves_retained;
+            match requirement {
+                Requirement::None => {}
+                Requirement::After(_) => self.count(lookup, FollowedOutcome::Covered),
+                Requirement::Waited { .. } => self.count(lookup, FollowedOutcome::Waited),
+            }
+            return self.look_up(lookup, answer);
+        }
+        if coverage.epoch() > view.epoch()
+            && let latest = self.view()
+            && latest.epoch() > view.epoch()
+        {
+            // A barrier has overtaken the view, which alone is no reason to degrade the read.
+            return self.read(lookup.call, lookup.key, requirement, &latest, lookup.span);
+        }
+        let bound_ms = as_millis(follow.max_staleness);
+        match (plan, requirement) {
+            (ReadPlan::Behind, _) => self.read_behind(lookup, answer, bound_ms),
+            (ReadPlan::AwaitBarrier, _) => self.await_barrier(lookup),
+            (_, Requirement::Waited { arrived, .. }) => self.read_primary(lookup, answer, arrived),
+            _ if is_plain => {
+                self.read_primary(lookup, answer, Millis(now.0.saturating_sub(bound_ms)))
+            }
+            _ => self.read_primary(lookup, answer, now),
+        }
+    }
+
+    #[cold]
+    fn read_behind(&self, lookup: &mut Lookup<'_>, answer: Answer, bound_ms: u64) -> Begun {
+        lookup.policy.retention.serves_retained = true;
+        // A last resort reads the primary, and `isolated` already promises no bound.
+        if let Answer::LookUp(Role::Owner | Role::Standby, _) = answer {
+            lookup.policy.behind_bound_ms = Some(bound_ms);
+            self.count(lookup, FollowedOutcome::Behind);
+        }
+        self.look_up(lookup, answer)
+    }
+
+    /// Loads the key from the primary by a query that starts after `not_before`, and caches nothing.
+    #[cold]
+    fn read_primary(&self, lookup: &mut Lookup<'_>, answer: Answer, not_before: Millis) -> Begun {
+        let parts = self.parts();
+        let detail = match answer {
+            Answer::Refusal => return self.look_up(lookup, answer),
+            Answer::CachedOrLastResort(_) | Answer::LookUp(_, answer::Detail::Isolated) => {
+                Detail::Isolated
+            }
+            Answer::LookUp(..) => Detail::None,
+        };
+        if lookup.call.op() == Op::Cached {
+            return Begun::Now(parts.refuse(lookup.call, lookup.group, Status::NotCached, ""));
+        }
+        self.count(lookup, FollowedOutcome::Primary);
+        lookup.policy = Policy {
+            retention: Retention::NONE,
+            behind_bound_ms: None,
+            allows_unfenced: false,
+        };
+        let found = parts.cache.join_started_after(&lookup.request, not_before);
+        self.respond(lookup, found, detail)
+    }
+
+    fn await_barrier(&self, lookup: &Lookup<'_>) -> Begun {
+        let wait = WaitsFor::Barrier(BarrierWait {
+            key: lookup.key.clone(),
+            partition: lookup.request.hash.partition(),
+            arrived: lookup.request.now,
+            request: None,
+        });
+        Begun::Later(self.later(*lookup.call, self.parts().until(lookup.call), wait))
+    }
+
+    /// Waits for the barrier, and then begins the read again by the latest view. Cancel-safe.
+    pub(super) async fn after_barrier(
+        &self,
+        mut call: Call,
+        wait: BarrierWait,
+        until: Instant,
+        span: &Span,
+    ) -> Begun {
+        let changes = &self.parts().changes;
+        let request = wait.request.unwrap_or_else(|| changes.request_barrier());
+        let remaining = || until.saturating_duration_since(Instant::now());
+        // The other half is for the load that follows.
+        let timeout = self.shared.settings.barrier_wait.min(remaining() / 2);
+        let group = GroupId(call.group);
+        changes
+            .wait_until(Instant::now() + timeout, |coverage| {
+                let scope = KeyScope::of(&self.view(), group, wait.partition);
+                scope.is_none_or(|scope| coverage.covers_request(&scope, request))
+            })
+            .await;
+        // Zero would mean no deadline.
+        call.deadline_ms = u32::try_from(remaining().as_millis())
+            .unwrap_or(u32::MAX)
+            .max(1);
+        let arrived = wait.arrived;
+        self.read(
+            &call,
+            &wait.key,
+            Requirement::Waited { arrived, request },
+            &self.view(),
+            span,
+        )
+    }
+
+    fn count(&self, lookup: &Lookup<'_>, outcome: FollowedOutcome) {
+        self.parts().metrics.followed(lookup.group, outcome);
+    }
+}
+
+impl Later {
+    /// Lets the reads of one message wait for one barrier. `shared` is `None` until the first of them has requested it.
+    pub(in crate::node) fn share_barrier(&mut self, shared: &mut Option<u64>) {
+        if let WaitsFor::Barrier(wait) = &mut self.waits_for {
+            let changes = &self.path.parts().changes;
+            wait.request = Some(*shared.get_or_insert_with(|| changes.request_barrier()));
+        }
+    }
+}

@@ -1,0 +1,216 @@
+//! Looks a key up in the cache, and turns what is found into a response or a wait for a load.
+
+use bytes::Bytes;
+
+// A cycle with the parent module: this file holds more methods of its types.
+use super::parts::ISOLATED;
+use super::{Begun, Load, ReadPath, WaitsFor};
+use crate::cache::{Entry, Found, Phase, Refused, Request, Retention, Role};
+use crate::node::diagnostics::metrics::{CallOutcome, FollowedOutcome};
+use crate::node::request::answers::Provenance;
+use crate::overload::queues::Class;
+use crate::ownership::answer::{self, Answer};
+use crate::rpc::proto::{Call, Detail, Op, Status, Via};
+use crate::rpc::wire::AnswerItem;
+use crate::topology::model::group::Group;
+use crate::trace::Span;
+
+/// A read that this node may serve.
+pub(super) struct Lookup<'a> {
+    pub(super) call: &'a Call,
+    pub(super) key: &'a Bytes,
+    pub(super) span: &'a Span,
+    pub(super) group: &'a Group,
+    pub(super) request: Request<'a>,
+    pub(super) policy: Policy,
+}
+
+/// What the change stream's progress means for one lookup.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Policy {
+    pub(super) retention: Retention,
+    /// Set if the key is behind: the result is marked, and an entry older than so many milliseconds is reloaded.
+    pub(super) behind_bound_ms: Option<u64>,
+    /// Whether a replica's row is acceptable while the primary is unreachable.
+    pub(super) allows_unfenced: bool,
+}
+
+impl Policy {
+    /// For a group that does not follow the database.
+    pub(super) const UNFOLLOWED: Self = Self {
+        retention: Retention::NONE,
+        behind_bound_ms: None,
+        allows_unfenced: true,
+    };
+}
+
+impl Lookup<'_> {
+    fn provenance(&self, via: Via, detail: Detail) -> Provenance {
+        Provenance {
+            is_behind: self.policy.behind_bound_ms.is_some(),
+            ..Provenance::of(via, detail)
+        }
+    }
+}
+
+impl ReadPath {
+    /// Looks a key up as far as the node's duty, which led to `answer`, allows.
+    pub(super) fn look_up(&self, lookup: &mut Lookup<'_>, answer: Answer) -> Begun {
+        let parts = self.parts();
+        let (role, detail) = match answer {
+            Answer::LookUp(role, detail) => (role, wire(detail)),
+            Answer::Refusal => {
+                let refusal = parts.refuse(lookup.call, lookup.group, Status::Isolated, ISOLATED);
+                return Begun::Now(refusal);
+            }
+            Answer::CachedOrLastResort(role) => {
+                lookup.request.role = role;
+                if let Some(entry) = parts
+                    .cache
+                    .get_with(&lookup.request, lookup.policy.retention)
+                {
+                    return Begun::Now(self.hit(lookup, entry, Detail::Isolated));
+                }
+                (Role::LastResort, Detail::Isolated)
+            }
+        };
+        lookup.request.role = role;
+        if lookup.call.op() == Op::Cached {
+            return Begun::Now(self.cached(lookup, detail));
+        }
+        match parts
+            .cache
+            .get_or_join_with(&lookup.request, lookup.policy.retention)
+        {
+            Found::Fresh(entry) => Begun::Now(self.hit(lookup, entry, detail)),
+            found => self.respond(lookup, found, detail),
+        }
+    }
+
+    /// Serves what the cache has found, or waits for its load.
+    pub(super) fn respond(&self, lookup: &Lookup<'_>, found: Found, detail: Detail) -> Begun {
+        let (parts, now) = (self.parts(), lookup.request.now);
+        let Lookup {
+            call, group, span, ..
+        } = *lookup;
+        let stale = |entry, via| {
+            parts.metrics.count(group, CallOutcome::of_stale(via));
+            Begun::Now(self.serve(call, entry, lookup.provenance(via, detail), now))
+        };
+        let (wait, fallback, leads) = match found {
+            Found::Fresh(entry) => return Begun::Now(self.hit(lookup, entry, detail)),
+            Found::Stale { entry, refresh } => {
+                if let Some(lead) = refresh {
+                    self.submit(lead, Class::Refresh, call, span);
+                }
+                let via = match entry.phase(now) {
+                    Phase::StaleOnError => Via::StaleIfError,
+                    Phase::Fresh | Phase::Stale | Phase::Dead => Via::Stale,
+                };
+                return stale(entry, via);
+            }
+            Found::Refused { reason, fallback } => {
+                parts.metrics.limited(group, limit_of(reason));
+                if let Some(entry) = fallback.filter(|entry| entry.serves_on_error(now)) {
+                    return stale(entry, Via::StaleIfError);
+                }
+                let refusal = parts.refuse(call, group, Status::Overloaded, &reason.to_string());
+                return Begun::Now(refusal);
+            }
+            Found::Lead {
+                lead,
+                wait,
+                fallback,
+            } => {
+                parts.metrics.count(group, CallOutcome::Miss);
+                self.submit(lead, Class::Miss, call, span);
+                (wait, fallback, true)
+            }
+            Found::Wait { wait, fallback } => {
+                parts.metrics.count(group, CallOutcome::Collapsed);
+                (wait, fallback, false)
+            }
+        };
+        let load = WaitsFor::Load(Load {
+            wait,
+            fallback,
+            leads,
+            detail,
+            is_behind: lookup.policy.behind_bound_ms.is_some(),
+            allows_unfenced: lookup.policy.allows_unfenced,
+        });
+        Begun::Later(self.later(*call, parts.until(call), load))
+    }
+
+    /// Serves an entry that is within its TTL.
+    #[inline]
+    fn hit(&self, lookup: &Lookup<'_>, entry: Entry, detail: Detail) -> AnswerItem {
+        let outcome = CallOutcome::of_fresh(entry.kind());
+        self.parts().metrics.count(lookup.group, outcome);
+        let mut provenance = lookup.provenance(Via::Hit, detail);
+        let is_retained = entry.generation() < lookup.request.stamps.generation;
+        if is_retained || provenance.is_behind {
+            if !provenance.is_behind {
+                self.parts()
+                    .metrics
+                    .followed(lookup.group, FollowedOutcome::Behind);
+            }
+            provenance.is_behind = true;
+            self.revalidate(lookup, &entry, detail, is_retained);
+        }
+        self.serve(lookup.call, entry, provenance, lookup.request.now)
+    }
+
+    /// Reloads in the background an entry that is served as behind, if it is retained or older than the bound.
+    #[cold]
+    fn revalidate(&self, lookup: &Lookup<'_>, entry: &Entry, detail: Detail, is_retained: bool) {
+        let Lookup {
+            call,
+            request,
+            policy,
+            ..
+        } = lookup;
+        let is_old = |bound_ms| entry.age_ms(request.now) > bound_ms;
+        let may_load = call.op() != Op::Cached && detail != Detail::Isolated;
+        if may_load
+            && (is_retained || policy.behind_bound_ms.is_some_and(is_old))
+            && let Some(lead) = self
+                .parts()
+                .cache
+                .revalidate(request, policy.retention, entry)
+        {
+            self.submit(lead, Class::Refresh, call, lookup.span);
+        }
+    }
+
+    /// Answers from the cache or not at all.
+    #[cold]
+    fn cached(&self, lookup: &Lookup<'_>, detail: Detail) -> AnswerItem {
+        let parts = self.parts();
+        match parts
+            .cache
+            .get_with(&lookup.request, lookup.policy.retention)
+        {
+            Some(entry) => self.hit(lookup, entry, detail),
+            None => parts.refuse(lookup.call, lookup.group, Status::NotCached, ""),
+        }
+    }
+}
+
+/// The setting whose bound refused a caller, as the metric's label has it.
+fn limit_of(reason: Refused) -> &'static str {
+    match reason {
+        Refused::PerKey => "max_waiters_per_key",
+        Refused::PerGroup => "max_waiters_per_group",
+        Refused::InAll => "max_waiters",
+    }
+}
+
+/// What the wire calls it.
+fn wire(detail: answer::Detail) -> Detail {
+    match detail {
+        answer::Detail::Ordinary => Detail::None,
+        answer::Detail::Standby => Detail::Standby,
+        answer::Detail::Isolated => Detail::Isolated,
+    }
+}
