@@ -6,6 +6,7 @@ use http::request::Parts;
 use http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
 use hyper::body::Body;
 
+use super::caching::AFTER;
 use super::path::{self, Path};
 use crate::config::{AccessLog as Which, Frontend};
 use crate::http::{Client, Reply};
@@ -99,6 +100,7 @@ impl AccessLog {
             bytes = reply.body().size_hint().lower(),
             ms = told.took.as_secs_f64() * 1000.0,
             cache = text(reply.headers(), CACHE_STATUS),
+            after = head.headers.contains_key(AFTER).then(|| text(&head.headers, AFTER)),
             client = address.unwrap_or_default(),
             forwarded_for = text(&head.headers, FORWARDED_FOR),
             token = told.token.unwrap_or_default(),

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use http::{HeaderMap, HeaderValue, header};
+use http::{HeaderMap, HeaderName, HeaderValue, header};
 
 use super::list::{Quoted, members};
 
@@ -33,6 +33,19 @@ impl Asked {
 /// What is on every answer that no cache may keep.
 pub(super) const NO_STORE: HeaderValue = HeaderValue::from_static("no-store");
 
+/// The header by which a read names the commits that it must reflect.
+pub(super) const AFTER: HeaderName = HeaderName::from_static(crate::rpc::after::HEADER);
+
+/// Restricts how HTTP caches reuse a value of a followed group that has `max_age`.
+///
+/// A response to a plain read must not satisfy one with `Gcache-After`. If `must_be_current`, none may be reused.
+pub(super) fn restrict_followed(headers: &mut HeaderMap, must_be_current: bool) {
+    headers.append(header::VARY, HeaderValue::from_static("Gcache-After"));
+    if must_be_current {
+        headers.insert(header::CACHE_CONTROL, of_value(Duration::ZERO, 0));
+    }
+}
+
 /// What is on a value that is `age_ms` old, and may be used for `max_age` without asking here. Without such a time caches
 /// may keep it, and ask each time whether it still is the value: a delete counts at once.
 pub(super) fn of_value(max_age: Duration, age_ms: u64) -> HeaderValue {
@@ -58,7 +71,7 @@ pub(super) fn make_private(headers: &mut HeaderMap) {
         }
     };
     headers.insert(header::CACHE_CONTROL, private);
-    headers.insert(header::VARY, HeaderValue::from_static("Authorization"));
+    headers.append(header::VARY, HeaderValue::from_static("Authorization"));
 }
 
 #[cfg(test)]

@@ -130,13 +130,14 @@ impl Outcome {
 const CLASSES: [&str; 5] = ["1xx", "2xx", "3xx", "4xx", "5xx"];
 
 /// The details that an answer's `Cache-Status` may have, which say that something stood in the way.
-pub(super) const DETAILS: [&str; 6] = [
+pub(super) const DETAILS: [&str; 7] = [
     "isolated",
     "last-resort",
     "standby",
     "peek",
     "stale-if-error",
     "replica",
+    "behind",
 ];
 
 /// The histograms of one operation, by outcome.

@@ -11,6 +11,7 @@ use super::json::escaped_len;
 use super::no_answer::NoAnswer;
 use super::path::BadKey;
 use crate::http::{Reply, why_refused, with_type};
+use crate::rpc::after::AfterError;
 use crate::rpc::proto::{Answer, Status};
 
 /// How long a client should wait before it asks again where nothing better is known: members are
@@ -245,6 +246,16 @@ impl Problem {
             "invalid Host header",
             detail,
         )
+    }
+
+    pub(super) fn bad_after(error: AfterError) -> Self {
+        let (slug, title) = match error {
+            AfterError::Malformed(_) | AfterError::Repeated => {
+                ("bad-after", "invalid Gcache-After header")
+            }
+            AfterError::NotFollowed => ("not-followed", "group does not follow the database"),
+        };
+        Self::new(StatusCode::BAD_REQUEST, slug, title, error.to_string())
     }
 
     /// No place for the connection has become free in time.

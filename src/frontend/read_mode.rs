@@ -1,9 +1,12 @@
 //! How a read may use the cache, and which responses satisfy `Cache-Control: no-cache`. Pure.
 
+use bytes::Bytes;
+
+use crate::changes::After;
 use crate::ids::NodeId;
-use crate::rpc::proto::{Answer, Detail, Op, Role, Status, Via};
-use crate::rpc::replica_read;
+use crate::rpc::proto::{Answer, Call, Detail, Op, Role, Status, Via};
 use crate::rpc::wire::Reply;
+use crate::rpc::{after, behind, replica_read};
 
 /// How one key is read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -12,6 +15,8 @@ pub(super) enum ReadMode {
     Normal,
     /// From the cache only.
     CachedOnly,
+    /// As one of the above, but reflecting these commits. The node enforces that.
+    After { after: After, cached_only: bool },
     /// After an acknowledged invalidation, which only an active owner is sure to have applied.
     Reload,
     /// From the primary, by a load that starts after the request did.
@@ -28,16 +33,44 @@ impl ReadMode {
     /// The first attempt of a bypass.
     pub(super) const BYPASS: Self = Self::Bypass { waited_at: None };
 
+    /// The same mode for a read that must reflect the commits that `after` names. A reload already reflects all.
+    pub(super) fn after(self, after: Option<After>) -> Self {
+        match after {
+            Some(after) if self.allows_cached() => {
+                let cached_only = self.call(Role::Owner).0 == Op::Cached;
+                Self::After { after, cached_only }
+            }
+            _ => self,
+        }
+    }
+
     /// Whether a value loaded before the request may be served.
     pub(super) fn allows_cached(self) -> bool {
+        matches!(self, Self::Normal | Self::CachedOnly | Self::After { .. })
+    }
+
+    /// Whether the near cache may serve the read, or be filled by it.
+    pub(super) fn allows_near_cache(self) -> bool {
         matches!(self, Self::Normal | Self::CachedOnly)
+    }
+
+    /// Adds the mode's consistency requirement to `call`, and returns the bytes to send as its key.
+    #[inline]
+    pub(super) fn attach(self, call: &mut Call, key: Bytes) -> Bytes {
+        match self {
+            Self::After { after, .. } => after::attach(after, call, &key),
+            _ => key,
+        }
     }
 
     /// The operation and role to send to a node that has `role` for the key.
     pub(super) fn call(self, role: Role) -> (Op, Role) {
         match self {
-            Self::Normal | Self::Reload => (Op::Get, role),
-            Self::CachedOnly => (Op::Cached, role),
+            Self::CachedOnly
+            | Self::After {
+                cached_only: true, ..
+            } => (Op::Cached, role),
+            Self::Normal | Self::Reload | Self::After { .. } => (Op::Get, role),
             Self::Bypass { .. } => (Op::Get, Role::LastResort),
         }
     }
@@ -61,9 +94,11 @@ impl ReadMode {
     /// Returns the mode in which to repeat the read, if this answer of `node` in `role` may predate the request.
     fn repeat(self, node: NodeId, role: Role, answer: &Answer) -> Option<Self> {
         match self {
-            Self::Normal | Self::CachedOnly => None,
+            Self::Normal | Self::CachedOnly | Self::After { .. } => None,
             Self::Reload => {
-                let is_degraded = matches!(answer.detail(), Detail::Standby | Detail::Isolated);
+                // The mark `behind` can hide either of the two.
+                let is_degraded = matches!(answer.detail(), Detail::Standby | Detail::Isolated)
+                    || behind::is_marked(answer);
                 (is_degraded || role != Role::Owner).then_some(Self::BYPASS)
             }
             // A node has one open load per key and role, so the next one starts after the one that was joined.
@@ -104,6 +139,14 @@ mod tests {
             assert_eq!(next, (!is_accepted).then_some(ReadMode::BYPASS));
             assert_eq!(ReadMode::Normal.repeat(NodeId(1), role, &answer), None);
         }
+    }
+
+    #[test]
+    fn a_reload_does_not_accept_a_value_that_is_behind() {
+        let mut answer = Answer::default();
+        behind::mark(&mut answer);
+        let next = ReadMode::Reload.repeat(NodeId(1), Role::Owner, &answer);
+        assert_eq!(next, Some(ReadMode::BYPASS));
     }
 
     #[test]

@@ -13,7 +13,7 @@ use super::problem::Problem;
 use super::route::Routed;
 use crate::http::Reply;
 use crate::rpc::proto::{Answer, Detail, Role, Status, Via};
-use crate::rpc::replica_read;
+use crate::rpc::{behind, replica_read};
 use crate::topology::model::group::Group;
 
 /// Room for the header values that are made for one answer. They share a buffer: an allocation for each cost more than its
@@ -61,6 +61,9 @@ pub(super) fn respond(
 fn max_age(routed: &Routed, configured: Duration) -> Duration {
     if configured.is_zero() {
         return configured;
+    }
+    if behind::is_marked(&routed.reply.answer) {
+        return Duration::ZERO;
     }
     let marks = Marks::of(routed);
     if !marks.is_stale && matches!(marks.detail, None | Some("hot")) {
@@ -139,7 +142,7 @@ fn value(
     text.extend_from_slice(&etag);
     headers.insert(header::ETAG, taken(text));
     if status == StatusCode::OK {
-        text.extend_from_slice(group.spec.content_type.as_bytes());
+        text.extend_from_slice(group.spec.media_type().as_bytes());
         // Checked when the group was read; a value that is no header after all is left out.
         if let Ok(content_type) = HeaderValue::from_maybe_shared(text.split().freeze()) {
             headers.insert(header::CONTENT_TYPE, content_type);
@@ -180,6 +183,7 @@ pub(super) fn detail(answer: &Answer, role: Role) -> Option<&'static str> {
         (Detail::None, _, Via::StaleIfError) if replica_read::is_marked(answer) => {
             Some(replica_read::NAME)
         }
+        (Detail::None, ..) if behind::is_marked(answer) => Some(behind::NAME),
         (Detail::Hot, ..) => Some("hot"),
         (Detail::Isolated, ..) => Some("isolated"),
         (_, Role::LastResort, _) => Some("last-resort"),
@@ -284,6 +288,14 @@ mod tests {
         for role in [Role::Owner, Role::Standby, Role::LastResort] {
             let marked = status(Via::Miss, replica_read::mark, role);
             assert_eq!(marked, "gcache; fwd=stale; ttl=-1; detail=replica");
+        }
+    }
+
+    #[test]
+    fn a_read_that_is_behind_has_its_detail_at_owner_and_standby() {
+        for role in [Role::Owner, Role::Standby] {
+            let marked = status(Via::Hit, behind::mark, role);
+            assert_eq!(marked, "gcache; hit; ttl=59; detail=behind");
         }
     }
 

@@ -202,7 +202,7 @@ impl Router {
 
     /// What this core's pipeline to the owner of a key has borrowed of it.
     fn borrowed(&self, mode: ReadMode, key: &Key<'_>, now: Millis) -> Look<Reply> {
-        if !self.borrows || !mode.allows_cached() {
+        if !self.borrows || !mode.allows_near_cache() {
             return Look::Cold;
         }
         let routing = self.routing();
@@ -238,7 +238,8 @@ impl Router {
             let (op, asked_as) = mode.call(role);
             let mut call = call((op, asked_as), group, &routing);
             call.borrow_ms = wish.map_or(0, |wish| wish.borrow_ms);
-            let asked = pipeline.call(call, key.clone(), (until, attempt.context()));
+            let sent_key = mode.attach(&mut call, key.clone());
+            let asked = pipeline.call(call, sent_key, (until, attempt.context()));
             let answer = timeout_at(until, asked).await;
             attempt.ends(&answer);
             match answer {

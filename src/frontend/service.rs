@@ -11,7 +11,7 @@ use tokio::time::Instant;
 
 use super::access::Guard;
 use super::access_log::{AccessLog, REQUEST_ID, Told};
-use super::caching::{self, NO_STORE};
+use super::caching::{self, AFTER, NO_STORE};
 use super::delete_many;
 use super::keys::{self, Limits};
 use super::many;
@@ -24,11 +24,14 @@ use super::read_mode::ReadMode;
 use super::respond::respond;
 use super::route::{Asking, Router};
 use crate::admin::{DEV_PATH, Probe};
+use crate::changes::After;
 use crate::config::Scope;
 use crate::http::{Client, Reply, empty, text, with_type};
 use crate::ids::Epoch;
 use crate::metrics::Registry;
-use crate::rpc::proto::Op;
+use crate::rpc::after;
+use crate::rpc::proto::{Op, Status};
+use crate::topology::model::follow::Consistency;
 use crate::topology::model::group::Group;
 use crate::trace::{Span, Tracer};
 
@@ -243,6 +246,9 @@ impl Service {
         let (mut reply, outcome) = handled
             .unwrap_or_else(|problem| (problem.reply(), Outcome::of_status(problem.status())));
         restrict_caching(&mut reply, scope, token);
+        if scope == Scope::Read && group.spec.is_followed() {
+            echo_after(head, &group, &mut reply);
+        }
         let group = (op == Asked::Get).then_some(group);
         (reply, Counted { op, outcome, group }, token)
     }
@@ -302,7 +308,8 @@ impl Service {
     async fn get(&self, operation: Operation<'_>, key: Bytes, head: &Parts) -> Handled {
         query::none(head.uri.query()).map_err(|shown| Problem::no_query(&shown))?;
         let group = operation.group;
-        let mut mode = self.read_mode(head, group);
+        let after = after_of(head, group)?;
+        let mut mode = self.read_mode(head, group).after(after);
         if mode == ReadMode::Reload {
             mode = operation.prepare_reload(key.clone()).await?;
         }
@@ -314,8 +321,22 @@ impl Service {
             routed.reply.value = self.router.gate().hold(group, value).map_err(unanswered)?;
         }
         let busy = || operation.retry_after();
-        let reply = respond(&routed, group, &head.headers, &head.method, busy);
+        let mut reply = respond(&routed, group, &head.headers, &head.method, busy);
+        let is_reusable =
+            !group.spec.max_age.is_zero() && routed.reply.answer.status() == Status::Ok;
+        if is_reusable && group.spec.is_followed() {
+            caching::restrict_followed(
+                reply.headers_mut(),
+                after.is_some() || self.is_strict(group),
+            );
+        }
         Ok((reply, operation.record(&routed)))
+    }
+
+    fn is_strict(&self, group: &Group) -> bool {
+        let routing = self.router.routing();
+        let following = routing.view.following(group.id);
+        following.is_some_and(|following| following.follow.consistency == Consistency::Strict)
     }
 
     async fn delete(
@@ -342,10 +363,11 @@ impl Service {
         let format =
             query::format(head.uri.query()).map_err(|shown| Problem::bad_format(&shown))?;
         let names = self.names(head, body).await?;
+        let after = after_of(head, operation.group)?;
         let request = many::Request {
             names,
             format,
-            mode: self.read_mode(head, operation.group),
+            mode: self.read_mode(head, operation.group).after(after),
             max_value_bytes: self.many.max_value_bytes,
         };
         let response = many::answer(operation, request).await;
@@ -405,6 +427,22 @@ const EXPIRE: &str = "expire";
 fn restrict_caching(reply: &mut Reply, scope: Scope, token: Option<&str>) {
     if scope == Scope::Read && token.is_some() {
         caching::make_private(reply.headers_mut());
+    }
+}
+
+/// The commits that a read must reflect, by its `Gcache-After` header.
+fn after_of(head: &Parts, group: &Group) -> Result<Option<After>, Problem> {
+    let values = head.headers.get_all(AFTER).into_iter();
+    after::parse(values.map(HeaderValue::as_bytes), group.spec.is_followed())
+        .map_err(Problem::bad_after)
+}
+
+/// Repeats a valid `Gcache-After` header in the response, so that a client can tell that it was not ignored.
+fn echo_after(head: &Parts, group: &Group, reply: &mut Reply) {
+    if let Some(value) = head.headers.get(AFTER)
+        && after_of(head, group).is_ok()
+    {
+        reply.headers_mut().insert(AFTER, value.clone());
     }
 }
 

@@ -36,7 +36,7 @@ impl Router {
     /// values.
     ///
     /// A key that gets no reply is left to [`get`](Router::get). That applies to all keys if an owner is unreachable, the
-    /// near cache is on or the request is traced. It applies to the remaining ones once an owner is lost or rejects its
+    /// near cache may serve them or the request is traced. It applies to the remaining ones once an owner is lost or rejects its
     /// role, a key must be held, or `on_reply` returns false. Cancel-safe.
     pub(in crate::frontend) async fn get_together(
         &self,
@@ -51,7 +51,8 @@ impl Router {
             next.is_some_and(|(_, role)| role == Role::Owner)
         };
         // Before anything is sent: a key whose owner is lost is not to wait for a slow one.
-        if self.borrows || span.is_traced() || !keys.iter().all(is_there) {
+        let may_borrow = self.borrows && mode.allows_near_cache();
+        if may_borrow || span.is_traced() || !keys.iter().all(is_there) {
             return;
         }
         let mut waiting = Vec::with_capacity(keys.len());
@@ -115,7 +116,8 @@ impl Router {
             Ok(place) => place,
             Err(refusal) => return Some(Err(refusal)),
         };
-        let call = call(mode.call(role), group, routing);
+        let mut call = call(mode.call(role), group, routing);
+        let key = mode.attach(&mut call, key);
         match pipeline.begin(call, key, (until, None)) {
             Ok(begun) => Some(Ok((begun, place))),
             Err(CallError::Overloaded(full)) => Some(Err(self.gate.refused(group, full))),

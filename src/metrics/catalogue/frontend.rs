@@ -59,14 +59,15 @@ pub(super) const PART: Part = Part {
                     "peek",
                     "stale-if-error",
                     "replica",
+                    "behind",
                 ],
             )],
             "Keys read with a degraded result, by `Cache-Status` detail: served by a node without a lease \
              (`isolated`), by the standby, by another node because owner and standby were unreachable \
              or uncached because a `no-cache` read could not invalidate (`last-resort`), \
              from the previous owner during a partition move (`peek`), stale because the load \
-             failed or was shed (`stale-if-error`), or by a read replica because the primary was unreachable \
-             (`replica`)",
+             failed or was shed (`stale-if-error`), by a read replica because the primary was unreachable \
+             (`replica`), or while a followed group exceeded `max_staleness` (`behind`)",
         ),
         counter(
             "gcache_frontend_hot_answers_total",
