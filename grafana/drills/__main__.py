@@ -13,7 +13,7 @@ from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
-from . import scenarios
+from . import changes, scenarios
 from .accuracy import accuracy
 from .cluster import Cluster
 from .drill import Drill
@@ -23,11 +23,16 @@ from .processes import DrillError, Supervisor
 DRILLS: dict[str, Callable[[Drill], None]] = {
     scenario.__name__.replace("_", "-"): scenario
     for scenario in (
+        changes.change_missed,
         scenarios.memory_too_small,
+        changes.slots_exhausted,
+        changes.table_truncated,
         scenarios.database_down,
         scenarios.group_failing,
         scenarios.replica_lagging,
         scenarios.quorum_lost,
+        changes.publication_dropped,
+        changes.wal_retained,
         scenarios.rolling_deploy,
         scenarios.scale_in,
         scenarios.everything_dead,
@@ -44,7 +49,7 @@ def parse_arguments() -> argparse.Namespace:
     parser = argparse.ArgumentParser(
         prog="just drills",
         description="Stage incidents on local clusters, and check the alerts and the Overview dashboard.",
-        epilog="drills:\n" + "\n".join(f"  {name:20}{drill.__doc__}" for name, drill in DRILLS.items()),
+        epilog="drills:\n" + "\n".join(f"  {name:21}{drill.__doc__}" for name, drill in DRILLS.items()),
         formatter_class=argparse.RawDescriptionHelpFormatter,
     )
     parser.add_argument("names", nargs="*", metavar="NAME", help="drills to run [default: all]")

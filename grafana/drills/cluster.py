@@ -69,6 +69,9 @@ class Cluster:
         self._gcache = gcache
         self._network = network
         self._nodes: set[str] = set()
+        # What `start` creates, and the nodes' additional settings. A drill may change them before it starts.
+        self.schema, self.groups = SCHEMA, GROUPS
+        self.settings: list[str] = []
         self.primary = Database(supervisor, "primary", self._host("primary"))
         self.replica = Database(supervisor, "replica", self._host("replica"), self.primary)
         self._discovery = web.Redirector(self._host("discovery"), lambda: [*map(self._admin, self._running_nodes())])
@@ -76,12 +79,12 @@ class Cluster:
 
     def start(self, *, with_replica: bool) -> None:
         self.primary.start()
-        self.primary.sql(SCHEMA)
+        self.primary.sql(self.schema)
         if with_replica:
             self.replica.start()
         self.start_nodes(*NODES)
         groups = self.supervisor.directory / "groups.toml"
-        groups.write_text(GROUPS)
+        groups.write_text(self.groups)
         run([self._gcache, "group", "apply", groups, "--seeds", self._seeds()])
         self.start_frontends(*FRONTENDS)
         self.prometheus.start()
@@ -96,6 +99,7 @@ class Cluster:
         self._nodes = self._nodes | set(names)
         options = ["--origin", self.primary.url, "--data-dir", str(self.supervisor.directory / "data")]
         options += ["--memory", memory, "--set", f"node.leave_on_term={str(leave_on_term).lower()}"]
+        options += [f"--set={setting}" for setting in self.settings]
         if self.supervisor.is_running("replica"):
             options += ["--set", f"origin.replicas={self.replica.url}"]
         self._start("node", names, options)

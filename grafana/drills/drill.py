@@ -21,6 +21,7 @@ HEALTH_TILES = (
     "Availability",
     "Database",
     "Failing groups",
+    "Groups behind",
     "Replicas out of use",
     "Eviction ratio",
     "Hit ratio",

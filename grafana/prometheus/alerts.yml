@@ -242,6 +242,57 @@ groups:
           summary: "Read replica {{ $labels.server }} has been lagging or unavailable for 5 minutes"
           runbook_url: '{{ or $externalLabels.runbook_base_url "https://gcache.example/docs/runbooks.md" }}#gcachereplicaout'
           dashboard_url: '{{ or $externalLabels.grafana_base_url "http://localhost:3000" }}/d/gcache-database?var-cluster={{ urlquery $labels.cluster }}'
+      - alert: GcacheChangesBehind
+        expr: |
+          max by (cluster, group) (gcache_changes_lag_seconds > gcache_changes_max_staleness_seconds)
+          or ignoring (alertname) gcache:alerts:unobserved{alertname="GcacheChangesBehind"}
+        for: 2m
+        labels: { severity: page }
+        annotations:
+          summary: "Group {{ $labels.group }} is behind the database: its values may be staler than max_staleness"
+          runbook_url: '{{ or $externalLabels.runbook_base_url "https://gcache.example/docs/runbooks.md" }}#gcachechangesbehind'
+          dashboard_url: '{{ or $externalLabels.grafana_base_url "http://localhost:3000" }}/d/gcache-changes?var-cluster={{ urlquery $labels.cluster }}'
+      - alert: GcacheChangesRetainWal
+        expr: |
+          max by (cluster) (gcache_changes_retained_bytes / (gcache_changes_max_retained_bytes > 0)) > 0.5
+          or ignoring (alertname) gcache:alerts:unobserved{alertname="GcacheChangesRetainWal"}
+        for: 2m
+        labels: { severity: ticket }
+        annotations:
+          summary: "The replication slot of {{ $labels.cluster }} retains more than half of changes.max_retained"
+          runbook_url: '{{ or $externalLabels.runbook_base_url "https://gcache.example/docs/runbooks.md" }}#gcachechangesretainwal'
+          dashboard_url: '{{ or $externalLabels.grafana_base_url "http://localhost:3000" }}/d/gcache-changes?var-cluster={{ urlquery $labels.cluster }}'
+      - alert: GcacheChangesNoSpare
+        expr: |
+          max by (cluster) (gcache_changes_spare_ready) == 0
+            and on (cluster) gcache_changes_stream_up == 1
+            and on (cluster) gcache:nodes:expected > 1
+          or ignoring (alertname) gcache:alerts:unobserved{alertname="GcacheChangesNoSpare"}
+        for: 10m
+        labels: { severity: ticket }
+        annotations:
+          summary: "No node of {{ $labels.cluster }} has a copy of the replication slot: replacing the reader leaves a gap in the stream"
+          runbook_url: '{{ or $externalLabels.runbook_base_url "https://gcache.example/docs/runbooks.md" }}#gcachechangesnospare'
+          dashboard_url: '{{ or $externalLabels.grafana_base_url "http://localhost:3000" }}/d/gcache-changes?var-cluster={{ urlquery $labels.cluster }}'
+      - alert: GcacheChangesResetOften
+        expr: |
+          sum by (cluster, group, reason) (increase(gcache_changes_resets_total[10m])) > 10
+          or ignoring (alertname) gcache:alerts:unobserved{alertname="GcacheChangesResetOften"}
+        for: 1m
+        labels: { severity: ticket }
+        annotations:
+          summary: "Group {{ $labels.group }} was reset more than 10 times in 10 minutes: {{ $labels.reason }}"
+          runbook_url: '{{ or $externalLabels.runbook_base_url "https://gcache.example/docs/runbooks.md" }}#gcachechangesresetoften'
+          dashboard_url: '{{ or $externalLabels.grafana_base_url "http://localhost:3000" }}/d/gcache-changes?var-cluster={{ urlquery $labels.cluster }}'
+      - alert: GcacheChangesMissed
+        expr: |
+          sum by (cluster, group) (increase(gcache_changes_checks_total{result="mismatch"}[15m])) > 0
+          or ignoring (alertname) gcache:alerts:unobserved{alertname="GcacheChangesMissed"}
+        labels: { severity: ticket }
+        annotations:
+          summary: "Group {{ $labels.group }} served values that differ from the database, and no change invalidated them"
+          runbook_url: '{{ or $externalLabels.runbook_base_url "https://gcache.example/docs/runbooks.md" }}#gcachechangesmissed'
+          dashboard_url: '{{ or $externalLabels.grafana_base_url "http://localhost:3000" }}/d/gcache-changes?var-cluster={{ urlquery $labels.cluster }}'
       - alert: GcacheHitRatioFell
         expr: |
           gcache:hit_ratio:rate5m < 0.7 * (gcache:hit_ratio:rate5m offset 1h)

@@ -10,7 +10,7 @@ use crate::query::display_name;
 use crate::source::Query;
 
 /// Displayed label values, and words of fixed legends, that mean a failure.
-const FAILURES: [&str; 22] = [
+const FAILURES: [&str; 23] = [
     "5xx",
     "bad-key",
     "bad-statement",
@@ -22,6 +22,7 @@ const FAILURES: [&str; 22] = [
     "failed",
     "internal",
     "lost",
+    "mismatch",
     "no response",
     "not found",
     "overloaded",
@@ -52,16 +53,19 @@ const FAILURE_METRICS: [&str; 12] = [
 ];
 
 /// Colors of series that are not failures.
-const COLORS: [(&str, &str); 31] = [
+const COLORS: [(&str, &str); 37] = [
     ("2xx", "green"),
     ("3xx", "blue"),
     ("4xx", "#8e8e8e"),
     ("absent", "super-light-blue"),
     ("acknowledged", "green"),
     ("baseline", "blue"),
+    ("behind", "dark-yellow"),
     ("candidate", "orange"),
+    ("changed", "blue"),
     ("collapsed", "yellow"),
     ("completed", "green"),
+    ("covered", "green"),
     ("deleted", "#5a5a5a"),
     ("done", "green"),
     ("evicted", "orange"),
@@ -72,18 +76,21 @@ const COLORS: [(&str, &str); 31] = [
     ("invalidated", "purple"),
     ("isolated", "dark-yellow"),
     ("last-resort", "dark-orange"),
+    ("match", "green"),
     ("miss", "orange"),
     ("missing", "orange"),
     ("negative-hit", "light-green"),
     ("not-owner", "#a6a6a6"),
     ("ok", "super-light-green"),
     ("peek", "super-light-blue"),
+    ("primary", "orange"),
     ("replaced", "blue"),
     ("sent", "green"),
     ("stale", "blue"),
     ("stale-if-error", "purple"),
     ("standby", "light-blue"),
     ("stored", "blue"),
+    ("waited", "blue"),
 ];
 
 /// Colors that tell several failures in one graph apart.

@@ -8,8 +8,9 @@ use crate::{color, names};
 pub const NOT_CONFIGURED: i32 = -1;
 
 /// Prefixes of the series that exist only when their feature is configured.
-const OPTIONAL: [&str; 6] = [
+const OPTIONAL: [&str; 7] = [
     "aws_",
+    "gcache_changes_",
     "gcache_tls_",
     "gcache_frontend_token_",
     "gcache_node_task_protection_",
@@ -32,6 +33,7 @@ const ROLES: [(&str, &[&str]); 2] = [
         &[
             "gcache_node_",
             "gcache_cache_",
+            "gcache_changes_",
             "gcache_origin_",
             "gcache_raft_",
         ],

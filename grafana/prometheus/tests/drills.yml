@@ -119,6 +119,75 @@ tests:
         exp_samples:
           - { labels: '{alertname="GcacheReplicaOut",severity="ticket",cluster="c"}', value: 1 }
       - { eval_time: 7m15s, expr: *firing }
+  - name: publication-dropped
+    interval: 15s
+    input_series:
+      - { series: 'up{cluster="c",job="gcache",role="node",node="n1",instance="n1"}', values: 1x99 }
+      - { series: 'up{cluster="c",job="gcache",role="frontend",node="f1",instance="f1"}', values: 1x99 }
+      - { series: 'gcache_changes_lag_seconds{cluster="c",node="n1",group="items"}', values: 0.3x4 15+15x11 0.3x20 }
+      - { series: 'gcache_changes_max_staleness_seconds{cluster="c",node="n1",group="items"}', values: 10x40 }
+    promql_expr_test:
+      - { eval_time: 3m, expr: *firing }
+      - eval_time: 3m30s
+        expr: *firing
+        exp_samples:
+          - { labels: '{alertname="GcacheChangesBehind",severity="page",cluster="c"}', value: 1 }
+      - { eval_time: 4m30s, expr: *firing }
+  - name: wal-retained
+    interval: 15s
+    input_series:
+      - { series: 'up{cluster="c",job="gcache",role="node",node="n1",instance="n1"}', values: 1x99 }
+      - { series: 'up{cluster="c",job="gcache",role="frontend",node="f1",instance="f1"}', values: 1x99 }
+      - { series: 'gcache_changes_retained_bytes{cluster="c",node="n1"}', values: 1x3 70x11 1x20 }
+      - { series: 'gcache_changes_max_retained_bytes{cluster="c",node="n1"}', values: 100x40 }
+    promql_expr_test:
+      - { eval_time: 2m45s, expr: *firing }
+      - eval_time: 3m15s
+        expr: *firing
+        exp_samples:
+          - { labels: '{alertname="GcacheChangesRetainWal",severity="ticket",cluster="c"}', value: 1 }
+      - { eval_time: 4m15s, expr: *firing }
+  - name: slots-exhausted
+    interval: 15s
+    input_series:
+      - { series: 'up{cluster="c",job="gcache",role="node",node="n1",instance="n1"}', values: 1x99 }
+      - { series: 'up{cluster="c",job="gcache",role="node",node="n2",instance="n2"}', values: 1x99 }
+      - { series: 'up{cluster="c",job="gcache",role="frontend",node="f1",instance="f1"}', values: 1x99 }
+      - { series: 'gcache_changes_stream_up{cluster="c",node="n1"}', values: 1x99 }
+      - { series: 'gcache_changes_spare_ready{cluster="c",node="n1"}', values: 1x3 0x43 1x20 }
+    promql_expr_test:
+      - { eval_time: 10m45s, expr: *firing }
+      - eval_time: 11m15s
+        expr: *firing
+        exp_samples:
+          - { labels: '{alertname="GcacheChangesNoSpare",severity="ticket",cluster="c"}', value: 1 }
+      - { eval_time: 12m15s, expr: *firing }
+  - name: table-truncated
+    interval: 15s
+    input_series:
+      - { series: 'up{cluster="c",job="gcache",role="node",node="n1",instance="n1"}', values: 1x99 }
+      - { series: 'up{cluster="c",job="gcache",role="frontend",node="f1",instance="f1"}', values: 1x99 }
+      - { series: 'gcache_changes_resets_total{cluster="c",node="n1",group="items",reason="truncate"}', values: 0x3 10 15x70 }
+    promql_expr_test:
+      - { eval_time: 45s, expr: *firing }
+      - eval_time: 3m
+        expr: *firing
+        exp_samples:
+          - { labels: '{alertname="GcacheChangesResetOften",severity="ticket",cluster="c"}', value: 1 }
+      - { eval_time: 12m, expr: *firing }
+  - name: change-missed
+    interval: 15s
+    input_series:
+      - { series: 'up{cluster="c",job="gcache",role="node",node="n1",instance="n1"}', values: 1x99 }
+      - { series: 'up{cluster="c",job="gcache",role="frontend",node="f1",instance="f1"}', values: 1x99 }
+      - { series: 'gcache_changes_checks_total{cluster="c",node="n1",group="items",result="mismatch"}', values: 0x3 2x90 }
+    promql_expr_test:
+      - { eval_time: 45s, expr: *firing }
+      - eval_time: 1m15s
+        expr: *firing
+        exp_samples:
+          - { labels: '{alertname="GcacheChangesMissed",severity="ticket",cluster="c"}', value: 1 }
+      - { eval_time: 16m30s, expr: *firing }
   - name: group-failing
     interval: 15s
     input_series:

@@ -15,8 +15,9 @@ macro_rules! files {
     };
 }
 
-const FILES: [(&str, &str); 20] = files![
+const FILES: [(&str, &str); 21] = files![
     "dashboards/alb.json",
+    "dashboards/changes.json",
     "dashboards/cost.json",
     "dashboards/database.json",
     "dashboards/ecs.json",
