@@ -20,6 +20,7 @@ mod lessons;
 mod mark;
 mod order;
 mod renew;
+mod scan;
 #[cfg(test)]
 mod tests;
 mod tour;
@@ -196,6 +197,12 @@ impl<V: Held> Entries<V> {
     pub(super) fn peek(&self, hash: KeyHash, is_it: impl Fn(&V) -> bool) -> Option<&V> {
         let slot = self.find(tag(hash), |slot| is_it(&slot.held))?;
         Some(&self.slots[slot].held)
+    }
+
+    /// Whether the entry with this hash has been used about four times or more. Does not count as a use.
+    pub(super) fn is_frequently_used(&self, hash: KeyHash) -> bool {
+        let slot = self.find(tag(hash), |_| true);
+        slot.is_some_and(|slot| self.slots[slot].mark.heat().is_high())
     }
 
     /// Takes out an entry whose tag too many share to let in one more: somebody has chosen their keys.

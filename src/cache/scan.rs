@@ -1,0 +1,68 @@
+//! Sampling and scanning entries for the consistency checker. Neither counts as a use.
+
+// A cycle with the parent module: this file holds more methods of `Cache`.
+use super::Cache;
+use super::entries::Cursor;
+use super::entry::Entry;
+use crate::hash::SHARDS;
+
+/// The most entries that are examined under one hold of a shard's lock.
+const CHUNK: usize = 128;
+
+/// The most entries that are examined for one sample.
+const MAX_SAMPLE_EFFORT: usize = 4_096;
+
+/// The position of a scan over all shards.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Scan {
+    first_shard: usize,
+    finished_shards: usize,
+    cursor: Cursor,
+}
+
+impl Scan {
+    /// A scan that starts at a random shard, so that partial scans cover different entries.
+    pub(crate) fn new(random: usize) -> Self {
+        Self {
+            first_shard: random % SHARDS,
+            finished_shards: 0,
+            cursor: Cursor::default(),
+        }
+    }
+
+    pub(crate) fn is_finished(&self) -> bool {
+        self.finished_shards == SHARDS
+    }
+}
+
+impl Cache {
+    /// Returns the next entries that `filter` accepts, often none. It runs under one short hold of a shard's lock.
+    pub(crate) fn scan(&self, scan: &mut Scan, filter: impl Fn(&Entry) -> bool) -> Vec<Entry> {
+        if scan.is_finished() {
+            return Vec::new();
+        }
+        let shard = self.inner.shards[(scan.first_shard + scan.finished_shards) % SHARDS].lock();
+        let entries = shard.entries.scan(&mut scan.cursor, CHUNK);
+        let found = entries.filter(|entry| filter(entry)).cloned().collect();
+        if scan.cursor.is_at_end() {
+            scan.finished_shards += 1;
+            scan.cursor = Cursor::default();
+        }
+        found
+    }
+
+    /// Returns a random entry that `filter` accepts. If they are rare, it can miss them.
+    pub(crate) fn sample(&self, random: usize, filter: impl Fn(&Entry) -> bool) -> Option<Entry> {
+        let (before, after) = self.inner.shards.split_at(random % SHARDS);
+        let mut effort = 0;
+        for shard in after.iter().chain(before) {
+            let shard = shard.lock();
+            let window = shard.entries.window(random / SHARDS, CHUNK);
+            let found = window.inspect(|_| effort += 1).find(|entry| filter(entry));
+            if found.is_some() || effort >= MAX_SAMPLE_EFFORT {
+                return found.cloned();
+            }
+        }
+        None
+    }
+}
