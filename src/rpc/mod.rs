@@ -61,6 +61,7 @@ pub mod status;
 mod stream;
 pub mod transfer;
 pub mod unsent;
+pub(crate) mod verify;
 pub(crate) mod watch;
 pub mod wire;
 

@@ -7,6 +7,7 @@ pub(super) mod init;
 mod list;
 mod reset;
 mod show;
+mod verify;
 
 use clap::Subcommand;
 
@@ -16,6 +17,7 @@ use self::init::{Init, init};
 use self::list::list;
 use self::reset::reset;
 use self::show::show;
+use self::verify::{Verify, verify};
 use super::args::Reach;
 use super::args::help::examples;
 use super::failure::Failure;
@@ -89,6 +91,13 @@ pub(super) enum GroupCommand {
         #[command(flatten)]
         reach: Reach,
     },
+    /// Compare a group's cached values with the database
+    ///
+    /// Each node reads the keys that it has cached from the primary, one query at a time. An entry is wrong if it
+    /// still differs once the change stream has caught up, or after 10 seconds in a group without `follow`. Wrong
+    /// entries are listed and invalidated. The exit code is 1 if an entry was wrong or could not be checked.
+    #[command(after_help = examples(&["gcache group verify scores", "gcache group verify scores --limit 1000000"]))]
+    Verify(Verify),
 }
 
 pub(super) async fn group(command: GroupCommand) -> Result<(), Failure> {
@@ -101,5 +110,6 @@ pub(super) async fn group(command: GroupCommand) -> Result<(), Failure> {
         GroupCommand::History { reach } => history(&reach).await,
         GroupCommand::Rollback { number, reach } => rollback(number, &reach).await,
         GroupCommand::Reset { name, reach } => reset(&name, &reach).await,
+        GroupCommand::Verify(args) => verify(&args).await,
     }
 }

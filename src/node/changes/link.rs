@@ -4,16 +4,20 @@ use std::sync::Arc;
 
 use tokio::sync::watch;
 
+use super::check::{CheckerParts, ConsistencyChecker};
 use super::hub::Hub;
 use super::lag::Lag;
 use super::service::Service;
 use super::subscriber::Subscriber;
 use super::tracker::ChangeTracker;
+use crate::cache::Cache;
 use crate::clock::Clock;
+use crate::config::Config;
 use crate::metrics::Registry;
 use crate::net::{Caller, Gate};
 use crate::node::me::Me;
 use crate::node::request::read::{Invalidator, ReadPath};
+use crate::origin::Origin;
 use crate::shutdown::Shutdown;
 use crate::topology::view::View;
 
@@ -27,21 +31,42 @@ pub(in crate::node) struct Parts {
     pub(in crate::node) hub: Hub,
     pub(in crate::node) path: ReadPath,
     pub(in crate::node) clock: Clock,
+    pub(in crate::node) cache: Cache,
+    pub(in crate::node) origin: Arc<dyn Origin>,
 }
 
-/// Starts the subscriber, which is idle while the view has no reader, and returns the service for the gRPC port.
-pub(in crate::node) fn start(parts: Parts, registry: &Registry, shutdown: &Shutdown) -> Service {
+/// Starts the subscriber and the checker, which are idle without followed groups. Returns the service for the gRPC port.
+pub(in crate::node) fn start(
+    parts: Parts,
+    config: &Config,
+    registry: &Registry,
+    shutdown: &Shutdown,
+) -> Service {
     let lag = Lag {
         views: parts.view.clone(),
         tracker: parts.tracker.clone(),
         clock: parts.clock,
     };
+    let invalidator = Invalidator::new(parts.path, registry);
+    let checked = CheckerParts {
+        me: parts.me.clone(),
+        cache: parts.cache,
+        view: parts.view.clone(),
+        clock: parts.clock,
+        origin: parts.origin,
+        tracker: parts.tracker.clone(),
+        invalidator: invalidator.clone(),
+        registry: registry.clone(),
+    };
+    let checker = ConsistencyChecker::new(checked, config);
+    let checking = Arc::clone(&checker).run(shutdown.clone());
+    shutdown.spawn_critical("consistency checker", checking);
     let subscriber = Subscriber {
         me: parts.me,
         views: parts.view.clone(),
         from: parts.from,
         tracker: parts.tracker.clone(),
-        invalidator: Invalidator::new(parts.path, registry),
+        invalidator,
     };
     let service = Service {
         gate: parts.gate,
@@ -49,6 +74,7 @@ pub(in crate::node) fn start(parts: Parts, registry: &Registry, shutdown: &Shutd
         hub: parts.hub,
         tracker: parts.tracker,
         lag: lag.clone(),
+        checker,
     };
     let (registry, stop) = (registry.clone(), shutdown.clone());
     shutdown.spawn_critical("change subscriber", async move {

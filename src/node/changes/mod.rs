@@ -1,9 +1,14 @@
 //! Invalidation from the WAL: the reader, its spare, and the link between the reader and every node.
 
+mod check;
 mod hub;
 mod lag;
 pub(in crate::node) mod link;
+mod metrics;
+mod reader;
+pub(in crate::node) mod roles;
 mod service;
+mod spare;
 mod status;
 mod subscriber;
 mod tracker;

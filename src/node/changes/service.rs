@@ -1,4 +1,4 @@
-//! The `Changes` gRPC service: admits the nodes' streams to the reader, and reports this node's status.
+//! The `Changes` gRPC service: admits the nodes' streams to the reader, reports this node's status, and verifies groups.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -8,6 +8,7 @@ use tokio::sync::watch;
 use tokio::time::timeout;
 use tonic::{Extensions, Request, Response, Status, Streaming};
 
+use super::check::ConsistencyChecker;
 use super::hub::{Hub, Subscription};
 use super::lag::Lag;
 use super::tracker::ChangeTracker;
@@ -33,6 +34,7 @@ pub(in crate::node) struct Service {
     pub(super) hub: Hub,
     pub(super) tracker: ChangeTracker,
     pub(super) lag: Lag,
+    pub(super) checker: Arc<ConsistencyChecker>,
 }
 
 impl Service {
@@ -117,6 +119,17 @@ impl Changes for Service {
             Some((Ok(message), outgoing))
         });
         Ok(Response::new(outgoing.boxed()))
+    }
+
+    type VerifyStream = BoxStream<'static, Result<wire::VerifyProgress, Status>>;
+
+    async fn verify(
+        &self,
+        request: Request<wire::VerifyRequest>,
+    ) -> Result<Response<Self::VerifyStream>, Status> {
+        self.gate.admit(&request, Whom::Operators)?;
+        let progress = self.checker.verify(request.into_inner());
+        Ok(Response::new(progress.map(Ok).boxed()))
     }
 
     async fn get_status(

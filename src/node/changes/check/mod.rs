@@ -1,0 +1,265 @@
+//! The consistency checker: compares cached entries with the primary, and invalidates those that are wrong.
+//!
+//! A difference alone proves nothing, because its invalidation may be under way. The row was visible before the next
+//! barrier was requested, so that barrier covers its commit: an entry that survives the barrier is wrong. This finds
+//! what no check of the definition can, such as a table that is read in a function, or an incomplete mapping.
+
+mod sampler;
+mod verify;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::StreamExt;
+use futures_util::future::join_all;
+use metrics::Counter;
+use tokio::sync::{Semaphore, watch};
+use tokio::time::{Instant, sleep, timeout};
+
+use super::ChangeTracker;
+use crate::cache::{Cache, Entry, Kind, LoadError, LoadErrorKind, Phase, Role, Worth};
+use crate::changes::KeyScope;
+use crate::clock::Clock;
+use crate::config::Config;
+use crate::hash::KeyHash;
+use crate::metrics::{ByGroup, Registry};
+use crate::node::me::Me;
+use crate::node::request::read::Invalidator;
+use crate::origin::{Origin, load_all};
+use crate::rpc::changes::ChangedKey;
+use crate::topology::model::group::Group;
+use crate::topology::view::{self, View};
+
+/// How long a difference waits for a barrier, and a wrong entry for its invalidation.
+const BARRIER_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// How long an application has to send its DELETE, in a group without `follow`.
+const DELETE_GRACE: Duration = Duration::from_secs(10);
+
+/// The most keys in one query.
+const MAX_BATCH_KEYS: usize = 100;
+
+/// A batch is cut once its cached values reach this size.
+const MAX_BATCH_BYTES: usize = 4 << 20;
+
+/// The longest that a query may take, even if `origin.timeout` allows more.
+const MAX_QUERY_TIME: Duration = Duration::from_secs(30);
+
+/// What the checker needs from its node.
+pub(super) struct CheckerParts {
+    pub(super) me: Me,
+    pub(super) cache: Cache,
+    pub(super) view: watch::Receiver<Arc<View>>,
+    pub(super) clock: Clock,
+    pub(super) origin: Arc<dyn Origin>,
+    pub(super) tracker: ChangeTracker,
+    pub(super) invalidator: Invalidator,
+    pub(super) registry: Registry,
+}
+
+/// Checks the entries that this node owns.
+pub(super) struct ConsistencyChecker {
+    node: CheckerParts,
+    checks_per_second: u32,
+    batch_keys: usize,
+    query_timeout: Duration,
+    counters: ByGroup<[Counter; 4]>,
+    /// Admits one `gcache group verify` at a time.
+    verifying: Arc<Semaphore>,
+}
+
+/// The verdicts on some entries of one group.
+#[derive(Debug, Default)]
+struct Verdicts {
+    matched: u64,
+    /// Entries that differed only briefly.
+    changed: u64,
+    /// The keys of wrong entries.
+    mismatched: Vec<Bytes>,
+    /// Entries without a verdict.
+    errors: u64,
+    /// The cause of the last of them.
+    error: Option<String>,
+}
+
+impl Verdicts {
+    fn fail(&mut self, cause: &str) {
+        self.errors += 1;
+        self.error = Some(cause.to_owned());
+    }
+}
+
+impl ConsistencyChecker {
+    pub(super) fn new(node: CheckerParts, config: &Config) -> Arc<Self> {
+        Arc::new(Self {
+            node,
+            checks_per_second: config.changes().checks_per_second,
+            batch_keys: config.origin.max_batch.min(MAX_BATCH_KEYS),
+            query_timeout: config.origin.timeout.min(MAX_QUERY_TIME),
+            counters: ByGroup::default(),
+            verifying: Arc::new(Semaphore::new(1)),
+        })
+    }
+
+    fn view(&self) -> Arc<View> {
+        Arc::clone(&self.node.view.borrow())
+    }
+
+    /// Whether this node would serve `entry` as a fresh value or absence. That excludes copies and retained entries.
+    fn is_served(&self, view: &View, entry: &Entry) -> bool {
+        let standing = view.standing(self.node.me.get(), entry.partition());
+        let is_valid = |group: &Arc<Group>| {
+            entry.worth(&standing.stamps(group), Some(Role::Owner)) == Worth::Valid
+        };
+        standing.role == view::Role::Owner
+            && view.group(entry.group()).is_some_and(is_valid)
+            && entry.phase(self.node.clock.now()) == Phase::Fresh
+            && !matches!(entry.kind(), Kind::Error(_))
+    }
+
+    /// Whether the result of the same load is still served. Compaction can have moved it to another allocation.
+    fn survives(&self, entry: &Entry) -> bool {
+        let (group, key) = (entry.group(), entry.key());
+        let present = self.node.cache.peek(group, key, KeyHash::of(group, key));
+        present.is_some_and(|present| {
+            present.filled_at() == entry.filled_at()
+                && present.generation() == entry.generation()
+                && content(&present) == content(entry)
+                && self.is_served(&self.view(), &present)
+        })
+    }
+
+    /// Removes and returns the entries for one query.
+    fn take_batch(&self, entries: &mut Vec<Entry>) -> Vec<Entry> {
+        let (mut batch, mut bytes) = (Vec::new(), 0);
+        while batch.len() < self.batch_keys
+            && bytes < MAX_BATCH_BYTES
+            && let Some(entry) = entries.pop()
+        {
+            bytes += entry.value().len();
+            batch.push(entry);
+        }
+        batch
+    }
+
+    /// Reads one batch on the primary, and returns the entries that differ. The others get their verdict.
+    ///
+    /// # Errors
+    /// The query failed, and no entry has a verdict.
+    async fn compare(
+        &self,
+        group: &Group,
+        batch: Vec<Entry>,
+        verdicts: &mut Verdicts,
+    ) -> Result<Vec<Entry>, LoadError> {
+        let keys: Vec<Bytes> = batch.iter().map(key_of).collect();
+        let load = load_all(&*self.node.origin, group, &keys);
+        let rows = timeout(self.query_timeout, load).await.map_err(|_| {
+            let message = format!(
+                "the primary did not respond within {:?}",
+                self.query_timeout
+            );
+            LoadError::new(LoadErrorKind::Timeout, message)
+        })??;
+        let mut different = Vec::new();
+        for (entry, row) in batch.into_iter().zip(rows) {
+            match row {
+                Ok(row) if row.as_deref() == content(&entry) => verdicts.matched += 1,
+                Ok(_) => different.push(entry),
+                Err(error) => verdicts.fail(&error.message),
+            }
+        }
+        Ok(different)
+    }
+
+    /// Waits until entries that differed should be gone, and returns those that are not. The others get their verdict.
+    async fn await_invalidation(
+        &self,
+        group: &Group,
+        different: Vec<Entry>,
+        verdicts: &mut Verdicts,
+    ) -> Vec<Entry> {
+        let covered = if group.spec.is_followed() {
+            let (tracker, deadline) = (&self.node.tracker, Instant::now() + BARRIER_TIMEOUT);
+            let partitions = different.iter().map(Entry::partition);
+            let barriers = partitions.map(|partition| {
+                let scope = move || KeyScope::of(&self.view(), group.id, partition);
+                tracker.periodic_barrier(scope, deadline)
+            });
+            let barriers: Vec<_> = barriers.collect();
+            join_all(barriers).await
+        } else {
+            sleep(DELETE_GRACE).await;
+            vec![true; different.len()]
+        };
+        let mut survivors = Vec::new();
+        for (entry, is_covered) in different.into_iter().zip(covered) {
+            if !self.survives(&entry) {
+                verdicts.changed += 1;
+            } else if is_covered {
+                survivors.push(entry);
+            } else {
+                verdicts.fail("the change stream is behind; see gcache changes status");
+            }
+        }
+        survivors
+    }
+
+    /// Invalidates a batch of surviving entries if they still differ: a row can have changed back.
+    ///
+    /// # Errors
+    /// The query failed, and no entry has a verdict.
+    async fn confirm(
+        &self,
+        group: &Group,
+        batch: Vec<Entry>,
+        verdicts: &mut Verdicts,
+    ) -> Result<(), LoadError> {
+        let wrong = self.compare(group, batch, verdicts).await?;
+        if wrong.is_empty() {
+            return Ok(());
+        }
+        // Keys stay out of the log, because they can be personal data.
+        tracing::warn!(
+            group = %group.name,
+            entries = wrong.len(),
+            "cached entries differ from the primary and no change invalidated them; deleting them"
+        );
+        let keys: Vec<Bytes> = wrong.iter().map(key_of).collect();
+        verdicts.mismatched.extend(keys.iter().cloned());
+        let group = group.id;
+        let keys = keys.into_iter().map(|key| ChangedKey { group, key });
+        // The local entries are gone on return. The wait is for copies and loans.
+        let acknowledgments = self.node.invalidator.invalidate(0, keys.collect());
+        let _elapsed = timeout(BARRIER_TIMEOUT, acknowledgments.count()).await;
+        Ok(())
+    }
+
+    /// Adds to the group's counters, which all exist from the first call.
+    fn count(&self, group: &Group, verdicts: &Verdicts) {
+        let register = |name: &str| {
+            ["match", "changed", "mismatch", "error"].map(|result| {
+                let labels = [("group", name), ("result", result)];
+                let registry = &self.node.registry;
+                registry.counter("gcache_changes_checks_total", &labels)
+            })
+        };
+        self.counters.with(group, register, |counters| {
+            let [matched, changed, mismatched, errors] = counters;
+            matched.increment(verdicts.matched);
+            changed.increment(verdicts.changed);
+            mismatched.increment(verdicts.mismatched.len() as u64);
+            errors.increment(verdicts.errors);
+        });
+    }
+}
+
+fn key_of(entry: &Entry) -> Bytes {
+    Bytes::copy_from_slice(entry.key())
+}
+
+/// The cached value, or `None` for a cached absence.
+fn content(entry: &Entry) -> Option<&[u8]> {
+    (entry.kind() == Kind::Value).then(|| entry.value())
+}

@@ -1,0 +1,121 @@
+//! The background checks: `changes.checks_per_second` entries of followed groups, half of them recently changed.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::time::sleep;
+
+// A cycle with the parent module: this file holds more methods of `ConsistencyChecker`.
+use super::{ConsistencyChecker, Verdicts};
+use crate::cache::{Entry, LoadError};
+use crate::hash::KeyHash;
+use crate::ids::GroupId;
+use crate::origin::redacted;
+use crate::shutdown::Shutdown;
+use crate::topology::model::changes::Following;
+use crate::topology::model::follow::FollowAction;
+use crate::topology::model::group::Group;
+use crate::topology::view::View;
+
+const ROUND_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Whether a difference in this group is a fault. With an ignored table, it is expected until the TTL ends.
+fn is_sampled(following: &Following) -> bool {
+    let mut tables = following.follow.tables.iter();
+    following.started.is_some() && tables.all(|table| table.action != FollowAction::Ignore)
+}
+
+impl ConsistencyChecker {
+    /// Runs until shutdown. Without followed groups, it only waits for new views.
+    pub(in crate::node::changes) async fn run(self: Arc<Self>, shutdown: Shutdown) {
+        tokio::select! {
+            () = self.sample_forever() => shutdown.begun().await,
+            () = shutdown.begun() => {}
+        }
+    }
+
+    /// Ends when the view's sender is gone.
+    async fn sample_forever(&self) {
+        let mut views = self.node.view.clone();
+        let is_used = |view: &Arc<View>| !view.changes().groups.is_empty();
+        while views.wait_for(is_used).await.is_ok() {
+            let view = self.view();
+            for group in view.groups().filter(|group| group.spec.is_followed()) {
+                self.count(group, &Verdicts::default());
+            }
+            // A database that has just come back has more urgent work.
+            if !self.node.origin.is_scarce() {
+                self.round(&view).await;
+            }
+            sleep(ROUND_INTERVAL).await;
+        }
+    }
+
+    async fn round(&self, view: &View) {
+        for (id, entries) in self.pick(view) {
+            let Some(group) = view.group(id) else {
+                continue;
+            };
+            let (mut verdicts, sampled) = (Verdicts::default(), entries.len() as u64);
+            if let Err(error) = self.check(group, entries, &mut verdicts).await {
+                let error = redacted(&error);
+                tracing::debug!(group = %group.name, %error, "consistency check failed");
+                let judged = verdicts.matched + verdicts.changed + verdicts.mismatched.len() as u64;
+                verdicts.errors = sampled - judged;
+            }
+            self.count(group, &verdicts);
+        }
+    }
+
+    /// Gives every entry a verdict, unless a query fails.
+    async fn check(
+        &self,
+        group: &Group,
+        mut entries: Vec<Entry>,
+        verdicts: &mut Verdicts,
+    ) -> Result<(), LoadError> {
+        let mut different = Vec::new();
+        while !entries.is_empty() {
+            let batch = self.take_batch(&mut entries);
+            different.extend(self.compare(group, batch, verdicts).await?);
+        }
+        let mut survivors = self.await_invalidation(group, different, verdicts).await;
+        while !survivors.is_empty() {
+            let batch = self.take_batch(&mut survivors);
+            self.confirm(group, batch, verdicts).await?;
+        }
+        Ok(())
+    }
+
+    /// Returns the distinct entries of one round. A missed invalidation is most likely among recently changed keys.
+    fn pick(&self, view: &View) -> BTreeMap<GroupId, Vec<Entry>> {
+        let groups = view.changes().groups.keys().copied();
+        let groups = groups.filter(|id| view.following(*id).is_some_and(is_sampled));
+        let groups: BTreeSet<GroupId> = groups.collect();
+        let is_eligible = |it: &Entry| groups.contains(&it.group()) && self.is_served(view, it);
+        let cache = &self.node.cache;
+        let recent = self.node.tracker.recently_changed().into_iter().rev();
+        let recent = recent.filter_map(|changed| {
+            let hash = KeyHash::of(changed.group, &changed.key);
+            cache.peek(changed.group, &changed.key, hash)
+        });
+        let mut recent = recent.filter(is_eligible);
+        let mut picked: BTreeMap<GroupId, Vec<Entry>> = BTreeMap::new();
+        if groups.is_empty() {
+            return picked;
+        }
+        for _ in 0..self.checks_per_second {
+            let entry = fastrand::bool().then(|| recent.next()).flatten();
+            let entry = entry.or_else(|| cache.sample(fastrand::usize(..), is_eligible));
+            let Some(entry) = entry else {
+                break;
+            };
+            let entries = picked.entry(entry.group()).or_default();
+            if !entries.iter().any(|other| other.is_same(&entry)) {
+                entries.push(entry);
+            }
+        }
+        picked
+    }
+}

@@ -1,0 +1,160 @@
+//! The node's part of `gcache group verify`: checks one group's entries, one query at a time.
+
+use std::mem::take;
+use std::sync::Arc;
+
+use futures_util::StreamExt;
+use futures_util::stream::{self, BoxStream};
+use tokio::sync::OwnedSemaphorePermit;
+use tokio::task::yield_now;
+
+// A cycle with the parent module: this file holds more methods of `ConsistencyChecker`.
+use super::{ConsistencyChecker, Verdicts};
+use crate::cache::{Entry, LoadError, Scan};
+use crate::ids::GroupId;
+use crate::rpc::changes::wire::{VerifyProgress, VerifyRequest};
+use crate::topology::model::group::Group;
+
+/// The most differences that wait together for their invalidations.
+const MAX_DIFFERENCES: usize = 4_096;
+
+/// The most bytes of cached values that those differences keep alive.
+const MAX_DIFFERENCE_BYTES: usize = 16 << 20;
+
+/// The most chunks that one step scans, so that progress is reported even if the group is a small part of the cache.
+const MAX_CHUNKS_PER_STEP: usize = 4_096;
+
+/// One run. An entry passes through the three lists in order.
+struct Verification {
+    checker: Arc<ConsistencyChecker>,
+    group: Arc<Group>,
+    scan: Scan,
+    /// How many more entries may be checked.
+    remaining: usize,
+    /// Whether the limit has left an entry unchecked.
+    is_truncated: bool,
+    scanned: Vec<Entry>,
+    different: Vec<Entry>,
+    survivors: Vec<Entry>,
+    _permit: OwnedSemaphorePermit,
+}
+
+impl ConsistencyChecker {
+    /// Checks the group's entries as the stream is polled. Its last message is final, with a `failure` if it stopped
+    /// early. Dropping the stream ends the run.
+    pub(in crate::node::changes) fn verify(
+        self: &Arc<Self>,
+        request: VerifyRequest,
+    ) -> BoxStream<'static, VerifyProgress> {
+        let first = self.begin(request);
+        let progress = stream::unfold(Some(first), async |run| {
+            let mut run = match run? {
+                Ok(run) => run,
+                Err(cause) => return Some((failed(cause.to_owned()), None)),
+            };
+            let progress = run.step().await;
+            let next = (!progress.is_final).then_some(Ok(run));
+            Some((progress, next))
+        });
+        progress.boxed()
+    }
+
+    fn begin(self: &Arc<Self>, request: VerifyRequest) -> Result<Verification, &'static str> {
+        let group = self.view().group(GroupId(request.group)).cloned();
+        let permit = Arc::clone(&self.verifying).try_acquire_owned();
+        Ok(Verification {
+            checker: Arc::clone(self),
+            group: group.ok_or("the node does not have the group")?,
+            scan: Scan::new(fastrand::usize(..)),
+            remaining: usize::try_from(request.limit).unwrap_or(usize::MAX),
+            is_truncated: false,
+            scanned: Vec::new(),
+            different: Vec::new(),
+            survivors: Vec::new(),
+            _permit: permit.map_err(|_| "another verification is running")?,
+        })
+    }
+}
+
+fn failed(cause: String) -> VerifyProgress {
+    VerifyProgress {
+        is_final: true,
+        failure: Some(cause),
+        ..VerifyProgress::default()
+    }
+}
+
+impl Verification {
+    async fn step(&mut self) -> VerifyProgress {
+        // The old statement must not judge the new one's entries, or replace its query plan.
+        let Some(group) = self.checker.view().group(self.group.id).cloned() else {
+            return failed("the group was removed".to_owned());
+        };
+        if !group.spec.has_same_source(&self.group.spec) {
+            return failed("the group's source changed".to_owned());
+        }
+        self.group = group;
+        let mut verdicts = Verdicts::default();
+        let failure = self.advance(&mut verdicts).await.err();
+        self.checker.count(&self.group, &verdicts);
+        let is_done = self.is_scanned() && self.different.is_empty() && self.survivors.is_empty();
+        VerifyProgress {
+            matched: verdicts.matched,
+            changed: verdicts.changed,
+            mismatched_keys: verdicts.mismatched,
+            errors: verdicts.errors,
+            error: verdicts.error,
+            is_truncated: self.is_truncated,
+            is_final: is_done || failure.is_some(),
+            failure: failure.map(|error| error.message),
+        }
+    }
+
+    /// Runs one query or one wait.
+    async fn advance(&mut self, verdicts: &mut Verdicts) -> Result<(), LoadError> {
+        let (checker, group) = (Arc::clone(&self.checker), Arc::clone(&self.group));
+        if !self.survivors.is_empty() {
+            let batch = checker.take_batch(&mut self.survivors);
+            return checker.confirm(&group, batch, verdicts).await;
+        }
+        let bytes: usize = self.different.iter().map(|it| it.value().len()).sum();
+        let is_full = self.different.len() >= MAX_DIFFERENCES || bytes >= MAX_DIFFERENCE_BYTES;
+        if is_full || self.is_scanned() {
+            let different = take(&mut self.different);
+            self.survivors = checker
+                .await_invalidation(&group, different, verdicts)
+                .await;
+            return Ok(());
+        }
+        self.fill().await;
+        let batch = checker.take_batch(&mut self.scanned);
+        if !batch.is_empty() {
+            let different = checker.compare(&group, batch, verdicts).await?;
+            self.different.extend(different);
+        }
+        Ok(())
+    }
+
+    /// Scans on until there are entries for a full query.
+    async fn fill(&mut self) {
+        let (checker, view) = (&self.checker, self.checker.view());
+        let is_wanted = |it: &Entry| it.group() == self.group.id && checker.is_served(&view, it);
+        for _ in 0..MAX_CHUNKS_PER_STEP {
+            let has_batch = self.scanned.len() >= checker.batch_keys;
+            if has_batch || self.is_truncated || self.scan.is_finished() {
+                return;
+            }
+            let mut found = checker.node.cache.scan(&mut self.scan, is_wanted);
+            self.is_truncated = found.len() > self.remaining;
+            found.truncate(self.remaining);
+            self.remaining -= found.len();
+            self.scanned.extend(found);
+            yield_now().await;
+        }
+    }
+
+    /// Whether every entry within the limit has been compared once.
+    fn is_scanned(&self) -> bool {
+        (self.is_truncated || self.scan.is_finished()) && self.scanned.is_empty()
+    }
+}
