@@ -9,6 +9,7 @@ mod event;
 pub(crate) mod pgoutput;
 mod position;
 mod read_plan;
+pub mod reader;
 pub(crate) mod rules;
 mod snapshot;
 pub mod takeover;

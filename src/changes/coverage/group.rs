@@ -1,0 +1,123 @@
+//! The barriers that cover one group. Pure.
+
+use std::collections::VecDeque;
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::SeqCst;
+
+use parking_lot::RwLock;
+
+use crate::changes::{PartitionSet, Position};
+use crate::ids::{Millis, Partition};
+
+/// How many barriers with pending partitions are kept, of each kind. Dropping one only loses coverage.
+const MAX_PARTIAL: usize = 64;
+
+/// How far one barrier reaches.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Progress {
+    pub(super) request: u64,
+    pub(super) position: Position,
+    /// When the request was sent, if it was periodic.
+    pub(super) sent_at: Option<Millis>,
+}
+
+/// The barriers for the latest start of a group.
+#[derive(Debug, Default)]
+pub(super) struct GroupCoverage {
+    /// The ID of the start. Written under the lock, after `complete_time` is cleared.
+    start: AtomicU64,
+    /// One more than the send time of `Barriers::periodic.complete`, or 0: all that a plain hit reads.
+    complete_time: AtomicU64,
+    barriers: RwLock<Barriers>,
+}
+
+/// The kinds are separate, so that frequent immediate barriers do not displace periodic ones.
+#[derive(Debug, Default)]
+struct Barriers {
+    periodic: Series,
+    immediate: Series,
+}
+
+#[derive(Debug, Default)]
+struct Series {
+    /// The latest barrier without pending partitions.
+    complete: Option<Progress>,
+    /// Later barriers and their pending partitions, in the order of their requests.
+    partial: VecDeque<(Progress, PartitionSet)>,
+}
+
+impl GroupCoverage {
+    pub(super) fn record(&self, start: u64, progress: Progress, pending: &PartitionSet) {
+        let mut barriers = self.barriers.write();
+        let known = self.start.load(SeqCst);
+        if start < known || start == 0 {
+            return;
+        }
+        if start > known {
+            *barriers = Barriers::default();
+            self.complete_time.store(0, SeqCst);
+            self.start.store(start, SeqCst);
+        }
+        let Some(sent_at) = progress.sent_at else {
+            return barriers.immediate.record(progress, pending);
+        };
+        barriers.periodic.record(progress, pending);
+        if pending.is_empty() {
+            self.complete_time.fetch_max(sent_at.plus(1).0, SeqCst);
+        }
+    }
+
+    pub(super) fn clear(&self) {
+        let mut barriers = self.barriers.write();
+        *barriers = Barriers::default();
+        self.complete_time.store(0, SeqCst);
+        self.start.store(0, SeqCst);
+    }
+
+    /// The time up to which all partitions are covered.
+    ///
+    /// If a later start is recorded between the two loads, the caller's check of the epoch rejects the result.
+    #[inline]
+    pub(super) fn complete_time(&self, start: u64) -> Option<Millis> {
+        if self.start.load(SeqCst) != start {
+            return None;
+        }
+        self.complete_time.load(SeqCst).checked_sub(1).map(Millis)
+    }
+
+    /// The latest periodic and the latest immediate barrier that cover `partition`.
+    pub(super) fn latest(&self, start: u64, partition: Partition) -> [Option<Progress>; 2] {
+        let barriers = self.barriers.read();
+        if self.start.load(SeqCst) != start {
+            return [None; 2];
+        }
+        [&barriers.periodic, &barriers.immediate].map(|series| series.latest(partition))
+    }
+}
+
+impl Series {
+    fn record(&mut self, progress: Progress, pending: &PartitionSet) {
+        let request = progress.request;
+        if self.complete.is_some_and(|known| known.request >= request) {
+            return;
+        }
+        let partial = &mut self.partial;
+        if pending.is_empty() {
+            self.complete = Some(progress);
+            return partial.retain(|(known, _)| known.request > request);
+        }
+        match partial.binary_search_by_key(&request, |(known, _)| known.request) {
+            Ok(index) => partial[index] = (progress, pending.clone()),
+            Err(index) => partial.insert(index, (progress, pending.clone())),
+        }
+        if partial.len() > MAX_PARTIAL {
+            partial.pop_front();
+        }
+    }
+
+    fn latest(&self, partition: Partition) -> Option<Progress> {
+        let mut partial = self.partial.iter().rev();
+        let found = partial.find(|(_, pending)| !pending.contains(partition));
+        found.map(|(progress, _)| *progress).or(self.complete)
+    }
+}

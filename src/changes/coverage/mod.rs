@@ -1,0 +1,284 @@
+//! A node's record of barriers: up to which time and position each key reflects the database. Pure.
+//!
+//! The record is per group, and every answer rests on a single barrier. Taking a partition's progress from one barrier
+//! and a group's from another would be wrong, because a reader's partitions say nothing about groups that it does not
+//! follow.
+
+mod group;
+mod table;
+#[cfg(test)]
+mod tests;
+
+use std::collections::VecDeque;
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::SeqCst;
+
+use parking_lot::Mutex;
+
+use self::group::{GroupCoverage, Progress};
+use self::table::GroupTable;
+use super::{Barrier, Position};
+use crate::ids::{Epoch, GroupId, Millis, Partition, as_millis};
+use crate::topology::model::changes::Following;
+use crate::topology::model::follow::{Consistency, OnBehind};
+use crate::topology::view::View;
+
+/// How many periodic requests keep their send times: 17 minutes of them. A later response is void.
+const MAX_SEND_TIMES: usize = 4096;
+
+/// `max_staleness` is shortened by one part in this many, for clock rates that are off by up to 1% and for rounding.
+const CLOCK_MARGIN: u64 = 32;
+
+/// A node's record of barriers. Check it before the lookup that relies on it.
+#[derive(Debug)]
+pub struct Coverage {
+    /// The highest epoch of a counted barrier. Stored before the barrier and loaded after it.
+    epoch: AtomicU64,
+    next_request: AtomicU64,
+    groups: GroupTable<GroupCoverage>,
+    /// Also serializes the writers of `groups`.
+    history: Mutex<History>,
+}
+
+#[derive(Debug, Default)]
+struct History {
+    /// The periodic requests and their send times, in ascending order.
+    send_times: VecDeque<(u64, Millis)>,
+    /// The term of the last counted barrier, and the highest position of that term.
+    highest: Option<(u64, Position)>,
+}
+
+/// What the node has applied of the replicated state.
+#[derive(Clone, Copy, Debug)]
+pub struct Applied {
+    /// The epoch of the view that reads use.
+    pub epoch: Epoch,
+    /// The reader's term in that view.
+    pub term: u64,
+}
+
+/// What [`Coverage::record`] did with a barrier.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Recorded {
+    /// It counts from now on.
+    Counted,
+    /// It is from a replaced reader, or answers no known request.
+    Void,
+    /// Its epoch is not applied yet. Offer it again when it is.
+    Early,
+}
+
+/// A key of a followed group, as one view describes it. The lookup must use the same view.
+#[derive(Clone, Copy, Debug)]
+pub struct KeyScope {
+    epoch: Epoch,
+    group: GroupId,
+    /// 0 while the group is not started.
+    start: u64,
+    partition: Partition,
+    /// `max_staleness` less the clock margin.
+    bound_ms: u64,
+    pub(super) on_behind: OnBehind,
+    pub(super) consistency: Consistency,
+}
+
+impl KeyScope {
+    /// The scope of a key in `view`; `None` if its group has no `follow`.
+    #[must_use]
+    #[inline]
+    pub fn of(view: &View, group: GroupId, partition: Partition) -> Option<Self> {
+        let following = view.following(group)?;
+        Some(Self::new(view.epoch(), group, following, partition))
+    }
+
+    /// The scope of a key in the view of `epoch`, which has `following` for the group.
+    #[must_use]
+    #[inline]
+    pub fn new(epoch: Epoch, group: GroupId, following: &Following, partition: Partition) -> Self {
+        let max_staleness_ms = as_millis(following.follow.max_staleness);
+        Self {
+            epoch,
+            group,
+            start: following.started.as_ref().map_or(0, |started| started.id),
+            partition,
+            bound_ms: max_staleness_ms - max_staleness_ms / CLOCK_MARGIN,
+            on_behind: following.follow.on_behind,
+            consistency: following.follow.consistency,
+        }
+    }
+}
+
+impl Coverage {
+    /// An empty record. `first_request` must be random and below 2^62, so that a restarted node does not take a response
+    /// to its predecessor for one to itself.
+    #[must_use]
+    pub fn new(first_request: u64) -> Self {
+        Self {
+            epoch: AtomicU64::new(0),
+            next_request: AtomicU64::new(first_request),
+            groups: GroupTable::default(),
+            history: Mutex::default(),
+        }
+    }
+
+    /// Numbers a request, which must be sent after this call and no earlier than `now`.
+    pub fn request(&self, now: Millis, is_periodic: bool) -> u64 {
+        if !is_periodic {
+            return self.next_request.fetch_add(1, SeqCst);
+        }
+        let send_times = &mut self.history.lock().send_times;
+        let request = self.next_request.fetch_add(1, SeqCst);
+        if send_times.len() == MAX_SEND_TIMES {
+            send_times.pop_front();
+        }
+        send_times.push_back((request, now));
+        request
+    }
+
+    /// The number of the next request. Requests from this number on are sent after this call.
+    #[must_use]
+    pub fn next_request(&self) -> u64 {
+        self.next_request.load(SeqCst)
+    }
+
+    /// Counts a barrier, if it is valid under `applied`.
+    pub fn record(&self, barrier: &Barrier, applied: Applied) -> Recorded {
+        if barrier.term < applied.term || barrier.request >= self.next_request() {
+            return Recorded::Void;
+        }
+        if barrier.epoch > applied.epoch {
+            return Recorded::Early;
+        }
+        let mut history = self.history.lock();
+        let sent_at = history.sent_at(barrier.request);
+        if barrier.is_periodic && sent_at.is_none() {
+            return Recorded::Void;
+        }
+        let progress = Progress {
+            request: barrier.request,
+            position: barrier.position,
+            sent_at: sent_at.filter(|_| barrier.is_periodic),
+        };
+        self.epoch.fetch_max(barrier.epoch.0, SeqCst);
+        for covered in barrier.groups.iter() {
+            let group = self.groups.get_or_default(covered.group);
+            group.record(covered.start, progress, &barrier.pending);
+        }
+        let is_known = |(term, known): (u64, Position)| {
+            term == barrier.term && known.includes(barrier.position)
+        };
+        if !history.highest.is_some_and(is_known) {
+            history.highest = Some((barrier.term, barrier.position));
+        }
+        Recorded::Counted
+    }
+
+    /// Forgets all barriers, for a node that switches to a recovered cluster, whose epochs and terms may be lower. No
+    /// barrier of the former cluster may be recorded afterwards.
+    pub fn clear(&self) {
+        let mut history = self.history.lock();
+        self.groups.values().for_each(GroupCoverage::clear);
+        self.epoch.store(0, SeqCst);
+        *history = History::default();
+    }
+
+    /// The highest position that the latest reader has covered. A WAL that ends below it has been rewound.
+    #[must_use]
+    pub fn highest(&self) -> Option<Position> {
+        self.history.lock().highest.map(|(_, position)| position)
+    }
+
+    /// The highest epoch of a counted barrier. Nothing is covered for a scope from an older view, whose generations may
+    /// predate a reset.
+    #[must_use]
+    #[inline]
+    pub fn epoch(&self) -> Epoch {
+        Epoch(self.epoch.load(SeqCst))
+    }
+
+    /// Whether the key reflects every commit older than `max_staleness`. Takes no lock if all partitions do.
+    #[must_use]
+    #[inline]
+    pub fn is_current(&self, scope: &KeyScope, now: Millis) -> bool {
+        self.is_group_current(scope, now) || self.is_partition_current(scope, now)
+    }
+
+    #[cold]
+    fn is_partition_current(&self, scope: &KeyScope, now: Millis) -> bool {
+        self.current_until(scope).is_some_and(|until| now <= until)
+    }
+
+    /// Whether every key of the scope's group is [current](Self::is_current).
+    #[must_use]
+    #[inline]
+    pub fn is_group_current(&self, scope: &KeyScope, now: Millis) -> bool {
+        let age_ms = self.age(scope, now);
+        age_ms.is_some_and(|age_ms| age_ms <= scope.bound_ms)
+    }
+
+    /// How many milliseconds of commits the scope's group may lack, in any partition; `None` if that is unknown.
+    #[must_use]
+    #[inline]
+    pub fn age(&self, scope: &KeyScope, now: Millis) -> Option<u64> {
+        let time = self.read(scope, |group| group.complete_time(scope.start))?;
+        Some(now.since(time))
+    }
+
+    /// The last moment at which the key is current if no further barrier arrives. A near-cache lease must end by then.
+    #[must_use]
+    pub fn current_until(&self, scope: &KeyScope) -> Option<Millis> {
+        let time = self.periodic(scope)?.sent_at?;
+        Some(time.plus(scope.bound_ms))
+    }
+
+    /// Whether the key reflects every commit up to `token`.
+    #[must_use]
+    pub fn covers(&self, scope: &KeyScope, token: Position) -> bool {
+        self.any(scope, |progress| progress.position.includes(token))
+    }
+
+    /// Whether the key reflects the row changes of every commit that returned before `request` was numbered.
+    #[must_use]
+    pub fn covers_request(&self, scope: &KeyScope, request: u64) -> bool {
+        self.any(scope, |progress| progress.request >= request)
+    }
+
+    /// Like [`covers_request`](Self::covers_request), for DDL too.
+    #[must_use]
+    pub fn covers_periodic(&self, scope: &KeyScope, request: u64) -> bool {
+        let progress = self.periodic(scope);
+        progress.is_some_and(|progress| progress.request >= request)
+    }
+
+    fn periodic(&self, scope: &KeyScope) -> Option<Progress> {
+        self.read(scope, |group| {
+            let [periodic, _] = group.latest(scope.start, scope.partition);
+            periodic
+        })
+    }
+
+    fn any(&self, scope: &KeyScope, is_enough: impl Fn(&Progress) -> bool) -> bool {
+        let found = self.read(scope, |group| {
+            let latest = group.latest(scope.start, scope.partition);
+            latest.into_iter().flatten().find(is_enough)
+        });
+        found.is_some()
+    }
+
+    #[inline]
+    fn read<T>(
+        &self,
+        scope: &KeyScope,
+        read: impl FnOnce(&GroupCoverage) -> Option<T>,
+    ) -> Option<T> {
+        let found = read(self.groups.get(scope.group)?)?;
+        (self.epoch() <= scope.epoch).then_some(found)
+    }
+}
+
+impl History {
+    fn sent_at(&self, request: u64) -> Option<Millis> {
+        let index = self.send_times.binary_search_by_key(&request, |(n, _)| *n);
+        index.ok().map(|index| self.send_times[index].1)
+    }
+}

@@ -1,0 +1,75 @@
+//! How a read of a followed group is served. Pure.
+
+use super::{After, Coverage, KeyScope};
+use crate::ids::Millis;
+use crate::topology::model::follow::{Consistency, OnBehind};
+
+/// A read of a followed group.
+#[derive(Clone, Copy, Debug)]
+pub struct Read {
+    /// Its `Gcache-After` header.
+    pub after: Option<After>,
+    /// Whether the node serves it as the key's owner, and so has seen all acknowledged invalidations.
+    pub is_owner: bool,
+}
+
+/// How a read is served.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ReadPlan {
+    /// By an ordinary lookup.
+    Current {
+        /// Whether an entry from before a gap in the stream is served, marked `behind`. Otherwise it is a miss.
+        serves_retained: bool,
+    },
+    /// By an ordinary lookup, and marked `behind`. Entries from before a gap are served too.
+    Behind,
+    /// According to [`Coverage::plan_after_barrier`], after a barrier or `changes.wait`.
+    AwaitBarrier,
+    /// By a query on the primary that starts after the read arrived.
+    Primary,
+}
+
+const WITHOUT_RETAINED: ReadPlan = ReadPlan::Current {
+    serves_retained: false,
+};
+
+impl Coverage {
+    /// Decides how to serve a read, at a time `now` after its arrival.
+    #[must_use]
+    #[inline]
+    pub fn plan(&self, scope: &KeyScope, read: Read, now: Millis) -> ReadPlan {
+        let is_current = self.is_current(scope, now);
+        let after = match scope.consistency {
+            Consistency::Strict => Some(After::Now),
+            Consistency::Bounded => read.after,
+        };
+        match (after, scope.on_behind) {
+            (None, on_behind) if is_current => ReadPlan::Current {
+                serves_retained: on_behind == OnBehind::Serve,
+            },
+            (None, OnBehind::Serve) => ReadPlan::Behind,
+            (None, OnBehind::Origin) => ReadPlan::Primary,
+            // Positions and immediate barriers say nothing about DDL, so the time bound must hold as well.
+            (Some(_), _) if !is_current || !read.is_owner => ReadPlan::Primary,
+            (Some(After::Position(token)), _) if self.covers(scope, token) => WITHOUT_RETAINED,
+            (Some(_), _) => ReadPlan::AwaitBarrier,
+        }
+    }
+
+    /// Decides how to serve a read that has waited for a barrier. `request` is [`next_request`](Self::next_request) at a
+    /// time after the read arrived, and `scope` is from the newest view.
+    #[must_use]
+    pub fn plan_after_barrier(
+        &self,
+        scope: &KeyScope,
+        request: u64,
+        is_owner: bool,
+        now: Millis,
+    ) -> ReadPlan {
+        if is_owner && self.covers_request(scope, request) && self.is_current(scope, now) {
+            WITHOUT_RETAINED
+        } else {
+            ReadPlan::Primary
+        }
+    }
+}

@@ -1,0 +1,313 @@
+//! Issues a barrier once the work before its position is finished. Pure.
+//!
+//! A mapping query sees a later state than the commit that caused it, in which the rows that led to a key may be gone.
+//! The commits that removed them lead to the key by a shorter path, and precede a position that is read after the query.
+//! So a group's barrier extends its *horizon* to such a position, once for each of the group's mappings.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+use super::groups::Groups;
+use super::interface::{Action, Output, ReaderSettings};
+use super::ledger::Ledger;
+use super::requests::{Cohort, Requests};
+use crate::changes::{Barrier, GroupStart, Lsn, PartitionSet, Position};
+use crate::ids::Millis;
+
+/// How long a barrier waits for acknowledgments before it is sent with pending partitions.
+const PARTIAL_DELAY_MS: u64 = 20;
+
+/// How long unflushed WAL may delay an immediate barrier before the reader has it flushed.
+const IMMEDIATE_FLUSH_DELAY_MS: u64 = 5;
+
+/// The same for a periodic barrier. With the intervals of requests and checks, it stays below the lowest
+/// `max_staleness`.
+const PERIODIC_FLUSH_DELAY_MS: u64 = 300;
+
+/// The most unfinished rounds of each kind.
+const MAX_ROUNDS: usize = 64;
+
+/// A finished probe.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Probe {
+    pub(super) number: u64,
+    pub(super) insert: Lsn,
+    pub(super) finished_at: Millis,
+}
+
+/// The state that barriers depend on.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Context<'a> {
+    pub(super) settings: &'a ReaderSettings,
+    pub(super) groups: &'a Groups,
+    pub(super) ledger: &'a Ledger,
+    /// The stream has delivered every commit up to here.
+    pub(super) received: Lsn,
+    /// The server has flushed its WAL at least up to here.
+    pub(super) flushed: Lsn,
+    pub(super) now: Millis,
+}
+
+/// What the unfinished barriers need from the server.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Needs {
+    pub(super) probe: bool,
+    pub(super) flush: bool,
+}
+
+/// The barriers for the requests of one cohort.
+#[derive(Debug)]
+struct Round {
+    requests: Requests,
+    is_periodic: bool,
+    position: Lsn,
+    parts: Vec<Part>,
+}
+
+/// Groups that are covered together. A group with unfinished mappings or resets gets its own part, and delays no other.
+#[derive(Clone, Debug)]
+struct Part {
+    groups: Vec<GroupStart>,
+    /// The work before this probe's position must be finished.
+    horizon: Probe,
+    extensions: u16,
+    /// The number of the first probe that can extend the horizon, while the part waits for it.
+    awaits_probe: Option<u64>,
+    /// Whether the horizon is final, and all mappings that matter have run.
+    is_mapped: bool,
+    /// When it is next sent with pending partitions. Set once it waits for keys only.
+    partial_at: Option<Millis>,
+    /// The pending partitions that it was last sent with.
+    sent: Option<PartitionSet>,
+}
+
+/// What a group waits for, apart from keys.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Obstacle {
+    Mapping,
+    Probe(u64),
+    Reset,
+}
+
+/// The unfinished rounds, oldest first.
+#[derive(Debug, Default)]
+pub(super) struct Barriers {
+    immediate: VecDeque<Round>,
+    periodic: VecDeque<Round>,
+}
+
+impl Barriers {
+    /// Gives the probe's position to the cohorts that it was started for, and to the parts that wait for it.
+    pub(super) fn probed(&mut self, probe: Probe, cohorts: Vec<Cohort>, groups: &Groups) {
+        let rounds = self.immediate.iter_mut().chain(&mut self.periodic);
+        for part in rounds.flat_map(|round| &mut round.parts) {
+            if part
+                .awaits_probe
+                .take_if(|it| *it <= probe.number)
+                .is_some()
+            {
+                part.horizon = probe;
+                part.extensions += 1;
+            }
+        }
+        for Cohort { requests, verified } in cohorts {
+            let is_verified = |start: &GroupStart| {
+                let verified = verified.as_ref();
+                verified.is_none_or(|groups| groups.binary_search(&start.group).is_ok())
+            };
+            let part = Part {
+                groups: groups.covered().filter(is_verified).collect(),
+                horizon: probe,
+                extensions: 0,
+                awaits_probe: None,
+                is_mapped: false,
+                partial_at: None,
+                sent: None,
+            };
+            let round = Round {
+                requests,
+                is_periodic: verified.is_some(),
+                position: probe.insert,
+                parts: vec![part],
+            };
+            if round.parts[0].groups.is_empty() {
+                continue;
+            }
+            if round.is_periodic {
+                self.periodic.push_back(round);
+            } else {
+                self.immediate.push_back(round);
+            }
+        }
+    }
+
+    pub(super) fn poll(&mut self, context: Context, output: &mut Output) -> Needs {
+        let mut needs = Needs::default();
+        for rounds in [&mut self.immediate, &mut self.periodic] {
+            // The oldest rounds finish first when the stream lags, and only the newest matter when an owner is down.
+            while rounds.len() > MAX_ROUNDS
+                && let Some(mut round) = rounds.remove(MAX_ROUNDS / 2)
+            {
+                for part in &mut round.parts {
+                    part.partial_at = Some(context.now);
+                }
+                round.poll(context, &mut Needs::default(), output);
+                rounds[MAX_ROUNDS / 2].adopt(round.requests);
+            }
+            rounds.retain_mut(|round| {
+                round.poll(context, &mut needs, output);
+                !round.parts.is_empty()
+            });
+        }
+        needs
+    }
+}
+
+impl Round {
+    /// Takes over the requests of an earlier round.
+    fn adopt(&mut self, requests: Requests) {
+        for (node, request) in requests {
+            self.requests.entry(node).or_insert(request);
+        }
+    }
+
+    fn poll(&mut self, context: Context, needs: &mut Needs, output: &mut Output) {
+        let mut index = 0;
+        while let Some(part) = self.parts.get_mut(index) {
+            let mut separated = Vec::new();
+            let pending = if part.awaits_probe.is_some() {
+                None
+            } else if context.received < part.horizon.insert {
+                needs.flush |= part.needs_flush(self.is_periodic, context, output);
+                None
+            } else {
+                part.advance(context, &mut separated, output)
+            };
+            needs.probe |= part.awaits_probe.is_some();
+            let is_complete = pending.as_ref().is_some_and(PartitionSet::is_empty);
+            let is_finished = is_complete || part.groups.is_empty();
+            if let Some(pending) = pending {
+                let groups = part.groups.as_slice().into();
+                self.send(groups, pending, context, output);
+            }
+            if is_finished {
+                self.parts.swap_remove(index);
+            } else {
+                index += 1;
+            }
+            self.parts.append(&mut separated);
+        }
+    }
+
+    fn send(
+        &self,
+        groups: Arc<[GroupStart]>,
+        pending: PartitionSet,
+        context: Context,
+        output: &mut Output,
+    ) {
+        let template = Barrier {
+            request: 0,
+            is_periodic: self.is_periodic,
+            term: context.settings.term,
+            epoch: context.groups.epoch(),
+            position: Position {
+                timeline: context.settings.timeline,
+                lsn: self.position,
+            },
+            groups,
+            pending,
+        };
+        for (&node, &request) in &self.requests {
+            let barrier = Barrier {
+                request,
+                ..template.clone()
+            };
+            output.actions.push(Action::Barrier { node, barrier });
+        }
+    }
+}
+
+impl Part {
+    /// Whether the stream has waited too long for WAL that is not flushed, such as that of an open transaction.
+    fn needs_flush(&self, is_periodic: bool, context: Context, output: &mut Output) -> bool {
+        let delay_ms = if is_periodic {
+            PERIODIC_FLUSH_DELAY_MS
+        } else {
+            IMMEDIATE_FLUSH_DELAY_MS
+        };
+        context.flushed < self.horizon.insert
+            && output.is_due(self.horizon.finished_at.plus(delay_ms), context.now)
+    }
+
+    /// Advances a part whose horizon the stream has reached. Returns the pending partitions if a barrier is due.
+    fn advance(
+        &mut self,
+        context: Context,
+        separated: &mut Vec<Self>,
+        output: &mut Output,
+    ) -> Option<PartitionSet> {
+        let (now, horizon) = (context.now, self.horizon.insert);
+        let has_keys = context.ledger.has_keys_before(horizon);
+        if has_keys && self.partial_at.is_some_and(|at| !output.is_due(at, now)) {
+            return None;
+        }
+        // Checked before each barrier, because an overflow turns keys into a reset.
+        if !self.separate_obstructed(context, separated) {
+            return None;
+        }
+        if !has_keys {
+            return Some(PartitionSet::default());
+        }
+        let is_first = self.partial_at.is_none();
+        // Updates become rarer while an owner stays down.
+        let delay_ms = PARTIAL_DELAY_MS.max(now.since(self.horizon.finished_at) / 4);
+        let partial_at = now.plus(if is_first { PARTIAL_DELAY_MS } else { delay_ms });
+        self.partial_at = Some(partial_at);
+        output.wake_at(partial_at);
+        if is_first {
+            return None;
+        }
+        let pending = context.ledger.pending(horizon);
+        let before = self.sent.replace(pending.clone());
+        (before != self.sent).then_some(pending)
+    }
+
+    /// Moves each group that has an obstacle into its own part. Returns whether groups remain that wait for keys at most.
+    fn separate_obstructed(&mut self, context: Context, separated: &mut Vec<Self>) -> bool {
+        let mut groups = std::mem::take(&mut self.groups);
+        groups.retain(|it| context.groups.covered_start(it.group) == Some(it.start));
+        if let [only] = groups[..]
+            && let Some(obstacle) = self.obstacle(only, context)
+        {
+            match obstacle {
+                Obstacle::Mapping => {}
+                Obstacle::Probe(number) => self.awaits_probe = Some(number),
+                Obstacle::Reset => self.is_mapped = true,
+            }
+            self.groups = groups;
+            return false;
+        }
+        let obstructed = groups.extract_if(.., |it| self.obstacle(*it, context).is_some());
+        separated.extend(obstructed.map(|start| Self {
+            groups: vec![start],
+            ..self.clone()
+        }));
+        (self.groups, self.is_mapped) = (groups, true);
+        !self.groups.is_empty()
+    }
+
+    fn obstacle(&self, start: GroupStart, context: Context) -> Option<Obstacle> {
+        let (group, horizon) = (context.groups.get(start.group)?, self.horizon.insert);
+        if !self.is_mapped && self.extensions < group.mappings {
+            if context.ledger.has_inputs_before(start.group, horizon) {
+                return Some(Obstacle::Mapping);
+            }
+            if group.probe_after_mapping > self.horizon.number {
+                return Some(Obstacle::Probe(group.probe_after_mapping));
+            }
+        }
+        let has_resets = context.ledger.has_resets_before(start.group, horizon);
+        has_resets.then_some(Obstacle::Reset)
+    }
+}

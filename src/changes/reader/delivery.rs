@@ -1,0 +1,318 @@
+//! Sends keys to their owners, and retries by the newest view until they are acknowledged. Pure.
+//!
+//! Keys queue by partition, so a new view reroutes the backlog without touching it.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+
+use super::interface::{Action, Output};
+use super::ledger::{Key, Ledger};
+use crate::changes::Lsn;
+use crate::hash::PARTITIONS;
+use crate::ids::{GroupId, Millis, NodeId, Partition};
+
+/// The most keys in one batch.
+pub(super) const MAX_BATCH_KEYS: usize = 1024;
+
+/// The most keys that one node has not finished.
+pub(super) const MAX_KEYS_IN_FLIGHT: usize = 16_384;
+
+/// The most batches that one node has not responded to at all. Beyond it, keys accumulate into larger batches.
+const MAX_UNANSWERED_BATCHES: usize = 64;
+
+/// After this time a batch is sent again. It is longer than an owner waits for an invalidation to settle.
+const BATCH_TIMEOUT_MS: u64 = 6000;
+
+/// The pause of a partition after a failed key. It doubles with each further failure.
+const MIN_PAUSE_MS: u64 = 5;
+const MAX_PAUSE_MS: u64 = 160;
+
+/// A node that has finished no key for this long does not hold the stream back.
+const STALL_MS: u64 = 1000;
+
+/// An empty queue keeps room for this many keys.
+const KEPT_CAPACITY: usize = 4;
+
+#[derive(Debug, Default)]
+struct Queue {
+    keys: VecDeque<Key>,
+    /// Whether the partition is in `Delivery::paused`, or in the `ready` list of its owner.
+    is_scheduled: bool,
+    /// The pause after the last failure; 0 after a success.
+    pause_ms: u64,
+    /// The end of that pause, if it has not been noticed yet.
+    paused_until: Option<Millis>,
+}
+
+/// A connected node.
+#[derive(Debug, Default)]
+struct Link {
+    ready: VecDeque<Partition>,
+    keys_in_flight: usize,
+    unanswered_batches: usize,
+    /// When it last finished a key.
+    progress_at: Option<Millis>,
+}
+
+#[derive(Debug)]
+struct Batch {
+    node: NodeId,
+    sent_at: Millis,
+    is_answered: bool,
+    /// How many keys count against the node's window. Discarded keys do, until the node responds.
+    in_flight: usize,
+    /// The unfinished keys, each with its index in the message.
+    keys: Vec<(u32, Key)>,
+}
+
+/// An owner's response to a batch. Keys in neither list are invalidated.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Acknowledgment<'a> {
+    pub(super) node: NodeId,
+    pub(super) batch: u64,
+    pub(super) failed: &'a [u32],
+    pub(super) late: &'a [u32],
+}
+
+/// The visible keys that are not yet acknowledged.
+#[derive(Debug)]
+pub(super) struct Delivery {
+    owners: Vec<Option<NodeId>>,
+    queues: Vec<Queue>,
+    paused: BTreeSet<(Millis, Partition)>,
+    links: BTreeMap<NodeId, Link>,
+    /// In the order in which they were sent.
+    batches: BTreeMap<u64, Batch>,
+    next_batch: u64,
+}
+
+impl Delivery {
+    pub(super) fn new(first_batch: u64) -> Self {
+        Self {
+            owners: vec![None; PARTITIONS],
+            queues: (0..PARTITIONS).map(|_| Queue::default()).collect(),
+            paused: BTreeSet::new(),
+            links: BTreeMap::new(),
+            batches: BTreeMap::new(),
+            next_batch: first_batch,
+        }
+    }
+
+    pub(super) fn push(&mut self, key: Key) {
+        let partition = key.partition;
+        self.queues[usize::from(partition.0)].keys.push_back(key);
+        self.schedule(partition);
+    }
+
+    fn schedule(&mut self, partition: Partition) {
+        let index = usize::from(partition.0);
+        let queue = &mut self.queues[index];
+        if queue.is_scheduled || queue.keys.is_empty() {
+            return;
+        }
+        if let Some(until) = queue.paused_until {
+            self.paused.insert((until, partition));
+            queue.is_scheduled = true;
+        } else if let Some(link) = self.owners[index].and_then(|it| self.links.get_mut(&it)) {
+            link.ready.push_back(partition);
+            queue.is_scheduled = true;
+        }
+    }
+
+    /// Schedules all partitions again, without pauses, after the owners or the connections changed.
+    fn reschedule(&mut self) {
+        self.paused.clear();
+        self.links.values_mut().for_each(|link| link.ready.clear());
+        for index in 0..PARTITIONS {
+            let queue = &mut self.queues[index];
+            (queue.is_scheduled, queue.paused_until) = (false, None);
+            self.schedule(Partition(index as u16));
+        }
+    }
+
+    /// Routes by new owners. Keys in flight to a former owner are sent again, since it may never respond.
+    pub(super) fn set_owners(&mut self, owners: &[Option<NodeId>]) {
+        if self.owners == owners {
+            return;
+        }
+        self.owners.copy_from_slice(owners);
+        self.retry_batches(|batch| {
+            let mut keys = batch.keys.iter();
+            keys.any(|(_, key)| owners[usize::from(key.partition.0)] != Some(batch.node))
+        });
+        self.reschedule();
+    }
+
+    pub(super) fn set_connected(&mut self, node: NodeId, is_connected: bool) {
+        self.retry_batches(|batch| batch.node == node);
+        self.links.remove(&node);
+        if is_connected {
+            self.links.insert(node, Link::default());
+        }
+        self.reschedule();
+    }
+
+    fn retry_batches(&mut self, is_lost: impl Fn(&Batch) -> bool) {
+        let lost = self.batches.iter().filter(|(_, batch)| is_lost(batch));
+        for id in lost.map(|(id, _)| *id).collect::<Vec<_>>() {
+            self.retry_batch(id);
+        }
+    }
+
+    fn retry_batch(&mut self, id: u64) {
+        if let Some(batch) = self.take_batch(id) {
+            batch.keys.into_iter().for_each(|(_, key)| self.push(key));
+        }
+    }
+
+    /// Removes a batch, and its share of the node's window.
+    fn take_batch(&mut self, id: u64) -> Option<Batch> {
+        let batch = self.batches.remove(&id)?;
+        let link = self.link(batch.node);
+        link.keys_in_flight -= batch.in_flight;
+        link.unanswered_batches -= usize::from(!batch.is_answered);
+        Some(batch)
+    }
+
+    fn link(&mut self, node: NodeId) -> &mut Link {
+        let link = self.links.get_mut(&node);
+        link.expect("a node's batches end with its connection")
+    }
+
+    pub(super) fn acknowledged(&mut self, ack: Acknowledgment, now: Millis, ledger: &mut Ledger) {
+        let is_known = self.batches.get(&ack.batch).map(|batch| batch.node) == Some(ack.node);
+        let Some(mut batch) = is_known.then(|| self.take_batch(ack.batch)).flatten() else {
+            return;
+        };
+        let [failed, late] =
+            [ack.failed, ack.late].map(|list| list.iter().copied().collect::<BTreeSet<u32>>());
+        let mut has_progress = false;
+        for (index, key) in batch.keys.extract_if(.., |(it, _)| !late.contains(it)) {
+            if failed.contains(&index) {
+                self.pause(key.partition, now);
+                self.push(key);
+            } else {
+                self.queues[usize::from(key.partition.0)].pause_ms = 0;
+                ledger.finish_key(&key);
+                has_progress = true;
+            }
+        }
+        let link = self.link(ack.node);
+        if has_progress {
+            link.progress_at = Some(now);
+        }
+        if !batch.keys.is_empty() {
+            (batch.is_answered, batch.in_flight) = (true, batch.keys.len());
+            link.keys_in_flight += batch.in_flight;
+            batch.keys.shrink_to_fit();
+            self.batches.insert(ack.batch, batch);
+        }
+    }
+
+    fn pause(&mut self, partition: Partition, now: Millis) {
+        let queue = &mut self.queues[usize::from(partition.0)];
+        if queue.paused_until.is_none() {
+            queue.pause_ms = (2 * queue.pause_ms).clamp(MIN_PAUSE_MS, MAX_PAUSE_MS);
+            queue.paused_until = Some(now.plus(queue.pause_ms));
+        }
+    }
+
+    /// Drops the group's keys. Returns their lowest origin.
+    pub(super) fn discard(&mut self, group: GroupId, ledger: &mut Ledger) -> Option<Lsn> {
+        let mut oldest = None;
+        let mut keeps = |key: &Key| {
+            if key.group == group {
+                oldest = Some(key.origin.min(oldest.unwrap_or(key.origin)));
+                ledger.finish_key(key);
+            }
+            key.group != group
+        };
+        for queue in &mut self.queues {
+            queue.keys.retain(&mut keeps);
+            queue.keys.shrink_to(KEPT_CAPACITY);
+        }
+        for batch in self.batches.values_mut() {
+            batch.keys.retain(|(_, key)| keeps(key));
+        }
+        oldest
+    }
+
+    /// Until when a node counts as working off a backlog that is larger than its window.
+    pub(super) fn busy_until(&self) -> Option<Millis> {
+        let busy = self.links.values().filter(|link| !link.ready.is_empty());
+        let progress_at = busy.filter_map(|link| link.progress_at).max()?;
+        Some(progress_at.plus(STALL_MS))
+    }
+
+    pub(super) fn poll(&mut self, now: Millis, output: &mut Output) {
+        while let Some((&id, batch)) = self.batches.first_key_value()
+            && batch.sent_at.plus(BATCH_TIMEOUT_MS) <= now
+        {
+            self.retry_batch(id);
+        }
+        while let Some(&(until, partition)) = self.paused.first()
+            && until <= now
+        {
+            self.paused.pop_first();
+            let queue = &mut self.queues[usize::from(partition.0)];
+            (queue.is_scheduled, queue.paused_until) = (false, None);
+            self.schedule(partition);
+        }
+        let ready = self.links.iter().filter(|(_, link)| !link.ready.is_empty());
+        for node in ready.map(|(node, _)| *node).collect::<Vec<_>>() {
+            while let Some(action) = self.next_batch(node, now) {
+                output.actions.push(action);
+            }
+        }
+        if let Some((_, batch)) = self.batches.first_key_value() {
+            output.wake_at(batch.sent_at.plus(BATCH_TIMEOUT_MS));
+        }
+        if let Some((until, _)) = self.paused.first() {
+            output.wake_at(*until);
+        }
+    }
+
+    fn next_batch(&mut self, node: NodeId, now: Millis) -> Option<Action> {
+        let link = self.link(node);
+        if link.unanswered_batches == MAX_UNANSWERED_BATCHES {
+            return None;
+        }
+        let limit = MAX_BATCH_KEYS.min(MAX_KEYS_IN_FLIGHT - link.keys_in_flight);
+        let mut keys = Vec::new();
+        while keys.len() < limit
+            && let Some(partition) = self.link(node).ready.pop_front()
+        {
+            let queue = &mut self.queues[usize::from(partition.0)];
+            if queue.paused_until.is_none() {
+                let count = queue.keys.len().min(limit - keys.len());
+                keys.extend((keys.len() as u32..).zip(queue.keys.drain(..count)));
+                if queue.keys.is_empty() {
+                    queue.keys.shrink_to(KEPT_CAPACITY);
+                }
+            }
+            queue.is_scheduled = false;
+            self.schedule(partition);
+        }
+        if keys.is_empty() {
+            return None;
+        }
+        let link = self.link(node);
+        link.keys_in_flight += keys.len();
+        link.unanswered_batches += 1;
+        self.next_batch += 1;
+        let message = keys.iter().map(|(_, key)| (key.group, key.bytes.clone()));
+        let action = Action::Invalidate {
+            node,
+            batch: self.next_batch,
+            keys: message.collect(),
+        };
+        let batch = Batch {
+            node,
+            sent_at: now,
+            is_answered: false,
+            in_flight: keys.len(),
+            keys,
+        };
+        self.batches.insert(self.next_batch, batch);
+        Some(action)
+    }
+}

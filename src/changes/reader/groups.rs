@@ -1,0 +1,156 @@
+//! The groups whose changes the reader extracts, and their resets. Pure.
+
+use std::collections::BTreeMap;
+
+use super::interface::{Action, Output};
+use super::ledger::Ledger;
+use crate::changes::{GroupStart, Lsn};
+use crate::ids::{Epoch, GroupId, Millis};
+use crate::topology::model::follow::ResetReason;
+
+/// The shortest time between two resets of a group.
+const RESET_INTERVAL_MS: u64 = 1000;
+
+/// A reset for visible commits, which is in the ledger.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Reset {
+    pub(super) origin: Lsn,
+    pub(super) reason: ResetReason,
+}
+
+#[derive(Debug)]
+pub(super) struct Group {
+    /// The start since which no change was skipped.
+    start: u64,
+    /// Whether the view has that start.
+    is_covered: bool,
+    pub(super) mappings: u16,
+    /// The number of the first probe that starts after the group's last mapping query ended.
+    pub(super) probe_after_mapping: u64,
+    /// A commit that becomes visible after a reset was proposed needs another one.
+    next_reset: Option<Reset>,
+    next_reset_at: Millis,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Groups {
+    groups: BTreeMap<GroupId, Group>,
+    /// The resets that are being committed; `None` for one whose group was removed meanwhile.
+    proposed: BTreeMap<GroupId, Option<Reset>>,
+    /// The view's epoch, and its starts on this stream.
+    view_epoch: Epoch,
+    started: BTreeMap<GroupId, u64>,
+    /// The epoch that a node must apply before it counts a barrier.
+    epoch: Epoch,
+}
+
+impl Groups {
+    pub(super) fn get(&self, group: GroupId) -> Option<&Group> {
+        self.groups.get(&group)
+    }
+
+    pub(super) fn get_mut(&mut self, group: GroupId) -> Option<&mut Group> {
+        self.groups.get_mut(&group)
+    }
+
+    pub(super) fn epoch(&self) -> Epoch {
+        self.epoch
+    }
+
+    pub(super) fn insert(&mut self, start: GroupStart, mappings: u16) {
+        let group = Group {
+            start: start.start,
+            is_covered: false,
+            mappings,
+            probe_after_mapping: 0,
+            next_reset: None,
+            next_reset_at: Millis(0),
+        };
+        self.groups.insert(start.group, group);
+        self.update_coverage();
+    }
+
+    pub(super) fn remove(&mut self, group: GroupId) {
+        self.groups.remove(&group);
+        self.proposed.entry(group).and_modify(|reset| *reset = None);
+    }
+
+    pub(super) fn set_view(&mut self, epoch: Epoch, started: &[GroupStart]) {
+        self.view_epoch = epoch;
+        self.started = started.iter().map(|it| (it.group, it.start)).collect();
+        self.update_coverage();
+    }
+
+    fn update_coverage(&mut self) {
+        for (id, group) in &mut self.groups {
+            let is_covered = self.started.get(id) == Some(&group.start);
+            // This view includes the start, and every reset by an earlier reader.
+            if is_covered && !group.is_covered {
+                self.epoch = self.epoch.max(self.view_epoch);
+            }
+            group.is_covered = is_covered;
+        }
+    }
+
+    /// The group's start, if barriers cover it.
+    pub(super) fn covered_start(&self, group: GroupId) -> Option<u64> {
+        let group = self.get(group).filter(|group| group.is_covered);
+        group.map(|group| group.start)
+    }
+
+    pub(super) fn covered(&self) -> impl Iterator<Item = GroupStart> {
+        let covered = self.groups.iter().filter(|(_, group)| group.is_covered);
+        covered.map(|(id, group)| GroupStart {
+            group: *id,
+            start: group.start,
+        })
+    }
+
+    /// Whether the reader covers every group that a successor could continue from a copy of its slot.
+    pub(super) fn covers_all_started(&self) -> bool {
+        let mut started = self.started.keys();
+        started.all(|group| self.covered_start(*group).is_some())
+    }
+
+    /// Queues a reset. Of two, the older stands for both.
+    pub(super) fn queue_reset(&mut self, id: GroupId, mut reset: Reset, ledger: &mut Ledger) {
+        let group = self.get_mut(id).expect("work ends with its group");
+        if let Some(other) = group.next_reset {
+            ledger.finish_reset(id, reset.origin.max(other.origin));
+            if other.origin <= reset.origin {
+                reset = other;
+            }
+        }
+        group.next_reset = Some(reset);
+    }
+
+    pub(super) fn reset_finished(&mut self, id: GroupId, at: Option<Epoch>, ledger: &mut Ledger) {
+        let Some(reset) = self.proposed.remove(&id).flatten() else {
+            return;
+        };
+        if let Some(epoch) = at {
+            self.epoch = self.epoch.max(epoch);
+            ledger.finish_reset(id, reset.origin);
+        } else {
+            self.queue_reset(id, reset, ledger);
+        }
+    }
+
+    pub(super) fn poll(&mut self, now: Millis, output: &mut Output) {
+        for (id, group) in &mut self.groups {
+            // While the start is being proposed, the group has no room for a second command.
+            if let Some(reset) = group.next_reset
+                && group.is_covered
+                && !self.proposed.contains_key(id)
+                && output.is_due(group.next_reset_at, now)
+            {
+                (group.next_reset, group.next_reset_at) = (None, now.plus(RESET_INTERVAL_MS));
+                self.proposed.insert(*id, Some(reset));
+                output.actions.push(Action::Reset {
+                    group: *id,
+                    reason: reset.reason,
+                });
+            }
+        }
+    }
+}

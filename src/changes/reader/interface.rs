@@ -1,0 +1,126 @@
+//! What the reader's state machine takes from its driver, and asks of it. Pure.
+
+use bytes::Bytes;
+
+use crate::changes::{Barrier, GroupStart, Lsn, Snapshot};
+use crate::ids::{Epoch, GroupId, Millis, NodeId};
+use crate::topology::model::follow::ResetReason;
+use crate::topology::view::View;
+
+/// What is fixed for the life of a [`Reader`](super::Reader).
+#[derive(Clone, Copy, Debug)]
+pub struct ReaderSettings {
+    /// The reader's term. It has one state machine and one slot.
+    pub term: u64,
+    /// The timeline of the server that it streams from.
+    pub timeline: u32,
+    /// The memory limit for unfinished work, in bytes.
+    pub max_pending: usize,
+}
+
+/// What the reader needs of a view.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ReaderView {
+    /// The view's epoch.
+    pub epoch: Epoch,
+    /// The owner of each partition, in the order of the partitions.
+    pub owners: Vec<Option<NodeId>>,
+    /// The groups that are started on the reader's stream.
+    pub started: Vec<GroupStart>,
+}
+
+impl ReaderView {
+    /// Extracts it for a reader of `stream`.
+    #[must_use]
+    pub fn of(view: &View, stream: u64) -> Self {
+        let owners = view.routes().map(|route| Some(view.at(route.owner?).id));
+        let started = view.changes().groups.iter().filter_map(|(id, progress)| {
+            let started = progress.started.filter(|it| it.stream == stream)?;
+            Some(GroupStart {
+                group: *id,
+                start: started.id,
+            })
+        });
+        Self {
+            epoch: view.epoch(),
+            owners: owners.collect(),
+            started: started.collect(),
+        }
+    }
+}
+
+/// The result of [`Action::Probe`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ProbeResult {
+    /// A new snapshot.
+    pub snapshot: Snapshot,
+    /// The insert position: the end of the last WAL record.
+    pub insert: Lsn,
+    /// The flush position. The server streams nothing beyond it.
+    pub flush: Lsn,
+}
+
+/// What the driver must do. A query must start after its action was returned, on the server of the stream.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Action {
+    /// Read a snapshot and the WAL positions, then call [`probed`](super::Reader::probed).
+    Probe,
+    /// Compare the groups' fingerprints, then call [`fingerprints_checked`](super::Reader::fingerprints_checked).
+    CheckFingerprints,
+    /// Make the server flush its WAL, then call [`flushed`](super::Reader::flushed).
+    Flush,
+    /// Run a mapping query, then call [`mapped`](super::Reader::mapped).
+    Map {
+        /// The query's group.
+        group: GroupId,
+        /// Its index among the group's mappings.
+        mapping: u16,
+        /// Its distinct inputs.
+        inputs: Vec<Bytes>,
+    },
+    /// Commit a reset, then call [`reset_finished`](super::Reader::reset_finished).
+    Reset {
+        /// The group.
+        group: GroupId,
+        /// The cause.
+        reason: ResetReason,
+    },
+    /// Send keys to their owner, which [acknowledges](super::Reader::acknowledged) them. The message may be lost.
+    Invalidate {
+        /// The owner.
+        node: NodeId,
+        /// The ID of the batch, unique across terms.
+        batch: u64,
+        /// The keys and their groups.
+        keys: Vec<(GroupId, Bytes)>,
+    },
+    /// Send a barrier. The message may be lost.
+    Barrier {
+        /// The node that requested it.
+        node: NodeId,
+        /// The barrier.
+        barrier: Barrier,
+    },
+}
+
+/// The result of one poll.
+#[derive(Debug, Default)]
+pub(super) struct Output {
+    pub(super) actions: Vec<Action>,
+    pub(super) deadline: Option<Millis>,
+}
+
+impl Output {
+    /// Requests another poll at `time`, at the latest.
+    pub(super) fn wake_at(&mut self, time: Millis) {
+        self.deadline = Some(self.deadline.map_or(time, |known| known.min(time)));
+    }
+
+    /// Whether `time` has come. If not, requests a poll for it.
+    pub(super) fn is_due(&mut self, time: Millis, now: Millis) -> bool {
+        if now < time {
+            self.wake_at(time);
+        }
+        now >= time
+    }
+}

@@ -1,0 +1,390 @@
+//! The reader's state machine: from decoded changes to invalidations, barriers and the confirmed position. Pure.
+//!
+//! The driver passes in what it receives, calls [`Reader::poll`], and carries out the actions. The work for an input does
+//! not depend on the size of the backlog, except where it frees a share of that backlog.
+//!
+//! ```text
+//! event → transactions ─ visible ─┬─ keys ───────────→ delivery → Invalidate
+//!                                 ├─ inputs → mappings ─┘
+//!                                 └─ resets → groups → Reset
+//! request → requests → Probe → barriers, which wait on the ledger of all the work above → Barrier
+//! ```
+
+mod barriers;
+mod delivery;
+mod groups;
+mod interface;
+mod ledger;
+mod mappings;
+mod requests;
+#[cfg(test)]
+mod tests;
+mod transactions;
+
+use bytes::Bytes;
+
+use self::barriers::{Barriers, Context, Probe};
+use self::delivery::{Acknowledgment, Delivery};
+use self::groups::{Groups, Reset};
+use self::interface::Output;
+pub use self::interface::{Action, ProbeResult, ReaderSettings, ReaderView};
+use self::ledger::{Key, Ledger};
+use self::mappings::Mappings;
+use self::requests::Waiting;
+use self::transactions::{Committed, Transactions};
+use super::{Event, GroupStart, Lsn, Work};
+use crate::hash::MAX_KEY_BYTES;
+use crate::ids::{Epoch, GroupId, Millis, NodeId};
+use crate::topology::model::follow::ResetReason;
+
+/// IDs of starts and batches are a counter of this many bits, below the term.
+const COUNTER_BITS: u32 = 40;
+
+/// With more commits waiting for a probe, the reader stops reading the stream.
+const MAX_INVISIBLE_COMMITS: usize = 16_384;
+
+/// The pause after a failed flush.
+const FLUSH_RETRY_MS: u64 = 250;
+
+/// The state of one term's reader.
+///
+/// At most one probe, fingerprint check, flush and mapping query is outstanding, and one reset per group. The driver
+/// must report the end of each, or drop the reader.
+#[derive(Debug)]
+pub struct Reader {
+    settings: ReaderSettings,
+    groups: Groups,
+    transactions: Transactions,
+    mappings: Mappings,
+    delivery: Delivery,
+    ledger: Ledger,
+    requests: Waiting,
+    barriers: Barriers,
+    wal: Wal,
+    last_start: u64,
+    probes_started: u64,
+    is_probing: bool,
+    deadline: Option<Millis>,
+}
+
+/// What is known about the server's WAL.
+#[derive(Debug, Default)]
+struct Wal {
+    inserted: Lsn,
+    flushed: Lsn,
+    received: Lsn,
+    confirmed: Lsn,
+    /// The position that the outstanding flush includes.
+    flushing: Option<Lsn>,
+    next_flush_at: Millis,
+}
+
+impl Reader {
+    /// A reader without groups or connected nodes. `view` must be from its term.
+    #[must_use]
+    pub fn new(settings: ReaderSettings, view: &ReaderView) -> Self {
+        let first_id = settings.term << COUNTER_BITS;
+        let mut reader = Self {
+            settings,
+            groups: Groups::default(),
+            transactions: Transactions::default(),
+            mappings: Mappings::default(),
+            delivery: Delivery::new(first_id),
+            ledger: Ledger::new(),
+            requests: Waiting::default(),
+            barriers: Barriers::default(),
+            wal: Wal::default(),
+            last_start: first_id,
+            probes_started: 0,
+            is_probing: false,
+            deadline: None,
+        };
+        reader.set_view(view);
+        reader
+    }
+
+    /// Applies a new view.
+    pub fn set_view(&mut self, view: &ReaderView) {
+        self.groups.set_view(view.epoch, &view.started);
+        self.delivery.set_owners(&view.owners);
+    }
+
+    /// Continues a group with `mappings` mapping queries from a slot copy, if [`continues`](super::takeover::continues)
+    /// allows it.
+    ///
+    /// # Panics
+    /// The stream has delivered a position already, so changes may have been skipped.
+    pub fn resume_group(&mut self, start: GroupStart, mappings: u16) {
+        let is_unread = self.wal.received == Lsn(0);
+        assert!(is_unread, "a group is resumed before the stream is read");
+        self.groups.insert(start, mappings);
+    }
+
+    /// Begins to accept a group's changes, in place of any earlier ones. Returns the ID for its start.
+    ///
+    /// The driver must then wait for the transactions that hold write locks on the group's tables, and commit the start.
+    /// Barriers cover the group once a view has it.
+    pub fn begin_group(&mut self, group: GroupId, mappings: u16) -> u64 {
+        self.remove_group(group);
+        self.last_start += 1;
+        let start = self.last_start;
+        self.groups.insert(GroupStart { group, start }, mappings);
+        start
+    }
+
+    /// Drops a group and its work. The confirmed position stands still while the view has it started on this stream.
+    pub fn remove_group(&mut self, group: GroupId) {
+        if self.groups.get(group).is_none() {
+            return;
+        }
+        self.transactions.remove_group(group, &mut self.ledger);
+        self.mappings.discard(group, &mut self.ledger);
+        self.delivery.discard(group, &mut self.ledger);
+        self.ledger.remove_group(group);
+        self.groups.remove(group);
+    }
+
+    /// Whether barriers cover the group.
+    #[must_use]
+    pub fn is_covered(&self, group: GroupId) -> bool {
+        self.groups.covered_start(group).is_some()
+    }
+
+    /// Takes the next event of the stream.
+    pub fn event(&mut self, event: Event) {
+        match event {
+            Event::Change { xid, work } => {
+                let is_cacheable =
+                    !matches!(&work, Work::Key { key, .. } if key.len() > MAX_KEY_BYTES);
+                if is_cacheable && self.groups.get(work.group()).is_some() {
+                    self.transactions.change(xid, work);
+                    self.limit_memory();
+                }
+            }
+            Event::Commit { xid, end } => {
+                let origin = self.wal.received;
+                self.wal.received = origin.max(end);
+                if let Some(visible) = self.transactions.commit(xid, origin, &mut self.ledger) {
+                    self.release(visible);
+                }
+            }
+            Event::Abort { xid } => self.transactions.abort(xid),
+            // A stream that starts from a copy first reports positions below the confirmed one.
+            Event::Keepalive { position } => self.wal.received = self.wal.received.max(position),
+        }
+    }
+
+    /// Queues the work of a visible transaction.
+    fn release(&mut self, committed: Committed) {
+        let origin = committed.origin;
+        for share in committed.shares {
+            for key in share.keys {
+                self.delivery.push(key);
+            }
+            for input in share.inputs {
+                self.mappings.push(input);
+            }
+            if let Some(reason) = share.reset {
+                let reset = Reset { origin, reason };
+                (self.groups).queue_reset(share.group, reset, &mut self.ledger);
+            }
+        }
+    }
+
+    /// Queues a reset in place of visible work.
+    fn reset(&mut self, group: GroupId, reset: Reset) {
+        self.ledger.add_reset(group, reset.origin);
+        self.groups.queue_reset(group, reset, &mut self.ledger);
+    }
+
+    /// Replaces the largest holder of memory with a reset, until the rest fits. A holder is one group's work in one open
+    /// transaction, which may still abort, or in all committed ones.
+    fn limit_memory(&mut self) {
+        while self.pending_bytes() > self.settings.max_pending {
+            let (bytes, group) = self.ledger.largest_group().unwrap_or_default();
+            if self.transactions.overflow_open(bytes) {
+                continue;
+            }
+            (self.transactions).overflow_invisible(group, &mut self.ledger);
+            let inputs = self.mappings.discard(group, &mut self.ledger);
+            let keys = self.delivery.discard(group, &mut self.ledger);
+            if let Some(origin) = inputs.into_iter().chain(keys).min() {
+                let reason = ResetReason::Overflow;
+                self.reset(group, Reset { origin, reason });
+            }
+        }
+    }
+
+    /// A node has opened its stream to the reader.
+    pub fn connected(&mut self, node: NodeId) {
+        self.requests.remove_node(node);
+        self.delivery.set_connected(node, true);
+    }
+
+    /// A node's stream has ended. Its keys wait for another stream or another owner.
+    pub fn disconnected(&mut self, node: NodeId) {
+        self.requests.remove_node(node);
+        self.delivery.set_connected(node, false);
+    }
+
+    /// A node's barrier request has arrived.
+    pub fn request_barrier(&mut self, node: NodeId, request: u64, is_periodic: bool) {
+        self.requests.add(node, request, is_periodic);
+    }
+
+    /// A node has responded to a batch. The lists hold indexes into it: `failed` keys are sent again, `late` keys get
+    /// another response, and all others are invalidated.
+    pub fn acknowledged(
+        &mut self,
+        now: Millis,
+        node: NodeId,
+        batch: u64,
+        failed: &[u32],
+        late: &[u32],
+    ) {
+        let acknowledgment = Acknowledgment {
+            node,
+            batch,
+            failed,
+            late,
+        };
+        (self.delivery).acknowledged(acknowledgment, now, &mut self.ledger);
+    }
+
+    /// Ends [`Action::Probe`].
+    pub fn probed(&mut self, now: Millis, result: ProbeResult) {
+        self.is_probing = false;
+        self.wal.inserted = self.wal.inserted.max(result.insert);
+        self.wal.flushed = self.wal.flushed.max(result.flush);
+        for visible in self.transactions.take_visible(result.snapshot, now) {
+            self.release(visible);
+        }
+        let probe = Probe {
+            number: self.probes_started,
+            insert: result.insert,
+            finished_at: now,
+        };
+        let cohorts = self.requests.probe_finished();
+        self.barriers.probed(probe, cohorts, &self.groups);
+    }
+
+    /// Ends [`Action::CheckFingerprints`], with the groups that are known to be unchanged.
+    pub fn fingerprints_checked(&mut self, unchanged: &[GroupId]) {
+        self.requests.fingerprints_checked(unchanged);
+    }
+
+    /// Ends [`Action::Flush`].
+    pub fn flushed(&mut self, now: Millis, is_ok: bool) {
+        if let Some(position) = self.wal.flushing.take().filter(|_| is_ok) {
+            self.wal.flushed = self.wal.flushed.max(position);
+        } else {
+            self.wal.next_flush_at = now.plus(FLUSH_RETRY_MS);
+        }
+    }
+
+    /// Ends [`Action::Map`], with the keys in the cache's spelling. `None`, for a failed query, resets the group.
+    pub fn mapped(&mut self, keys: Option<Vec<Bytes>>) {
+        let Some((group, origin)) = self.mappings.finish(&mut self.ledger) else {
+            return;
+        };
+        let Some(keys) = keys else {
+            let reason = ResetReason::MappingFailed;
+            return self.reset(group, Reset { origin, reason });
+        };
+        if let Some(group) = self.groups.get_mut(group) {
+            group.probe_after_mapping = self.probes_started + 1;
+        }
+        for bytes in keys.into_iter().filter(|key| key.len() <= MAX_KEY_BYTES) {
+            let key = Key::new(origin, group, bytes);
+            self.ledger.add_key(&key);
+            self.delivery.push(key);
+        }
+        self.limit_memory();
+    }
+
+    /// Ends [`Action::Reset`], with an epoch that includes the reset. After `None` it is proposed again.
+    pub fn reset_finished(&mut self, group: GroupId, epoch: Option<Epoch>) {
+        self.groups.reset_finished(group, epoch, &mut self.ledger);
+    }
+
+    /// Returns what is to be done now. Call it after any inputs, and at the [`deadline`](Self::deadline).
+    #[must_use]
+    pub fn poll(&mut self, now: Millis) -> Vec<Action> {
+        let mut output = Output::default();
+        self.delivery.poll(now, &mut output);
+        self.mappings.poll(&mut output);
+        self.groups.poll(now, &mut output);
+        let context = Context {
+            settings: &self.settings,
+            groups: &self.groups,
+            ledger: &self.ledger,
+            received: self.wal.received,
+            flushed: self.wal.flushed,
+            now,
+        };
+        let needs = self.barriers.poll(context, &mut output);
+        if !self.is_probing {
+            let visibility_at = self.transactions.next_probe_at();
+            if needs.probe
+                || self.requests.needs_probe()
+                || visibility_at.is_some_and(|time| output.is_due(time, now))
+            {
+                self.is_probing = true;
+                self.probes_started += 1;
+                self.requests.probe_started();
+                output.actions.push(Action::Probe);
+            }
+        }
+        self.requests.poll(now, &mut output);
+        if needs.flush && self.wal.flushing.is_none() && output.is_due(self.wal.next_flush_at, now)
+        {
+            self.wal.flushing = Some(self.wal.inserted);
+            output.actions.push(Action::Flush);
+        }
+        if let Some(until) = self.congested_until().filter(|until| now < *until) {
+            output.wake_at(until);
+        }
+        self.deadline = output.deadline;
+        output.actions
+    }
+
+    /// When to poll again if no input arrives, as of the last poll.
+    #[must_use]
+    pub fn deadline(&self) -> Option<Millis> {
+        self.deadline
+    }
+
+    /// Whether the driver should stop reading the stream, as of the last poll. A backlog that the nodes are working off
+    /// then stays in the WAL instead of causing a reset.
+    #[must_use]
+    pub fn is_congested(&self, now: Millis) -> bool {
+        self.transactions.invisible_count() > MAX_INVISIBLE_COMMITS
+            || self.congested_until().is_some_and(|until| now < until)
+    }
+
+    fn congested_until(&self) -> Option<Millis> {
+        let is_half_full = self.pending_bytes() > self.settings.max_pending / 2;
+        is_half_full.then(|| self.delivery.busy_until()).flatten()
+    }
+
+    /// The position to confirm to the server: a successor needs no commit before it. 0 if there is none yet.
+    pub fn confirmed(&mut self) -> Lsn {
+        if self.groups.covers_all_started() {
+            let finished = self.ledger.oldest().unwrap_or(self.wal.received);
+            self.wal.confirmed = self.wal.confirmed.max(finished);
+        }
+        self.wal.confirmed
+    }
+
+    /// The position up to which the stream has delivered every commit.
+    #[must_use]
+    pub fn received(&self) -> Lsn {
+        self.wal.received
+    }
+
+    /// The memory of unfinished work. At most `max_pending`.
+    #[must_use]
+    pub fn pending_bytes(&self) -> usize {
+        self.transactions.open_bytes() + self.ledger.bytes()
+    }
+}
