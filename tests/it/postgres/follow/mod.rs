@@ -2,4 +2,8 @@
 
 mod connections;
 mod encodings;
+mod key_types;
+mod mappings;
+mod status;
+mod table_changes;
 mod verify;
