@@ -91,8 +91,16 @@ impl Subscriber {
     /// Runs until it is dropped.
     pub(super) async fn run(&self) -> Infallible {
         let mut views = self.views.clone();
+        let mut cluster = views.borrow().cluster().to_owned();
         loop {
-            let assignment = self.assignment(&views.borrow_and_update());
+            let view = Arc::clone(&views.borrow_and_update());
+            if view.cluster() != cluster {
+                // The epochs and terms of a recovered cluster can be lower than those already recorded.
+                self.tracker.coverage().clear();
+                view.cluster().clone_into(&mut cluster);
+            }
+            let assignment = self.assignment(&view);
+            drop(view);
             let subscribed = async {
                 match &assignment {
                     Some(assignment) => self.subscribe(assignment).await,
@@ -100,7 +108,9 @@ impl Subscriber {
                 }
             };
             let reassigned = async {
-                let changed = views.wait_for(|view| self.assignment(view) != assignment);
+                let changed = views.wait_for(|view| {
+                    view.cluster() != cluster || self.assignment(view) != assignment
+                });
                 if changed.await.is_err() {
                     std::future::pending::<()>().await;
                 }
