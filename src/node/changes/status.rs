@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use crate::changes::Lsn;
 use crate::ids::{GroupId, as_millis};
+use crate::origin::changes::BlockingTransaction;
 use crate::rpc::changes::{SpareStatus, wire};
 
 /// The state of the reader and its replication stream.
@@ -22,6 +23,7 @@ pub(in crate::node) struct ReaderStatus {
     pub(in crate::node) max_retained_bytes: u64,
     pub(in crate::node) pending_bytes: u64,
     pub(in crate::node) spare: SpareStatus,
+    /// Open transactions that delay the creation of a slot or the start of a group, or that retain WAL.
     pub(in crate::node) blocking: Vec<BlockingTransaction>,
     pub(in crate::node) groups: BTreeMap<GroupId, GroupStatus>,
 }
@@ -34,16 +36,6 @@ pub(in crate::node) enum Phase {
     CreatingSlot,
     Streaming,
     Stopped,
-}
-
-/// An open transaction that delays the creation of a slot or the start of a group, or that retains WAL.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(in crate::node) struct BlockingTransaction {
-    pub(in crate::node) pid: u32,
-    pub(in crate::node) age: Duration,
-    pub(in crate::node) user: String,
-    pub(in crate::node) application: String,
-    pub(in crate::node) state: String,
 }
 
 /// Whether the reader follows a group.
@@ -69,10 +61,9 @@ impl From<ReaderStatus> for wire::ReaderStatus {
     fn from(status: ReaderStatus) -> Self {
         let transaction = |transaction: BlockingTransaction| wire::BlockingTransaction {
             pid: transaction.pid,
-            age_ms: as_millis(transaction.age),
-            user: transaction.user,
+            xid: transaction.xid,
+            age_ms: transaction.age.map(as_millis),
             application: transaction.application,
-            state: transaction.state,
         };
         let group = |(id, group): (GroupId, GroupStatus)| {
             use wire::group_status::State;
