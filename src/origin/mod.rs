@@ -14,6 +14,7 @@ pub(crate) use self::postgres::catalog;
 pub(crate) use self::postgres::changes;
 #[doc(hidden)]
 pub use self::postgres::changes::ChangeSource;
+pub(crate) use self::postgres::changes::schema as follow;
 #[cfg(any(test, feature = "fuzz"))]
 pub(crate) use self::postgres::fuzz;
 pub use self::postgres::role::{Reader, make_reader};

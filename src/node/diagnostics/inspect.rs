@@ -116,11 +116,17 @@ impl Inspector {
         }
         let lacks_replicas =
             group.spec.on_primary_down() == OnPrimaryDown::Replica && !self.origin.has_replicas();
+        let lacks_changes = group.spec.is_followed() && self.origin.change_source(None).is_none();
         let max_value_bytes = group.spec.max_cached_bytes();
         match timeout_at(until, self.inspect(group)).await {
             Ok(Ok(findings)) => checked.findings = findings.into_iter().map(to_wire).collect(),
             Ok(Err(error)) => checked.unchecked = error.message,
             Err(_) => checked.unchecked = "the origin did not respond in time".into(),
+        }
+        if lacks_changes {
+            let text =
+                "follow needs a PostgreSQL origin; remove it from the group, or set origin.url";
+            checked.findings.push(to_wire(Finding::error(text)));
         }
         if lacks_replicas {
             let text =

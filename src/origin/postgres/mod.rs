@@ -94,6 +94,7 @@ struct Shared {
     budget: Mutex<Budget>,
     /// The settings and the name with which `changes.url` connects.
     section: config::Origin,
+    changes: config::Changes,
     application_name: String,
     /// How many all nodes together may have; 0 if nobody says.
     all: AtomicU32,
@@ -158,6 +159,7 @@ impl Postgres {
                 wanted: u32::try_from(section.max_connections).unwrap_or(u32::MAX),
                 budget: Mutex::default(),
                 section: section.clone(),
+                changes: url.changes().clone(),
                 application_name: name.to_owned(),
                 all: AtomicU32::new(0),
                 is_pooled: section.pooler != Pooler::None,
@@ -418,7 +420,13 @@ impl Origin for Postgres {
     }
 
     fn inspect<'a>(&'a self, group: &'a Group) -> BoxFuture<'a, Result<Vec<Finding>, LoadError>> {
-        Box::pin(self.shared.inspect(group))
+        Box::pin(async {
+            let mut findings = self.shared.inspect(group).await?;
+            if group.spec.is_followed() && !findings.iter().any(|finding| finding.is_error) {
+                findings.extend(self.shared.inspect_follow(&group.spec).await?);
+            }
+            Ok(findings)
+        })
     }
 
     fn prepare(&self) -> BoxFuture<'_, Result<(), LoadError>> {

@@ -11,6 +11,7 @@ use tokio_postgres::Row;
 
 pub(crate) use self::table::{Column, Index, Kind, RowSecurity, Table};
 use super::error::{of_catalog, unavailable};
+use super::pool::connections::Connection;
 use super::pool::dial::login_error::unlogged;
 use super::query::one_shot::Parameter;
 use super::{OpenError, Postgres};
@@ -152,6 +153,20 @@ impl Catalog {
         Ok(keys.collect())
     }
 
+    /// The user that a valid `url` names.
+    pub(crate) fn user_of(url: &config::PostgresUrl) -> Option<String> {
+        let address = super::url::parse(url.expose()).ok()?;
+        address.config.get_user().map(str::to_owned)
+    }
+
+    /// Connects to the primary.
+    pub(super) async fn connection(&self) -> Result<Connection, LoadError> {
+        let connecting = unlogged(self.origin.shared.primary.connections.connection());
+        let connection = timeout(GRACE, connecting).await;
+        let connection = connection.map_err(|_| no_response(GRACE))?;
+        connection.map_err(|refusal| refusal.error)
+    }
+
     /// Runs a statement in a read-only transaction that does not queue behind a migration's locks.
     async fn rows(
         &self,
@@ -160,8 +175,7 @@ impl Catalog {
         limit: Duration,
     ) -> Result<Vec<Row>, LoadError> {
         let query = async {
-            let connection = unlogged(self.origin.shared.primary.connections.connection()).await;
-            let connection = connection.map_err(|refusal| refusal.error)?;
+            let connection = self.connection().await?;
             // JIT compilation would take longer than the catalog query itself.
             let begin = format!(
                 "{}; SET LOCAL statement_timeout = {}; SET LOCAL lock_timeout = '1s'; SET LOCAL jit = off",

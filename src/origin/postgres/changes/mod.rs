@@ -7,6 +7,7 @@ mod dedicated;
 mod error;
 mod probe;
 mod replication;
+pub(crate) mod schema;
 mod slot;
 mod source;
 mod spelling;

@@ -50,7 +50,7 @@ impl KeyColumn {
         Some(Self::BuiltIn(format))
     }
 
-    pub(super) fn format(&self) -> KeyFormat {
+    pub(in crate::origin::postgres) fn format(&self) -> KeyFormat {
         match self {
             Self::BuiltIn(format) => *format,
             Self::Citext { .. } | Self::Enum => KeyFormat::Plain(KeyType::Text),

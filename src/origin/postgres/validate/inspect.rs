@@ -17,11 +17,12 @@ use crate::origin::postgres::pool::connections::Connection;
 use crate::origin::postgres::query::keys::array_types;
 use crate::origin::postgres::query::plan::Plan;
 use crate::origin::postgres::{Shared, to_the_end};
+use crate::topology::model::follow::FollowAction;
 use crate::topology::model::group::{Group, GroupSpec, Source};
 use crate::topology::model::names::TableName;
 
 /// The group whose lane inspections are on. No group is ever given this id, so that no load waits for them.
-const INSPECTIONS: GroupId = GroupId(0);
+pub(in crate::origin::postgres) const INSPECTIONS: GroupId = GroupId(0);
 
 impl Shared {
     /// Returns the findings for `group`. Inspections run one at a time, so that together they hold one connection.
@@ -81,13 +82,32 @@ async fn warnings(
             statement,
             key_type,
         } => {
-            warnings.extend(spellings::warning(connection, statement, *key_type, &explained).await?)
+            let cause = spellings::cause(connection, statement, *key_type, &explained).await?;
+            if let Some(cause) = cause {
+                warnings.push(several_spellings(spec, &cause)?);
+            }
         }
     }
     if !is_read_only {
         warnings.extend(may_write(connection, &tables).await?);
     }
     Ok(warnings)
+}
+
+/// Returns the warning for a query in which several keys match one row. Fails if changes are to name the keys.
+fn several_spellings(spec: &GroupSpec, cause: &str) -> Result<String, LoadError> {
+    let problem = format!("{cause}, so different spellings of a key can match the same row, but");
+    let mut tables = spec.follow().into_iter().flat_map(|follow| follow.tables);
+    if tables.any(|table| matches!(table.action, FollowAction::Keys { .. })) {
+        return Err(bad_statement(format!(
+            "{problem} follow invalidates only the spelling in the row; compare the key unchanged and set key_type \
+             to the column's type, or follow the tables with reset = true"
+        )));
+    }
+    Ok(format!(
+        "{problem} an invalidation removes only the spelling that it names; use one spelling in both readers and \
+         writers, or invalidate each"
+    ))
 }
 
 const INEXACT_KEY: &str = "the key column is citext or has a nondeterministic collation, but only the stored \

@@ -15,5 +15,5 @@ mod plan_tree;
 pub(super) mod query_check;
 mod scans;
 mod spellings;
-mod sql_text;
+pub(super) mod sql_text;
 mod tables;

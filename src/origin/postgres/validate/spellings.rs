@@ -23,11 +23,11 @@ use crate::topology::model::keys::KeyType;
 /// Words before a parenthesis that do not convert what is in it.
 const NOT_CONVERSIONS: [&str; 7] = ["unnest", "any", "all", "and", "or", "not", "coalesce"];
 
-/// Returns a warning if the query can cache one row under several keys.
+/// Returns the reason why the query can cache one row under several keys, if it can.
 ///
 /// # Errors
 /// The system catalog cannot be read.
-pub(super) async fn warning(
+pub(super) async fn cause(
     connection: &Connection,
     query: &str,
     key_type: KeyType,
@@ -46,12 +46,7 @@ pub(super) async fn warning(
         let float = casts.find(|name| matches!(*name, "real" | "double precision"));
         float.map(|name| format!("the query casts the key to {name}"))
     };
-    Ok(cause.map(|cause| {
-        format!(
-            "{cause}, so different spellings of a key can match the same row, but an invalidation removes only \
-             the spelling that it names; use one spelling in both readers and writers, or invalidate each"
-        )
-    }))
+    Ok(cause)
 }
 
 async fn text_cause(

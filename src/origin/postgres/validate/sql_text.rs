@@ -6,19 +6,19 @@ use crate::sql_lexer::{Kind, Token, tokenize};
 
 /// An object name as the catalog stores it.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Name {
+pub(in crate::origin::postgres) struct Name {
     /// Empty if the search path decides.
-    pub(super) schema: String,
-    pub(super) name: String,
+    pub(in crate::origin::postgres) schema: String,
+    pub(in crate::origin::postgres) name: String,
 }
 
 /// The objects that a statement or a function body names.
 #[derive(Debug, Default)]
-pub(super) struct References {
+pub(in crate::origin::postgres) struct References {
     /// The items of FROM clauses. This includes common table expressions.
     pub(super) relations: BTreeSet<Name>,
     /// Every name before a parenthesis. This includes some keywords.
-    pub(super) functions: BTreeSet<Name>,
+    pub(in crate::origin::postgres) functions: BTreeSet<Name>,
     pub(super) collations: BTreeSet<Name>,
 }
 
@@ -37,7 +37,7 @@ const CLAUSES: [&str; 9] = [
 ];
 
 impl References {
-    pub(super) fn of(sql: &str) -> Self {
+    pub(in crate::origin::postgres) fn of(sql: &str) -> Self {
         let tokens = tokenize(sql);
         let mut found = Self::default();
         let (mut clause, mut outer) = (Clause::Expression, Vec::new());
@@ -99,14 +99,14 @@ fn qualified_name<'t, 'a>(tokens: &'t [Token<'a>]) -> Option<(Name, &'t [Token<'
 }
 
 /// Whether the statement contains `FOR UPDATE`, `FOR SHARE` or one of their variants.
-pub(super) fn has_locking_clause(sql: &str) -> bool {
+pub(in crate::origin::postgres) fn has_locking_clause(sql: &str) -> bool {
     let is_clause =
         |pair: &[Token<'_>]| pair[0].is("for") && pair[1].is_any(&["update", "share", "no", "key"]);
     tokenize(sql).windows(2).any(is_clause)
 }
 
 /// Replaces each parameter for whose number `replacement` returns a text.
-pub(super) fn replace_parameters(
+pub(in crate::origin::postgres) fn replace_parameters(
     sql: &str,
     mut replacement: impl FnMut(usize) -> Option<String>,
 ) -> String {

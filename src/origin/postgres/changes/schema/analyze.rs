@@ -1,0 +1,220 @@
+//! Matches a followed group against the catalog: what it reads, how changes become keys, and what to watch for DDL.
+
+use std::collections::BTreeSet;
+
+use postgres_types::Type;
+
+use super::catalog::Relations;
+use super::error::Rejection;
+use super::fingerprint::Watched;
+use super::mapping::Mapping;
+use super::rules::{Definition, Rules};
+use super::session::Session;
+use crate::cache::LoadError;
+use crate::origin::postgres::error::{bad_statement, unavailable};
+use crate::origin::postgres::query::keys::array_types;
+use crate::origin::postgres::query::one_shot::Parameter;
+use crate::origin::postgres::validate::sql_text::{References, replace_parameters};
+use crate::topology::model::follow::{FollowAction, FollowedTable};
+use crate::topology::model::group::{GroupSpec, Source};
+use crate::topology::model::names::{TableName, spelling};
+
+/// A group whose definition can be followed, once its tables are published.
+pub(super) struct Analysis {
+    pub(super) rules: Rules,
+    pub(super) relations: Relations,
+    pub(super) watched: BTreeSet<Watched>,
+    pub(super) warnings: Vec<String>,
+}
+
+/// Analyzes a group without running its queries.
+pub(super) async fn analyze(session: Session<'_>, spec: &GroupSpec) -> Result<Analysis, Rejection> {
+    let source = &spec.source;
+    let entries = entries(spec);
+    let mut names: Vec<_> = entries.iter().map(|it| TableName::of(&it.table)).collect();
+    if let Source::Table { table, .. } = source {
+        names.push(TableName::of(table));
+    }
+    let read = locked_relations(session, &without_keys(source)).await?;
+    let mut relations = Relations::read(session, &read, &names).await?;
+    let rules = Definition {
+        source,
+        entries: &entries,
+        relations: &relations,
+    }
+    .rules();
+    let rules = rules.map_err(Rejection::Invalid)?;
+    let mut mapped = Vec::new();
+    for mapping in &rules.mappings {
+        let table = &entries[mapping.position].table;
+        mapped.push(check_mapping(session, mapping).await.map_err(|error| {
+            let message = format!("the keys query of {table}: {}", error.message);
+            LoadError::new(error.kind, message)
+        })?);
+    }
+    if !mapped.is_empty() {
+        let all = [read.clone(), mapped.concat()].concat();
+        relations = Relations::read(session, &all, &names).await?;
+    }
+    let definition = Definition {
+        source,
+        entries: &entries,
+        relations: &relations,
+    };
+    let mut errors = definition.omitted("the group", &read);
+    for (mapping, read) in rules.mappings.iter().zip(&mapped) {
+        errors.extend(definition.check_mapping(mapping.position, read));
+    }
+    if !errors.is_empty() {
+        return Err(Rejection::Invalid(errors));
+    }
+    let mut watched = watched_relations(&definition);
+    let warnings = add_dependencies(session, &definition, &mut watched).await?;
+    Ok(Analysis {
+        rules,
+        relations,
+        watched,
+        warnings,
+    })
+}
+
+/// The group's `follow` list, with `follow = true` spelled out.
+pub(super) fn entries(spec: &GroupSpec) -> Vec<FollowedTable> {
+    let listed = spec
+        .follow()
+        .map(|follow| follow.tables)
+        .unwrap_or_default();
+    match &spec.source {
+        Source::Table {
+            table, key_columns, ..
+        } if listed.is_empty() => vec![FollowedTable {
+            table: table.clone(),
+            action: FollowAction::Keys {
+                columns: key_columns.clone(),
+            },
+        }],
+        Source::Table { .. } | Source::Query { .. } => listed,
+    }
+}
+
+/// A query without parameters that reads what `source` reads.
+fn without_keys(source: &Source) -> String {
+    match source {
+        Source::Table { table, .. } => format!("SELECT FROM {}", TableName::of(table).sql()),
+        Source::Query {
+            statement,
+            key_type,
+        } => without_input(statement, &array_types(&[(*key_type).into()])[0]),
+    }
+}
+
+/// Replaces `$1` with a subquery, which the planner does not evaluate, so that no function is called with a made-up value.
+fn without_input(query: &str, array: &Type) -> String {
+    let input = format!("((SELECT NULL)::pg_catalog.{})", array.name());
+    replace_parameters(query, |number| (number == 1).then(|| input.clone()))
+}
+
+/// The OIDs of the relations that `query` reads, also through views and row-level security policies.
+///
+/// Parsing locks all of them, and the join never runs the query. OIDs below 16384 belong to the system catalog.
+async fn locked_relations(session: Session<'_>, query: &str) -> Result<Vec<u32>, LoadError> {
+    let text = format!(
+        "SELECT ARRAY(SELECT DISTINCT l.relation FROM pg_catalog.pg_locks l \
+           WHERE l.pid = pg_catalog.pg_backend_pid() AND l.locktype = 'relation' AND l.relation >= 16384) \
+         FROM (SELECT) AS one LEFT JOIN (\n{query}\n) AS q ON false"
+    );
+    let rows = session.rows(&text, &[]).await?;
+    let row = rows.first();
+    row.map(|row| row.get(0))
+        .ok_or_else(|| unavailable("the server reported no locks"))
+}
+
+/// Checks the columns of a mapping query, and returns the relations that it reads.
+async fn check_mapping(session: Session<'_>, mapping: &Mapping) -> Result<Vec<u32>, LoadError> {
+    let query = without_input(&mapping.query, &Type::TEXT_ARRAY);
+    let text = format!(
+        "SELECT (SELECT count(*) FROM pg_catalog.jsonb_object_keys(pg_catalog.to_jsonb(ROW(q.*)))) \
+         FROM (SELECT) AS one LEFT JOIN (\n{query}\n) AS q ON false"
+    );
+    let rows = session.rows(&text, &[]).await?;
+    let returned: i64 = rows.first().map_or(0, |row| row.get(0));
+    if usize::try_from(returned) != Ok(mapping.parts) {
+        let parts = mapping.parts;
+        return Err(bad_statement(format!(
+            "it returns {returned} columns; expected {parts}, one for each part of the key"
+        )));
+    }
+    // The whole statement, so that a result that cannot be cast to a key is an error now.
+    locked_relations(
+        session,
+        &without_input(&mapping.statement, &Type::TEXT_ARRAY),
+    )
+    .await
+}
+
+/// The relations and names whose change can alter a value without a row change.
+fn watched_relations(definition: &Definition<'_>) -> BTreeSet<Watched> {
+    let followed = definition.covered(|action| *action != FollowAction::Ignore);
+    let ignored = definition.covered(|action| *action == FollowAction::Ignore);
+    let relations = definition.relations;
+    let children: BTreeSet<u32> = relations.all().flat_map(|it| it.children.clone()).collect();
+    let mut watched = BTreeSet::from([Watched::Publication]);
+    for relation in relations.all() {
+        // A REFRESH or TRUNCATE of an ignored table must not reset the group.
+        if followed.contains(&relation.oid) || !ignored.contains(&relation.oid) {
+            watched.insert(Watched::Relation(relation.oid));
+        }
+        if !children.contains(&relation.oid) {
+            watched.insert(Watched::Name(relation.table.clone()));
+        }
+    }
+    watched
+}
+
+/// Adds the types and functions that the group uses to `watched`. Returns a warning if a function can read tables.
+async fn add_dependencies(
+    session: Session<'_>,
+    definition: &Definition<'_>,
+    watched: &mut BTreeSet<Watched>,
+) -> Result<Vec<String>, LoadError> {
+    let relations = watched.iter().filter_map(|it| match it {
+        Watched::Relation(oid) => Some(*oid),
+        _ => None,
+    });
+    let relations: Vec<u32> = relations.collect();
+    let mut queries: Vec<&str> = (definition.entries.iter())
+        .filter_map(|it| it.action.query())
+        .collect();
+    if let Source::Query { statement, .. } = definition.source {
+        queries.push(statement);
+    }
+    let functions = queries
+        .iter()
+        .flat_map(|query| References::of(query).functions);
+    let (schemas, names): (Vec<String>, Vec<String>) =
+        functions.map(|it| (it.schema, it.name)).unzip();
+    let parameters: [Parameter<'_>; 3] = [
+        (&relations, Type::OID_ARRAY),
+        (&schemas, Type::TEXT_ARRAY),
+        (&names, Type::TEXT_ARRAY),
+    ];
+    let mut opaque = BTreeSet::new();
+    for row in session
+        .rows(include_str!("dependencies.sql"), &parameters)
+        .await?
+    {
+        watched.insert(match row.get::<_, &str>(0) {
+            "enum" => Watched::Enum(row.get(1)),
+            "function" => Watched::Function(row.get(1)),
+            _ => Watched::Relation(row.get(1)),
+        });
+        opaque.extend(row.get::<_, Option<&str>>(2).map(spelling));
+    }
+    let warning = |name: String| {
+        format!(
+            "the group calls the function {name}, and tables that it reads are not detected; list them in follow, \
+             and check the result with `gcache group verify`"
+        )
+    };
+    Ok(opaque.into_iter().map(warning).collect())
+}

@@ -1,0 +1,249 @@
+//! Tables and views as `relations.sql` describes them.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+
+use postgres_types::Type;
+use serde::{Deserialize, Serialize};
+
+use super::quote::identifier;
+use super::session::Session;
+use crate::cache::LoadError;
+use crate::origin::postgres::query::key_column::{BaseType, KeyColumn};
+use crate::origin::postgres::query::one_shot::Parameter;
+use crate::topology::model::names::{TableName, spelling};
+
+/// The name of a table or an index, with its schema.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Deserialize, Serialize)]
+pub(super) struct QualifiedName {
+    pub(super) schema: String,
+    pub(super) name: String,
+}
+
+impl QualifiedName {
+    pub(super) fn sql(&self) -> String {
+        format!("{}.{}", identifier(&self.schema), identifier(&self.name))
+    }
+
+    /// Another name in the same schema, such as that of the table's index.
+    pub(super) fn sibling(&self, name: &str) -> Self {
+        Self {
+            schema: self.schema.clone(),
+            name: name.to_owned(),
+        }
+    }
+}
+
+/// The spelling of a groups file.
+impl fmt::Display for QualifiedName {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}.{}", spelling(&self.schema), spelling(&self.name))
+    }
+}
+
+/// `pg_class.relkind`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
+pub(super) enum Kind {
+    #[serde(rename = "r")]
+    Table,
+    #[serde(rename = "p")]
+    Partitioned,
+    #[serde(rename = "v")]
+    View,
+    #[serde(rename = "m")]
+    MaterializedView,
+    #[serde(rename = "f")]
+    Foreign,
+}
+
+/// `pg_class.relreplident`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
+pub(super) enum IdentityKind {
+    #[serde(rename = "d")]
+    Default,
+    #[serde(rename = "n")]
+    Nothing,
+    #[serde(rename = "f")]
+    Full,
+    #[serde(rename = "i")]
+    Index,
+}
+
+/// `pg_attribute.attgenerated`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
+pub(super) enum Generated {
+    #[serde(rename = "")]
+    No,
+    #[serde(rename = "s")]
+    Stored,
+    #[serde(rename = "v")]
+    Virtual,
+}
+
+#[derive(Clone, Debug, Deserialize)]
+pub(super) struct Relation {
+    pub(super) oid: u32,
+    pub(super) table: QualifiedName,
+    pub(super) kind: Kind,
+    is_logged: bool,
+    pub(super) identity: IdentityKind,
+    /// The positions of the requested names that denote it.
+    named_at: Vec<usize>,
+    /// Its direct partitions or inheritance children.
+    pub(super) children: Vec<u32>,
+    /// The partitioned tables above it.
+    pub(super) ancestors: Vec<u32>,
+    pub(super) columns: Vec<Column>,
+    /// Only unique ones.
+    pub(super) indexes: Vec<Index>,
+    pub(super) memberships: Vec<Membership>,
+}
+
+#[derive(Clone, Debug, Deserialize)]
+pub(super) struct Column {
+    pub(super) name: String,
+    pub(super) is_nullable: bool,
+    pub(super) generated: Generated,
+    /// Its collation treats only identical strings as equal.
+    pub(super) is_deterministic: bool,
+    /// A B-tree index already holds all its values.
+    pub(super) is_indexed: bool,
+    pub(super) base: ColumnType,
+}
+
+/// A column's type after resolving domains.
+#[derive(Clone, Debug, Deserialize)]
+pub(super) struct ColumnType {
+    oid: u32,
+    pub(super) name: String,
+    pub(super) schema: String,
+    is_enum: bool,
+    pub(super) typmod: i32,
+    pub(super) is_fixed_length: bool,
+    pub(super) has_array_type: bool,
+}
+
+#[derive(Clone, Debug, Deserialize)]
+pub(super) struct Index {
+    pub(super) name: String,
+    pub(super) is_primary: bool,
+    pub(super) is_identity: bool,
+    /// It is valid, not deferrable, not partial, and has no expression.
+    pub(super) is_usable: bool,
+    pub(super) columns: Vec<String>,
+}
+
+/// One way in which a publication includes a table.
+#[derive(Clone, Debug, Deserialize)]
+#[expect(clippy::struct_excessive_bools, reason = "independent catalog flags")]
+pub(super) struct Membership {
+    pub(super) publication: String,
+    /// The table that the publication lists: this one or an ancestor. `None` for a whole schema or database.
+    pub(super) through: Option<u32>,
+    pub(super) is_filtered: bool,
+    pub(super) has_column_list: bool,
+    /// It publishes UPDATE or DELETE, which then fail without a replica identity.
+    pub(super) needs_identity: bool,
+    pub(super) has_generated_columns: bool,
+}
+
+impl Column {
+    /// `None` if its type is not supported as a key.
+    pub(super) fn key_column(&self) -> Option<KeyColumn> {
+        KeyColumn::of(&BaseType {
+            oid: self.base.oid,
+            name: &self.base.name,
+            schema: &self.base.schema,
+            is_enum: self.base.is_enum,
+            typmod: self.base.typmod,
+        })
+    }
+}
+
+impl Relation {
+    pub(super) fn column(&self, name: &str) -> Option<&Column> {
+        self.columns.iter().find(|column| column.name == name)
+    }
+
+    /// The primary key, unless it is deferrable and therefore no replica identity.
+    pub(super) fn primary_key(&self) -> Option<&Index> {
+        let mut indexes = self.indexes.iter();
+        indexes.find(|index| index.is_primary && index.is_usable)
+    }
+
+    pub(super) fn is_in(&self, publication: &str) -> bool {
+        let mut memberships = self.memberships.iter();
+        memberships.any(|membership| membership.publication == publication)
+    }
+
+    /// What it is, if it has rows whose changes PostgreSQL cannot publish.
+    pub(super) fn unpublishable_kind(&self) -> Option<&'static str> {
+        match self.kind {
+            Kind::MaterializedView => Some("a materialized view"),
+            Kind::Foreign => Some("a foreign table"),
+            Kind::Table | Kind::Partitioned if !self.is_logged => Some("an unlogged table"),
+            Kind::Table | Kind::Partitioned | Kind::View => None,
+        }
+    }
+}
+
+/// Relations by OID, with all their descendants.
+#[derive(Debug, Default)]
+pub(super) struct Relations(BTreeMap<u32, Relation>);
+
+impl Relations {
+    /// Reads the relations with these OIDs or names. Those that do not exist are left out.
+    pub(super) async fn read(
+        session: Session<'_>,
+        oids: &[u32],
+        tables: &[TableName],
+    ) -> Result<Self, LoadError> {
+        let schemas = tables.iter().map(|table| table.schema.as_deref());
+        let schemas: Vec<&str> = schemas.map(Option::unwrap_or_default).collect();
+        let names: Vec<&str> = tables.iter().map(|table| &*table.name).collect();
+        let parameters: [Parameter<'_>; 3] = [
+            (&oids, Type::OID_ARRAY),
+            (&schemas, Type::TEXT_ARRAY),
+            (&names, Type::TEXT_ARRAY),
+        ];
+        let found = session.documents(include_str!("relations.sql"), &parameters);
+        let found: Vec<Relation> = found.await?;
+        Ok(Self(found.into_iter().map(|it| (it.oid, it)).collect()))
+    }
+
+    pub(super) fn get(&self, oid: u32) -> Option<&Relation> {
+        self.0.get(&oid)
+    }
+
+    pub(super) fn all(&self) -> impl Iterator<Item = &Relation> {
+        self.0.values()
+    }
+
+    /// The relation with the name at `position` in the call of [`read`](Self::read).
+    pub(super) fn named(&self, position: usize) -> Option<&Relation> {
+        self.all().find(|it| it.named_at.contains(&position))
+    }
+
+    /// A relation and its descendants, by OID.
+    pub(super) fn tree(&self, root: u32) -> Vec<&Relation> {
+        let (mut found, mut next) = (BTreeSet::new(), vec![root]);
+        while let Some(oid) = next.pop() {
+            if let Some(relation) = self.get(oid).filter(|_| found.insert(oid)) {
+                next.extend(&relation.children);
+            }
+        }
+        found.into_iter().filter_map(|oid| self.get(oid)).collect()
+    }
+
+    /// Those in a [`tree`](Self::tree) that have rows of their own.
+    pub(super) fn leaves(&self, root: u32) -> Vec<&Relation> {
+        let mut tree = self.tree(root);
+        tree.retain(|it| !matches!(it.kind, Kind::Partitioned | Kind::View));
+        tree
+    }
+
+    /// Adds the relations of another read, after which [`named`](Self::named) is meaningless.
+    pub(super) fn merge(&mut self, other: Self) {
+        self.0.extend(other.0);
+    }
+}

@@ -1,0 +1,55 @@
+//! Separates a group that cannot be followed from a database that cannot be asked. Pure.
+
+use crate::cache::{LoadError, LoadErrorKind};
+
+/// Why a group cannot be followed now.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum FollowError {
+    /// The definition or the database must change first. The text has the remedy.
+    #[error("{0}")]
+    Unsupported(String),
+    /// A lock, a timeout, concurrent DDL or a lost connection.
+    #[error("{0}")]
+    Transient(String),
+}
+
+impl From<Rejection> for FollowError {
+    fn from(rejection: Rejection) -> Self {
+        match rejection {
+            Rejection::Invalid(errors) => Self::Unsupported(errors.join(" | ")),
+            Rejection::Failed(error) => Self::Transient(error.message),
+        }
+    }
+}
+
+impl From<LoadError> for FollowError {
+    fn from(error: LoadError) -> Self {
+        Rejection::from(error).into()
+    }
+}
+
+/// Why a group's analysis did not succeed.
+pub(super) enum Rejection {
+    /// What is wrong with its definition.
+    Invalid(Vec<String>),
+    /// The database is unavailable, or a table is locked.
+    Failed(LoadError),
+}
+
+impl From<LoadError> for Rejection {
+    fn from(error: LoadError) -> Self {
+        if is_invalid(&error) {
+            Self::Invalid(vec![error.message])
+        } else {
+            Self::Failed(error)
+        }
+    }
+}
+
+/// Whether an error is caused by a definition or a setting, so that a retry does not help.
+pub(super) fn is_invalid(error: &LoadError) -> bool {
+    matches!(
+        error.kind,
+        LoadErrorKind::BadStatement | LoadErrorKind::BadValue
+    )
+}

@@ -1,0 +1,195 @@
+//! Chooses a replica identity that makes PostgreSQL log the old values of a group's key columns. Pure.
+
+use std::collections::BTreeSet;
+
+use serde::{Deserialize, Serialize};
+use xxhash_rust::xxh3::xxh3_64;
+
+use super::catalog::{Column, IdentityKind, Index, QualifiedName, Relation};
+use super::quote::identifier;
+
+/// PostgreSQL's limit on the columns of an index.
+const MAX_INDEX_COLUMNS: usize = 32;
+
+/// The largest type modifier of a string column that is added to an index. A B-tree rejects entries above 2,704 bytes,
+/// which would make the application's writes fail.
+const MAX_INDEXED_TYPMOD: i32 = 260;
+
+/// How much of the table's name starts the name of a new index, which must fit in 63 bytes.
+const INDEX_PREFIX_BYTES: usize = 40;
+
+/// A table's `REPLICA IDENTITY`.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub(super) enum Identity {
+    Default,
+    Nothing,
+    Full,
+    Index(String),
+}
+
+impl Identity {
+    pub(super) fn of(table: &Relation) -> Self {
+        match table.identity {
+            IdentityKind::Default => Self::Default,
+            IdentityKind::Nothing => Self::Nothing,
+            IdentityKind::Full => Self::Full,
+            // Without its index, PostgreSQL treats it as NOTHING.
+            IdentityKind::Index => {
+                let index = table.indexes.iter().find(|index| index.is_identity);
+                index.map_or(Self::Nothing, |index| Self::Index(index.name.clone()))
+            }
+        }
+    }
+
+    /// The columns that it logs in `table`. `None` if UPDATE and DELETE would fail while the table is published.
+    pub(super) fn columns<'a>(&self, table: &'a Relation) -> Option<Vec<&'a str>> {
+        let index = match self {
+            Self::Full => return Some(table.columns.iter().map(|it| &*it.name).collect()),
+            Self::Nothing => return None,
+            Self::Default => table.primary_key()?,
+            Self::Index(name) => candidates(table).find(|index| index.name == *name)?,
+        };
+        Some(index.columns.iter().map(String::as_str).collect())
+    }
+
+    pub(super) fn statement(&self, table: &QualifiedName) -> String {
+        let clause = match self {
+            Self::Default => "DEFAULT".to_owned(),
+            Self::Nothing => "NOTHING".to_owned(),
+            Self::Full => "FULL".to_owned(),
+            Self::Index(name) => format!("USING INDEX {}", identifier(name)),
+        };
+        let table = table.sql();
+        format!("ALTER TABLE ONLY {table} REPLICA IDENTITY {clause};")
+    }
+}
+
+/// A new replica identity for a table.
+#[derive(Debug)]
+pub(super) struct IdentityChange {
+    pub(super) table: QualifiedName,
+    pub(super) previous: Identity,
+    pub(super) next: Identity,
+    /// The columns that `next` logs.
+    pub(super) columns: Vec<String>,
+    /// The index of `next`, if it has to be built.
+    pub(super) new_index: Option<NewIndex>,
+}
+
+#[derive(Debug)]
+pub(super) struct NewIndex {
+    pub(super) name: String,
+    /// An earlier build failed and left an invalid index.
+    is_leftover: bool,
+}
+
+impl IdentityChange {
+    /// Returns the cheapest identity that logs the `needed` columns, or `None` if the current one does.
+    ///
+    /// It keeps the columns of the current identity, on which other subscribers and groups may depend.
+    pub(super) fn choose(
+        table: &Relation,
+        needed: &BTreeSet<&str>,
+        prefers_full: bool,
+    ) -> Option<Self> {
+        let previous = Identity::of(table);
+        let current = previous.columns(table);
+        let has_needed = |columns: &Vec<&str>| needed.iter().all(|it| columns.contains(it));
+        if current.as_ref().is_some_and(has_needed) {
+            return None;
+        }
+        let mut usable: Vec<&Index> = candidates(table).collect();
+        usable.retain(|index| index.is_primary || !prefers_full);
+        usable.sort_by_key(|index| (!index.is_primary, index.columns.len()));
+        let covers = |index: &&&Index| {
+            let mut wanted = needed.iter().chain(current.iter().flatten());
+            wanted.all(|name| index.columns.iter().any(|it| it == name))
+        };
+        let (next, columns, new_index) = if let Some(index) = usable.iter().find(covers) {
+            let next = if index.is_primary {
+                Identity::Default
+            } else {
+                Identity::Index(index.name.clone())
+            };
+            (next, index.columns.clone(), None)
+        } else {
+            let first = usable.first().map(|index| &index.columns);
+            let unique = current.or_else(|| Some(first?.iter().map(String::as_str).collect()));
+            let unique = unique.filter(|_| !prefers_full);
+            if let Some(columns) = unique.and_then(|unique| extended(table, needed, &unique)) {
+                let name = index_name(table, &columns);
+                let is_leftover = table.indexes.iter().any(|index| index.name == name);
+                let next = Identity::Index(name.clone());
+                (next, columns, Some(NewIndex { name, is_leftover }))
+            } else {
+                let all = table.columns.iter().map(|it| it.name.clone());
+                (Identity::Full, all.collect(), None)
+            }
+        };
+        Some(Self {
+            table: table.table.clone(),
+            previous,
+            next,
+            columns,
+            new_index,
+        })
+    }
+
+    /// The statements that build the new index without blocking writes. They cannot run in a transaction block.
+    pub(super) fn index_statements(&self) -> Vec<String> {
+        let Some(index) = &self.new_index else {
+            return Vec::new();
+        };
+        let mut statements = Vec::new();
+        if index.is_leftover {
+            let index = self.table.sibling(&index.name).sql();
+            statements.push(format!("DROP INDEX CONCURRENTLY IF EXISTS {index};"));
+        }
+        let columns: Vec<_> = self.columns.iter().map(|it| identifier(it)).collect();
+        statements.push(format!(
+            "CREATE UNIQUE INDEX CONCURRENTLY IF NOT EXISTS {} ON {} ({});",
+            identifier(&index.name),
+            self.table.sql(),
+            columns.join(", ")
+        ));
+        statements
+    }
+}
+
+/// The indexes that PostgreSQL accepts as a replica identity.
+fn candidates(table: &Relation) -> impl Iterator<Item = &Index> {
+    let is_not_null = |name: &String| table.column(name).is_some_and(|it| !it.is_nullable);
+    let indexes = table.indexes.iter();
+    indexes.filter(move |index| index.is_usable && index.columns.iter().all(is_not_null))
+}
+
+/// The `needed` columns followed by those of a `unique` key, if an index on them accepts every row.
+fn extended(table: &Relation, needed: &BTreeSet<&str>, unique: &[&str]) -> Option<Vec<String>> {
+    let added: Vec<&str> = (needed.iter().copied())
+        .filter(|name| !unique.contains(name))
+        .collect();
+    let fits = added.len() + unique.len() <= MAX_INDEX_COLUMNS
+        && (added.iter()).all(|name| table.column(name).is_some_and(is_indexable));
+    let columns = added.iter().chain(unique);
+    fits.then(|| columns.map(|name| (*name).to_owned()).collect())
+}
+
+fn is_indexable(column: &Column) -> bool {
+    let base = &column.base;
+    let is_bounded = base.is_fixed_length
+        || column.is_indexed
+        || (base.name == "numeric" && base.typmod >= 0)
+        || (0..=MAX_INDEXED_TYPMOD).contains(&base.typmod);
+    // Every key type has a B-tree operator class.
+    !column.is_nullable && is_bounded && column.key_column().is_some()
+}
+
+/// The same for the same table and columns, so that a repeated script finds its index.
+fn index_name(table: &Relation, columns: &[String]) -> String {
+    let name = &table.table.name;
+    let hash = xxh3_64(format!("{name}\0{}", columns.join("\0")).as_bytes());
+    let ends = (0..=INDEX_PREFIX_BYTES).rev();
+    let prefix = ends.filter_map(|end| name.get(..end)).next();
+    format!("{}_gcache_{:08x}", prefix.unwrap_or_default(), hash >> 32)
+}

@@ -1,0 +1,97 @@
+//! The findings of `group plan` and `group apply` for a group's `follow`.
+
+use std::sync::Arc;
+
+use super::analyze::analyze;
+use super::error::Rejection;
+use super::publish::{Missing, with_remedy};
+use super::server::Server;
+use super::session::Session;
+use crate::cache::LoadError;
+use crate::origin::Finding;
+use crate::origin::postgres::changes::{ChangeError, ChangeErrorKind, ChangeSource};
+use crate::origin::postgres::error::unavailable;
+use crate::origin::postgres::validate::inspect::INSPECTIONS;
+use crate::origin::postgres::{Shared, to_the_end};
+use crate::topology::model::group::GroupSpec;
+use crate::topology::model::names::spelling;
+
+impl Shared {
+    /// Checks a followed group as the role that the reader will use.
+    ///
+    /// # Errors
+    /// The database is unavailable, or a table stays locked.
+    pub(in crate::origin::postgres) async fn inspect_follow(
+        self: &Arc<Self>,
+        spec: &GroupSpec,
+    ) -> Result<Vec<Finding>, LoadError> {
+        let _alone = self.inspecting.lock().await;
+        let publication = &self.changes.publication;
+        let is_like_loads = self.changes.url.is_none()
+            && !self.is_pooled
+            && self.primary.connections.dialer().wants_primary();
+        if !is_like_loads {
+            return Box::pin(self.inspect_as_reader(spec)).await;
+        }
+        let attempt = |lane| async move {
+            let seat = self.seat_on(&self.primary, lane).await?;
+            to_the_end(&seat, findings(Session::Load(&seat), spec, publication)).await
+        };
+        let deadline = self.primary.deadline();
+        Box::pin(self.primary.retry_locked(INSPECTIONS, deadline, attempt)).await
+    }
+
+    /// Connects as the reader does, which also checks `changes.url`.
+    async fn inspect_as_reader(
+        self: &Arc<Self>,
+        spec: &GroupSpec,
+    ) -> Result<Vec<Finding>, LoadError> {
+        let source = match ChangeSource::new(Arc::clone(self), self.changes.url.as_ref()) {
+            Ok(source) => source,
+            Err(error) => return Ok(vec![Finding::error(error.0)]),
+        };
+        let _reservation = source.reserve(1);
+        match source.probe_connection().await {
+            Ok(probe) => {
+                let session = Session::Dedicated(probe.client());
+                findings(session, spec, &self.changes.publication).await
+            }
+            Err(ChangeError {
+                kind: ChangeErrorKind::Prerequisite,
+                message,
+            }) => Ok(vec![Finding::error(message)]),
+            Err(error) => Err(unavailable(error.message)),
+        }
+    }
+}
+
+async fn findings(
+    session: Session<'_>,
+    spec: &GroupSpec,
+    publication: &str,
+) -> Result<Vec<Finding>, LoadError> {
+    let server = match Server::read(session, publication, None).await {
+        Ok(server) => server,
+        Err(error) => return Finding::of(Err(error)),
+    };
+    let (mut errors, mut warnings) = (server.errors(), server.warnings());
+    if let Some(grant) = server.grant() {
+        let role = spelling(&server.role().name);
+        let problem = format!("the role {role} may not use replication");
+        errors.push(with_remedy(&problem, &grant));
+    }
+    match analyze(session, spec).await {
+        Ok(analysis) => {
+            let missing = Missing::find(&server, &analysis.relations, &analysis.rules.needs, false);
+            errors.extend(missing.problems(&server));
+            warnings.extend(missing.warnings);
+            warnings.extend(analysis.warnings);
+        }
+        Err(Rejection::Invalid(invalid)) => errors.extend(invalid),
+        Err(Rejection::Failed(error)) => return Err(error),
+    }
+    let errors = errors.into_iter().map(Finding::error);
+    Ok(errors
+        .chain(warnings.into_iter().map(Finding::warning))
+        .collect())
+}

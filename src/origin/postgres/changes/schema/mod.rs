@@ -1,0 +1,28 @@
+//! The catalog side of `follow`: which tables a group reads, what they need in order to be published, and when they change.
+//!
+//! `analyze` matches a group against the catalog, and `publish` lists what the database lacks. The reader (`resolve`),
+//! `group plan` (`inspect`) and `changes sql` (`setup`) all use these two, so they agree on what can be followed.
+
+mod analyze;
+mod catalog;
+mod error;
+mod fingerprint;
+mod identity;
+mod inspect;
+mod mapping;
+mod publish;
+mod quote;
+mod record;
+mod resolve;
+mod rules;
+mod script;
+mod server;
+mod session;
+mod setup;
+mod undo;
+mod writers;
+
+pub(crate) use self::error::FollowError;
+pub(crate) use self::resolve::{ResolvedGroup, fingerprints, resolve, run_mapping, writers};
+pub(crate) use self::setup::{Readiness, Setup, SetupOptions};
+pub(crate) use self::writers::Writers;

@@ -1,0 +1,344 @@
+//! Lists what a database lacks before it publishes the changes of a group's tables. Pure.
+//!
+//! Publishing can make the application's UPDATE and DELETE fail. Each step therefore publishes a table in the same
+//! transaction that gives it a usable replica identity, and a table for which that is impossible is an error.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::catalog::{Generated, Kind, QualifiedName, Relation, Relations};
+use super::identity::{Identity, IdentityChange};
+use super::quote::identifier;
+use super::server::Server;
+use crate::topology::model::names::spelling;
+
+/// The most statements that one message quotes.
+const MAX_QUOTED_STATEMENTS: usize = 8;
+
+/// The most problems of one group that are reported.
+const MAX_PROBLEMS: usize = 8;
+
+const OTHER_PUBLICATION: &str = "set changes.publication to a new name";
+
+/// A table whose changes a group needs, with those of its descendants.
+#[derive(Clone, Debug)]
+pub(super) struct Need {
+    pub(super) table: u32,
+    /// The columns whose old and new values are needed.
+    pub(super) columns: Vec<String>,
+}
+
+/// The changes that a database needs.
+#[derive(Debug, Default)]
+pub(super) struct Missing {
+    /// The statement that creates the publication, if it does not exist.
+    pub(super) create_publication: Option<String>,
+    pub(super) steps: Vec<Step>,
+    /// Problems that no script solves. If there is one, the steps must not be run.
+    pub(super) errors: Vec<String>,
+    pub(super) warnings: Vec<String>,
+}
+
+/// One transaction that prepares a table.
+#[derive(Debug)]
+pub(super) struct Step {
+    pub(super) table: QualifiedName,
+    /// What is wrong, for messages.
+    pub(super) problem: String,
+    /// Of the table or its partitions.
+    pub(super) identities: Vec<IdentityChange>,
+    /// The statement that adds the table to the publication, unless it is in it.
+    pub(super) publish: Option<String>,
+}
+
+impl Missing {
+    pub(super) fn find(
+        server: &Server,
+        relations: &Relations,
+        needs: &[Need],
+        prefers_full: bool,
+    ) -> Self {
+        let mut missing = Self::default();
+        missing.check_publication(server);
+        let mut columns = BTreeMap::<u32, BTreeSet<&str>>::new();
+        for need in needs {
+            for leaf in relations.leaves(need.table) {
+                let names = need.columns.iter().map(String::as_str);
+                columns.entry(leaf.oid).or_default().extend(names);
+            }
+        }
+        let mut roots: Vec<_> = needs
+            .iter()
+            .filter_map(|it| relations.get(it.table))
+            .collect();
+        // A partitioned table comes before those of its partitions that are followed too.
+        roots.sort_by_cached_key(|root| (Reverse(relations.tree(root.oid).len()), root.oid));
+        roots.dedup_by_key(|root| root.oid);
+        for root in roots {
+            let mut leaves = Vec::new();
+            for leaf in relations.leaves(root.oid) {
+                if let Some(needed) = columns.remove(&leaf.oid) {
+                    let change = IdentityChange::choose(leaf, &needed, prefers_full);
+                    let error = check_leaf(server, leaf, &needed, change.as_ref()).err();
+                    missing.errors.extend(error);
+                    leaves.push((leaf, change));
+                }
+            }
+            missing.add_steps(server, root, leaves);
+        }
+        missing
+    }
+
+    /// One message for each problem, with the SQL that solves it.
+    pub(super) fn problems(&self, server: &Server) -> Vec<String> {
+        let mut problems = self.errors.clone();
+        if problems.is_empty() {
+            let name = identifier(&server.publication_name);
+            problems.extend(self.create_publication.iter().map(|create| {
+                with_remedy(&format!("the publication {name} does not exist"), create)
+            }));
+            problems.extend(self.steps.iter().map(Step::message));
+        }
+        let mut seen = BTreeSet::new();
+        problems.retain(|problem| seen.insert(problem.clone()));
+        let more = problems.len().saturating_sub(MAX_PROBLEMS);
+        problems.truncate(MAX_PROBLEMS);
+        problems.extend((more > 0).then(|| format!("{more} more tables have such problems")));
+        problems
+    }
+
+    /// The options of an existing publication are left to the user, because other subscribers may depend on them.
+    fn check_publication(&mut self, server: &Server) {
+        let name = identifier(&server.publication_name);
+        let Some(publication) = &server.publication else {
+            // With this option, a generated column in the identity, even a later one, does not break UPDATE.
+            let options = if server.can_publish_generated_columns() {
+                " WITH (publish_generated_columns = stored)"
+            } else {
+                ""
+            };
+            self.create_publication = Some(format!("CREATE PUBLICATION {name}{options};"));
+            return;
+        };
+        if !publication.has_all_operations {
+            self.errors.push(format!(
+                "the publication {name} omits some operations; {OTHER_PUBLICATION}, or check that all its tables \
+                 have a replica identity and run: ALTER PUBLICATION {name} SET (publish = 'insert, update, delete, \
+                 truncate');"
+            ));
+        }
+        if publication.is_via_root {
+            self.errors.push(format!(
+                "the publication {name} has publish_via_partition_root, which hides the TRUNCATE of a partition; \
+                 {OTHER_PUBLICATION}, or run: ALTER PUBLICATION {name} SET (publish_via_partition_root = false);"
+            ));
+        }
+    }
+
+    fn add_steps(
+        &mut self,
+        server: &Server,
+        root: &Relation,
+        leaves: Vec<(&Relation, Option<IdentityChange>)>,
+    ) {
+        let publication = &server.publication_name;
+        if root.kind == Kind::Partitioned {
+            self.warnings
+                .extend(new_partition_warning(server, root, &leaves));
+        }
+        // A published root publishes its future partitions too, which is safe only if they inherit a primary key.
+        let publishes_root = root.kind == Kind::Partitioned
+            && root.primary_key().is_some()
+            && !root.is_in(publication)
+            && (root.children.is_empty()
+                || leaves.iter().any(|(leaf, _)| !leaf.is_in(publication)));
+        if publishes_root {
+            let identities = leaves.into_iter().filter_map(|(_, change)| change);
+            self.steps
+                .extend(Step::of(server, root, identities.collect()));
+        } else {
+            for (leaf, change) in leaves {
+                self.steps
+                    .extend(Step::of(server, leaf, change.into_iter().collect()));
+            }
+        }
+    }
+}
+
+impl Step {
+    /// `None` if there is nothing to do.
+    fn of(server: &Server, table: &Relation, identities: Vec<IdentityChange>) -> Option<Self> {
+        let publication = identifier(&server.publication_name);
+        let mut problems = Vec::new();
+        let mut publish = None;
+        if !table.is_in(&server.publication_name) {
+            let name = table.table.sql();
+            publish = Some(format!(
+                "ALTER PUBLICATION {publication} ADD TABLE ONLY {name};"
+            ));
+            problems.push(format!("is not in the publication {publication}"));
+        }
+        if !identities.is_empty() {
+            problems.push(match Identity::of(table).columns(table) {
+                None => "has no usable replica identity".to_owned(),
+                Some(_) => "has a replica identity that omits a followed column".to_owned(),
+            });
+        }
+        (!problems.is_empty()).then(|| Self {
+            table: table.table.clone(),
+            problem: format!("the table {} {}", table.table, problems.join(" and ")),
+            identities,
+            publish,
+        })
+    }
+
+    pub(super) fn index_statements(&self) -> Vec<String> {
+        let changes = self.identities.iter();
+        changes.flat_map(IdentityChange::index_statements).collect()
+    }
+
+    pub(super) fn identity_statements(&self) -> Vec<String> {
+        let changes = self.identities.iter();
+        changes.map(|it| it.next.statement(&it.table)).collect()
+    }
+
+    fn message(&self) -> String {
+        let mut atomic = self.identity_statements();
+        atomic.extend(self.publish.clone());
+        if atomic.len() > 1 {
+            atomic.insert(0, "BEGIN;".to_owned());
+            atomic.push("COMMIT;".to_owned());
+        }
+        let statements = [self.index_statements(), atomic].concat();
+        if statements.len() > MAX_QUOTED_STATEMENTS {
+            return format!("{}; `gcache changes sql` prints the SQL", self.problem);
+        }
+        with_remedy(&self.problem, &statements.join(" "))
+    }
+}
+
+/// A message that ends with the statements, so that they can be copied.
+pub(super) fn with_remedy(problem: &str, sql: &str) -> String {
+    format!("{problem}; use `gcache changes sql`, or run: {sql}")
+}
+
+/// Warns if each new partition of `root` will need the script again.
+fn new_partition_warning(
+    server: &Server,
+    root: &Relation,
+    leaves: &[(&Relation, Option<IdentityChange>)],
+) -> Option<String> {
+    let is_special = |(leaf, change): &(&Relation, Option<IdentityChange>)| {
+        let identity = change
+            .as_ref()
+            .map_or_else(|| Identity::of(leaf), |it| it.next.clone());
+        identity != Identity::Default
+    };
+    let table = &root.table;
+    if root.primary_key().is_none() && root.is_in(&server.publication_name) {
+        return Some(format!(
+            "the partitioned table {table} is published but has no primary key, so UPDATE and DELETE fail on each \
+             new partition until it gets a replica identity; publish the partitions instead"
+        ));
+    }
+    (root.primary_key().is_none() || leaves.iter().any(is_special)).then(|| {
+        format!(
+            "a new partition of {table} does not inherit the replica identity of the others; run `gcache changes \
+             sql` after adding one, or the group is behind"
+        )
+    })
+}
+
+/// Checks that `leaf`, after `change`, delivers the `needed` columns and still accepts UPDATE and DELETE.
+fn check_leaf(
+    server: &Server,
+    leaf: &Relation,
+    needed: &BTreeSet<&str>,
+    change: Option<&IdentityChange>,
+) -> Result<(), String> {
+    let table = &leaf.table;
+    for membership in &leaf.memberships {
+        let name = identifier(&membership.publication);
+        let is_ours = membership.publication == server.publication_name;
+        if is_ours && (membership.is_filtered || membership.has_column_list) {
+            let what = if membership.is_filtered {
+                "row filter"
+            } else {
+                "column list"
+            };
+            return Err(format!(
+                "the publication {name} has a {what} for {table}, but gcache needs whole tables; \
+                 {OTHER_PUBLICATION}, or drop the table from the publication and use `gcache changes sql`"
+            ));
+        }
+        if change.is_some() && membership.needs_identity && membership.has_column_list {
+            return Err(format!(
+                "the table {table} needs a wider replica identity, but the publication {name} has a column list for \
+                 it, with which UPDATE and DELETE could then fail; remove the column list, or follow the table \
+                 with reset = true"
+            ));
+        }
+    }
+    for column in needed.iter().filter_map(|name| leaf.column(name)) {
+        let reason = match column.generated {
+            Generated::Virtual => "PostgreSQL does not publish virtual generated columns",
+            Generated::Stored if !server.can_publish_generated_columns() => {
+                "PostgreSQL publishes generated columns only from version 18"
+            }
+            Generated::Stored | Generated::No => continue,
+        };
+        return Err(format!(
+            "the column {} of {table} is generated, and {reason}; use an ordinary column, or follow the table with \
+             reset = true",
+            spelling(&column.name)
+        ));
+    }
+    if server.can_publish_generated_columns() {
+        check_generated_identity(server, leaf, change)?;
+    }
+    Ok(())
+}
+
+/// From version 18, UPDATE and DELETE fail if the identity has a generated column that a publication omits.
+fn check_generated_identity(
+    server: &Server,
+    leaf: &Relation,
+    change: Option<&IdentityChange>,
+) -> Result<(), String> {
+    let table = &leaf.table;
+    let identity: Vec<&str> = match change {
+        Some(change) => change.columns.iter().map(String::as_str).collect(),
+        None => Identity::of(leaf).columns(leaf).unwrap_or_default(),
+    };
+    let find = |kind: Generated| {
+        let mut columns = identity.iter().filter_map(|name| leaf.column(name));
+        let column = columns.find(|column| column.generated == kind)?;
+        Some(spelling(&column.name))
+    };
+    if let Some(column) = find(Generated::Virtual) {
+        return Err(format!(
+            "the table {table} would be published with REPLICA IDENTITY FULL, with which its virtual generated column \
+             {column} makes UPDATE and DELETE fail; give it a primary key, make the followed columns NOT NULL and \
+             indexed, and do not use FULL"
+        ));
+    }
+    let Some(column) = find(Generated::Stored) else {
+        return Ok(());
+    };
+    let ours = server
+        .publication
+        .iter()
+        .filter(|it| !it.has_generated_columns);
+    let others = leaf.memberships.iter();
+    let others =
+        others.filter(|it| change.is_some() && it.needs_identity && !it.has_generated_columns);
+    let mut names =
+        (ours.map(|_| &server.publication_name)).chain(others.map(|it| &it.publication));
+    names.next().map(|name| identifier(name)).map_or(Ok(()), |name| {
+        Err(format!(
+            "the replica identity that {table} needs has the generated column {column}, which the publication {name} \
+             omits, so UPDATE and DELETE would fail; if its subscribers allow it, run: ALTER PUBLICATION {name} SET \
+             (publish_generated_columns = stored);"
+        ))
+    })
+}

@@ -1,0 +1,148 @@
+//! The record of what `gcache changes sql` changed, from which `--undo` restores the earlier state. Pure.
+//!
+//! It is a line of JSON at the end of the publication's comment, so it follows the database through dumps and restores.
+
+use serde::{Deserialize, Serialize};
+
+use super::catalog::QualifiedName;
+use super::identity::Identity;
+use super::publish::Missing;
+use super::quote::{identifier, literal};
+use super::server::Server;
+
+/// Starts the record's line.
+const MARKER: &str = "gcache changes sql: ";
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
+#[serde(default)]
+pub(super) struct Record {
+    pub(super) created_publication: bool,
+    /// The roles that were allowed to replicate.
+    pub(super) roles: Vec<String>,
+    /// The tables that were added to the publication.
+    pub(super) published: Vec<QualifiedName>,
+    pub(super) identities: Vec<RecordedIdentity>,
+    /// The user's part of the comment.
+    #[serde(skip)]
+    user_comment: Option<String>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
+pub(super) struct RecordedIdentity {
+    pub(super) table: QualifiedName,
+    /// Before the first change.
+    pub(super) original: Identity,
+    /// The indexes that were created for it.
+    pub(super) indexes: Vec<String>,
+}
+
+impl Record {
+    /// The record in the server's publication. A comment without a valid one is entirely the user's.
+    pub(super) fn of(server: &Server) -> Self {
+        let publication = server.publication.as_ref();
+        let comment = publication.and_then(|it| it.comment.as_deref());
+        comment.map(Self::parse).unwrap_or_default()
+    }
+
+    fn parse(comment: &str) -> Self {
+        let (before, last) = match comment.rsplit_once('\n') {
+            Some((before, last)) => (Some(before), last),
+            None => (None, comment),
+        };
+        let json = last.strip_prefix(MARKER);
+        match json.and_then(|json| serde_json::from_str(json).ok()) {
+            Some(record) => Self {
+                user_comment: before.map(str::to_owned),
+                ..record
+            },
+            None => Self {
+                user_comment: Some(comment.to_owned()),
+                ..Self::default()
+            },
+        }
+    }
+
+    /// The record once the script for `missing` has run.
+    pub(super) fn after(mut self, server: &Server, missing: &Missing) -> Self {
+        self.created_publication |= missing.create_publication.is_some();
+        if !server.role().can_replicate {
+            add(&mut self.roles, &server.role().name);
+        }
+        for step in &missing.steps {
+            if step.publish.is_some() {
+                add(&mut self.published, &step.table);
+            }
+            for change in &step.identities {
+                let position = self
+                    .identities
+                    .iter()
+                    .position(|it| it.table == change.table);
+                let position = position.unwrap_or_else(|| {
+                    self.identities.push(RecordedIdentity {
+                        table: change.table.clone(),
+                        original: change.previous.clone(),
+                        indexes: Vec::new(),
+                    });
+                    self.identities.len() - 1
+                });
+                if let Some(index) = &change.new_index {
+                    add(&mut self.identities[position].indexes, &index.name);
+                }
+            }
+        }
+        self
+    }
+
+    pub(super) fn identity(&self, table: &QualifiedName) -> Option<&RecordedIdentity> {
+        self.identities.iter().find(|it| it.table == *table)
+    }
+
+    pub(super) fn has_tables(&self) -> bool {
+        !(self.published.is_empty() && self.identities.is_empty())
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        !self.created_publication && self.roles.is_empty() && !self.has_tables()
+    }
+
+    /// The statement that stores it.
+    pub(super) fn statement(&self, publication: &str) -> String {
+        let json = || serde_json::to_string(self).expect("a record has only strings and lists");
+        let mut lines: Vec<String> = self.user_comment.iter().cloned().collect();
+        lines.extend((!self.is_empty()).then(|| format!("{MARKER}{}", json())));
+        let comment = if lines.is_empty() {
+            "NULL".to_owned()
+        } else {
+            literal(&lines.join("\n"))
+        };
+        let publication = identifier(publication);
+        format!("COMMENT ON PUBLICATION {publication} IS {comment};")
+    }
+}
+
+fn add<T: Clone + PartialEq>(list: &mut Vec<T>, item: &T) {
+    if !list.contains(item) {
+        list.push(item.clone());
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_valid_last_line_is_a_record() {
+        let record = Record::parse("ours\ngcache changes sql: {\"roles\":[\"cache\"]}");
+        assert_eq!(record.roles, ["cache"]);
+        assert_eq!(record.user_comment.as_deref(), Some("ours"));
+        for comment in [
+            "ours",
+            "gcache changes sql: {",
+            "gcache changes sql: {}\nours",
+        ] {
+            let record = Record::parse(comment);
+            assert!(record.is_empty(), "{comment}");
+            assert_eq!(record.user_comment.as_deref(), Some(comment));
+        }
+    }
+}

@@ -1,0 +1,95 @@
+-- Describes, as JSON, the tables and views with the OIDs in $1 or the schemas and names in $2 and $3, their partitions
+-- and inheritance children, and the partitioned tables above them. An empty schema stands for the search path.
+--
+-- It locks no user table. OFFSET 0 forces index lookups, so that the cost does not grow with the catalog.
+WITH RECURSIVE named AS (
+  SELECT t.place, c.oid
+  FROM unnest($2, $3) WITH ORDINALITY AS t (schema, name, place)
+  CROSS JOIN LATERAL (SELECT oid, relnamespace FROM pg_catalog.pg_class WHERE relname = t.name::name OFFSET 0) AS c
+  JOIN pg_catalog.pg_namespace n ON n.oid = c.relnamespace
+  WHERE n.nspname = t.schema OR (t.schema = '' AND pg_catalog.pg_table_is_visible(c.oid))
+), below (oid) AS (
+  SELECT unnest($1) UNION SELECT oid FROM named
+  UNION
+  SELECT i.inhrelid FROM below b
+  CROSS JOIN LATERAL (SELECT inhrelid FROM pg_catalog.pg_inherits WHERE inhparent = b.oid OFFSET 0) AS i
+), wanted (oid) AS (
+  SELECT oid FROM below
+  UNION
+  SELECT a.relid::oid FROM below b, pg_catalog.pg_partition_ancestors(b.oid) AS a
+)
+SELECT pg_catalog.json_build_object(
+  'oid', c.oid::int8,
+  'table', pg_catalog.json_build_object('schema', n.nspname, 'name', c.relname),
+  'kind', c.relkind,
+  'is_logged', c.relpersistence = 'p',
+  'identity', c.relreplident,
+  'named_at', ARRAY(SELECT place - 1 FROM named WHERE named.oid = c.oid),
+  'children', ARRAY(SELECT inhrelid::int8 FROM pg_catalog.pg_inherits WHERE inhparent = c.oid ORDER BY 1),
+  'ancestors', ARRAY(SELECT a::int8 FROM unnest(up.oids) AS a WHERE a <> c.oid),
+  'columns', ARRAY(
+    SELECT pg_catalog.json_build_object(
+      'name', a.attname,
+      'is_nullable', NOT a.attnotnull OR EXISTS (
+        SELECT FROM pg_catalog.pg_constraint k
+        WHERE k.conrelid = c.oid AND k.contype = 'n' AND NOT k.convalidated AND k.conkey[1] = a.attnum),
+      'generated', a.attgenerated,
+      'is_deterministic', (SELECT collisdeterministic FROM pg_catalog.pg_collation WHERE oid = a.attcollation) IS NOT FALSE,
+      'is_indexed', EXISTS (
+        SELECT FROM pg_catalog.pg_index i
+        WHERE i.indrelid = c.oid AND i.indisvalid AND i.indpred IS NULL AND a.attnum = ANY (i.indkey::int2[])
+          AND (SELECT relam FROM pg_catalog.pg_class WHERE oid = i.indexrelid) =
+            (SELECT oid FROM pg_catalog.pg_am WHERE amname = 'btree')),
+      'base', (
+        -- Of a column and its nested domains, only the innermost can have a modifier.
+        WITH RECURSIVE chain (oid, typmod) AS (
+          SELECT a.atttypid, a.atttypmod
+          UNION ALL
+          SELECT t.typbasetype, t.typtypmod FROM chain
+          CROSS JOIN LATERAL (SELECT * FROM pg_catalog.pg_type WHERE oid = chain.oid AND typtype = 'd' OFFSET 0) AS t
+        )
+        SELECT pg_catalog.json_build_object(
+          'oid', t.oid::int8, 'name', t.typname, 'is_enum', t.typtype = 'e', 'typmod', chain.typmod,
+          'schema', (SELECT nspname FROM pg_catalog.pg_namespace WHERE oid = t.typnamespace),
+          'is_fixed_length', t.typlen > 0, 'has_array_type', t.typarray <> 0)
+        FROM chain
+        CROSS JOIN LATERAL (SELECT * FROM pg_catalog.pg_type WHERE oid = chain.oid AND typtype <> 'd' OFFSET 0) AS t))
+    FROM pg_catalog.pg_attribute a WHERE a.attrelid = c.oid AND a.attnum > 0 AND NOT a.attisdropped ORDER BY a.attnum),
+  'indexes', ARRAY(
+    SELECT pg_catalog.json_build_object(
+      'name', (SELECT relname FROM pg_catalog.pg_class WHERE oid = i.indexrelid),
+      'is_primary', i.indisprimary,
+      'is_identity', i.indisreplident,
+      'is_usable', i.indisvalid AND i.indimmediate AND i.indpred IS NULL AND i.indexprs IS NULL,
+      'columns', ARRAY(
+        SELECT a.attname FROM unnest((i.indkey::int2[])[0:i.indnkeyatts - 1]) WITH ORDINALITY AS k (number, place)
+        JOIN pg_catalog.pg_attribute a ON a.attrelid = c.oid AND a.attnum = k.number ORDER BY k.place))
+    FROM pg_catalog.pg_index i WHERE i.indrelid = c.oid AND i.indisunique ORDER BY i.indexrelid),
+  'memberships', ARRAY(
+    SELECT pg_catalog.json_build_object(
+      'publication', p.pubname,
+      'through', m.through::int8,
+      'is_filtered', m.is_filtered,
+      'has_column_list', m.has_column_list,
+      'needs_identity', p.pubupdate OR p.pubdelete,
+      'has_generated_columns', pg_catalog.to_jsonb(p) ->> 'pubgencols' = 's' IS TRUE)
+    FROM (
+      SELECT prpubid, prrelid, prqual IS NOT NULL, prattrs IS NOT NULL
+      FROM pg_catalog.pg_publication_rel WHERE prrelid = ANY (up.oids)
+      UNION ALL
+      SELECT s.pnpubid, NULL, false, false
+      FROM pg_catalog.pg_class t JOIN pg_catalog.pg_publication_namespace s ON s.pnnspid = t.relnamespace
+      WHERE t.oid = ANY (up.oids)
+      UNION ALL
+      SELECT oid, NULL, false, false FROM pg_catalog.pg_publication WHERE puballtables
+    ) AS m (publication, through, is_filtered, has_column_list)
+    JOIN pg_catalog.pg_publication p ON p.oid = m.publication ORDER BY p.pubname)
+)::text
+FROM wanted w
+CROSS JOIN LATERAL (
+  SELECT * FROM pg_catalog.pg_class WHERE oid = w.oid AND relkind IN ('r', 'p', 'v', 'm', 'f') OFFSET 0
+) AS c
+JOIN pg_catalog.pg_namespace n ON n.oid = c.relnamespace
+CROSS JOIN LATERAL (
+  SELECT c.oid || ARRAY(SELECT relid::oid FROM pg_catalog.pg_partition_ancestors(c.oid) WHERE relid <> c.oid)
+) AS up (oids)

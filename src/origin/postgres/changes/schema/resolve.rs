@@ -1,0 +1,122 @@
+//! The reader's view of a followed group. All functions are cancel-safe.
+
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+use tokio_postgres::Client;
+
+use super::analyze::analyze;
+use super::error::{FollowError, Rejection};
+use super::fingerprint::{self, Watched};
+use super::mapping::Mapping;
+use super::publish::Missing;
+use super::server::Server;
+use super::session::Session;
+use super::writers::Writers;
+use crate::changes::rules::TableRule;
+use crate::topology::model::group::GroupSpec;
+
+/// A group whose tables are published with everything that it needs.
+#[derive(Clone, Debug)]
+pub(crate) struct ResolvedGroup {
+    pub(crate) rules: Vec<TableRule>,
+    /// The rules hold while [`fingerprints`] returns this. It is the same on every node and on physical replicas.
+    pub(crate) fingerprint: u64,
+    mappings: Vec<Mapping>,
+    watched: BTreeSet<Watched>,
+    publication: String,
+}
+
+impl ResolvedGroup {
+    /// The rules number the mappings from 0.
+    pub(crate) fn mapping_count(&self) -> usize {
+        self.mappings.len()
+    }
+
+    /// The OIDs of the tables whose changes matter.
+    pub(crate) fn relations(&self) -> Vec<u32> {
+        let rules = self.rules.iter();
+        rules.flat_map(|rule| rule.relations.clone()).collect()
+    }
+}
+
+/// Checks a followed group against the catalog. It uses transactions, so nothing else may use `client` meanwhile.
+///
+/// # Errors
+/// Why the group cannot be followed, or cannot be checked now.
+pub(crate) async fn resolve(
+    client: &Client,
+    spec: &GroupSpec,
+    publication: &str,
+) -> Result<ResolvedGroup, FollowError> {
+    let session = Session::Dedicated(client);
+    // Fails early on a server that is too old for the other statements.
+    Server::read(session, publication, None).await?;
+    // The fingerprint is taken before the catalog is read for the rules, so that it misses no later change. That takes
+    // a first pass to find the objects.
+    let watched = analyze(session, spec).await?.watched;
+    let fingerprint = fingerprint::read(client, &[&watched], publication).await?[0];
+    let server = Server::read(session, publication, None).await?;
+    let analysis = analyze(session, spec).await?;
+    if analysis.watched != watched {
+        let reason = "the schema changed while the group was being checked";
+        return Err(FollowError::Transient(reason.to_owned()));
+    }
+    let missing = Missing::find(&server, &analysis.relations, &analysis.rules.needs, false);
+    let problems = missing.problems(&server);
+    if !problems.is_empty() {
+        return Err(Rejection::Invalid(problems).into());
+    }
+    Ok(ResolvedGroup {
+        rules: analysis.rules.rules,
+        fingerprint,
+        mappings: analysis.rules.mappings,
+        watched,
+        publication: server.publication_name,
+    })
+}
+
+/// Returns the current fingerprint of each group, with one statement that waits for no lock on a user table. The groups
+/// must have been resolved for the same publication.
+///
+/// # Errors
+/// The database is unavailable.
+pub(crate) async fn fingerprints(
+    client: &Client,
+    groups: &[&ResolvedGroup],
+) -> Result<Vec<u64>, FollowError> {
+    let Some(first) = groups.first() else {
+        return Ok(Vec::new());
+    };
+    let watched: Vec<_> = groups.iter().map(|group| &group.watched).collect();
+    Ok(fingerprint::read(client, &watched, &first.publication).await?)
+}
+
+/// Lists the transactions that are writing to the group's tables, with one statement.
+///
+/// # Errors
+/// The database is unavailable.
+pub(crate) async fn writers(
+    client: &Client,
+    group: &ResolvedGroup,
+) -> Result<Writers, FollowError> {
+    let relations = group.relations();
+    Writers::default().with_writers_of(client, &relations).await
+}
+
+/// Returns the distinct keys to which a mapping leads from `inputs`. It uses a transaction, like [`resolve`].
+///
+/// # Errors
+/// The query failed, or exceeded its limit on time, keys or bytes.
+pub(crate) async fn run_mapping(
+    client: &Client,
+    group: &ResolvedGroup,
+    mapping: u16,
+    inputs: &[Bytes],
+) -> Result<Vec<Bytes>, FollowError> {
+    let Some(found) = group.mappings.get(usize::from(mapping)) else {
+        let reason = format!("the group has no mapping {mapping}");
+        return Err(FollowError::Unsupported(reason));
+    };
+    Ok(found.run(Session::Dedicated(client), inputs).await?)
+}

@@ -1,0 +1,184 @@
+//! Writes the script of `gcache changes sql`. Pure.
+//!
+//! The script can be run twice. If a statement fails and psql continues, no table is left published without a replica
+//! identity.
+
+use super::identity::Identity;
+use super::publish::{Missing, Step};
+use super::quote::identifier;
+use super::record::Record;
+use super::server::Server;
+use crate::escape;
+
+/// The width at which comments are wrapped.
+const COMMENT_WIDTH: usize = 100;
+
+/// `ALTER TABLE` blocks the table's queries while it waits for its lock. This is below the default `deadlock_timeout`,
+/// so that the script fails in a deadlock, and not the application.
+const LOCK_TIMEOUT: &str = "900ms";
+
+/// An SQL script under construction.
+#[derive(Default)]
+pub(super) struct Script(String);
+
+impl Script {
+    /// Starts a paragraph with a comment.
+    pub(super) fn section(&mut self, text: &str) {
+        if !self.0.is_empty() {
+            self.0.push('\n');
+        }
+        self.comment(text);
+    }
+
+    pub(super) fn comment(&mut self, text: &str) {
+        let mut line = "--".to_owned();
+        for word in escape::line(text).split(' ') {
+            if line.len() + word.len() >= COMMENT_WIDTH {
+                self.line(&std::mem::replace(&mut line, "--".to_owned()));
+            }
+            line.extend([" ", word]);
+        }
+        self.line(&line);
+    }
+
+    pub(super) fn line(&mut self, text: &str) {
+        self.0.extend([text, "\n"]);
+    }
+
+    /// Adds statements that succeed or fail together. A `DO` block does so whatever psql's error handling is.
+    pub(super) fn atomic(&mut self, statements: &[String]) {
+        if let [only] = statements
+            && let Some(block) = only.strip_suffix("END;")
+        {
+            self.line(&format!("DO $$ {block}END $$;"));
+            return;
+        }
+        self.line("DO $$ BEGIN");
+        for statement in statements {
+            self.line(&format!("  {statement}"));
+        }
+        self.line("END $$;");
+    }
+
+    pub(super) fn limit_lock_waits(&mut self) {
+        self.section("A busy table makes its statement fail instead of blocking queries. Then run the script again.");
+        self.line(&format!("SET lock_timeout = '{LOCK_TIMEOUT}';"));
+    }
+
+    pub(super) fn finish(self) -> String {
+        if self.0.is_ascii() {
+            self.0
+        } else {
+            format!("SET client_encoding = 'UTF8';\n{}", self.0)
+        }
+    }
+}
+
+/// A PL/pgSQL block that runs `statement` and ignores the error `condition`.
+pub(super) fn ignoring(condition: &str, statement: &str) -> String {
+    format!("BEGIN {statement} EXCEPTION WHEN {condition} THEN NULL; END;")
+}
+
+/// The script that makes the changes; empty if there are none.
+pub(super) fn setup(server: &Server, missing: &Missing) -> String {
+    let grant = server.grant();
+    if grant.is_none() && missing.create_publication.is_none() && missing.steps.is_empty() {
+        return String::new();
+    }
+    let mut script = Script::default();
+    script.section(
+        "Publishes the changes that gcache follows. Run it with psql as the owner of the tables, outside a \
+         transaction. `gcache changes sql --undo` prints the reverse.",
+    );
+    for note in migration_notes(server, missing) {
+        script.section(&format!("Warning: {note}."));
+    }
+    if let Some(grant) = grant {
+        let admin = if server.is_rds {
+            "rds_superuser"
+        } else {
+            "a superuser"
+        };
+        script.section(&format!(
+            "This needs {admin}. The role can then read the changes of every table in the database."
+        ));
+        script.line(&grant);
+    }
+    script.section("The publication's comment records the earlier state for --undo.");
+    if let Some(create) = &missing.create_publication {
+        script.atomic(&[ignoring("duplicate_object", create)]);
+    }
+    let record = Record::of(server).after(server, missing);
+    script.line(&record.statement(&server.publication_name));
+    let indexes: Vec<_> = missing
+        .steps
+        .iter()
+        .flat_map(Step::index_statements)
+        .collect();
+    if !indexes.is_empty() {
+        script.section("These indexes become replica identities, so that the WAL has the old key of a changed row.");
+        indexes.iter().for_each(|index| script.line(index));
+    }
+    if !missing.steps.is_empty() {
+        script.limit_lock_waits();
+        for step in &missing.steps {
+            script.atomic(&statements(step, &record));
+        }
+        script.line("RESET lock_timeout;");
+    }
+    script.finish()
+}
+
+fn statements(step: &Step, record: &Record) -> Vec<String> {
+    let mut statements = step.identity_statements();
+    for change in &step.identities {
+        // The index of an earlier script is of no further use.
+        if let Identity::Index(name) = &change.previous
+            && (record.identity(&change.table)).is_some_and(|it| it.indexes.contains(name))
+        {
+            let index = change.table.sibling(name).sql();
+            statements.push(format!("DROP INDEX IF EXISTS {index};"));
+        }
+    }
+    statements.extend((step.publish.iter()).map(|publish| ignoring("duplicate_object", publish)));
+    statements
+}
+
+/// How the changes affect later migrations and the application.
+fn migration_notes(server: &Server, missing: &Missing) -> Vec<String> {
+    let changes = || missing.steps.iter().flat_map(|step| &step.identities);
+    let mut notes = Vec::new();
+    if !missing.steps.is_empty() {
+        notes.push(format!(
+            "UPDATE and DELETE fail on a published table that has no replica identity. A later migration must not \
+             drop its primary key or make it deferrable, unless it sets another identity in the same transaction. \
+             A published table cannot become UNLOGGED, and a table that replaces it must be added to the \
+             publication {} again",
+            identifier(&server.publication_name)
+        ));
+    }
+    if changes().any(|it| matches!(it.next, Identity::Index(_))) {
+        notes.push(
+            "dropping an index named in USING INDEX below, or one of its columns, also removes the replica identity. \
+             Its columns must stay NOT NULL"
+                .to_owned(),
+        );
+    }
+    if changes().any(|it| it.new_index.is_some()) {
+        notes.push(
+            "with an additional unique index, concurrent INSERT ... ON CONFLICT statements for the same new row can \
+             fail with a unique violation. --full-identity avoids the index, at the cost of more WAL"
+                .to_owned(),
+        );
+    }
+    if changes().any(|it| it.next == Identity::Full) {
+        notes.push(
+            "REPLICA IDENTITY FULL logs the whole old row, which about doubles the WAL of an UPDATE. UPDATE and DELETE \
+             fail on such a table if a publication later lists its columns or, from PostgreSQL 18, if it gets a \
+             virtual generated column"
+                .to_owned(),
+        );
+    }
+    notes.extend(missing.warnings.iter().cloned());
+    notes
+}

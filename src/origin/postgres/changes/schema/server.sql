@@ -1,0 +1,38 @@
+-- The server's replication settings, the publication named $1, and the role named $2 (NULL for the session's), as JSON.
+--
+-- It runs on any server version, so that an old one gets a clear error. Temporary slots whose names start with
+-- "gcache_" count as free, and so do their WAL senders: they belong to a cluster that already follows.
+WITH own AS (
+  SELECT active_pid FROM pg_catalog.pg_replication_slots WHERE temporary AND slot_name::text ~ '^gcache_'
+)
+SELECT pg_catalog.json_build_object(
+  'version', pg_catalog.current_setting('server_version_num')::int,
+  'wal_level', pg_catalog.current_setting('wal_level'),
+  'synchronous_standby_names', pg_catalog.current_setting('synchronous_standby_names'),
+  'limits_slot_wal', pg_catalog.current_setting('max_slot_wal_keep_size', true) <> '-1' IS TRUE,
+  'is_rds', EXISTS (SELECT FROM pg_catalog.pg_roles WHERE rolname = 'rds_replication'),
+  'slots', pg_catalog.json_build_object(
+    'limit', pg_catalog.current_setting('max_replication_slots')::int,
+    'used', (SELECT count(*) FROM pg_catalog.pg_replication_slots) - (SELECT count(*) FROM own)),
+  'senders', pg_catalog.json_build_object(
+    'limit', pg_catalog.current_setting('max_wal_senders')::int,
+    'used', (SELECT count(*) FROM pg_catalog.pg_stat_replication s
+      WHERE NOT EXISTS (SELECT FROM own WHERE own.active_pid = s.pid))),
+  'role', (
+    SELECT pg_catalog.json_build_object(
+      'name', r.rolname,
+      'is_superuser', r.rolsuper,
+      'can_replicate', r.rolsuper OR r.rolreplication OR EXISTS (
+        SELECT FROM pg_catalog.pg_roles g
+        WHERE g.rolname = 'rds_replication' AND pg_catalog.pg_has_role(r.oid, g.oid, 'MEMBER')))
+    FROM pg_catalog.pg_roles r WHERE r.rolname = coalesce($2::name, session_user)),
+  'publication', (
+    SELECT pg_catalog.json_build_object(
+      'has_all_tables', p.puballtables,
+      'has_all_operations', p.pubinsert AND p.pubupdate AND p.pubdelete AND j ->> 'pubtruncate' = 'true' IS TRUE,
+      'is_via_root', j ->> 'pubviaroot' = 'true' IS TRUE,
+      'has_generated_columns', j ->> 'pubgencols' = 's' IS TRUE,
+      'tables', ARRAY(SELECT r.prrelid::int8 FROM pg_catalog.pg_publication_rel r WHERE r.prpubid = p.oid),
+      'comment', pg_catalog.obj_description(p.oid, 'pg_publication'))
+    FROM pg_catalog.pg_publication p, pg_catalog.to_jsonb(p) AS j WHERE p.pubname = $1::name)
+)::text

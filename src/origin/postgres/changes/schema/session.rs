@@ -1,0 +1,100 @@
+//! Runs catalog statements on a pooled or a dedicated connection.
+
+use std::time::Duration;
+
+use futures_util::future::join3;
+use serde::de::DeserializeOwned;
+use tokio::time::timeout;
+use tokio_postgres::{Client, Row};
+
+use crate::cache::LoadError;
+use crate::origin::postgres::error::{of_statement, unavailable};
+use crate::origin::postgres::pool::connections::Connection;
+use crate::origin::postgres::query::one_shot::Parameter;
+
+/// A connection on which each statement gets a read-only transaction of its own.
+#[derive(Clone, Copy)]
+pub(super) enum Session<'a> {
+    /// The reader's. No other task may send statements meanwhile.
+    Dedicated(&'a Client),
+    /// One that a node shares with loads, and whose lock timeout therefore stays as it is.
+    Load(&'a Connection),
+    /// That of a command.
+    Command(&'a Connection),
+}
+
+/// The time limit of a catalog query.
+const CHECK_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Time beyond a statement's limit for the server to report the timeout.
+const GRACE: Duration = Duration::from_secs(5);
+
+impl Session<'_> {
+    /// Runs a statement that reads the catalog. Cancel-safe.
+    pub(super) async fn rows(
+        self,
+        text: &str,
+        parameters: &[Parameter<'_>],
+    ) -> Result<Vec<Row>, LoadError> {
+        self.rows_within(CHECK_TIMEOUT, text, parameters).await
+    }
+
+    /// Runs a statement whose rows are JSON documents.
+    pub(super) async fn documents<T: DeserializeOwned>(
+        self,
+        text: &str,
+        parameters: &[Parameter<'_>],
+    ) -> Result<Vec<T>, LoadError> {
+        let rows = self.rows(text, parameters).await?;
+        let documents = rows.iter().map(|row| serde_json::from_str(row.get(0)));
+        let documents: Result<_, _> = documents.collect();
+        documents.map_err(|error| unavailable(format!("unexpected catalog contents: {error}")))
+    }
+
+    /// Runs a statement in one round trip. Cancel-safe: the end of the transaction is sent with its start.
+    pub(super) async fn rows_within(
+        self,
+        limit: Duration,
+        text: &str,
+        parameters: &[Parameter<'_>],
+    ) -> Result<Vec<Row>, LoadError> {
+        let start = match self {
+            Self::Load(connection) | Self::Command(connection) => connection.begin.as_deref(),
+            Self::Dedicated(_) => None,
+        };
+        // The planner overestimates recursion, and JIT compilation would take longer than the statement.
+        let mut begin = format!(
+            "{}; SET LOCAL statement_timeout = {}; SET LOCAL jit = off",
+            start.unwrap_or("BEGIN READ ONLY"),
+            limit.as_millis()
+        );
+        if !matches!(self, Self::Load(_)) {
+            begin.push_str("; SET LOCAL lock_timeout = '1s'");
+        }
+        let rows = timeout(limit + GRACE, self.transaction(&begin, text, parameters)).await;
+        let rows = rows.map_err(|_| unavailable("the database did not respond in time"))?;
+        rows.map_err(|error| of_statement(&error))
+    }
+
+    async fn transaction(
+        self,
+        begin: &str,
+        text: &str,
+        parameters: &[Parameter<'_>],
+    ) -> Result<Vec<Row>, tokio_postgres::Error> {
+        match self {
+            Self::Load(connection) | Self::Command(connection) => {
+                connection.rows_after(begin, text, parameters).await
+            }
+            Self::Dedicated(client) => {
+                let (begun, rows, ended) = join3(
+                    client.batch_execute(begin),
+                    client.query_typed(text, parameters),
+                    client.batch_execute("COMMIT"),
+                )
+                .await;
+                begun.and(rows).and_then(|rows| ended.map(|()| rows))
+            }
+        }
+    }
+}

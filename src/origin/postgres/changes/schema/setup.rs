@@ -1,0 +1,226 @@
+//! What a database needs before groups can follow it, found without a cluster: for `changes sql` and `group init`.
+
+use std::collections::BTreeSet;
+
+use super::analyze::{analyze, entries};
+use super::catalog::{QualifiedName, Relations};
+use super::error::{Rejection, is_invalid};
+use super::publish::Missing;
+use super::record::Record;
+use super::script;
+use super::server::Server;
+use super::session::Session;
+use super::undo::Undo;
+use crate::cache::LoadError;
+use crate::origin::postgres::catalog::Catalog;
+use crate::topology::model::group::GroupSpec;
+use crate::topology::model::names::TableName;
+
+/// How to prepare a database.
+#[derive(Clone, Debug)]
+pub(crate) struct SetupOptions {
+    pub(crate) publication: String,
+    /// The nodes' role; `None` for the one that is connected.
+    pub(crate) role: Option<String>,
+    /// Use `REPLICA IDENTITY FULL` wherever the primary key is not enough, instead of an index.
+    pub(crate) prefers_full_identity: bool,
+}
+
+impl SetupOptions {
+    pub(crate) fn new(publication: impl Into<String>) -> Self {
+        Self {
+            publication: publication.into(),
+            role: None,
+            prefers_full_identity: false,
+        }
+    }
+}
+
+/// Whether a group's tables and the role are prepared.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Readiness {
+    Ready,
+    /// It is ready after [`Setup::script`].
+    NeedsScript,
+    /// It cannot be followed, for this reason.
+    Unsupported(String),
+}
+
+/// What a database lacks.
+#[derive(Debug, Default)]
+pub(crate) struct Setup {
+    /// Settings that prevent following and that the script cannot change, each with its remedy.
+    pub(crate) server_errors: Vec<String>,
+    /// In the order of the specs.
+    pub(crate) groups: Vec<Readiness>,
+    /// SQL for psql that prepares the supported groups; empty if nothing is missing.
+    pub(crate) script: String,
+    pub(crate) warnings: Vec<String>,
+}
+
+impl Setup {
+    /// Whether `group plan` accepts the `follow` of the spec at `index`.
+    pub(crate) fn is_ready(&self, index: usize) -> bool {
+        self.server_errors.is_empty() && self.groups.get(index) == Some(&Readiness::Ready)
+    }
+}
+
+/// The combined needs of several groups.
+struct Survey {
+    groups: Vec<Readiness>,
+    missing: Missing,
+    warnings: BTreeSet<String>,
+}
+
+impl Catalog {
+    /// Finds what the database lacks for these followed groups.
+    ///
+    /// # Errors
+    /// The database is unreachable, or a table stays locked.
+    pub(crate) async fn follow_setup(
+        &self,
+        specs: &[&GroupSpec],
+        options: &SetupOptions,
+    ) -> Result<Setup, LoadError> {
+        let connection = self.connection().await?;
+        let session = Session::Command(&connection);
+        let server = match read_server(session, options).await {
+            Err(error) if is_invalid(&error) => {
+                return Ok(Setup {
+                    groups: vec![Readiness::Unsupported(error.message.clone()); specs.len()],
+                    server_errors: vec![error.message],
+                    ..Setup::default()
+                });
+            }
+            server => server?,
+        };
+        let mut survey = survey(session, &server, specs, options).await?;
+        let mut warnings = server.warnings();
+        warnings.extend(std::mem::take(&mut survey.warnings));
+        if options.role.is_none() && server.role().is_superuser {
+            let advice =
+                "connected as a superuser; if the nodes use another role, name it with --role";
+            warnings.push(advice.to_owned());
+        }
+        Ok(Setup {
+            server_errors: server.errors(),
+            script: script::setup(&server, &survey.missing),
+            groups: survey.groups,
+            warnings,
+        })
+    }
+
+    /// Returns SQL that reverses the setup of the tables that `specs` follow, or of all tables. With `specs`, it is
+    /// the same before and after their setup script has run. It is empty if there is nothing to reverse.
+    ///
+    /// # Errors
+    /// The database is unreachable or too old.
+    pub(crate) async fn follow_undo(
+        &self,
+        specs: Option<&[&GroupSpec]>,
+        options: &SetupOptions,
+    ) -> Result<String, LoadError> {
+        let connection = self.connection().await?;
+        let session = Session::Command(&connection);
+        let server = read_server(session, options).await?;
+        let mut record = Record::of(&server);
+        let mut only = None;
+        if let Some(specs) = specs {
+            let survey = survey(session, &server, specs, options).await?;
+            record = record.after(&server, &survey.missing);
+            only = Some(followed_tables(session, specs).await?);
+        }
+        let identities = record.identities.iter().map(|it| &it.table);
+        let names = record
+            .published
+            .iter()
+            .chain(identities)
+            .map(|table| TableName {
+                schema: Some(table.schema.clone()),
+                name: table.name.clone(),
+            });
+        let names: Vec<_> = names.collect();
+        let undo = Undo {
+            relations: &Relations::read(session, &[], &names).await?,
+            server: &server,
+            record: &record,
+            only: only.as_ref(),
+        };
+        Ok(undo.script())
+    }
+}
+
+async fn read_server(session: Session<'_>, options: &SetupOptions) -> Result<Server, LoadError> {
+    Server::read(session, &options.publication, options.role.as_deref()).await
+}
+
+async fn survey(
+    session: Session<'_>,
+    server: &Server,
+    specs: &[&GroupSpec],
+    options: &SetupOptions,
+) -> Result<Survey, LoadError> {
+    let prefers_full = options.prefers_full_identity;
+    let (mut relations, mut needs) = (Relations::default(), Vec::new());
+    let (mut groups, mut warnings) = (Vec::new(), BTreeSet::new());
+    for spec in specs {
+        let analysis = match analyze(session, spec).await {
+            Ok(analysis) => analysis,
+            Err(Rejection::Failed(error)) => return Err(error),
+            Err(Rejection::Invalid(errors)) => {
+                groups.push(Readiness::Unsupported(errors.join("\n")));
+                continue;
+            }
+        };
+        let missing = Missing::find(
+            server,
+            &analysis.relations,
+            &analysis.rules.needs,
+            prefers_full,
+        );
+        let problems = missing.problems(server);
+        if !missing.errors.is_empty() {
+            groups.push(Readiness::Unsupported(problems.join("\n")));
+            continue;
+        }
+        let is_ready = problems.is_empty() && server.role().can_replicate;
+        groups.push(if is_ready {
+            Readiness::Ready
+        } else {
+            Readiness::NeedsScript
+        });
+        warnings.extend(analysis.warnings);
+        relations.merge(analysis.relations);
+        needs.extend(analysis.rules.needs);
+    }
+    // Groups that share a table need one identity with the columns of all of them.
+    let mut missing = Missing::find(server, &relations, &needs, prefers_full);
+    if !missing.errors.is_empty() {
+        let reason = missing.problems(server).join("\n");
+        for group in groups
+            .iter_mut()
+            .filter(|it| **it == Readiness::NeedsScript)
+        {
+            *group = Readiness::Unsupported(reason.clone());
+        }
+        missing = Missing::default();
+    }
+    Ok(Survey {
+        groups,
+        missing,
+        warnings,
+    })
+}
+
+/// The tables in the `follow` lists, with their descendants.
+async fn followed_tables(
+    session: Session<'_>,
+    specs: &[&GroupSpec],
+) -> Result<BTreeSet<QualifiedName>, LoadError> {
+    let entries = specs.iter().flat_map(|spec| entries(spec));
+    let names: Vec<_> = entries.map(|entry| TableName::of(&entry.table)).collect();
+    let relations = Relations::read(session, &[], &names).await?;
+    let roots = (0..names.len()).filter_map(|position| relations.named(position));
+    let tables = roots.flat_map(|root| relations.tree(root.oid));
+    Ok(tables.map(|it| it.table.clone()).collect())
+}
