@@ -5,6 +5,7 @@
 
 mod args;
 mod certs;
+mod changes;
 mod cluster;
 mod cluster_client;
 mod database_role;
@@ -91,6 +92,7 @@ fn begin(command: Command, as_json: bool) -> Result<(), Failure> {
             | Command::Dev(_)
             | Command::DatabaseRole(_)
             | Command::Group(group::GroupCommand::Init(_))
+            | Command::Changes(changes::ChangesCommand::Sql(_))
     );
     // With --json, scripts parse stderr as one JSON error.
     if !has_settings && !as_json {
@@ -136,6 +138,7 @@ fn begin(command: Command, as_json: bool) -> Result<(), Failure> {
         Command::Cluster(command) => run(1, cluster::cluster(command)),
         Command::Ring(command) => run(1, ring::ring(command)),
         Command::Group(command) => run(1, group::group(command)),
+        Command::Changes(command) => run(1, changes::changes(command)),
         Command::Settings(command) => run(1, settings::settings(command)),
         Command::Top(args) => run(1, top::top(args)),
         Command::Hotkeys(args) => run(1, hotkeys::hotkeys(args)),

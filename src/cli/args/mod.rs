@@ -14,6 +14,7 @@ use clap::{Args as ClapArgs, Parser, Subcommand};
 use self::help::{FRONTEND, examples};
 pub(super) use self::reach::Reach;
 use super::certs::CertsCommand;
+use super::changes::ChangesCommand;
 use super::cluster::ClusterCommand;
 use super::database_role::DatabaseRole;
 use super::group::GroupCommand;
@@ -92,6 +93,9 @@ pub(super) enum Command {
     /// Inspect and change cache groups
     #[command(subcommand)]
     Group(GroupCommand),
+    /// Set up and inspect invalidation from PostgreSQL's WAL
+    #[command(subcommand)]
+    Changes(ChangesCommand),
     /// Inspect, manage and recover a cluster
     #[command(subcommand)]
     Cluster(ClusterCommand),

@@ -1,0 +1,134 @@
+//! `gcache changes sql`: prints the SQL that prepares a database for followed groups, or that reverses it.
+
+use std::path::{Path, PathBuf};
+
+use clap::Args as ClapArgs;
+
+use crate::cache::LoadError;
+use crate::cli::args::common::{Common, flag};
+use crate::cli::failure::Failure;
+use crate::cli::print::write;
+use crate::cli::setup::{Configured, configure, groups_of};
+use crate::config::{Config, OriginUrl};
+use crate::origin::catalog::Catalog;
+use crate::origin::follow::{Readiness, Setup, SetupOptions};
+use crate::telemetry::complain;
+use crate::topology::model::group::GroupSpec;
+
+#[derive(Debug, ClapArgs)]
+pub(in crate::cli) struct Sql {
+    /// Groups file: a path, - for stdin, or env:NAME for an environment variable; optional with --undo
+    #[arg(required_unless_present = "undo")]
+    file: Option<PathBuf>,
+    /// PostgreSQL URL, preferably with the role that the nodes use
+    #[arg(long, value_name = "URL")]
+    origin: Option<String>,
+    /// Role that the nodes use, if it is not the one in the URL
+    #[arg(long, value_name = "NAME")]
+    role: Option<String>,
+    /// Publication name, as in changes.publication [default: gcache]
+    #[arg(long, value_name = "NAME")]
+    publication: Option<String>,
+    /// Use REPLICA IDENTITY FULL instead of an index where the primary key is not enough
+    #[arg(long)]
+    full_identity: bool,
+    /// Print the SQL that reverses earlier scripts, for the tables that FILE follows or else for all
+    #[arg(long)]
+    undo: bool,
+    #[command(flatten)]
+    common: Common,
+}
+
+pub(super) async fn sql(args: &Sql) -> Result<(), Failure> {
+    let origin = flag("--origin", "origin.url", &args.origin);
+    let publication = flag("--publication", "changes.publication", &args.publication);
+    let flags = args.common.flags().chain(origin).chain(publication);
+    let Some(Configured { config, .. }) = configure(&args.common, flags.collect(), None)? else {
+        return Ok(());
+    };
+    let groups = args.file.as_deref().map(followed_groups).transpose()?;
+    let specs: Vec<&GroupSpec> = groups.iter().flatten().map(|(_, spec)| spec).collect();
+    let catalog = open_catalog(&config)?;
+    let options = SetupOptions {
+        role: args.role.clone().or_else(|| reader_role(&config)),
+        prefers_full_identity: args.full_identity,
+        ..SetupOptions::new(&config.changes().publication)
+    };
+    let failed =
+        |error: LoadError| Failure::Failed(format!("{}: {}", catalog.describe(), error.message));
+    if args.undo {
+        let specs = groups.is_some().then_some(&specs[..]);
+        let script = catalog.follow_undo(specs, &options).await.map_err(failed)?;
+        return print(
+            &script,
+            "Nothing to undo: the publication has no record of a script for these tables.",
+        );
+    }
+    let setup = catalog
+        .follow_setup(&specs, &options)
+        .await
+        .map_err(failed)?;
+    check_supported(groups.as_deref().unwrap_or_default(), &setup)?;
+    print(
+        &setup.script,
+        "Nothing to do: the role, tables and publication are ready.",
+    )?;
+    for warning in setup.server_errors.iter().chain(&setup.warnings) {
+        complain(&format!("gcache: warning: {warning}"));
+    }
+    Ok(())
+}
+
+fn followed_groups(file: &Path) -> Result<Vec<(String, GroupSpec)>, Failure> {
+    let mut groups = groups_of(file)?;
+    groups.retain(|(_, spec)| spec.is_followed());
+    if groups.is_empty() {
+        return Err(Failure::Usage(format!(
+            "{}: no group has follow; add follow = true to a table group",
+            file.display()
+        )));
+    }
+    Ok(groups)
+}
+
+/// The user in `changes.url`, if that names one.
+fn reader_role(config: &Config) -> Option<String> {
+    Catalog::user_of(config.changes().url.as_ref()?)
+}
+
+fn open_catalog(config: &Config) -> Result<Catalog, Failure> {
+    let Some(OriginUrl::Postgres(origin)) = &config.origin.url else {
+        let reason = "follow needs a PostgreSQL database: pass --origin postgres://HOST/DATABASE";
+        return Err(Failure::Usage(reason.into()));
+    };
+    Catalog::open(origin, &config.origin)
+        .map_err(|error| Failure::Usage(format!("origin.url: {error}")))
+}
+
+/// A partial script would look complete, so one unsupported group fails the command.
+fn check_supported(groups: &[(String, GroupSpec)], setup: &Setup) -> Result<(), Failure> {
+    let mut lines = Vec::new();
+    for ((name, _), readiness) in groups.iter().zip(&setup.groups) {
+        if let Readiness::Unsupported(reasons) = readiness {
+            lines.extend(
+                reasons
+                    .lines()
+                    .map(|reason| format!("group {name}: {reason}")),
+            );
+        }
+    }
+    if lines.is_empty() {
+        Ok(())
+    } else {
+        Err(Failure::Failed(lines.join("\n")))
+    }
+}
+
+/// Prints the script, or a comment if it is empty.
+fn print(script: &str, otherwise: &str) -> Result<(), Failure> {
+    if script.is_empty() {
+        write(format!("-- {otherwise}").as_bytes(), true)
+    } else {
+        write(script.as_bytes(), false)
+    }
+}
