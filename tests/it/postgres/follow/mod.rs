@@ -4,6 +4,8 @@ mod connections;
 mod encodings;
 mod key_types;
 mod mappings;
+mod plan;
+mod setup_script;
 mod status;
 mod table_changes;
 mod verify;
