@@ -1,10 +1,12 @@
 //! `gcache changes`: subcommands and dispatch.
 
 mod sql;
+mod status;
 
 use clap::Subcommand;
 
 use self::sql::{Sql, sql};
+use super::args::Reach;
 use super::args::help::examples;
 use super::failure::Failure;
 
@@ -23,10 +25,20 @@ pub(super) enum ChangesCommand {
         "gcache changes sql --undo --origin postgres://cache@db/app",
     ]))]
     Sql(Box<Sql>),
+    /// Show the WAL reader and the lag of each followed group
+    ///
+    /// Prints the reader and its spare, the retained WAL, blocking transactions and each group's last reset. If a
+    /// prerequisite is missing, it prints the SQL or setting that fixes it.
+    #[command(after_help = examples(&["gcache changes status", "gcache changes status --json"]))]
+    Status {
+        #[command(flatten)]
+        reach: Reach,
+    },
 }
 
 pub(super) async fn changes(command: ChangesCommand) -> Result<(), Failure> {
     match command {
         ChangesCommand::Sql(args) => Box::pin(sql(&args)).await,
+        ChangesCommand::Status { reach } => status::status(&reach).await,
     }
 }

@@ -1,0 +1,308 @@
+//! `gcache changes status`: the reader, its spare, and how current each followed group is.
+
+use std::fmt::Write as _;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use serde_json::{Value, json};
+
+use crate::changes::Lsn;
+use crate::cli::args::Reach;
+use crate::cli::cluster_client::Cluster;
+use crate::cli::failure::Failure;
+use crate::cli::print::{day_and_time, plain, print_json, table, write};
+use crate::escape;
+use crate::ids::{GroupId, as_millis};
+use crate::rpc::changes::{self, wire};
+use crate::rpc::control::Unanswered;
+use crate::topology::model::changes::{Assignee, GroupProgress, ResetRecord};
+use crate::topology::model::member::{MemberRecord, MemberStatus};
+use crate::topology::state::State;
+
+/// How long a node may take to accept the connection, and then to respond.
+const TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The width of the column of field names.
+const NAME_WIDTH: usize = 10;
+
+/// One member's response.
+struct Report<'a> {
+    member: &'a MemberRecord,
+    status: Result<wire::StatusResponse, Unanswered>,
+}
+
+pub(super) async fn status(reach: &Reach) -> Result<(), Failure> {
+    let cluster = Cluster::of(reach).await?;
+    let look = cluster.look().await?;
+    let state = &look.state;
+    // Nodes of older releases do not have the service.
+    let is_used = !state.changes().groups.is_empty();
+    let members = state.members();
+    let members = members.filter(|member| is_used && member.status != MemberStatus::Down);
+    let reports = join_all(members.map(async |member| {
+        let target = cluster.target(&member.host, member.grpc_port);
+        let status = changes::status(&target, TIMEOUT).await;
+        Report { member, status }
+    }));
+    let mut summary = summarize(state, &reports.await);
+    summary["may_be_old"] = look.json();
+    if reach.json {
+        return print_json(&summary);
+    }
+    write((look.mark() + &render(&summary)).as_bytes(), false)
+}
+
+/// Why there is no status from the reader.
+struct Missing {
+    state: &'static str,
+    problem: Option<String>,
+}
+
+fn reader_status<'a>(
+    state: &State,
+    reports: &'a [Report<'_>],
+) -> Result<&'a wire::ReaderStatus, Missing> {
+    let changes = state.changes();
+    let missing = |state, problem| Missing { state, problem };
+    if changes.groups.is_empty() {
+        return Err(missing("unused", None));
+    }
+    let reader = changes.reader.map(|reader| reader.node);
+    let Some(report) = reports.iter().find(|it| Some(it.member.id) == reader) else {
+        let problem =
+            "the leader has not assigned a reader that is up; see `gcache cluster status`";
+        return Err(missing("no_reader", Some(problem.into())));
+    };
+    let response = report.status.as_ref();
+    let response = response.map_err(|error| missing("unreachable", Some(error.to_string())))?;
+    // A reader that resigns keeps its status, with the cause, until its next term has one.
+    let status = response.reader.as_ref();
+    status.ok_or_else(|| missing("connecting", None))
+}
+
+fn summarize(state: &State, reports: &[Report<'_>]) -> Value {
+    use wire::spare_status::State as Spare;
+    let changes = state.changes();
+    let name = |role: Option<Assignee>| Some(state.member(role?.node)?.name.to_string());
+    let found = reader_status(state, reports);
+    let (phase, problem) = match &found {
+        Ok(status) => (status.phase.as_str(), status.problem.as_deref()),
+        Err(missing) => (missing.state, missing.problem.as_deref()),
+    };
+    let status = found.as_ref().ok().copied();
+    let current = status.filter(|status| status.term == changes.term);
+    let spare = current.and_then(|status| status.spare.as_ref());
+    let spare_state = match spare.map(wire::SpareStatus::state) {
+        Some(Spare::Refused) => "refused",
+        _ if changes.spare.is_none() => "none",
+        Some(Spare::Ready) => "ready",
+        Some(Spare::Failed) => "failed",
+        Some(Spare::Waiting) | None => "waiting",
+    };
+    let lsn = |lsn: Option<u64>| lsn.map(|lsn| Lsn(lsn).to_string());
+    let blocking = status.into_iter().flat_map(|status| &status.blocking);
+    let groups = changes.groups.iter();
+    let groups = groups.filter_map(|(id, progress)| group(state, *id, progress, status, reports));
+    json!({
+        "term": changes.term,
+        "reader": name(changes.reader),
+        "state": phase,
+        "problem": problem,
+        "spare": name(changes.spare),
+        "spare_ready": spare_state == "ready",
+        "spare_state": spare_state,
+        "spare_problem": spare.map(|spare| &spare.reason).filter(|reason| !reason.is_empty()),
+        "slot": status.and_then(|status| status.slot.as_ref()),
+        "received_lsn": lsn(status.and_then(|status| status.received_lsn)),
+        "confirmed_lsn": lsn(status.and_then(|status| status.confirmed_lsn)),
+        "lag_ms": status.and_then(|status| status.lag_ms),
+        "retained_bytes": status.and_then(|status| status.retained_bytes),
+        "max_retained_bytes": status.map(|status| status.max_retained_bytes),
+        "pending_bytes": status.map(|status| status.pending_bytes),
+        "blocking_transactions": blocking.map(transaction).collect::<Vec<_>>(),
+        "groups": groups.collect::<Vec<_>>(),
+        "nodes": reports.iter().map(node).collect::<Vec<_>>(),
+    })
+}
+
+fn transaction(transaction: &wire::BlockingTransaction) -> Value {
+    json!({
+        "pid": transaction.pid,
+        "xid": transaction.xid,
+        "age_ms": transaction.age_ms,
+        "application": transaction.application,
+    })
+}
+
+fn node(report: &Report<'_>) -> Value {
+    let problem = match &report.status {
+        Ok(status) => status.connection_error.clone(),
+        Err(error) => error.to_string(),
+    };
+    json!({
+        "name": &*report.member.name,
+        "connected": problem.is_empty(),
+        "problem": Some(&problem).filter(|problem| !problem.is_empty()),
+    })
+}
+
+fn group(
+    state: &State,
+    id: GroupId,
+    progress: &GroupProgress,
+    reader: Option<&wire::ReaderStatus>,
+    reports: &[Report<'_>],
+) -> Option<Value> {
+    use wire::group_status::State as Phase;
+    let group = state.groups().find(|group| group.id == id)?;
+    let max_staleness_ms = as_millis(group.spec.follow()?.max_staleness);
+    let status = reader.and_then(|reader| reader.groups.iter().find(|it| it.group == id.0));
+    let phase = match status.map(wire::GroupStatus::state) {
+        Some(Phase::Following) => "following",
+        Some(Phase::Starting) => "starting",
+        Some(Phase::Failed) => "failed",
+        None => "waiting",
+    };
+    // The worst of the nodes that respond. It is unknown if any of them has had no barrier.
+    let responses = reports.iter().filter_map(|it| it.status.as_ref().ok());
+    let lags = responses.map(|it| it.groups.iter().find(|lag| lag.group == id.0));
+    let lags = lags.collect::<Option<Vec<_>>>().unwrap_or_default();
+    let lags_ms: Option<Vec<u64>> = lags.iter().map(|lag| lag.lag_ms).collect();
+    let lag_ms = lags_ms.and_then(|lags_ms| lags_ms.into_iter().max());
+    let reset = |reset: &ResetRecord| {
+        json!({
+            "reason": reset.reason.name(),
+            "at": day_and_time(reset.at_unix_ms),
+            "kept_entries": reset.kept_entries,
+        })
+    };
+    Some(json!({
+        "name": &*group.name,
+        "state": phase,
+        "detail": status.map(|status| &status.detail).filter(|detail| !detail.is_empty()),
+        "lag_ms": lag_ms,
+        "max_staleness_ms": max_staleness_ms,
+        "behind": lags.is_empty() || lags.iter().any(|lag| !lag.is_current),
+        "resets": progress.resets.iter().map(reset).collect::<Vec<_>>(),
+    }))
+}
+
+fn items(list: &Value) -> &[Value] {
+    list.as_array().map_or(&[], Vec::as_slice)
+}
+
+fn duration(ms: &Value) -> String {
+    match ms.as_u64() {
+        Some(ms) if ms < 1_000 => format!("{ms}ms"),
+        Some(ms) => humantime::format_duration(Duration::from_secs(ms / 1_000)).to_string(),
+        None => "-".into(),
+    }
+}
+
+fn size(bytes: &Value) -> String {
+    let size = bytes.as_u64().map(bytesize::ByteSize);
+    size.map_or_else(|| "-".into(), |size| size.display().iec().to_string())
+}
+
+/// Escapes a message, and keeps its lines, which can be SQL to run.
+fn message(value: &Value, indent: usize) -> String {
+    let text = escape::text(value.as_str().unwrap_or_default().trim());
+    text.replace('\n', &format!("\n{:indent$}", ""))
+}
+
+fn render(summary: &Value) -> String {
+    if summary["state"] == "unused" {
+        return "No group has `follow`, so no node reads the WAL.\n".into();
+    }
+    let shown = |field: &str| plain(&summary[field]);
+    let mut fields = vec![
+        ("reader", shown("reader")),
+        ("term", shown("term")),
+        ("state", shown("state")),
+    ];
+    if !summary["problem"].is_null() {
+        fields.push(("problem", message(&summary["problem"], NAME_WIDTH)));
+    }
+    fields.push(("spare", render_spare(summary)));
+    if !summary["slot"].is_null() {
+        let (retained, limit) = (&summary["retained_bytes"], &summary["max_retained_bytes"]);
+        let retained = format!("{} of WAL, limit {}", size(retained), size(limit));
+        fields.extend([
+            ("slot", shown("slot")),
+            ("received", shown("received_lsn")),
+            ("confirmed", shown("confirmed_lsn")),
+            ("lag", duration(&summary["lag_ms"])),
+            ("retained", retained),
+            ("pending", size(&summary["pending_bytes"])),
+        ]);
+    }
+    let mut text = String::new();
+    for (name, value) in fields {
+        let _infallible = writeln!(text, "{name:<NAME_WIDTH$}{value}");
+    }
+    text + "\n" + &render_groups(summary) + &render_problems(summary)
+}
+
+fn render_spare(summary: &Value) -> String {
+    let name = plain(&summary["spare"]);
+    let problem = message(&summary["spare_problem"], NAME_WIDTH);
+    match summary["spare_state"].as_str() {
+        Some("ready") => format!("{name}, has a copy of the slot"),
+        Some("failed") => format!("{name}, failed to copy the slot: {problem}"),
+        Some("refused") => format!(
+            "none, so losing the reader leaves a gap; the server refuses slot copies: {problem}"
+        ),
+        Some("waiting") => format!("{name}, has no copy of the slot yet"),
+        _ => "none, so losing the reader leaves a gap".into(),
+    }
+}
+
+fn render_groups(summary: &Value) -> String {
+    let row = |group: &Value| {
+        let last_reset = items(&group["resets"]).last().map(|reset| {
+            let (at, reason) = (plain(&reset["at"]), plain(&reset["reason"]));
+            let is_kept = reset["kept_entries"] == true;
+            let kept = if is_kept { ", entries kept" } else { "" };
+            format!("{at} {reason}{kept}")
+        });
+        json!({
+            "group": group["name"],
+            "state": group["state"],
+            "lag": duration(&group["lag_ms"]),
+            "max_staleness": duration(&group["max_staleness_ms"]),
+            "behind": group["behind"],
+            "last_reset": last_reset,
+        })
+    };
+    let rows: Vec<Value> = items(&summary["groups"]).iter().map(row).collect();
+    let columns = [
+        "group",
+        "state",
+        "lag",
+        "max_staleness",
+        "behind",
+        "last_reset",
+    ];
+    table(&columns, &rows)
+}
+
+fn render_problems(summary: &Value) -> String {
+    let mut text = String::new();
+    for (kind, list, field) in [("Group", "groups", "detail"), ("Node", "nodes", "problem")] {
+        let items = items(&summary[list]).iter();
+        for item in items.filter(|item| !item[field].is_null()) {
+            let (name, detail) = (plain(&item["name"]), message(&item[field], 2));
+            let _infallible = writeln!(text, "\n{kind} {name}: {detail}");
+        }
+    }
+    let mut blocking = items(&summary["blocking_transactions"]).to_vec();
+    if !blocking.is_empty() {
+        for transaction in &mut blocking {
+            transaction["age"] = duration(&transaction["age_ms"]).into();
+        }
+        text.push_str("\nBlocking transactions:\n");
+        let columns = ["pid", "xid", "age", "application"];
+        text.push_str(&table(&columns, &blocking));
+    }
+    text
+}
