@@ -136,7 +136,7 @@ pub(super) fn set_groups(
 
 /// A cluster at the current version with members 1 to `count`, and the followed groups `a` and `b`.
 #[cfg(test)]
-pub(super) fn following(count: u64) -> State {
+pub(crate) fn following(count: u64) -> State {
     let mut state = cluster(count);
     for member in state.members.values_mut() {
         member.version = COMMAND_VERSION;
