@@ -10,7 +10,6 @@ mod replication;
 pub(crate) mod schema;
 mod slot;
 mod source;
-mod spelling;
 
 pub(crate) use self::error::{ChangeError, ChangeErrorKind};
 pub(crate) use self::probe::{BlockingTransaction, Health, Probe, ProbeConnection};
