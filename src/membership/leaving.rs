@@ -15,6 +15,8 @@
 //! If the member leads, it hands the leadership over once others own what it owned, not before: its own leases
 //! show at once what is settled, and a successor would not know that for 3 s. It hands over to a voter that
 //! stays; while there is none, it makes one first.
+//!
+//! If the member reads PostgreSQL's changes, it also waits until it has handed the stream to the spare.
 
 use super::seen::Leads;
 use crate::ids::{Epoch, Incarnation, Millis, NodeId};
@@ -33,6 +35,12 @@ const LEADERLESS_MAX_MS: u64 = 3_000;
 /// at most this, and at most half of its time. The agreement takes a few commits, which all members must
 /// apply.
 const AGREE_MAX_MS: u64 = 5_000;
+
+/// How long a leaving change reader waits for a spare with a copy of its slot, in milliseconds.
+pub(crate) const READER_HANDOVER_MS: u64 = 5_000;
+
+/// How long it may take in all to resign, in milliseconds.
+const READER_RESIGNS_MS: u64 = READER_HANDOVER_MS + 2_000;
 
 /// The stage of a node's leaving.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -93,6 +101,7 @@ pub enum Obstacle {
 pub struct Leaving {
     own: NodeId,
     incarnation: Incarnation,
+    began: Millis,
     /// When a leader was known last.
     led_at: Millis,
     /// The epoch since when others own all. Later epochs are not waited for: there may be a new one every
@@ -107,6 +116,7 @@ impl Leaving {
         Self {
             own,
             incarnation,
+            began: now,
             led_at: now,
             relieved: None,
         }
@@ -156,6 +166,7 @@ impl Leaving {
                 Next::HandOver
             }
             _ if has_vote_to_give => Next::Wait,
+            _ if self.is_handing_stream_over(now, state) => Next::Wait,
             Ring::Obstructed(obstacle) => Next::GiveUp(obstacle),
             Ring::IsRelieved => Next::HasLeft,
         }
@@ -177,6 +188,15 @@ impl Leaving {
             return Ring::Obstructed(Obstacle::Paused(owned));
         }
         Ring::Gives
+    }
+
+    /// Whether the member is still the change reader, and another can soon succeed it.
+    fn is_handing_stream_over(&self, now: Millis, state: &State) -> bool {
+        let reader = state.changes().reader;
+        reader.is_some_and(|reader| reader.node == self.own)
+            && is_another_up(state, self.own)
+            && !self.is_leaderless(now)
+            && now.since(self.began) < READER_RESIGNS_MS
     }
 
     /// Whether nobody has led for a while.

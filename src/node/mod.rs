@@ -29,8 +29,8 @@ use self::diagnostics::{explain, inspect, metrics, probe, targets};
 use self::known::Known;
 use self::maintenance::{care, compact, follow, groups, sweep};
 pub use self::place::Place;
-use self::request::{fencing, lending, loader, read, service};
 use self::request::startup::StartupGate;
+use self::request::{fencing, lending, loader, read, service};
 use self::settings::{cache_limits, loader_settings, max_message, read_settings, service_settings};
 use crate::admin::{Probe, Targets};
 use crate::cache::Cache;
@@ -100,62 +100,143 @@ pub fn start(config: &Config, parts: Parts) -> Node {
     let shutdown = shutdown.on(&Handle::current());
     let inspector = inspect::Inspector::new(Arc::clone(&origin), config);
     let (control, known) = place.take(clock, &registry, &shutdown, inspector);
-    let (me, view, held) = (known.me.clone(), known.view.clone(), known.held.clone());
+    let (me, view) = (known.me.clone(), known.view.clone());
     let on = (&registry, known.from.security.clone());
-    let cache = Cache::new(cache_limits(config));
-    let owned = fencing::Owned::of(&known, clock);
-    let fencing = fencing::Fencing::start(&origin, owned, &registry, &shutdown);
-    let ends = (&registry, &shutdown);
-    let moves = moves(&known, (&cache, &fencing, &cores), clock, config, ends);
-    let unsent = unsent(config, &registry);
-    let loader = loader::Loader::new(
-        (Arc::clone(&origin), fencing),
-        view.clone(),
+    let shared = Shared {
+        config,
+        origin: &origin,
+        cores: &cores,
+        registry: &registry,
         clock,
-        loader_settings(config),
-        (&registry, unsent.clone()),
-        stages.loads.clone(),
-        moves.clone(),
-    );
-    let reads = metrics::ReadMetrics::register(&registry);
-    let counted = (&registry, (reads.clone(), loader.clone()));
-    let (gate, all) = (known.gate.clone(), (&cores, &shutdown));
-    sweep(&known, (&cache, clock), config, counted, all);
-    let lending = lending::Lending::new(config.hot.max_age, clock, &registry);
-    let values = (cache.clone(), lending.clone());
-    follow(known, moves.clone(), values.clone(), all);
-    let explainer = explain::Explainer::new(me.clone(), values, view.clone(), clock);
-    let path = read::ReadPath::new(
-        (me.clone(), held, lending),
-        cache,
-        loader,
-        view.clone(),
-        clock,
-        read_settings(config),
-        reads,
-    );
-    let service = service::Service::new(
-        gate,
-        path,
-        (service_settings(config), unsent),
-        (metrics::Batches::register(&registry), stages.tracer.clone()),
-        stages.pipelines.clone(),
-        explainer,
-        moves,
-    )
-    .gated_by(StartupGate(origin.timelines()));
-    let services = (service, control.clone());
+        shutdown: &shutdown,
+    };
+    let (service, changes) = data_plane(known, control.as_ref(), &stages, &shared);
+    let services = Services {
+        cache: service,
+        control: control.clone(),
+        changes: changes.clone(),
+    };
     let serving = serve((listener, cores), services, (config, on), &stages.pipelines);
     let server = tokio::spawn(stages.pipelines.supervise("gRPC port", serving));
-    let unusable = check_groups(me, &origin, view.clone(), config, ends);
+    let unusable = check_groups(me, &origin, view.clone(), config, (&registry, &shutdown));
     let ending = stages.end(server, shutdown.clone(), config.process.shutdown_grace);
     shutdown.spawn_critical("node shutdown", ending);
     let leaver = control.as_ref().map(control::Service::leaver);
     Node {
         leaver: leaver.unwrap_or_else(member::Leaver::of_no_cluster),
         targets: targets::targets(control.as_ref(), config),
-        ready: probe::probe(origin, view, unusable, control, shutdown),
+        ready: changes.extend_probe(probe::probe(origin, view, unusable, control, shutdown)),
     }
+}
+
+/// What all parts of the data plane use.
+#[derive(Clone, Copy)]
+struct Shared<'a> {
+    config: &'a Config,
+    origin: &'a Arc<dyn Origin>,
+    cores: &'a Cores,
+    registry: &'a Registry,
+    clock: Clock,
+    shutdown: &'a Shutdown,
+}
+
+/// Starts the cache and its tasks, and returns their gRPC services.
+fn data_plane(
+    known: Known,
+    control: Option<&control::Service>,
+    stages: &Stages,
+    shared: &Shared<'_>,
+) -> (service::Service, changes::Service) {
+    let Shared {
+        config,
+        origin,
+        cores,
+        registry,
+        clock,
+        shutdown,
+    } = *shared;
+    let (me, view) = (known.me.clone(), known.view.clone());
+    let cache = Cache::new(cache_limits(config));
+    let owned = fencing::Owned::of(&known, clock);
+    let fencing = fencing::Fencing::start(origin, owned, registry, shutdown);
+    let ends = (registry, shutdown);
+    let moves = moves(&known, (&cache, &fencing, cores), clock, config, ends);
+    let unsent = unsent(config, registry);
+    let loader = loader::Loader::new(
+        (Arc::clone(origin), fencing),
+        view.clone(),
+        clock,
+        loader_settings(config),
+        (registry, unsent.clone()),
+        stages.loads.clone(),
+        moves.clone(),
+    );
+    let reads = metrics::ReadMetrics::register(registry);
+    let counted = (registry, (reads.clone(), loader.clone()));
+    let (gate, all) = (known.gate.clone(), (cores, shutdown));
+    sweep(&known, (&cache, clock), config, counted, all);
+    let lending = lending::Lending::new(config.hot.max_age, clock, registry);
+    let values = (cache.clone(), lending.clone());
+    let explainer = explain::Explainer::new(me.clone(), values.clone(), view.clone(), clock);
+    let tracker = changes::ChangeTracker::new(clock);
+    let state = read::NodeState {
+        me,
+        held: known.held.clone(),
+        lending,
+        changes: tracker.clone(),
+    };
+    let settings = read_settings(config);
+    let path = read::ReadPath::new(state, cache.clone(), loader, view, clock, settings, reads);
+    let changes = follow_changes(&known, control, &path, cache, tracker, shared);
+    follow(known, moves.clone(), values, all);
+    let service = service::Service::new(
+        gate,
+        path,
+        (service_settings(config), unsent),
+        (metrics::Batches::register(registry), stages.tracer.clone()),
+        stages.pipelines.clone(),
+        explainer,
+        moves,
+    );
+    (service.gated_by(StartupGate(origin.timelines())), changes)
+}
+
+/// Starts the tasks that invalidate followed groups. A node whose view is given is never the reader.
+fn follow_changes(
+    known: &Known,
+    control: Option<&control::Service>,
+    path: &read::ReadPath,
+    cache: Cache,
+    tracker: changes::ChangeTracker,
+    shared: &Shared<'_>,
+) -> changes::Service {
+    let hub = changes::Hub::new();
+    if let Some(control) = control {
+        let parts = changes::roles::Parts {
+            proposer: control.proposer(),
+            views: known.view.clone(),
+            origin: Arc::clone(shared.origin),
+            tracker: tracker.clone(),
+            hub: hub.clone(),
+            clock: shared.clock,
+        };
+        changes::roles::start(parts, shared.config, shared.registry, shared.shutdown);
+    } else {
+        place::cover_fixed_view(tracker.coverage(), &known.view.borrow(), shared.clock.now());
+    }
+    let parts = changes::link::Parts {
+        me: known.me.clone(),
+        view: known.view.clone(),
+        from: known.from.clone(),
+        gate: known.gate.clone(),
+        tracker,
+        hub,
+        path: path.clone(),
+        cache,
+        origin: Arc::clone(shared.origin),
+        clock: shared.clock,
+    };
+    changes::link::start(parts, shared.config, shared.registry, shared.shutdown)
 }
 
 /// The moves of a node that has a control plane; none if its view is given.
@@ -243,12 +324,24 @@ fn unsent(config: &Config, registry: &Registry) -> Unsent {
     unsent
 }
 
+/// The services of the gRPC port.
+struct Services {
+    cache: service::Service,
+    control: Option<control::Service>,
+    changes: changes::Service,
+}
+
 fn serve(
     port: (TcpListener, Cores),
-    (cache, control): (service::Service, Option<control::Service>),
+    services: Services,
     (config, (registry, security)): (&Config, (&Registry, Security)),
     shutdown: &Shutdown,
 ) -> impl Future<Output = ()> + use<> {
+    let Services {
+        cache,
+        control,
+        changes,
+    } = services;
     let registry = registry.clone();
     let limits = server::Limits {
         max_connections: config.node.max_connections,
@@ -263,7 +356,9 @@ fn serve(
     async move {
         let stop = shutdown.begun();
         let limits = (limits, &registry, security);
-        let served = server::serve(port, |core| cache.on(core), control, limits, serving, stop);
+        let optional = server::Optional::new(control, changes);
+        let served =
+            server::serve_with(port, |core| cache.on(core), optional, limits, serving, stop);
         if let Err(error) = Box::pin(served).await {
             tracing::error!(%error, "gRPC server failed");
         }

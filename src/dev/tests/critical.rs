@@ -11,11 +11,14 @@ use crate::origin::memory::Faults;
 use crate::shutdown::drill::End;
 
 /// Those of two nodes and a frontend in one process. Discovery has one only for seeds that are names.
-const CRITICAL: [&str; 25] = [
+const CRITICAL: [&str; 28] = [
     "HTTP port",
     "Raft port",
     "admin port",
     "group checker",
+    "change reader",
+    "consistency checker",
+    "change subscriber",
     "node directory cleanup",
     "cache compactor",
     "Raft transport shutdown",

@@ -19,7 +19,7 @@ use crate::node::Known;
 use crate::node::diagnostics::inspect::Inspector;
 use crate::node::member::proposals::{PATIENCE, members, redirect};
 use crate::node::member::superseded::promised;
-use crate::node::member::{Leaver, Running, Shared};
+use crate::node::member::{Leaver, Proposer, Running, Shared};
 use crate::rpc::admission::{Purpose, Ticket};
 use crate::rpc::control::{from_wire, list_followers, process, to_wire};
 use crate::rpc::control_proto::commit_reply::Outcome as CommitOutcome;
@@ -72,6 +72,11 @@ impl Service {
             from: self.shared.from.clone(),
             gate: self.shared.gate.clone(),
         }
+    }
+
+    /// The handle through which the node's tasks commit commands.
+    pub(in crate::node) fn proposer(&self) -> Proposer {
+        Proposer::new(Arc::clone(&self.shared))
     }
 
     /// The handle that makes the node leave.

@@ -7,7 +7,7 @@
 //! members ask of this node while it leads. `raft_link` connects the Raft thread with the transport. `renew`
 //! keeps the lease running, and `share` the origin to this node's share of its connections. `observe` shows the node's Raft. `obstacles` has what keeps the node from being up. `collect` deletes what removed
 //! members have left. `leave` gives away what the node owns before it stops, and `outlive` serves on
-//! without a log. `timelines` reports database timelines. The data plane goes on, whatever happens here.
+//! without a log. `timelines` reports database timelines. `proposer` commits the commands of background tasks. The data plane goes on, whatever happens here.
 
 mod admission;
 mod collect;
@@ -18,6 +18,7 @@ mod observe;
 mod obstacles;
 mod outlive;
 pub(super) mod proposals;
+mod proposer;
 mod protect;
 mod raft_link;
 mod renew;
@@ -57,6 +58,7 @@ use crate::topology::view::View;
 pub use self::leave::Leaver;
 pub(super) use self::life::Life;
 pub(super) use self::obstacles::Obstacles;
+pub(super) use self::proposer::Proposer;
 pub(super) use self::renew::Renewer;
 
 /// The state that the control plane's tasks and its service share.

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use tokio::time::sleep;
 
-use super::enter::enter;
+use super::proposer::propose;
 use super::{Running, Shared, pause};
 use crate::clock::unix_ms;
 use crate::membership::seen::Leads;
@@ -15,7 +15,6 @@ use crate::origin::Timelines;
 use crate::shutdown::Shutdown;
 use crate::topology::commands::{Command, DatabaseCommand, Observation};
 use crate::topology::model::databases::DATABASES_VERSION;
-use crate::topology::state::State;
 
 /// How long a starting node waits for a leader before it loads by the timelines in its own Raft log. Reads must not
 /// depend on a quorum.
@@ -64,7 +63,9 @@ async fn report(timelines: &Timelines, shared: &Shared, running: &Running) {
                 restores: state.databases().restores,
                 at_unix_ms: unix_ms(),
             }));
-            propose(shared, running, &state, &command).await;
+            if let Some(refusal) = propose(shared, running, &command).await {
+                tracing::debug!(why = %refusal.why, "database timeline report rejected");
+            }
             pause().await;
             continue;
         }
@@ -74,20 +75,5 @@ async fn report(timelines: &Timelines, shared: &Shared, running: &Running) {
             },
             _ = observed.changed() => {}
         }
-    }
-}
-
-async fn propose(shared: &Shared, running: &Running, state: &State, command: &Command) {
-    let refusal = if running.leads() == Leads::Itself {
-        running.admit(command, running.ident.node).await.err()
-    } else if running.leads() == Leads::Nobody {
-        None
-    } else {
-        let targets = shared.seeds_and_members(state);
-        let asked = enter(shared, running.ident.cluster, command, targets);
-        asked.await.err()
-    };
-    if let Some(refusal) = refusal {
-        tracing::debug!(why = %refusal.why, "database timeline report rejected");
     }
 }

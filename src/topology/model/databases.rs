@@ -53,6 +53,17 @@ impl Databases {
         known.is_some_and(|known| known.timeline >= history.timeline)
     }
 
+    /// Whether the cluster has left `history` behind since it knew `earlier`: by a promotion, an accepted restore or
+    /// another database.
+    pub(crate) fn supersedes(&self, earlier: &Self, history: History) -> bool {
+        let newest = self.known.last().map(|known| known.system_id);
+        let is_replaced =
+            newest.is_some_and(|id| id != history.system_id && earlier.get(id).is_none());
+        is_replaced
+            || self.restores != earlier.restores
+            || self.highest(history.system_id) > history.timeline
+    }
+
     /// Adds the system identifier if it is new, and raises its timeline. Returns its entry.
     pub(crate) fn record(&mut self, history: History) -> &mut Database {
         let system_id = history.system_id;

@@ -116,7 +116,9 @@ impl Followed {
     ) -> Self {
         let mut cluster = Grown::new(options.nodes);
         cluster.origin = url.to_owned();
-        cluster.set = options.set.iter().map(|&set| set.to_owned()).collect();
+        // The checker deletes wrong entries, which would hide a missed invalidation.
+        let set = [&["changes.checks_per_second=0"], options.set].concat();
+        cluster.set = set.iter().map(|&set| set.to_owned()).collect();
         for node in 0..options.nodes {
             cluster.run(node);
         }

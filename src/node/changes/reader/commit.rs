@@ -1,0 +1,174 @@
+//! Commits the reader's commands to the Raft log.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::time::sleep;
+
+use crate::clock::unix_ms;
+use crate::ids::{Epoch, GroupId, NodeId};
+use crate::membership::Reason;
+use crate::net::jittered;
+use crate::node::changes::roles::{Assignment, Context};
+use crate::topology::commands::{Command, FollowCommand, ReaderHeader};
+use crate::topology::model::changes::Started;
+use crate::topology::model::follow::ResetReason;
+use crate::topology::view::View;
+
+/// The pause before a command whose outcome is unknown is proposed again.
+const RETRY_INTERVAL: Duration = Duration::from_millis(400);
+
+/// Commits the commands of one term. A call lasts until this node has applied the command or the leader has refused
+/// it, so without a quorum it lasts until the term is dropped. A cancelled command can still be committed, but not
+/// after the group's next one.
+pub(super) struct Committer {
+    pub(super) context: Arc<Context>,
+    node: NodeId,
+    pub(super) term: u64,
+    last_sequence: AtomicU64,
+    /// One lock for each followed group, because a command voids the group's earlier ones.
+    turns: Mutex<BTreeMap<GroupId, Arc<tokio::sync::Mutex<()>>>>,
+}
+
+/// The arguments of `StartFollowing`.
+pub(super) struct Start {
+    pub(super) definition: Epoch,
+    pub(super) started: Started,
+    pub(super) keep_entries: bool,
+    pub(super) reason: ResetReason,
+}
+
+impl Committer {
+    pub(super) fn new(context: Arc<Context>, assignment: &Assignment) -> Self {
+        Self {
+            context,
+            node: assignment.ident.node,
+            term: assignment.term,
+            last_sequence: AtomicU64::new(0),
+            turns: Mutex::default(),
+        }
+    }
+
+    pub(super) async fn start(&self, group: GroupId, start: Start) -> Result<(), Reason> {
+        let command = |header| FollowCommand::StartFollowing {
+            header,
+            definition: start.definition,
+            started: start.started,
+            keep_entries: start.keep_entries,
+            reason: start.reason,
+            at_unix_ms: unix_ms(),
+        };
+        let view = self.commit_for(group, command).await?;
+        self.record_reset(&view, group);
+        Ok(())
+    }
+
+    /// Returns an epoch that includes the reset.
+    pub(super) async fn reset(&self, group: GroupId, reason: ResetReason) -> Result<Epoch, Reason> {
+        let command = |header| FollowCommand::ResetFollowed {
+            header,
+            reason,
+            at_unix_ms: unix_ms(),
+        };
+        let view = self.commit_for(group, command).await?;
+        self.record_reset(&view, group);
+        Ok(view.epoch())
+    }
+
+    /// Stops the group if it is started on `stream`, so that no successor continues it from a copy.
+    pub(super) async fn stop(&self, group: GroupId, stream: u64) {
+        let view = self.context.view();
+        let started = view.following(group).and_then(|it| it.started);
+        if started.is_none_or(|started| started.stream != stream) {
+            return;
+        }
+        let command = |header| FollowCommand::StopFollowing { header };
+        if let Err(reason) = self.commit_for(group, command).await {
+            tracing::debug!(reason, "the leader refused to stop a followed group");
+        }
+    }
+
+    pub(super) async fn stop_all(&self, stream: u64) {
+        let view = self.context.view();
+        for &group in view.changes().groups.keys() {
+            self.stop(group, stream).await;
+        }
+    }
+
+    /// Ends the term.
+    pub(super) async fn resign(&self) {
+        let (node, term) = (self.node, self.term);
+        let has_ended = |view: &View| view.changes().term != term;
+        let command = FollowCommand::Resign { node, term };
+        while let Err(reason) = self.commit(command, has_ended).await {
+            tracing::debug!(reason, "the leader refused the reader's resignation");
+            sleep(RETRY_INTERVAL).await;
+        }
+    }
+
+    async fn commit_for(
+        &self,
+        group: GroupId,
+        command: impl FnOnce(ReaderHeader) -> FollowCommand,
+    ) -> Result<Arc<View>, Reason> {
+        let turn = self.turn(group);
+        let _turn = turn.lock().await;
+        let (node, term) = (self.node, self.term);
+        let sequence = self.last_sequence.fetch_add(1, Ordering::Relaxed) + 1;
+        let header = ReaderHeader {
+            node,
+            term,
+            group,
+            sequence,
+        };
+        let is_applied = |view: &View| view.changes().has_applied(term, group, sequence);
+        self.commit(command(header), is_applied).await
+    }
+
+    fn turn(&self, group: GroupId) -> Arc<tokio::sync::Mutex<()>> {
+        let mut turns = self.turns.lock();
+        turns.retain(|_, turn| Arc::strong_count(turn) > 1);
+        Arc::clone(turns.entry(group).or_default())
+    }
+
+    async fn commit(
+        &self,
+        command: FollowCommand,
+        is_applied: impl Fn(&View) -> bool,
+    ) -> Result<Arc<View>, Reason> {
+        let command = Command::from(command);
+        let refused = async {
+            loop {
+                if let Err(reason) = Box::pin(self.context.proposer.propose(&command)).await {
+                    return reason;
+                }
+                sleep(jittered(RETRY_INTERVAL)).await;
+            }
+        };
+        tokio::select! {
+            biased;
+            view = self.context.until_view(is_applied) => Ok(view),
+            reason = refused => Err(reason),
+        }
+    }
+
+    /// Logs and counts the group's last reset. The state can record another reason than the reader gave.
+    fn record_reset(&self, view: &View, id: GroupId) {
+        let progress = view.changes().groups.get(&id);
+        let record = progress.and_then(|progress| progress.resets.last());
+        let (Some(group), Some(record)) = (view.group(id), record) else {
+            return;
+        };
+        tracing::info!(
+            group = &*group.name,
+            reason = record.reason.name(),
+            kept_entries = record.kept_entries,
+            "began a new generation of a followed group"
+        );
+        let resets = self.context.metrics.resets(&group.name, record.reason);
+        resets.increment(1);
+    }
+}

@@ -1,0 +1,189 @@
+//! The reader's two SQL connections, which are reopened only on the server that has its slot.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use tokio::sync::Mutex;
+use tokio::time::timeout;
+
+use super::error::ReaderError;
+use crate::changes::takeover::Observed;
+use crate::origin::changes::{ChangeSource, Health, Probe, ProbeConnection};
+use crate::origin::follow::{self, FollowError, ResolvedGroup, Writers};
+use crate::topology::model::databases::History;
+use crate::topology::model::group::GroupSpec;
+
+/// How long a catalog or mapping query may take. It exceeds their timeouts on the server.
+const QUERY_TIMEOUT: Duration = Duration::from_secs(15);
+
+/// The database behind a stream. All methods are cancel-safe.
+pub(super) struct Database {
+    source: ChangeSource,
+    slot: String,
+    pub(super) history: History,
+    /// For short statements that never wait for a lock. They are pipelined.
+    probes: Mutex<Option<Arc<ProbeConnection>>>,
+    /// For statements that read the application's tables, one transaction at a time.
+    queries: Mutex<Option<ProbeConnection>>,
+}
+
+/// The two connections, before there is a slot.
+pub(super) struct Connections {
+    pub(super) probes: ProbeConnection,
+    pub(super) queries: ProbeConnection,
+}
+
+impl Database {
+    /// Fails unless both connections see `slot`.
+    pub(super) async fn new(
+        source: &ChangeSource,
+        slot: &str,
+        connections: Connections,
+    ) -> Result<Self, ReaderError> {
+        let Connections { probes, queries } = connections;
+        tokio::try_join!(check_server(&probes, slot), check_server(&queries, slot))?;
+        Ok(Self {
+            source: source.clone(),
+            slot: slot.to_owned(),
+            history: probes.history(),
+            probes: Mutex::new(Some(Arc::new(probes))),
+            queries: Mutex::new(Some(queries)),
+        })
+    }
+
+    /// Retries once on a new connection.
+    pub(super) async fn probe(&self) -> Result<Probe, ReaderError> {
+        let connection = self.probes().await?;
+        if let Ok(probe) = connection.probe().await {
+            return Ok(probe);
+        }
+        self.discard(connection).await;
+        Ok(self.probes().await?.probe().await?)
+    }
+
+    /// Retries once on a new connection.
+    pub(super) async fn health(&self) -> Result<Health, ReaderError> {
+        let connection = self.probes().await?;
+        if let Ok(health) = connection.health(&self.slot).await {
+            return Ok(health);
+        }
+        self.discard(connection).await;
+        Ok(self.probes().await?.health(&self.slot).await?)
+    }
+
+    /// The connection for short statements.
+    pub(super) async fn probes(&self) -> Result<Arc<ProbeConnection>, ReaderError> {
+        let mut current = self.probes.lock().await;
+        let connection = match current.take().filter(|open| !open.is_closed()) {
+            Some(open) => open,
+            None => Arc::new(self.reconnect().await?),
+        };
+        Ok(Arc::clone(current.insert(connection)))
+    }
+
+    pub(super) async fn fingerprints(
+        &self,
+        groups: &[&ResolvedGroup],
+    ) -> Result<Vec<u64>, FollowError> {
+        let connection = self.probes().await.map_err(transient)?;
+        in_time(follow::fingerprints(connection.client(), groups)).await
+    }
+
+    /// The transactions that write the group's tables; with `earlier`, those of them that are still open.
+    pub(super) async fn writers(
+        &self,
+        group: &ResolvedGroup,
+        earlier: Option<&Writers>,
+    ) -> Result<Writers, FollowError> {
+        let connection = self.probes().await.map_err(transient)?;
+        match earlier {
+            Some(earlier) => in_time(earlier.remaining(connection.client())).await,
+            None => in_time(follow::writers(connection.client(), group)).await,
+        }
+    }
+
+    pub(super) async fn resolve(
+        &self,
+        spec: &GroupSpec,
+        publication: &str,
+    ) -> Result<ResolvedGroup, FollowError> {
+        let mut idle = self.queries.lock().await;
+        let connection = self.take_open(&mut idle).await?;
+        let resolved = follow::resolve(connection.client(), spec, publication);
+        let result = timeout(QUERY_TIMEOUT, Box::pin(resolved)).await;
+        *idle = result.is_ok().then_some(connection);
+        result.unwrap_or_else(|_| Err(timed_out()))
+    }
+
+    pub(super) async fn run_mapping(
+        &self,
+        group: &ResolvedGroup,
+        mapping: u16,
+        inputs: &[Bytes],
+    ) -> Result<Vec<Bytes>, FollowError> {
+        let mut idle = self.queries.lock().await;
+        let connection = self.take_open(&mut idle).await?;
+        let keys = follow::run_mapping(connection.client(), group, mapping, inputs);
+        let result = timeout(QUERY_TIMEOUT, Box::pin(keys)).await;
+        *idle = result.is_ok().then_some(connection);
+        result.unwrap_or_else(|_| Err(timed_out()))
+    }
+
+    /// The caller puts the connection back once it has a response, so a cancelled or silent one is closed.
+    async fn take_open(
+        &self,
+        idle: &mut Option<ProbeConnection>,
+    ) -> Result<ProbeConnection, FollowError> {
+        match idle.take().filter(|open| !open.is_closed()) {
+            Some(open) => Ok(open),
+            None => self.reconnect().await.map_err(transient),
+        }
+    }
+
+    async fn discard(&self, failed: Arc<ProbeConnection>) {
+        let mut current = self.probes.lock().await;
+        current.take_if(|current| Arc::ptr_eq(current, &failed));
+    }
+
+    async fn reconnect(&self) -> Result<ProbeConnection, ReaderError> {
+        let connection = self.source.probe_connection().await?;
+        check_server(&connection, &self.slot).await?;
+        Ok(connection)
+    }
+}
+
+/// A temporary slot with a unique name identifies one run of one server. Positions and snapshots from any other say
+/// nothing about the stream.
+async fn check_server(connection: &ProbeConnection, slot: &str) -> Result<(), ReaderError> {
+    let retained = connection.health(slot).await?.retained_bytes;
+    retained.map(drop).ok_or(ReaderError::SlotLost)
+}
+
+/// What decides whether a group continues, and whether it keeps its entries.
+pub(super) fn observed(history: History, group: &ResolvedGroup, probe: &Probe) -> Observed {
+    Observed {
+        system_id: history.system_id,
+        timeline: history.timeline,
+        fingerprint: group.fingerprint,
+        lsn: probe.position.lsn,
+    }
+}
+
+/// Limits the wait for a server that does not respond.
+pub(super) async fn in_time<T>(
+    query: impl Future<Output = Result<T, FollowError>>,
+) -> Result<T, FollowError> {
+    let result = timeout(QUERY_TIMEOUT, query).await;
+    result.unwrap_or_else(|_| Err(timed_out()))
+}
+
+fn timed_out() -> FollowError {
+    FollowError::Transient(format!(
+        "PostgreSQL did not respond within {QUERY_TIMEOUT:?}"
+    ))
+}
+
+pub(super) fn transient(error: impl std::fmt::Display) -> FollowError {
+    FollowError::Transient(error.to_string())
+}

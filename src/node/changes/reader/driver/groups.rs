@@ -1,0 +1,140 @@
+//! Keeps the extractor, the state machine and the starters in step about the followed groups.
+
+use std::convert::Infallible;
+use std::sync::Arc;
+
+use futures_util::FutureExt;
+use futures_util::future::{AbortHandle, abortable};
+use tokio::sync::oneshot;
+
+use super::Driver;
+use crate::changes::GroupStart;
+use crate::changes::reader::ReaderView;
+use crate::ids::GroupId;
+use crate::node::changes::reader::error::ReaderError;
+use crate::node::changes::reader::group::{Covered, Extraction, Request, Starter};
+use crate::node::changes::reader::jobs::Fingerprint;
+use crate::node::changes::reader::setup::Continued;
+use crate::origin::follow::ResolvedGroup;
+use crate::topology::view::View;
+
+pub(super) struct FollowedGroup {
+    starter: AbortHandle,
+    rules: Option<Rules>,
+}
+
+/// What the extractor has for a group.
+struct Rules {
+    resolved: Arc<ResolvedGroup>,
+    /// Dropping it tells the starter that the rules are gone.
+    _ended: oneshot::Sender<Infallible>,
+}
+
+impl Driver {
+    pub(super) fn apply_view(&mut self, view: &View) {
+        (self.machine).set_view(&ReaderView::of(view, self.shared.stream));
+        let followed = &view.changes().groups;
+        let removed = self.groups.keys().filter(|id| !followed.contains_key(id));
+        for id in removed.copied().collect::<Vec<_>>() {
+            self.remove_rules(id);
+            if let Some(group) = self.groups.remove(&id) {
+                group.starter.abort();
+            }
+        }
+        self.context.hub.update_status(|status| {
+            status.groups.retain(|id, _| followed.contains_key(id));
+        });
+        for &id in followed.keys() {
+            if !self.groups.contains_key(&id) {
+                self.add_group(id, None, None);
+            }
+        }
+    }
+
+    pub(super) fn resume(&mut self, continued: Continued) {
+        let (group, started) = (continued.group, continued.started);
+        let start = GroupStart {
+            group,
+            start: started.id,
+        };
+        (self.machine).resume_group(start, mapping_count(&continued.resolved));
+        let (rules, extraction) = Rules::new(Arc::new(continued.resolved), started.id);
+        let covered = Covered {
+            started,
+            extraction,
+        };
+        self.add_group(group, Some(rules), Some(covered));
+    }
+
+    fn add_group(&mut self, id: GroupId, rules: Option<Rules>, covered: Option<Covered>) {
+        let shared = Arc::clone(&self.shared);
+        let (running, starter) = abortable(Starter { shared, id }.run(covered));
+        self.starters.push(running.map(drop).boxed());
+        self.groups.insert(id, FollowedGroup { starter, rules });
+    }
+
+    pub(super) fn requested(&mut self, request: Request) -> Result<(), ReaderError> {
+        match request {
+            Request::End(group) => self.remove_rules(group),
+            Request::Begin {
+                group,
+                resolved,
+                response,
+            } => {
+                self.check_database()?;
+                if let Some(followed) = self.groups.get_mut(&group) {
+                    self.stream.extractor().set_group(group, &resolved.rules);
+                    let id = self.machine.begin_group(group, mapping_count(&resolved));
+                    let (rules, extraction) = Rules::new(resolved, id);
+                    followed.rules = Some(rules);
+                    let _starter_has_moved_on = response.send(extraction);
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn remove_rules(&mut self, id: GroupId) {
+        if let Some(group) = self.groups.get_mut(&id)
+            && group.rules.take().is_some()
+        {
+            self.stream.extractor().remove_group(id);
+            self.machine.remove_group(id);
+        }
+    }
+
+    pub(super) fn resolved(&self, group: GroupId) -> Option<&Arc<ResolvedGroup>> {
+        Some(&self.groups.get(&group)?.rules.as_ref()?.resolved)
+    }
+
+    pub(super) fn compare(&mut self, fingerprints: Vec<Fingerprint>) {
+        let mut unchanged = Vec::with_capacity(fingerprints.len());
+        for found in fingerprints {
+            let resolved = self.resolved(found.group);
+            if !resolved.is_some_and(|resolved| Arc::ptr_eq(resolved, &found.resolved)) {
+                continue;
+            }
+            if found.current == found.resolved.fingerprint {
+                unchanged.push(found.group);
+            } else {
+                self.remove_rules(found.group);
+            }
+        }
+        self.machine.fingerprints_checked(&unchanged);
+    }
+}
+
+impl Rules {
+    fn new(resolved: Arc<ResolvedGroup>, id: u64) -> (Self, Extraction) {
+        let (sender, ended) = oneshot::channel();
+        let rules = Self {
+            resolved,
+            _ended: sender,
+        };
+        (rules, Extraction { id, ended })
+    }
+}
+
+fn mapping_count(resolved: &ResolvedGroup) -> u16 {
+    u16::try_from(resolved.mapping_count()).expect("a mapping's index is a u16")
+}

@@ -1,0 +1,366 @@
+//! The reader's loop: passes the stream, the nodes' messages and query results to the state machine, and carries out
+//! its actions.
+
+mod groups;
+
+use std::collections::BTreeMap;
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::BoxFuture;
+use futures_util::stream::FuturesUnordered;
+use futures_util::{FutureExt, StreamExt};
+use tokio::sync::{mpsc, watch};
+use tokio::time::{Instant, MissedTickBehavior, interval, sleep_until, timeout};
+
+use self::groups::FollowedGroup;
+use super::commit::Committer;
+use super::error::{ReaderError, check_health};
+use super::group::{Request, Shared};
+use super::jobs::{Job, Mapping, Outcome};
+use super::progress::{Stopwatch, show_blocking};
+use super::setup::Opened;
+use super::{SpareReports, spare_status};
+use crate::changes::Event;
+use crate::changes::reader::{Action, ProbeResult, Reader, ReaderSettings, ReaderView};
+use crate::ids::{GroupId, Millis};
+use crate::node::changes::hub::{HubSession, NodeEvent};
+use crate::node::changes::roles::Context;
+use crate::node::changes::status::Phase;
+use crate::origin::changes::ReplicationStream;
+use crate::rpc::changes::{ChangedKey, NodeMessage, ReaderMessage, SpareStatus};
+use crate::topology::model::databases::Databases;
+
+/// The interval of health checks. Each that passes is followed by a status update to the server.
+const HEALTH_INTERVAL: Duration = Duration::from_millis(250);
+
+/// The shortest interval between status updates. A server that is shutting down requests them without pause.
+const MIN_STATUS_INTERVAL: Duration = Duration::from_millis(10);
+
+/// The interval at which open transactions are listed, while they may be delaying something.
+const BLOCKING_INTERVAL: Duration = Duration::from_secs(1);
+
+/// A slot on a busy server normally retains less WAL than this.
+const USUAL_RETAINED_BYTES: u64 = 64 << 20;
+
+/// How long the nodes may take to connect. It exceeds their longest pause between attempts.
+const CONNECT_TIMEOUT: Duration = Duration::from_millis(1500);
+
+/// How long the stream may take to close in order. The server's shutdown can be waiting for it.
+const CLOSE_TIMEOUT: Duration = Duration::from_millis(200);
+
+/// The most messages of nodes that are taken before the state machine is polled again.
+const MAX_BURST: usize = 256;
+
+/// The most requests of group starters that wait for the driver.
+const MAX_QUEUED_REQUESTS: usize = 64;
+
+/// The state of a running stream.
+pub(super) struct Driver {
+    context: Arc<Context>,
+    shared: Arc<Shared>,
+    machine: Reader,
+    stream: ReplicationStream,
+    nodes: HubSession,
+    requests: mpsc::Receiver<Request>,
+    jobs: FuturesUnordered<BoxFuture<'static, Outcome>>,
+    starters: FuturesUnordered<BoxFuture<'static, ()>>,
+    groups: BTreeMap<GroupId, FollowedGroup>,
+    spare: watch::Sender<SpareReports>,
+    known: Databases,
+    is_checking_health: bool,
+    /// `None` while a query for open transactions is under way.
+    lists_blocking_at: Option<Instant>,
+    status_sent_at: Instant,
+    /// From a probe's flush position until the stream reaches it.
+    lag: Stopwatch,
+    /// From a decoded commit until its work is finished.
+    commits: Stopwatch,
+}
+
+impl Driver {
+    /// Accepts the nodes' streams, and announces the slot to them.
+    pub(super) fn new(
+        opened: Opened,
+        committer: Arc<Committer>,
+        spare: watch::Sender<SpareReports>,
+    ) -> Self {
+        let (context, session) = (Arc::clone(&committer.context), opened.session);
+        let settings = ReaderSettings {
+            term: session.term,
+            timeline: opened.database.history.timeline,
+            max_pending: context.max_pending_bytes,
+        };
+        let machine = Reader::new(settings, &ReaderView::of(&context.view(), session.stream));
+        let (sender, requests) = mpsc::channel(MAX_QUEUED_REQUESTS);
+        let shared = Shared {
+            committer,
+            database: opened.database,
+            stream: session.stream,
+            requests: sender,
+            nodes: watch::Sender::default(),
+            connect_deadline: Instant::now() + CONNECT_TIMEOUT,
+        };
+        context.metrics.stream_up.set(1.0);
+        context.hub.update_status(|status| {
+            status.phase = Phase::Streaming;
+            status.problem = None;
+            status.slot = Some(session.slot.clone());
+            status.blocking.clear();
+        });
+        let mut nodes = context.hub.open(session.term);
+        nodes.announce(session);
+        let mut driver = Self {
+            context,
+            shared: Arc::new(shared),
+            machine,
+            stream: opened.stream,
+            nodes,
+            requests,
+            jobs: FuturesUnordered::new(),
+            starters: FuturesUnordered::new(),
+            groups: BTreeMap::new(),
+            spare,
+            known: opened.known,
+            is_checking_health: false,
+            lists_blocking_at: Some(Instant::now()),
+            status_sent_at: Instant::now(),
+            lag: Stopwatch::default(),
+            commits: Stopwatch::default(),
+        };
+        for group in opened.continued {
+            driver.resume(group);
+        }
+        driver
+    }
+
+    /// Runs until the stream has to end, and closes it.
+    pub(super) async fn run(mut self) -> ReaderError {
+        let Err(error) = self.stream_changes().await;
+        let _dropped_if_slow = timeout(CLOSE_TIMEOUT, self.stream.close()).await;
+        error
+    }
+
+    async fn stream_changes(&mut self) -> Result<Infallible, ReaderError> {
+        let mut views = self.context.views();
+        views.mark_changed();
+        let mut ticks = interval(HEALTH_INTERVAL);
+        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut events = Vec::new();
+        loop {
+            let now = self.context.clock.now();
+            for action in self.machine.poll(now) {
+                self.carry_out(action);
+            }
+            self.time_progress();
+            let (wake_at, is_congested) = (self.wake_at(now), self.machine.is_congested(now));
+            tokio::select! {
+                read = self.stream.next(&mut events), if !is_congested => {
+                    read?;
+                    self.decoded(&mut events);
+                }
+                event = self.nodes.recv() => self.received(event),
+                Some(outcome) = self.jobs.next() => self.finished(outcome).await?,
+                Some(request) = self.requests.recv() => self.requested(request)?,
+                Some(()) = self.starters.next() => {}
+                Ok(()) = views.changed() => {
+                    let view = Arc::clone(&views.borrow_and_update());
+                    self.apply_view(&view);
+                }
+                _ = ticks.tick() => self.tick()?,
+                () = sleep_until(wake_at.unwrap_or_else(Instant::now)), if wake_at.is_some() => {}
+            }
+            if self.reply_at().is_some_and(|due| due <= Instant::now()) {
+                self.send_status(false).await?;
+            }
+        }
+    }
+
+    fn wake_at(&self, now: Millis) -> Option<Instant> {
+        let instant =
+            |deadline: Millis| Instant::now() + Duration::from_millis(deadline.since(now));
+        let deadline = self.machine.deadline().map(instant);
+        deadline.into_iter().chain(self.reply_at()).min()
+    }
+
+    /// When to send the status update that the server has requested.
+    fn reply_at(&self) -> Option<Instant> {
+        let is_requested = self.stream.is_reply_requested();
+        is_requested.then(|| self.status_sent_at + MIN_STATUS_INTERVAL)
+    }
+
+    async fn send_status(&mut self, wants_keepalive: bool) -> Result<(), ReaderError> {
+        self.status_sent_at = Instant::now();
+        let confirmed = self.machine.confirmed();
+        Ok(self.stream.send_status(confirmed, wants_keepalive).await?)
+    }
+
+    fn carry_out(&mut self, action: Action) {
+        // The state machine learns of a lost connection from the event that follows.
+        match action {
+            Action::Invalidate { node, batch, keys } => {
+                let keys = keys.into_iter();
+                let keys = keys.map(|(group, key)| ChangedKey { group, key }).collect();
+                let message = ReaderMessage::Invalidate { batch, keys };
+                let _not_connected = self.nodes.send(node, message);
+            }
+            Action::Barrier { node, barrier } => {
+                let _not_connected = self.nodes.send(node, ReaderMessage::Barrier(barrier));
+            }
+            Action::Probe => self.begin(Job::Probe),
+            Action::Flush => self.begin(Job::Flush),
+            Action::Reset { group, reason } => self.begin(Job::Reset(group, reason)),
+            Action::CheckFingerprints => {
+                let resolved = |group: &GroupId| Some((*group, Arc::clone(self.resolved(*group)?)));
+                let groups = self.groups.keys().filter_map(resolved).collect();
+                self.begin(Job::Fingerprints(groups));
+            }
+            Action::Map {
+                group,
+                mapping,
+                inputs,
+            } => {
+                let resolved = self.resolved(group).cloned();
+                self.begin(Job::Map(Mapping {
+                    group,
+                    resolved: resolved.expect("the state machine has only groups with rules"),
+                    index: mapping,
+                    inputs,
+                }));
+            }
+        }
+    }
+
+    fn begin(&mut self, job: Job) {
+        self.jobs.push(job.run(Arc::clone(&self.shared)).boxed());
+    }
+
+    fn decoded(&mut self, events: &mut Vec<Event>) {
+        for event in events.drain(..) {
+            if let Event::Commit { end, .. } = &event {
+                self.commits.start(*end);
+            }
+            self.machine.event(event);
+        }
+    }
+
+    /// Takes a node's event, and those that are ready behind it.
+    fn received(&mut self, first: NodeEvent) {
+        let now = self.context.clock.now();
+        let ready = std::iter::from_fn(|| self.nodes.try_recv()).take(MAX_BURST);
+        for NodeEvent { node, message } in std::iter::once(first).chain(ready) {
+            match message {
+                NodeMessage::Connected { highest } => {
+                    self.machine.connected(node);
+                    self.shared.nodes.send_modify(|nodes| {
+                        nodes.insert(node, highest);
+                    });
+                }
+                NodeMessage::Disconnected => {
+                    self.machine.disconnected(node);
+                    (self.spare).send_if_modified(|reports| reports.remove(&node).is_some());
+                }
+                NodeMessage::Acknowledge(ack) => {
+                    (self.machine).acknowledged(now, node, ack.batch, &ack.failed, &ack.late);
+                }
+                NodeMessage::BarrierRequest {
+                    request,
+                    is_periodic,
+                } => self.machine.request_barrier(node, request, is_periodic),
+                NodeMessage::SpareStatus(status) => {
+                    self.spare.send_modify(|reports| {
+                        reports.insert(node, status);
+                    });
+                }
+            }
+        }
+    }
+
+    async fn finished(&mut self, outcome: Outcome) -> Result<(), ReaderError> {
+        let now = self.context.clock.now();
+        match outcome {
+            Outcome::Probe(probe) => {
+                let probe = probe?;
+                self.lag.start(probe.flushed);
+                let result = ProbeResult {
+                    snapshot: probe.snapshot,
+                    insert: probe.position.lsn,
+                    flush: probe.flushed,
+                };
+                self.machine.probed(now, result);
+            }
+            Outcome::Health(health) => {
+                self.is_checking_health = false;
+                let retained = check_health(health?, self.context.max_retained_bytes)?;
+                // A WAL sender that is busy with unpublished changes reports its position only on request.
+                self.send_status(true).await?;
+                self.publish_status(retained);
+                self.list_blocking(retained);
+            }
+            Outcome::ListBlocking(transactions) => {
+                self.lists_blocking_at = Some(Instant::now() + BLOCKING_INTERVAL);
+                show_blocking(&self.context.hub, transactions);
+            }
+            Outcome::Flush { is_ok } => self.machine.flushed(now, is_ok),
+            Outcome::Fingerprints(fingerprints) => self.compare(fingerprints),
+            Outcome::Map(keys) => self.machine.mapped(keys),
+            Outcome::Reset(group, epoch) => self.machine.reset_finished(group, epoch),
+        }
+        Ok(())
+    }
+
+    fn tick(&mut self) -> Result<(), ReaderError> {
+        self.check_database()?;
+        if !self.is_checking_health {
+            self.is_checking_health = true;
+            self.begin(Job::Health);
+        }
+        Ok(())
+    }
+
+    /// A database that the cluster has left behind gets no writes, and would look current forever.
+    fn check_database(&self) -> Result<(), ReaderError> {
+        let (state, history) = (self.context.proposer.state(), self.shared.database.history);
+        if state.is_some_and(|state| state.databases().supersedes(&self.known, history)) {
+            return Err(ReaderError::Superseded);
+        }
+        Ok(())
+    }
+
+    fn time_progress(&mut self) {
+        self.lag.stop(self.machine.received(), drop);
+        let histogram = &self.context.metrics.invalidation;
+        (self.commits).stop(self.machine.confirmed(), |time| histogram.record(time));
+    }
+
+    fn publish_status(&mut self, retained: u64) {
+        let (context, pending) = (&self.context, self.machine.pending_bytes());
+        let spare = spare_status(&self.spare.borrow(), &context.view());
+        let is_ready = matches!(spare, SpareStatus::Ready { .. });
+        context.metrics.spare_ready.set(u8::from(is_ready));
+        context.metrics.retained_bytes.set(retained as f64);
+        context.metrics.pending_bytes.set(pending as f64);
+        let (received, confirmed) = (self.machine.received(), self.machine.confirmed());
+        let lag = self.lag.longest();
+        context.hub.update_status(|status| {
+            status.received = (received.0 > 0).then_some(received);
+            status.confirmed = (confirmed.0 > 0).then_some(confirmed);
+            status.lag = Some(lag);
+            status.retained_bytes = Some(retained);
+            status.pending_bytes = pending as u64;
+            status.spare = spare;
+        });
+    }
+
+    /// Lists the oldest write transactions while a group is not covered or the slot retains much WAL.
+    fn list_blocking(&mut self, retained: u64) {
+        let usual = USUAL_RETAINED_BYTES.min(self.context.max_retained_bytes / 4);
+        let is_covered = self.groups.keys().all(|id| self.machine.is_covered(*id));
+        if is_covered && retained <= usual {
+            show_blocking(&self.context.hub, Vec::new());
+        } else if (self.lists_blocking_at.take_if(|due| *due <= Instant::now())).is_some() {
+            self.begin(Job::ListBlocking);
+        }
+    }
+}

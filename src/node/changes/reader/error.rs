@@ -1,0 +1,51 @@
+//! Why the reader has no stream.
+
+use crate::changes::takeover::exceeds_retention;
+use crate::origin::changes::{ChangeError, ChangeErrorKind, Health};
+
+/// A reason not to stream, with the remedy if there is one.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub(super) enum ReaderError {
+    #[error(transparent)]
+    Database(#[from] ChangeError),
+    #[error("{0}")]
+    NoSource(String),
+    #[error("no group can be followed: {0}")]
+    NoGroup(String),
+    #[error(
+        "synchronous_standby_names matches gcache, so commits would wait for it instead of a replica; list the \
+         standbys by name in that setting"
+    )]
+    SynchronousStandby,
+    #[error("the replication slot no longer exists on the primary, or has been invalidated")]
+    SlotLost,
+    #[error(
+        "the replication slot retains {retained} bytes of WAL, more than changes.max_retained ({limit}); end long \
+         write transactions, or raise the setting"
+    )]
+    Retention { retained: u64, limit: u64 },
+    #[error("the database has been replaced or restored")]
+    Superseded,
+}
+
+impl ReaderError {
+    /// The kind of a failed request to the database.
+    pub(super) fn kind(&self) -> Option<ChangeErrorKind> {
+        match self {
+            Self::Database(error) => Some(error.kind),
+            _ => None,
+        }
+    }
+}
+
+/// Checks that streaming from a slot cannot harm the database, and returns the bytes that the slot retains.
+pub(super) fn check_health(health: Health, limit: u64) -> Result<u64, ReaderError> {
+    if health.is_synchronous_standby {
+        return Err(ReaderError::SynchronousStandby);
+    }
+    let retained = health.retained_bytes.ok_or(ReaderError::SlotLost)?;
+    if exceeds_retention(retained, limit) {
+        return Err(ReaderError::Retention { retained, limit });
+    }
+    Ok(retained)
+}

@@ -1,0 +1,298 @@
+//! Starts one group on the stream, and again whenever its definition or its tables change.
+
+use std::collections::BTreeMap;
+use std::convert::Infallible;
+use std::future::pending;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::{mpsc, oneshot, watch};
+use tokio::time::{Instant, sleep, timeout_at};
+
+use super::commit::{Committer, Start};
+use super::connection::{Database, observed, transient};
+use crate::changes::Position;
+use crate::changes::takeover::restart;
+use crate::ids::{Epoch, GroupId, NodeId};
+use crate::node::changes::roles::Context;
+use crate::node::changes::status::GroupStatus;
+use crate::origin::follow::{FollowError, ResolvedGroup, Writers};
+use crate::topology::model::changes::{Following, Started};
+use crate::topology::model::follow::ResetReason;
+use crate::topology::model::group::Group;
+use crate::topology::model::member::MemberStatus;
+use crate::topology::view::View;
+
+/// The pause after a lock timeout, a lost connection or a refused start.
+const RETRY_INTERVAL: Duration = Duration::from_millis(250);
+
+/// The pause between attempts for a group that needs an operator.
+const UNSUPPORTED_INTERVAL: Duration = Duration::from_secs(2);
+
+/// The interval at which open write transactions are checked.
+const WRITERS_INTERVAL: Duration = Duration::from_millis(100);
+
+/// How long a group may stay started on this stream without being extracted. Meanwhile the slot cannot advance.
+const RESTART_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The connected nodes, with the highest position that each knew when it connected.
+pub(super) type NodePositions = BTreeMap<NodeId, Option<Position>>;
+
+/// A request to the driver, which owns the extractor.
+pub(super) enum Request {
+    /// Turn the group's changes into keys from now on.
+    Begin {
+        group: GroupId,
+        resolved: Arc<ResolvedGroup>,
+        response: oneshot::Sender<Extraction>,
+    },
+    /// Stop doing so.
+    End(GroupId),
+}
+
+/// A group's rules in the extractor.
+pub(super) struct Extraction {
+    /// The id for the group's [`Started`].
+    pub(super) id: u64,
+    /// Closes when the driver removes the rules, because the fingerprint has changed.
+    pub(super) ended: oneshot::Receiver<Infallible>,
+}
+
+/// A group that the stream covers.
+pub(super) struct Covered {
+    pub(super) started: Started,
+    pub(super) extraction: Extraction,
+}
+
+/// What the starters of all groups on one stream share.
+pub(super) struct Shared {
+    pub(super) committer: Arc<Committer>,
+    pub(super) database: Database,
+    pub(super) stream: u64,
+    pub(super) requests: mpsc::Sender<Request>,
+    pub(super) nodes: watch::Sender<NodePositions>,
+    /// Until when a start waits for the positions of nodes that have not connected.
+    pub(super) connect_deadline: Instant,
+}
+
+/// Keeps one group started.
+pub(super) struct Starter {
+    pub(super) shared: Arc<Shared>,
+    pub(super) id: GroupId,
+}
+
+impl Starter {
+    /// Runs until it is dropped. `continued` is the group's start in an earlier term, if the slot copy covers it.
+    pub(super) async fn run(self, mut continued: Option<Covered>) -> Infallible {
+        let (context, id) = (self.context(), self.id);
+        loop {
+            let is_followed = |view: &View| view.following(id).is_some();
+            let view = context.until_view(is_followed).await;
+            let (Some(group), Some(following)) = (view.group(id), view.following(id)) else {
+                return pending().await;
+            };
+            let (group, definition) = (Arc::clone(group), following.definition);
+            drop(view);
+            for &reason in ResetReason::ALL {
+                // Prometheus sees no increase in a series that begins at 1.
+                context.metrics.resets(&group.name, reason).increment(0);
+            }
+            tokio::select! {
+                () = self.follow(&group, definition, continued.take()) => {}
+                () = self.until_not(|following| following.definition == definition) => {}
+            }
+            self.send(Request::End(id)).await;
+        }
+    }
+
+    /// Starts the group if necessary, and returns once it has to start again.
+    async fn follow(&self, group: &Group, definition: Epoch, continued: Option<Covered>) {
+        let covered = match continued {
+            Some(covered) => Some(covered),
+            None => self.start(group, definition).await,
+        };
+        let Some(Covered {
+            started,
+            extraction,
+        }) = covered
+        else {
+            return sleep(RETRY_INTERVAL).await;
+        };
+        self.show(GroupStatus::Following);
+        tokio::select! {
+            _ = extraction.ended => {
+                tracing::info!(group = &*group.name, "the schema of a followed group has changed");
+            }
+            () = self.until_not(|following| following.started == Some(started)) => {}
+        }
+    }
+
+    async fn start(&self, group: &Group, definition: Epoch) -> Option<Covered> {
+        self.show_waiting("its tables to be checked".to_owned());
+        let (start, extraction) = tokio::select! {
+            prepared = self.prepare_until_done(group, definition) => prepared,
+            never = self.stop_when_overdue() => match never {},
+        };
+        self.show_waiting("the Raft leader".to_owned());
+        let started = start.started;
+        if let Err(reason) = self.shared.committer.start(self.id, start).await {
+            tracing::debug!(reason, "the leader refused to start a followed group");
+            self.show(GroupStatus::Failed { reason });
+            return None;
+        }
+        Some(Covered {
+            started,
+            extraction,
+        })
+    }
+
+    async fn prepare_until_done(&self, group: &Group, definition: Epoch) -> (Start, Extraction) {
+        let mut logged = String::new();
+        loop {
+            let error = match Box::pin(self.prepare(group, definition)).await {
+                Ok(prepared) => return prepared,
+                Err(error) => error,
+            };
+            self.send(Request::End(self.id)).await;
+            match error {
+                FollowError::Transient(reason) => {
+                    self.show_waiting(format!("a retry ({reason})"));
+                    sleep(RETRY_INTERVAL).await;
+                }
+                FollowError::Unsupported(reason) => {
+                    if reason != logged {
+                        tracing::warn!(group = &*group.name, reason, "cannot follow a group");
+                        logged.clone_from(&reason);
+                    }
+                    self.show(GroupStatus::Failed { reason });
+                    self.stop().await;
+                    sleep(UNSUPPORTED_INTERVAL).await;
+                }
+            }
+        }
+    }
+
+    /// Begins to extract the group's keys, and returns once every later commit is certain to yield them.
+    async fn prepare(
+        &self,
+        group: &Group,
+        definition: Epoch,
+    ) -> Result<(Start, Extraction), FollowError> {
+        let (context, shared) = (self.context(), &*self.shared);
+        let resolved = shared.database.resolve(&group.spec, &context.publication);
+        let resolved = Arc::new(resolved.await?);
+        let (response, extraction) = oneshot::channel();
+        let begin = Request::Begin {
+            group: self.id,
+            resolved: Arc::clone(&resolved),
+            response,
+        };
+        self.send(begin).await;
+        let mut extraction = extraction.await.map_err(transient)?;
+        tokio::select! {
+            finished = self.wait_for_writers(&resolved) => finished?,
+            _ = &mut extraction.ended => return Err(transient("the schema has changed")),
+        }
+        // First the nodes' positions: the WAL would appear to have gone backwards if it were read before them.
+        let highest = self.node_positions().await;
+        let probe = shared.database.probe().await.map_err(transient)?;
+        let observed = observed(shared.database.history, &resolved, &probe);
+        let view = context.view();
+        let following = view.following(self.id);
+        let following = following.ok_or_else(|| transient("the group is no longer followed"))?;
+        let restart = restart(following, &observed, highest.into_iter());
+        let start = Start {
+            definition,
+            started: Started {
+                id: extraction.id,
+                stream: shared.stream,
+                term: shared.committer.term,
+                fingerprint: observed.fingerprint,
+                system_id: observed.system_id,
+                timeline: observed.timeline,
+                lsn: observed.lsn.0,
+            },
+            keep_entries: restart.keep_entries,
+            reason: restart.reason,
+        };
+        Ok((start, extraction))
+    }
+
+    /// The stream may never deliver what an open transaction has already written, so the new generation must begin
+    /// after its end.
+    async fn wait_for_writers(&self, resolved: &ResolvedGroup) -> Result<(), FollowError> {
+        let database = &self.shared.database;
+        let mut writers = database.writers(resolved, None).await?;
+        while !writers.is_empty() {
+            self.show_waiting(describe(&writers));
+            sleep(WRITERS_INTERVAL).await;
+            writers = database.writers(resolved, Some(&writers)).await?;
+        }
+        Ok(())
+    }
+
+    /// The highest positions that the nodes know. They matter only if the group has entries to retain.
+    async fn node_positions(&self) -> Vec<Position> {
+        let (view, mut nodes) = (self.context().view(), self.shared.nodes.subscribe());
+        let following = view.following(self.id);
+        if following.is_some_and(|following| following.started.is_some()) {
+            let has_all = |nodes: &NodePositions| {
+                let mut members = view.members().iter();
+                members.all(|it| it.status != MemberStatus::Up || nodes.contains_key(&it.id))
+            };
+            let connected = async { drop(nodes.wait_for(has_all).await) };
+            let _some_are_missing = timeout_at(self.shared.connect_deadline, connected).await;
+        }
+        let nodes = nodes.borrow();
+        nodes.values().flatten().copied().collect()
+    }
+
+    async fn stop_when_overdue(&self) -> Infallible {
+        loop {
+            sleep(RESTART_TIMEOUT).await;
+            self.stop().await;
+        }
+    }
+
+    async fn stop(&self) {
+        let shared = &self.shared;
+        shared.committer.stop(self.id, shared.stream).await;
+    }
+
+    /// Waits for a view in which the group is not followed, or `condition` does not hold.
+    async fn until_not(&self, condition: impl Fn(&Following) -> bool) {
+        let has_ended = |view: &View| !view.following(self.id).is_some_and(&condition);
+        self.context().until_view(has_ended).await;
+    }
+
+    async fn send(&self, request: Request) {
+        let _driver_has_ended = self.shared.requests.send(request).await;
+    }
+
+    fn show_waiting(&self, waits_for: String) {
+        self.show(GroupStatus::Starting { waits_for });
+    }
+
+    fn show(&self, group: GroupStatus) {
+        self.context().hub.update_status(|status| {
+            status.groups.insert(self.id, group);
+        });
+    }
+
+    fn context(&self) -> &Context {
+        &self.shared.committer.context
+    }
+}
+
+fn describe(writers: &Writers) -> String {
+    const SHOWN: usize = 8;
+    let pids = writers.pids().iter().take(SHOWN);
+    let pids: Vec<String> = pids.map(i32::to_string).collect();
+    if pids.is_empty() {
+        return "prepared transactions that wrote to its tables".to_owned();
+    }
+    format!(
+        "open transactions that wrote to its tables (pid {})",
+        pids.join(", ")
+    )
+}

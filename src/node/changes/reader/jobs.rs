@@ -1,0 +1,122 @@
+//! The queries and commands that run beside the driver's loop, so that none delays the stream.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+use super::error::ReaderError;
+use super::group::Shared;
+use crate::ids::{Epoch, GroupId};
+use crate::origin::changes::{BlockingTransaction, Health, Probe};
+use crate::origin::follow::{FollowError, ResolvedGroup};
+use crate::topology::model::follow::ResetReason;
+
+/// A job. At most one of each kind is under way, and one reset for each group.
+pub(super) enum Job {
+    Probe,
+    Health,
+    ListBlocking,
+    Flush,
+    Fingerprints(Vec<(GroupId, Arc<ResolvedGroup>)>),
+    Map(Mapping),
+    Reset(GroupId, ResetReason),
+}
+
+/// One run of a mapping query.
+pub(super) struct Mapping {
+    pub(super) group: GroupId,
+    pub(super) resolved: Arc<ResolvedGroup>,
+    pub(super) index: u16,
+    pub(super) inputs: Vec<Bytes>,
+}
+
+/// The result of the [`Job`] of the same name.
+pub(super) enum Outcome {
+    Probe(Result<Probe, ReaderError>),
+    Health(Result<Health, ReaderError>),
+    ListBlocking(Vec<BlockingTransaction>),
+    Flush {
+        is_ok: bool,
+    },
+    /// Empty if the query failed.
+    Fingerprints(Vec<Fingerprint>),
+    Map(Option<Vec<Bytes>>),
+    Reset(GroupId, Option<Epoch>),
+}
+
+/// The current fingerprint of a group's tables.
+pub(super) struct Fingerprint {
+    pub(super) group: GroupId,
+    /// The rules that were checked. The group can have others by now.
+    pub(super) resolved: Arc<ResolvedGroup>,
+    pub(super) current: u64,
+}
+
+impl Job {
+    pub(super) async fn run(self, shared: Arc<Shared>) -> Outcome {
+        let database = &shared.database;
+        match self {
+            Self::Probe => Outcome::Probe(database.probe().await),
+            Self::Health => Outcome::Health(database.health().await),
+            Self::ListBlocking => Outcome::ListBlocking(match database.probes().await {
+                Ok(probes) => probes.blocking_transactions().await.unwrap_or_default(),
+                Err(_) => Vec::new(),
+            }),
+            Self::Flush => {
+                let flushed = flush(&shared).await;
+                let log = |error: &ReaderError| tracing::debug!(%error, "failed to flush the WAL");
+                let is_ok = flushed.inspect_err(log).is_ok();
+                Outcome::Flush { is_ok }
+            }
+            Self::Fingerprints(groups) => {
+                Outcome::Fingerprints(Box::pin(fingerprints(&shared, groups)).await)
+            }
+            Self::Map(mapping) => Outcome::Map(Box::pin(map(&shared, mapping)).await),
+            Self::Reset(group, reason) => {
+                let reset = Box::pin(shared.committer.reset(group, reason)).await;
+                Outcome::Reset(group, reset.ok())
+            }
+        }
+    }
+}
+
+async fn flush(shared: &Shared) -> Result<(), ReaderError> {
+    Ok(shared.database.probes().await?.emit_message().await?)
+}
+
+async fn fingerprints(
+    shared: &Shared,
+    groups: Vec<(GroupId, Arc<ResolvedGroup>)>,
+) -> Vec<Fingerprint> {
+    let mut resolved = Vec::with_capacity(groups.len());
+    for (_, group) in &groups {
+        resolved.push(&**group);
+    }
+    let current = shared.database.fingerprints(&resolved).await;
+    let current = current.unwrap_or_else(|error| {
+        tracing::debug!(%error, "failed to check the schema of the followed groups");
+        Vec::new()
+    });
+    let fingerprint = |((group, resolved), current)| Fingerprint {
+        group,
+        resolved,
+        current,
+    };
+    groups.into_iter().zip(current).map(fingerprint).collect()
+}
+
+/// Retries a transient failure once, because the alternative is a reset.
+async fn map(shared: &Shared, mapping: Mapping) -> Option<Vec<Bytes>> {
+    let database = &shared.database;
+    let run = || database.run_mapping(&mapping.resolved, mapping.index, &mapping.inputs);
+    let mut keys = run().await;
+    if matches!(keys, Err(FollowError::Transient(_))) {
+        keys = run().await;
+    }
+    if let Err(error) = &keys {
+        let view = shared.committer.context.view();
+        let group = view.group(mapping.group).map_or("", |group| &*group.name);
+        tracing::warn!(group, %error, "a mapping query failed, so the group will be reset");
+    }
+    keys.ok()
+}

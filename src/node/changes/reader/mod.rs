@@ -1,0 +1,186 @@
+//! The reader: streams from one replication slot for one term, and resigns when it loses the slot or the node leaves.
+//!
+//! `setup` obtains the slot, and `driver` connects [`crate::changes::reader`] to the stream and the nodes. `jobs` has
+//! the driver's queries, `group` starts each group, and `commit` writes to the Raft log.
+
+mod commit;
+mod connection;
+mod driver;
+mod error;
+mod group;
+mod jobs;
+mod progress;
+mod setup;
+
+use std::collections::BTreeMap;
+use std::convert::Infallible;
+use std::future::pending;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep, sleep_until, timeout};
+
+use self::commit::Committer;
+use self::driver::Driver;
+use self::error::ReaderError;
+use self::setup::Opened;
+use super::roles::{Assignment, Context};
+use super::spare::HeldCopy;
+use super::status::Phase;
+use crate::ids::NodeId;
+use crate::membership::leaving::READER_HANDOVER_MS;
+use crate::net::jittered;
+use crate::origin::changes::ChangeErrorKind;
+use crate::rpc::changes::SpareStatus;
+use crate::topology::model::changes::READER_CONNECTIONS;
+use crate::topology::view::View;
+
+/// The range of pauses between attempts to obtain a slot.
+const MIN_BACKOFF: Duration = Duration::from_millis(200);
+const MAX_BACKOFF: Duration = Duration::from_secs(2);
+
+/// A reader that cannot reach the database for this long lets the spare try, which may be in a healthier zone.
+const UNREACHABLE_TIMEOUT: Duration = Duration::from_secs(15);
+
+/// Limits the rate of terms when every stream fails at once.
+const MIN_TERM: Duration = Duration::from_secs(1);
+
+/// The latest report of each node that is or was the spare in this term.
+type SpareReports = BTreeMap<NodeId, SpareStatus>;
+
+/// Acts as the reader of the assignment's term, until it is dropped. `copy` is from this node's time as spare.
+pub(super) async fn run(
+    context: &Arc<Context>,
+    assignment: &Assignment,
+    copy: Option<HeldCopy>,
+) -> Infallible {
+    tracing::info!(term = assignment.term, "this node is the change reader");
+    context.hub.update_status(|status| {
+        status.term = assignment.term;
+        status.max_retained_bytes = context.max_retained_bytes;
+    });
+    let term = Term {
+        context,
+        assignment,
+        committer: Arc::new(Committer::new(Arc::clone(context), assignment)),
+        spare: watch::Sender::default(),
+    };
+    tokio::select! {
+        () = term.read(copy) => {}
+        () = term.hand_over() => {}
+    }
+    pending().await
+}
+
+struct Term<'a> {
+    context: &'a Arc<Context>,
+    assignment: &'a Assignment,
+    committer: Arc<Committer>,
+    spare: watch::Sender<SpareReports>,
+}
+
+impl Term<'_> {
+    /// Streams until that fails, and then resigns.
+    async fn read(&self, copy: Option<HeldCopy>) {
+        let (context, began) = (self.context, Instant::now());
+        let source = context.source.as_ref().ok();
+        let _reserved = source.map(|source| source.reserve(READER_CONNECTIONS as usize));
+        let error = match self.open(copy).await {
+            Ok(opened) => {
+                let stream = opened.session.stream;
+                let driver = Driver::new(opened, Arc::clone(&self.committer), self.spare.clone());
+                let error = Box::pin(driver.run()).await;
+                context.metrics.clear_stream();
+                if error.kind() == Some(ChangeErrorKind::Unreadable) {
+                    // Every copy fails at the same position. With no group to continue, the successor discards its copy.
+                    self.committer.stop_all(stream).await;
+                }
+                error
+            }
+            Err(error) => error,
+        };
+        tracing::warn!(%error, "the change stream has ended, resigning as reader");
+        context.hub.update_status(|status| {
+            status.phase = Phase::Stopped;
+            status.problem = Some(error.to_string());
+            status.slot = None;
+        });
+        sleep_until(began + MIN_TERM).await;
+        self.committer.resign().await;
+    }
+
+    /// Retries until there is a stream. Fails only if another node should try.
+    async fn open(&self, mut copy: Option<HeldCopy>) -> Result<Opened, ReaderError> {
+        let context = self.context;
+        let (mut backoff, mut reached_at) = (MIN_BACKOFF, Instant::now());
+        let mut logged = String::new();
+        loop {
+            let error = match Box::pin(setup::open(context, self.assignment, &mut copy)).await {
+                Ok(opened) => return Ok(opened),
+                Err(error) => error,
+            };
+            if error.kind() != Some(ChangeErrorKind::Unavailable) {
+                reached_at = Instant::now();
+            }
+            if reached_at.elapsed() >= UNREACHABLE_TIMEOUT && has_spare(&context.view()) {
+                return Err(error);
+            }
+            let problem = error.to_string();
+            if problem != logged {
+                tracing::warn!(%error, "failed to start the change stream");
+                logged.clone_from(&problem);
+            }
+            context.hub.update_status(|status| {
+                status.phase = Phase::Connecting;
+                status.problem = Some(problem);
+            });
+            sleep(jittered(backoff)).await;
+            backoff = (backoff * 2).min(MAX_BACKOFF);
+        }
+    }
+
+    /// Once the node is leaving, resigns as soon as that leaves no gap, or waiting no longer helps.
+    async fn hand_over(&self) {
+        let context = self.context;
+        context.proposer.leaving().await;
+        let (mut reports, mut views) = (self.spare.subscribe(), context.views());
+        let has_answered = async {
+            loop {
+                let status = spare_status(&reports.borrow_and_update(), &views.borrow_and_update());
+                if matches!(
+                    status,
+                    SpareStatus::Ready { .. } | SpareStatus::Refused { .. }
+                ) {
+                    return;
+                }
+                tokio::select! {
+                    _ = reports.changed() => {}
+                    _ = views.changed() => {}
+                }
+            }
+        };
+        let limit = Duration::from_millis(READER_HANDOVER_MS);
+        if timeout(limit, has_answered).await.is_err() {
+            tracing::warn!(
+                ?limit,
+                "no spare has a copy of the replication slot, so the stream will have a gap"
+            );
+        }
+        // Without a spare, this node would succeed itself.
+        context.until_view(has_spare).await;
+        tracing::info!("handing the change stream over to the spare");
+        self.committer.resign().await;
+    }
+}
+
+fn has_spare(view: &View) -> bool {
+    view.changes().spare.is_some()
+}
+
+/// The status of the view's spare.
+fn spare_status(reports: &SpareReports, view: &View) -> SpareStatus {
+    let spare = view.changes().spare;
+    let report = spare.and_then(|spare| reports.get(&spare.node));
+    report.cloned().unwrap_or_default()
+}

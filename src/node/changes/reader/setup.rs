@@ -1,0 +1,217 @@
+//! Obtains the reader's stream: from the copy that the node made as spare, or else from a new slot.
+
+use std::convert::Infallible;
+use std::time::Duration;
+
+use tokio::time::sleep;
+
+use super::connection::{Connections, Database, in_time, observed};
+use super::error::{ReaderError, check_health};
+use super::progress::show_blocking;
+use crate::changes::pgoutput::Extractor;
+use crate::changes::takeover::continues;
+use crate::ids::GroupId;
+use crate::node::changes::roles::{Assignment, Context};
+use crate::node::changes::spare::HeldCopy;
+use crate::node::changes::status::{GroupStatus, Phase};
+use crate::origin::changes::{ChangeSource, ProbeConnection, ReplicationStream, Slot};
+use crate::origin::follow::{self, FollowError, ResolvedGroup};
+use crate::rpc::changes::Session;
+use crate::topology::model::changes::Started;
+use crate::topology::model::databases::Databases;
+use crate::topology::model::group::Group;
+
+/// How often a takeover tries to resolve a group whose table is locked, before it lets the group start again.
+const RESOLVE_ATTEMPTS: usize = 5;
+const RESOLVE_PAUSE: Duration = Duration::from_millis(200);
+
+/// The interval at which the status lists the transactions that delay a new slot.
+const BLOCKING_INTERVAL: Duration = Duration::from_millis(500);
+
+/// A running stream that no other node knows of yet.
+pub(super) struct Opened {
+    pub(super) stream: ReplicationStream,
+    pub(super) session: Session,
+    pub(super) database: Database,
+    /// What the cluster knew about databases before the connections were opened.
+    pub(super) known: Databases,
+    /// The groups that continue without a reset. The extractor has their rules.
+    pub(super) continued: Vec<Continued>,
+}
+
+/// A group that the slot copy covers without a gap.
+pub(super) struct Continued {
+    pub(super) group: GroupId,
+    pub(super) started: Started,
+    pub(super) resolved: ResolvedGroup,
+}
+
+/// Makes one attempt. `copy` stays if a later attempt can still use it.
+pub(super) async fn open(
+    context: &Context,
+    assignment: &Assignment,
+    copy: &mut Option<HeldCopy>,
+) -> Result<Opened, ReaderError> {
+    let source = context.source.as_ref();
+    let source = source.map_err(|reason| ReaderError::NoSource(reason.clone()))?;
+    let state = context.proposer.state();
+    let known = state.map(|state| state.databases().clone());
+    let connections = Connections {
+        probes: source.probe_connection().await?,
+        queries: source.probe_connection().await?,
+    };
+    let mut continued = Vec::new();
+    if let Some(held) = copy.as_mut() {
+        continued = continued_groups(context, &connections, held).await?;
+    }
+    let (slot, stream) = match copy.take().filter(|_| !continued.is_empty()) {
+        Some(held) => (held.slot, held.origin.stream),
+        None => {
+            let name = assignment.new_slot_name();
+            let slot = create_slot(context, source, &connections, &name).await?;
+            (slot, assignment.term)
+        }
+    };
+    let session = Session {
+        term: assignment.term,
+        stream,
+        slot: slot.name().to_owned(),
+    };
+    let database = Database::new(source, &session.slot, connections).await?;
+    check_health(database.health().await?, context.max_retained_bytes)?;
+    let mut extractor = Extractor::new();
+    for group in &continued {
+        extractor.set_group(group.group, &group.resolved.rules);
+    }
+    let position = slot.position();
+    let stream = slot.start(&context.publication, extractor).await?;
+    tracing::info!(
+        slot = session.slot,
+        %position,
+        continued_groups = continued.len(),
+        "started the change stream"
+    );
+    Ok(Opened {
+        stream,
+        session,
+        database,
+        known: known.unwrap_or_default(),
+        continued,
+    })
+}
+
+/// The groups that `held` can continue. It is of no use if there are none.
+async fn continued_groups(
+    context: &Context,
+    connections: &Connections,
+    held: &mut HeldCopy,
+) -> Result<Vec<Continued>, ReaderError> {
+    let (name, origin) = (held.slot.name().to_owned(), held.origin);
+    let probes = &connections.probes;
+    if let Err(error) = check_health(probes.health(&name).await?, context.max_retained_bytes) {
+        tracing::warn!(%error, "discarding this node's copy of the replication slot");
+        return Ok(Vec::new());
+    }
+    let (view, probe) = (context.view(), probes.probe().await?);
+    let mut continued = Vec::new();
+    for (&id, progress) in &view.changes().groups {
+        let (Some(group), Some(started)) = (view.group(id), progress.started) else {
+            continue;
+        };
+        let Ok(resolved) = resolve(context, &connections.queries, group).await else {
+            continue;
+        };
+        if continues(
+            &started,
+            origin,
+            &observed(probes.history(), &resolved, &probe),
+        ) {
+            continued.push(Continued {
+                group: id,
+                started,
+                resolved,
+            });
+        }
+    }
+    // A lost connection says nothing about the groups.
+    connections.queries.probe().await?;
+    Ok(continued)
+}
+
+async fn create_slot(
+    context: &Context,
+    source: &ChangeSource,
+    connections: &Connections,
+    name: &str,
+) -> Result<Slot, ReaderError> {
+    if connections
+        .probes
+        .health(name)
+        .await?
+        .is_synchronous_standby
+    {
+        return Err(ReaderError::SynchronousStandby);
+    }
+    let connection = source.replication_connection().await?;
+    check_any_group(context, &connections.queries).await?;
+    let hub = &context.hub;
+    hub.update_status(|status| status.phase = Phase::CreatingSlot);
+    tokio::select! {
+        slot = connection.create_slot(name) => Ok(slot?),
+        never = watch_blocking(context, &connections.probes) => match never {},
+    }
+}
+
+/// A slot is useless without a group, and PostgreSQL 15 cannot decode WAL from before the publication existed.
+async fn check_any_group(
+    context: &Context,
+    connection: &ProbeConnection,
+) -> Result<(), ReaderError> {
+    let view = context.view();
+    let mut first = None;
+    context.hub.update_status(|status| {
+        status.groups.retain(|id, _| view.following(*id).is_some());
+    });
+    for id in view.changes().groups.keys() {
+        let Some(group) = view.group(*id) else {
+            continue;
+        };
+        let Err(error) = resolve(context, connection, group).await else {
+            context.hub.update_status(|status| status.groups.clear());
+            return Ok(());
+        };
+        let reason = error.to_string();
+        first.get_or_insert_with(|| format!("group {}: {reason}", group.name));
+        context.hub.update_status(|status| {
+            status.groups.insert(*id, GroupStatus::Failed { reason });
+        });
+    }
+    let reason = first.unwrap_or_else(|| "no group has follow".to_owned());
+    Err(ReaderError::NoGroup(reason))
+}
+
+async fn resolve(
+    context: &Context,
+    connection: &ProbeConnection,
+    group: &Group,
+) -> Result<ResolvedGroup, FollowError> {
+    let mut attempts = 1;
+    loop {
+        let resolved = follow::resolve(connection.client(), &group.spec, &context.publication);
+        match in_time(Box::pin(resolved)).await {
+            Err(FollowError::Transient(_))
+                if attempts < RESOLVE_ATTEMPTS && !connection.is_closed() => {}
+            result => return result,
+        }
+        attempts += 1;
+        sleep(RESOLVE_PAUSE).await;
+    }
+}
+
+async fn watch_blocking(context: &Context, connection: &ProbeConnection) -> Infallible {
+    loop {
+        sleep(BLOCKING_INTERVAL).await;
+        let transactions = connection.blocking_transactions().await;
+        show_blocking(&context.hub, transactions.unwrap_or_default());
+    }
+}

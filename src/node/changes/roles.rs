@@ -1,0 +1,176 @@
+//! Runs this node as the reader or the spare whenever the view assigns it that role.
+
+use std::convert::Infallible;
+use std::future::pending;
+use std::sync::{Arc, LazyLock};
+
+use tokio::sync::watch;
+
+use super::hub::Hub;
+use super::metrics::ReaderMetrics;
+use super::spare::HeldCopy;
+use super::tracker::ChangeTracker;
+use super::{reader, spare};
+use crate::clock::Clock;
+use crate::config::Config;
+use crate::metrics::Registry;
+use crate::node::member::Proposer;
+use crate::origin::Origin;
+use crate::origin::changes::ChangeSource;
+use crate::raft::log::Ident;
+use crate::shutdown::Shutdown;
+use crate::topology::model::changes::Assignee;
+use crate::topology::view::View;
+
+/// What the reader and the spare need from their node.
+pub(in crate::node) struct Parts {
+    pub(in crate::node) proposer: Proposer,
+    pub(in crate::node) views: watch::Receiver<Arc<View>>,
+    pub(in crate::node) origin: Arc<dyn Origin>,
+    pub(in crate::node) tracker: ChangeTracker,
+    pub(in crate::node) hub: Hub,
+    pub(in crate::node) clock: Clock,
+}
+
+type RegisterMetrics = Box<dyn FnOnce() -> ReaderMetrics + Send>;
+
+/// What outlives the terms.
+pub(super) struct Context {
+    pub(super) proposer: Proposer,
+    views: watch::Receiver<Arc<View>>,
+    /// The error says why this node's origin cannot be followed.
+    pub(super) source: Result<ChangeSource, String>,
+    pub(super) tracker: ChangeTracker,
+    pub(super) hub: Hub,
+    pub(super) clock: Clock,
+    pub(super) metrics: LazyLock<ReaderMetrics, RegisterMetrics>,
+    pub(super) publication: String,
+    pub(super) max_retained_bytes: u64,
+    pub(super) max_pending_bytes: usize,
+}
+
+/// One role in one term.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Assignment {
+    pub(super) ident: Ident,
+    pub(super) term: u64,
+    is_reader: bool,
+}
+
+/// Starts the task, which opens no connection until the node has a role.
+pub(in crate::node) fn start(
+    parts: Parts,
+    config: &Config,
+    registry: &Registry,
+    shutdown: &Shutdown,
+) {
+    let settings = config.changes();
+    let source = match parts.origin.change_source(settings.url.as_ref()) {
+        Some(source) => source.map_err(|error| error.to_string()),
+        None => Err("follow needs a PostgreSQL origin; set origin.url".to_owned()),
+    };
+    let (registry, max_retained_bytes) = (registry.clone(), settings.max_retained.0);
+    let register: RegisterMetrics =
+        Box::new(move || ReaderMetrics::register(&registry, max_retained_bytes));
+    let context = Arc::new(Context {
+        proposer: parts.proposer,
+        views: parts.views,
+        source,
+        tracker: parts.tracker,
+        hub: parts.hub,
+        clock: parts.clock,
+        metrics: LazyLock::new(register),
+        publication: settings.publication.clone(),
+        max_retained_bytes,
+        max_pending_bytes: usize::try_from(settings.max_pending.0).unwrap_or(usize::MAX),
+    });
+    let stop = shutdown.clone();
+    shutdown.spawn_critical("change reader", async move {
+        tokio::select! {
+            never = Box::pin(run(&context)) => match never {},
+            () = stop.begun() => {}
+        }
+    });
+}
+
+async fn run(context: &Arc<Context>) -> Infallible {
+    let is_following = |view: &View| !view.changes().groups.is_empty();
+    context.until_view(is_following).await;
+    let metrics = &*context.metrics;
+    let mut copy = None;
+    loop {
+        let assignment = context.assignment(&context.view());
+        let is_reader = assignment.as_ref().map(|it| it.is_reader);
+        metrics.is_reader.set(u8::from(is_reader == Some(true)));
+        metrics.is_spare.set(u8::from(is_reader == Some(false)));
+        let is_reassigned = |view: &View| context.assignment(view) != assignment;
+        tokio::select! {
+            biased;
+            _ = context.until_view(is_reassigned) => {}
+            never = act(context, assignment.as_ref(), &mut copy) => return never,
+        }
+        if is_reader == Some(true) {
+            tracing::info!("this node's term as change reader has ended");
+            context.hub.clear_status();
+            metrics.clear_stream();
+        }
+    }
+}
+
+/// `copy` passes from a term as spare to the next term.
+async fn act(
+    context: &Arc<Context>,
+    assignment: Option<&Assignment>,
+    copy: &mut Option<HeldCopy>,
+) -> Infallible {
+    match assignment {
+        Some(assignment) if assignment.is_reader => {
+            Box::pin(reader::run(context, assignment, copy.take())).await
+        }
+        Some(assignment) => Box::pin(spare::run(context, assignment, copy)).await,
+        None => {
+            *copy = None;
+            pending().await
+        }
+    }
+}
+
+impl Context {
+    /// The newest view.
+    pub(super) fn view(&self) -> Arc<View> {
+        self.views.borrow().clone()
+    }
+
+    pub(super) fn views(&self) -> watch::Receiver<Arc<View>> {
+        self.views.clone()
+    }
+
+    /// Waits for a view that satisfies `condition`, which may be the current one. Cancel-safe.
+    pub(super) async fn until_view(&self, condition: impl Fn(&View) -> bool) -> Arc<View> {
+        let mut views = self.views();
+        let found = views.wait_for(|view| condition(view)).await;
+        let found = found.map(|view| Arc::clone(&view));
+        found.expect("the proposer keeps the sender of the views alive")
+    }
+
+    fn assignment(&self, view: &View) -> Option<Assignment> {
+        let (ident, changes) = (self.proposer.ident()?, view.changes());
+        let own = Some(Assignee {
+            node: ident.node,
+            incarnation: ident.incarnation,
+        });
+        (changes.reader == own || changes.spare == own).then_some(Assignment {
+            ident,
+            term: changes.term,
+            is_reader: changes.reader == own,
+        })
+    }
+}
+
+impl Assignment {
+    /// A name that no slot has had before, so that a spare never copies a namesake from another stream.
+    pub(super) fn new_slot_name(&self) -> String {
+        let cluster: String = self.ident.cluster.to_string().chars().take(8).collect();
+        format!("gcache_{cluster}_{}_{:016x}", self.term, fastrand::u64(..))
+    }
+}

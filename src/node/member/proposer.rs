@@ -1,0 +1,77 @@
+//! Lets a member's background tasks commit commands, through whichever node leads.
+
+use std::sync::Arc;
+
+use super::enter::enter;
+use super::{Running, Shared};
+use crate::membership::Reason;
+use crate::membership::leaving::Stage;
+use crate::membership::obstacle::Obstacle;
+use crate::membership::seen::Leads;
+use crate::raft::log::Ident;
+use crate::topology::commands::Command;
+use crate::topology::state::State;
+
+/// A handle to this node's membership, which can begin and end while the handle exists.
+#[derive(Clone)]
+pub(in crate::node) struct Proposer(Arc<Shared>);
+
+impl Proposer {
+    pub(in crate::node) fn new(shared: Arc<Shared>) -> Self {
+        Self(shared)
+    }
+
+    /// The node's identity, while it is a member.
+    pub(in crate::node) fn ident(&self) -> Option<Ident> {
+        Some(self.0.running()?.ident.clone())
+    }
+
+    /// The state that the node has applied, while it is a member.
+    pub(in crate::node) fn state(&self) -> Option<Arc<State>> {
+        let states = self.0.running()?.raft.state();
+        let state = states.borrow().clone();
+        Some(state)
+    }
+
+    /// Makes one attempt to commit `command`. Success does not mean that it is committed: only the state shows that.
+    /// Cancel-safe, but the command may still be committed.
+    ///
+    /// # Errors
+    /// The leader refused the command.
+    pub(in crate::node) async fn propose(&self, command: &Command) -> Result<(), Reason> {
+        let Some(running) = self.0.running() else {
+            return Ok(());
+        };
+        let refusal = propose(&self.0, &running, command).await;
+        refusal.map_or(Ok(()), |refusal| Err(refusal.why))
+    }
+
+    /// Resolves once the node has been asked to leave. Cancel-safe.
+    pub(in crate::node) async fn leaving(&self) {
+        let mut stage = self.0.stage.subscribe();
+        let _sender_is_ours = stage.wait_for(|stage| *stage != Stage::Stays).await;
+    }
+}
+
+/// Makes one attempt to commit `command`, and returns the refusal if there is one.
+pub(super) async fn propose(
+    shared: &Shared,
+    running: &Running,
+    command: &Command,
+) -> Option<Obstacle> {
+    match running.leads() {
+        Leads::Itself => running.admit(command, running.ident.node).await.err(),
+        Leads::Nobody => None,
+        Leads::Another => {
+            let state = running.raft.state().borrow().clone();
+            // Any other member may be frozen, and would use up a timeout.
+            let leader = running.raft.standing().borrow().role.leader;
+            let targets = match leader.and_then(|leader| state.member(leader)) {
+                Some(leader) => vec![shared.target_of(leader)],
+                None => shared.seeds_and_members(&state),
+            };
+            let asked = enter(shared, running.ident.cluster, command, targets);
+            asked.await.err()
+        }
+    }
+}
