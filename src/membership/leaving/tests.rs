@@ -342,3 +342,40 @@ fn a_process_reserves_time_for_the_agreement() {
         }
     }
 }
+
+#[test]
+fn a_change_reader_leaves_once_it_has_resigned_or_its_time_is_up() {
+    use crate::topology::commands::FollowCommand;
+    use crate::topology::fixtures::following;
+    use crate::topology::model::changes::Assignee;
+
+    let assignee = |node| {
+        let incarnation = Incarnation(1);
+        Some(Assignee { node, incarnation })
+    };
+    let mut state = following(3);
+    let assign = FollowCommand::SetReader {
+        expected_term: 0,
+        reader: assignee(OWN),
+        spare: assignee(NodeId(1)),
+    };
+    state.apply(&assign.into()).unwrap();
+    state.apply(&status(3, MemberStatus::Leaving)).unwrap();
+    let plan = state.plan_fail_over(OWN).unwrap();
+    state.apply(&plan).unwrap();
+    let next =
+        |state: &State, now, leads| leaving().next(Millis(now), &seen(state, state.epoch(), leads));
+    assert_eq!(next(&state, READER_HANDOVER_MS, Leads::Another), Next::Wait);
+    assert_eq!(
+        next(&state, READER_HANDOVER_MS, Leads::Nobody),
+        Next::HasLeft
+    );
+    assert_eq!(
+        next(&state, READER_RESIGNS_MS, Leads::Another),
+        Next::HasLeft
+    );
+
+    let resign = FollowCommand::Resign { node: OWN, term: 1 };
+    state.apply(&resign.into()).unwrap();
+    assert_eq!(next(&state, 0, Leads::Another), Next::HasLeft);
+}

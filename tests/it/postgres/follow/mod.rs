@@ -2,13 +2,16 @@
 
 mod after;
 mod behind;
+mod commits;
 mod connections;
 mod encodings;
+mod failover;
 mod gap;
 mod key_types;
 mod mappings;
 mod plan;
 mod requests;
+mod safety;
 mod setup_script;
 mod status;
 mod table_changes;
