@@ -45,9 +45,14 @@ pub(crate) fn config(sets: &[&str]) -> Config {
 
 /// What a node alone on this port of loopback owns.
 pub(crate) fn view_of(port: u16) -> View {
+    view_with(port, "")
+}
+
+/// The same with more fields for its group.
+pub(crate) fn view_with(port: u16, fields: &str) -> View {
     let groups = read_groups(SourceFile {
         name: "groups",
-        text: GROUPS,
+        text: &format!("{GROUPS}{fields}"),
     });
     let member = Member {
         id: NodeId(1),
@@ -64,12 +69,17 @@ pub(crate) fn view_of(port: u16) -> View {
 /// Starts that node.
 pub(crate) fn node(config: &Config, listener: TcpListener, shutdown: &Shutdown) {
     let port = listener.local_addr().expect("it is bound").port();
+    node_with(view_of(port), config, listener, shutdown);
+}
+
+/// Starts a node with this view.
+pub(crate) fn node_with(view: View, config: &Config, listener: TcpListener, shutdown: &Shutdown) {
     let value = "v".repeat(VALUE_BYTES);
     let rows: String = (0..KEYS).map(|i| format!("{},{value}\n", key(i))).collect();
     let parts = node::Parts {
         place: node::Place::Fixed {
             me: NodeId(1),
-            view: watch::channel(Arc::new(view_of(port))).1,
+            view: watch::channel(Arc::new(view)).1,
         },
         listener,
         cores: Cores::default(),
@@ -118,4 +128,5 @@ pub(crate) async fn look_up(pipeline: &Pipeline, key: Bytes) {
         .await
         .expect("the node is there");
     assert_eq!(reply.value.len(), VALUE_BYTES, "{:?}", reply.answer);
+    assert_eq!(reply.answer.detail, 0, "a degraded read takes another path");
 }

@@ -9,8 +9,9 @@ use super::control;
 use super::diagnostics::inspect;
 use super::known::Known;
 use super::lease::Held;
+use crate::changes::{Applied, Barrier, Coverage, GroupStart, PartitionSet, Position};
 use crate::clock::Clock;
-use crate::ids::NodeId;
+use crate::ids::{Millis, NodeId};
 use crate::metrics::Registry;
 use crate::net::Gate;
 use crate::shutdown::Shutdown;
@@ -27,6 +28,31 @@ pub enum Place {
     },
     /// The node's control plane agrees on both with other nodes.
     Agreed(Box<control::Parts>),
+}
+
+/// Treats the groups that a fixed view shows as started as current at `now`.
+///
+/// Such a node has no reader, so they are behind `max_staleness` later. Until then, a benchmark can measure their hits.
+pub(super) fn cover_fixed_view(coverage: &Coverage, view: &View, now: Millis) {
+    let (term, epoch) = (view.changes().term, view.epoch());
+    let groups = view
+        .changes()
+        .groups
+        .iter()
+        .filter_map(|(&group, progress)| {
+            let start = progress.started.as_ref()?.id;
+            Some(GroupStart { group, start })
+        });
+    let barrier = Barrier {
+        request: coverage.request(now, true),
+        is_periodic: true,
+        term,
+        epoch,
+        position: Position::default(),
+        groups: groups.collect(),
+        pending: PartitionSet::default(),
+    };
+    coverage.record(&barrier, Applied { epoch, term });
 }
 
 impl Place {

@@ -17,7 +17,7 @@ pub(crate) struct Path {
 }
 
 /// Every path.
-pub(crate) const PATHS: [Path; 12] = [
+pub(crate) const PATHS: [Path; 14] = [
     // A key to its owner's place among the members.
     path("view.look_up", 50_000, engine::look_up),
     // A fresh entry.
@@ -34,7 +34,14 @@ pub(crate) const PATHS: [Path; 12] = [
     path("node.hit", 2_000, wire::node_hit),
     // Sixteen such calls in one message; an operation is one call.
     path("node.hit_of_16", 16_000, wire::node_hit_of_16),
-    // The same from any gRPC client.
+    // Both again for a group that follows the database and is current.
+    path("node.followed_hit", 2_000, wire::node_followed_hit),
+    path(
+        "node.followed_hit_of_16",
+        16_000,
+        wire::node_followed_hit_of_16,
+    ),
+    // A hit from any gRPC client.
     path("node.unary_hit", 2_000, wire::node_unary_hit),
     // A GET of a key that its node has cached.
     path("frontend.hit", 2_000, wire::frontend_hit),

@@ -9,10 +9,13 @@ use std::sync::Arc;
 
 use gcache::clock::Clock;
 use gcache::frontend::{self, Views};
+use gcache::ids::{Epoch, Generation, GroupId};
 use gcache::metrics::Registry;
 use gcache::net::{BACKLOG, Cores, listen};
 use gcache::security::Security;
 use gcache::shutdown::Shutdown;
+use gcache::topology::View;
+use gcache::topology::model::changes::{ChangesState, GroupProgress, Started};
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 
@@ -21,26 +24,61 @@ use crate::loopback::{self, config, view_of};
 use crate::measure::Meter;
 
 pub(crate) fn node_hit(operations: usize, meter: &Meter) {
-    node(&["calls", "1"], operations, meter);
+    node(view_of, &["calls", "1"], operations, meter);
 }
 
 pub(crate) fn node_hit_of_16(operations: usize, meter: &Meter) {
-    node(&["calls", "16"], operations, meter);
+    node(view_of, &["calls", "16"], operations, meter);
 }
 
 pub(crate) fn node_unary_hit(operations: usize, meter: &Meter) {
-    node(&["unary"], operations, meter);
+    node(view_of, &["unary"], operations, meter);
+}
+
+pub(crate) fn node_followed_hit(operations: usize, meter: &Meter) {
+    node(followed_view, &["calls", "1"], operations, meter);
+}
+
+pub(crate) fn node_followed_hit_of_16(operations: usize, meter: &Meter) {
+    node(followed_view, &["calls", "16"], operations, meter);
+}
+
+/// A view whose group follows the database and is started, which makes it current for an hour.
+fn followed_view(port: u16) -> View {
+    let started = Started {
+        id: 1,
+        stream: 1,
+        term: 1,
+        fingerprint: 0,
+        system_id: 0,
+        timeline: 1,
+        lsn: 0,
+    };
+    let progress = GroupProgress {
+        definition: Epoch(1),
+        started: Some(started),
+        restart_reason: None,
+        retained_from: Generation(1),
+        sequence: 1,
+        resets: Vec::new(),
+    };
+    let changes = ChangesState {
+        term: 1,
+        groups: [(GroupId(1), progress)].into(),
+        ..ChangesState::default()
+    };
+    loopback::view_with(port, "follow = true\nmax_staleness = \"1h\"\n").with_changes(changes)
 }
 
 /// More steps than anything takes that a role does once, when it starts.
 const STEPS_OF_A_START: usize = 1_000;
 
-/// A node that is asked as `how` says.
-fn node(how: &[&str], operations: usize, meter: &Meter) {
+/// A node that is asked as `how` says. `view` makes its view from its port.
+fn node(view: fn(u16) -> View, how: &[&str], operations: usize, meter: &Meter) {
     frozen(async {
         let (listener, port) = listener();
         let beside = Beside::start(&[how, &[&operations.to_string(), &port.to_string()]].concat());
-        loopback::node(&config(&[]), listener, &Shutdown::new());
+        loopback::node_with(view(port), &config(&[]), listener, &Shutdown::new());
         beside.asks(meter).await;
     });
 }
