@@ -123,7 +123,11 @@ impl Followed {
             cluster.run(node);
         }
         cluster.front();
-        cluster.complete(options.nodes).await;
+        if options.nodes == 2 {
+            until_both_own_partitions(&cluster).await;
+        } else {
+            cluster.complete(options.nodes).await;
+        }
         cluster.ready(0).await;
         Self {
             cluster,
@@ -254,6 +258,21 @@ impl Followed {
         }
         sum
     }
+}
+
+/// A new cluster of two nodes keeps a single voter, so it is never [complete](Grown::complete).
+async fn until_both_own_partitions(cluster: &Grown) {
+    until("both nodes own partitions", async || {
+        let state = cluster.agreed(Duration::from_secs(5)).await?;
+        let owners = state
+            .members()
+            .filter(|it| state.table().owned_by(it.id) > 0);
+        let mut partitions = state.table().iter();
+        let is_ready = owners.count() == 2
+            && partitions.all(|(_, it)| it.standby.is_some() && it.move_to.is_none());
+        is_ready.then_some(()).ok_or(state.epoch().to_string())
+    })
+    .await;
 }
 
 fn node_index(name: &Value) -> usize {
