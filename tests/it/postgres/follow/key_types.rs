@@ -97,7 +97,7 @@ async fn inserts_updates_and_deletes_invalidate_keys_of_every_type() {
     });
     let groups = each(|case| group(case.name, case.fields)) + PAIRS + &group("moved", "");
     let followed = Followed::start(Options {
-        nodes: 2,
+        nodes: 3,
         sql: &(SETUP.to_owned() + &tables),
         groups: &groups,
         ..Options::default()

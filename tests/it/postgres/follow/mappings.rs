@@ -34,7 +34,7 @@ follow = [
 #[tokio::test]
 async fn each_table_of_a_query_invalidates_the_keys_that_its_entry_names() {
     let followed = Followed::start(Options {
-        nodes: 2,
+        nodes: 3,
         sql: TABLES,
         groups: GROUPS,
         ..Options::default()

@@ -15,4 +15,5 @@ mod safety;
 mod setup_script;
 mod status;
 mod table_changes;
+mod tls;
 mod verify;

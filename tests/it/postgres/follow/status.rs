@@ -16,7 +16,7 @@ async fn text(followed: &Followed) -> String {
 #[tokio::test]
 async fn status_readiness_and_metrics_show_whether_a_group_is_current_and_why_not() {
     let options = Options {
-        nodes: 2,
+        nodes: 3,
         sql: "create table t (k int primary key, v text)",
         ..Options::default()
     };
@@ -44,8 +44,13 @@ async fn status_readiness_and_metrics_show_whether_a_group_is_current_and_why_no
     let active = followed.sql("select slot_name from pg_replication_slots");
     assert!(active.contains(slot), "{active}");
     assert!(text(&followed).await.contains(slot));
-    let bound = followed.metric("gcache_changes_max_staleness_seconds", &[]);
-    assert_eq!(bound.await, 4.0, "2 s on each node");
+    until("each node exports the bound of 2 s", async || {
+        let bound = followed
+            .metric("gcache_changes_max_staleness_seconds", &[])
+            .await;
+        (bound == 6.0).then_some(()).ok_or(bound)
+    })
+    .await;
 
     followed.sql("alter publication gcache drop table t");
     let has_failed = |status: &serde_json::Value| {
@@ -57,9 +62,9 @@ async fn status_readiness_and_metrics_show_whether_a_group_is_current_and_why_no
     assert!(shown.to_lowercase().contains("publication"), "{shown}");
     followed.cluster.tells(0, "behind: t").await;
     assert_eq!(get(admin, "/readyz").await.status, 200);
-    until("the lag exceeds the bound on both nodes", async || {
+    until("the lag exceeds the bound on all nodes", async || {
         let lag = followed.metric(LAG, &[]).await;
-        (lag > 4.0).then_some(()).ok_or(lag)
+        (lag > 6.0).then_some(()).ok_or(lag)
     })
     .await;
 

@@ -31,7 +31,7 @@ async fn toast_partitions_cascades_and_truncation_invalidate_what_they_change() 
         followed_table("hot", "hot", "k", "v") + "on_change = 'refresh'\n",
     ];
     let followed = Followed::start(Options {
-        nodes: 2,
+        nodes: 3,
         sql: TABLES,
         groups: &groups.concat(),
         ..Options::default()
