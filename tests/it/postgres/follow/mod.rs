@@ -4,6 +4,7 @@ mod after;
 mod behind;
 mod commits;
 mod connections;
+mod dependencies;
 mod encodings;
 mod failover;
 mod gap;

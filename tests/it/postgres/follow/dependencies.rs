@@ -1,0 +1,90 @@
+//! A followed group is reset when an object behind its values changes, and keys are mapped for any column type.
+
+use crate::harness::followed::{Followed, Options, followed_table};
+use crate::harness::fronted::query;
+use crate::testkit::wait::until;
+
+const SQL: &str = "create table t (id int primary key, v text); insert into t values (1, 'v'); \
+    create function suffix() returns text language sql stable as $$ select '-old' $$; \
+    create table guarded (like t including all); insert into guarded table t; \
+    alter table guarded enable row level security; create policy visible on guarded using (true); \
+    create table shadowed (like t including all); insert into shadowed table t; \
+    create schema cache; create table cache.next (like t including all); insert into cache.next values (1, 'next'); \
+    create materialized view copied as table t; \
+    create type label as enum ('old'); create domain labels as label[]; create type nested as (l labels); \
+    create table typed (id int primary key, v nested); insert into typed values (1, row('{old}')); \
+    create extension citext; create table owners (name citext primary key, v text); \
+    create table ticks (at timestamptz, amount numeric(6, 2), owner citext, primary key (at, amount)); \
+    create view joined as select at, amount, v from ticks join owners on name = owner; \
+    insert into owners values ('Ann \"{,}', 'old'); insert into ticks values ('2024-03-05 09:00+01', 2.5, 'ANN \"{,}')";
+
+const JOINED: &str = "[groups.joined]\ntable = 'joined'\nkey_columns = ['at', 'amount']\nvalue_column = 'v'\n\
+    ttl = '1h'\nfollow = [{ table = 'ticks', columns = ['at', 'amount'] }, \
+    { table = 'owners', columns = ['name'], keys = 'SELECT at, amount FROM ticks WHERE owner = ANY($1)' }]\n";
+
+fn followed_query(name: &str, value: &str, from: &str, entries: &str) -> String {
+    let text = format!("SELECT id, {value} FROM {from} WHERE id = ANY($1)");
+    query(name, "bigint", &text).replace("'60s'", "'1h'") + &format!("follow = [{entries}]\n")
+}
+
+#[tokio::test]
+async fn functions_policies_names_and_nested_types_are_watched_but_ignored_tables_are_not() {
+    let by_id = |table: &str| format!("{{ table = '{table}', columns = ['id'] }}");
+    let ignoring = by_id("t") + ", { table = 'copied', ignore = true }";
+    let groups = [
+        followed_query("calling", "v || suffix()", "t", &by_id("t")),
+        followed_query("ignoring", "t.v", "t JOIN copied USING (id)", &ignoring),
+        followed_query("typed", "v::text", "typed", &by_id("typed")),
+        followed_table("guarded", "guarded", "id", "v"),
+        followed_table("shadowed", "shadowed", "id", "v"),
+        JOINED.to_owned(),
+    ];
+    let followed = Followed::start(Options {
+        sql: SQL,
+        groups: &groups.concat(),
+        ..Options::default()
+    })
+    .await;
+    for (group, value) in [
+        ("calling", "v-old"),
+        ("typed", "({old})"),
+        ("guarded", "v"),
+        ("shadowed", "v"),
+    ] {
+        followed.cached(group, "1", value).await;
+    }
+    let unchanged = (
+        followed.generation("ignoring").await,
+        followed.generation("joined").await,
+    );
+
+    followed.sql("refresh materialized view copied; create index on t (v)");
+    followed.sql("vacuum (freeze, analyze)");
+    followed.sql("reindex table concurrently t");
+    followed.sql(
+        "create or replace function suffix() returns text language sql stable as $$ select '-new' $$; \
+         alter type label rename value 'old' to 'new'; alter policy visible on guarded using (false); \
+         alter table cache.next rename to shadowed",
+    );
+    followed.cached("calling", "1", "v-new").await;
+    followed.cached("typed", "1", "({new})").await;
+    followed.absent("guarded", "1").await;
+    followed.cached("shadowed", "1", "next").await;
+
+    let tick_is = async |value: &str| {
+        until("the mapped key has the value", async || {
+            let path = "/v1/joined/2024-03-05T08:00:00%2B00:00/2.50";
+            let answer = followed.cluster.get(0, path).await;
+            (answer.text() == value).then_some(()).ok_or(answer)
+        })
+        .await;
+    };
+    tick_is("old").await;
+    followed.sql("update owners set v = 'new'");
+    tick_is("new").await;
+    let now = (
+        followed.generation("ignoring").await,
+        followed.generation("joined").await,
+    );
+    assert_eq!(now, unchanged);
+}
