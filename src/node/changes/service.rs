@@ -63,32 +63,30 @@ impl Service {
         let warning = format!("behind: {}; {cause}", behind.join(", "));
         readiness.warn("changes", warning);
     }
+}
 
-    /// Checks that the caller is the member of this cluster that it claims to be.
-    fn admit(&self, hello: wire::Hello, connection: &Extensions) -> Result<Subscription, Status> {
-        let view = Arc::clone(&self.views.borrow());
-        if hello.cluster != view.cluster() {
-            return Err(Status::failed_precondition(format!(
-                "this node belongs to cluster {}, but the caller belongs to another",
-                view.cluster()
-            )));
-        }
-        let node = NodeId(hello.node);
-        let member = view.member(node);
-        let member =
-            member.ok_or_else(|| Status::unavailable("the caller is not a known member"))?;
-        if !speaks_for(connection, &member.name) {
-            return Err(Status::permission_denied(format!(
-                "the caller claims to be {}, but its certificate belongs to another process",
-                member.name
-            )));
-        }
-        Ok(Subscription {
-            node,
-            term: hello.term,
-            highest: hello.highest.map(Into::into),
-        })
+/// Checks that the caller is the member of this cluster that it claims to be.
+fn admit(view: &View, hello: wire::Hello, connection: &Extensions) -> Result<Subscription, Status> {
+    if hello.cluster != view.cluster() {
+        return Err(Status::failed_precondition(format!(
+            "this node belongs to cluster {}, but the caller belongs to another",
+            view.cluster()
+        )));
     }
+    let node = NodeId(hello.node);
+    let member = view.member(node);
+    let member = member.ok_or_else(|| Status::unavailable("the caller is not a known member"))?;
+    if !speaks_for(connection, &member.name) {
+        return Err(Status::permission_denied(format!(
+            "the caller claims to be {}, but its certificate belongs to another process",
+            member.name
+        )));
+    }
+    Ok(Subscription {
+        node,
+        term: hello.term,
+        highest: hello.highest.map(Into::into),
+    })
 }
 
 #[tonic::async_trait]
@@ -106,7 +104,7 @@ impl Changes for Service {
         let Some(Upstream::Hello(hello)) = first else {
             return Err(Status::invalid_argument("the stream must start with Hello"));
         };
-        let subscription = self.admit(hello, &connection)?;
+        let subscription = admit(&self.views.borrow(), hello, &connection)?;
         let term = subscription.term;
         let messages = messages.map(|message| NodeMessage::decode(message.ok()?));
         let Some(outgoing) = self.hub.accept(subscription, messages).await else {
@@ -148,5 +146,39 @@ impl Changes for Service {
             connection_error: self.tracker.connection_error().unwrap_or_default(),
             reader: self.hub.status().map(Into::into),
         }))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tonic::Code;
+
+    use super::*;
+    use crate::node::tests::{groups, members};
+    use crate::security::{Identity, Peer, Role};
+    use crate::topology::view::fixed::fixed_view;
+
+    #[test]
+    fn a_stream_is_admitted_only_from_the_member_that_it_names() {
+        let view = fixed_view(members(2), groups()).unwrap();
+        let mut connection = Extensions::new();
+        connection.insert(Peer {
+            address: None,
+            identity: Some(Arc::new(Identity::new("east", Role::Node, "node-2"))),
+        });
+        for (cluster, node, refusal) in [
+            (view.cluster(), 2, None),
+            ("another", 2, Some(Code::FailedPrecondition)),
+            (view.cluster(), 3, Some(Code::Unavailable)),
+            (view.cluster(), 1, Some(Code::PermissionDenied)),
+        ] {
+            let hello = wire::Hello {
+                cluster: cluster.into(),
+                node,
+                ..wire::Hello::default()
+            };
+            let admitted = admit(&view, hello, &connection);
+            assert_eq!(admitted.err().map(|status| status.code()), refusal);
+        }
     }
 }

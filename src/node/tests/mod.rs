@@ -1,5 +1,6 @@
 //! Tests of the read path and the loader, with an origin that a test controls.
 
+mod batches;
 mod checking;
 mod inspecting;
 mod leases;

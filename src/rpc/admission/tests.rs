@@ -70,6 +70,7 @@ async fn connections_without_access_to_the_reserve_count_after_the_grace_period(
         (Some(WATCH), Some(true)),
         (Some(RENEW), None),
         (Some("/gcache.v1.Cache/HandOver"), None),
+        (Some("/gcache.changes.v1.Changes/Subscribe"), None),
         (Some("/grpc.health.v1.Health/Watch"), None),
         // Lookups that were rejected before admission, and methods that nodes and operators do not need.
         (Some("/gcache.v1.Cache/Get"), Some(true)),

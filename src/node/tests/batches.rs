@@ -1,0 +1,99 @@
+//! Batches of changed keys from the reader, and their acknowledgments.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::{FutureExt, StreamExt};
+
+use super::{GROUP, Inside, inside, key_where, view};
+use crate::hash::{KeyHash, MAX_KEY_BYTES};
+use crate::ids::{Epoch, GroupId, Millis};
+use crate::metrics::Registry;
+use crate::node::request::lending::Borrower;
+use crate::node::request::read::Invalidator;
+use crate::rpc::changes::{Acknowledge, ChangedKey};
+use crate::rpc::outbox::{BatchLimits, Care, Sent, outbox};
+use crate::rpc::unsent::Unsent;
+use crate::topology::Role;
+
+fn keys(keys: &[&str]) -> Vec<ChangedKey> {
+    let changed = |key: &&str| ChangedKey {
+        group: GROUP,
+        key: Bytes::copy_from_slice(key.as_bytes()),
+    };
+    keys.iter().map(changed).collect()
+}
+
+fn acknowledge(failed: &[u32], late: &[u32]) -> Acknowledge {
+    Acknowledge {
+        batch: 7,
+        failed: failed.to_vec(),
+        late: late.to_vec(),
+    }
+}
+
+fn invalidator(node: &Inside) -> Invalidator {
+    Invalidator::new(node.path.clone(), &Registry::new())
+}
+
+fn is_cached(node: &Inside, key: &str) -> bool {
+    let hash = KeyHash::of(GROUP, key.as_bytes());
+    node.cache.peek(GROUP, key.as_bytes(), hash).is_some()
+}
+
+#[tokio::test(start_paused = true)]
+async fn keys_of_other_owners_and_unknown_groups_fail_and_uncacheable_ones_do_not() {
+    let node = inside(3, 10);
+    let own = key_where(&node.path.view(), Role::Owner);
+    let other = key_where(&node.path.view(), Role::Standby);
+    node.get(&own).await;
+    assert!(is_cached(&node, &own));
+    let mut batch = keys(&[&own, &other, "", &"k".repeat(MAX_KEY_BYTES + 1), &own]);
+    batch[4].group = GroupId(99);
+    let acknowledgments = invalidator(&node).invalidate(7, batch);
+    assert!(!is_cached(&node, &own));
+    let acknowledgments = acknowledgments.collect::<Vec<_>>().now_or_never();
+    assert_eq!(acknowledgments, Some(vec![acknowledge(&[1, 4], &[])]));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_key_that_waits_for_a_frontend_delays_no_other() {
+    let node = super::lender(Duration::from_millis(500), (1, 10), |_| ());
+    let limits = BatchLimits {
+        items: 10,
+        bytes: 1 << 20,
+    };
+    let care = Care::Count {
+        unsent: Unsent::new(1 << 20),
+        in_parts: false,
+    };
+    let (outbox, _unread) = outbox(limits, Sent::unseen(), care);
+    let (hash, lent_at) = (KeyHash::of(GROUP, b"lent"), node.clock.now());
+    assert!(
+        node.lending
+            .note(hash, &Borrower::new(outbox), 500, lent_at)
+    );
+
+    let mut stream = invalidator(&node).invalidate(7, keys(&["a", "lent", "b"]));
+    assert_eq!(stream.next().await, Some(acknowledge(&[], &[1])));
+    assert_eq!(node.clock.now(), lent_at);
+    assert_eq!(stream.next().await, Some(acknowledge(&[], &[])));
+    assert!(node.clock.now().since(lent_at) >= 500);
+    assert_eq!(stream.next().await, None);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_key_fails_without_a_lease_or_if_its_partition_leaves_while_it_waits() {
+    let node = inside(1, 10);
+    let invalidator = invalidator(&node);
+    node.held.set(Millis(0), Epoch(0));
+    let isolated = invalidator.invalidate(7, keys(&["a"]));
+    assert_eq!(isolated.collect::<Vec<_>>().await, [acknowledge(&[0], &[])]);
+
+    let later = view(3, 2);
+    let leaving = key_where(&later, Role::Standby);
+    let waiting = invalidator.invalidate(7, keys(&[&leaving]));
+    node.views.send_replace(later);
+    node.held.set(Millis(u64::MAX), Epoch(2));
+    assert_eq!(waiting.collect::<Vec<_>>().await, [acknowledge(&[0], &[])]);
+}
