@@ -84,7 +84,6 @@ async fn a_group_starts_after_the_transactions_that_wrote_before_its_table_was_p
             groups.contains(&format!("(pid {pid})"))
         })
         .await;
-    followed.cluster.applies(0, "late", 0).await;
     until("the old row is loaded", async || {
         let read = followed.get("late", "1").await;
         (read.text() == "old").then_some(()).ok_or(read)

@@ -12,7 +12,7 @@ use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
 use tokio::sync::{mpsc, watch};
-use tokio::time::{Instant, MissedTickBehavior, interval, sleep_until, timeout};
+use tokio::time::{Instant, MissedTickBehavior, interval, sleep_until};
 
 use self::groups::FollowedGroup;
 use super::commit::Committer;
@@ -46,9 +46,6 @@ const USUAL_RETAINED_BYTES: u64 = 64 << 20;
 
 /// How long the nodes may take to connect. It exceeds their longest pause between attempts.
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(1500);
-
-/// How long the stream may take to close in order. The server's shutdown can be waiting for it.
-const CLOSE_TIMEOUT: Duration = Duration::from_millis(200);
 
 /// The most messages of nodes that are taken before the state machine is polled again.
 const MAX_BURST: usize = 256;
@@ -138,7 +135,6 @@ impl Driver {
     /// Runs until the stream has to end, and closes it.
     pub(super) async fn run(mut self) -> ReaderError {
         let Err(error) = self.stream_changes().await;
-        let _dropped_if_slow = timeout(CLOSE_TIMEOUT, self.stream.close()).await;
         error
     }
 
