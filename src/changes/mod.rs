@@ -6,6 +6,8 @@
 mod barrier;
 mod coverage;
 mod event;
+#[cfg(any(test, feature = "fuzz"))]
+pub(crate) mod fuzz;
 pub(crate) mod pgoutput;
 mod position;
 mod read_plan;

@@ -21,6 +21,7 @@ const TARGETS: [(&str, &[&[Property]]); 7] = [
             http::fuzz::PROPERTIES,
             trace::fuzz::PROPERTIES,
             exposition::PROPERTIES,
+            changes::fuzz::PROPERTIES,
         ],
     ),
     ("keys", &[origin::fuzz::KEYS]),
