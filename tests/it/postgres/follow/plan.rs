@@ -101,7 +101,7 @@ fn refused_definitions() -> Vec<(String, &'static str)> {
                 lowered,
                 &["{ table = 'users', columns = ['email'] }"],
             ),
-            "applies lower to the key",
+            "applies lower() to the key",
         ),
         (
             own("filtered", "id"),
@@ -216,13 +216,9 @@ fn assert_found(found: &[String], expected: &[&str]) {
 fn run_remedies(postgres: &Postgres, errors: &[String]) {
     for error in errors {
         let (_, mut sql) = error.split_once("run: ").expect("the error has a remedy");
-        if let Some(end) = sql
-            .find(" BEGIN;")
-            .or(sql.find(" ALTER TABLE"))
-            .filter(|_| sql.contains("CONCURRENTLY"))
-        {
-            postgres.sql(&sql[..end]);
-            sql = &sql[end..];
+        if let Some((index, _)) = sql.split_once(" BEGIN;") {
+            postgres.sql(index);
+            sql = &sql[index.len()..];
         }
         postgres.sql(sql);
     }

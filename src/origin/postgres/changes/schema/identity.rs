@@ -6,7 +6,8 @@ use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::catalog::{Column, IdentityKind, Index, QualifiedName, Relation};
-use super::quote::identifier;
+use super::quote::{identifier, literal};
+use crate::topology::model::names::TableName;
 
 /// PostgreSQL's limit on the columns of an index.
 const MAX_INDEX_COLUMNS: usize = 32;
@@ -134,6 +135,20 @@ impl IdentityChange {
             columns,
             new_index,
         })
+    }
+
+    /// A PL/pgSQL statement that fails unless the new index was built. PostgreSQL accepts an invalid index as the
+    /// replica identity, and then rejects UPDATE and DELETE.
+    pub(super) fn index_check(&self) -> Option<String> {
+        let index = TableName {
+            schema: Some(self.table.schema.clone()),
+            name: self.new_index.as_ref()?.name.clone(),
+        };
+        Some(format!(
+            "IF NOT indisvalid FROM pg_index WHERE indexrelid = {}::regclass THEN \
+             RAISE 'invalid index: run gcache changes sql again'; END IF;",
+            literal(&index.sql())
+        ))
     }
 
     /// The statements that build the new index without blocking writes. They cannot run in a transaction block.

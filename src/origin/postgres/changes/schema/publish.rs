@@ -197,13 +197,22 @@ impl Step {
         changes.flat_map(IdentityChange::index_statements).collect()
     }
 
+    pub(super) fn index_checks(&self) -> impl Iterator<Item = String> {
+        self.identities
+            .iter()
+            .filter_map(IdentityChange::index_check)
+    }
+
     pub(super) fn identity_statements(&self) -> Vec<String> {
         let changes = self.identities.iter();
         changes.map(|it| it.next.statement(&it.table)).collect()
     }
 
     fn message(&self) -> String {
-        let mut atomic = self.identity_statements();
+        let checks = self
+            .index_checks()
+            .map(|check| format!("DO $$ BEGIN {check} END $$;"));
+        let mut atomic: Vec<_> = checks.chain(self.identity_statements()).collect();
         atomic.extend(self.publish.clone());
         if atomic.len() > 1 {
             atomic.insert(0, "BEGIN;".to_owned());

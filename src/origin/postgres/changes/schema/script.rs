@@ -130,7 +130,10 @@ pub(super) fn setup(server: &Server, missing: &Missing) -> String {
 }
 
 fn statements(step: &Step, record: &Record) -> Vec<String> {
-    let mut statements = step.identity_statements();
+    let mut statements: Vec<_> = step
+        .index_checks()
+        .chain(step.identity_statements())
+        .collect();
     for change in &step.identities {
         // The index of an earlier script is of no further use.
         if let Identity::Index(name) = &change.previous
