@@ -2,14 +2,16 @@
 -- schema and name. $6 is the publication. A row's xmin changes with every update of the row, so even a change that was
 -- reverted shows, but not with VACUUM, ANALYZE or a restart.
 --
--- Every lookup uses an index, and none locks a user table.
+-- It locks no user table.
 SELECT (abs(sum(pg_catalog.hashtextextended(ROW(o.kind, o.oid, o.name, CASE o.kind
   WHEN 'relation' THEN (
     SELECT ROW(c.xmin,
       -- A partition's columns change only together with its parent's.
       CASE WHEN NOT c.relispartition THEN ARRAY(
         SELECT xmin FROM pg_catalog.pg_attribute WHERE attrelid = c.oid AND attnum > 0 ORDER BY attnum) END,
-      ARRAY(SELECT ROW(inhrelid, xmin) FROM pg_catalog.pg_inherits WHERE inhparent = c.oid ORDER BY inhrelid),
+      -- With few parents this is a sequential scan, so partitions must skip it.
+      ARRAY(SELECT ROW(inhrelid, xmin) FROM pg_catalog.pg_inherits
+        WHERE c.relhassubclass AND inhparent = c.oid ORDER BY inhrelid),
       ARRAY(SELECT xmin FROM pg_catalog.pg_rewrite WHERE ev_class = c.oid ORDER BY rulename),
       ARRAY(SELECT xmin FROM pg_catalog.pg_policy WHERE polrelid = c.oid ORDER BY polname),
       -- The columns of the replica identity, which REINDEX leaves as they are.

@@ -12,7 +12,8 @@ WITH RECURSIVE named AS (
   SELECT unnest($1) UNION SELECT oid FROM named
   UNION
   SELECT i.inhrelid FROM below b
-  CROSS JOIN LATERAL (SELECT inhrelid FROM pg_catalog.pg_inherits WHERE inhparent = b.oid OFFSET 0) AS i
+  CROSS JOIN LATERAL (SELECT oid FROM pg_catalog.pg_class WHERE oid = b.oid AND relhassubclass OFFSET 0) AS c
+  CROSS JOIN LATERAL (SELECT inhrelid FROM pg_catalog.pg_inherits WHERE inhparent = c.oid OFFSET 0) AS i
 ), wanted (oid) AS (
   SELECT oid FROM below
   UNION
@@ -25,7 +26,7 @@ SELECT pg_catalog.json_build_object(
   'is_logged', c.relpersistence = 'p',
   'identity', c.relreplident,
   'named_at', ARRAY(SELECT place - 1 FROM named WHERE named.oid = c.oid),
-  'children', ARRAY(SELECT inhrelid::int8 FROM pg_catalog.pg_inherits WHERE inhparent = c.oid ORDER BY 1),
+  'children', ARRAY(SELECT inhrelid::int8 FROM pg_catalog.pg_inherits WHERE c.relhassubclass AND inhparent = c.oid ORDER BY 1),
   'ancestors', ARRAY(SELECT a::int8 FROM unnest(up.oids) AS a WHERE a <> c.oid),
   'columns', ARRAY(
     SELECT pg_catalog.json_build_object(
