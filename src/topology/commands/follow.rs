@@ -1,5 +1,7 @@
 //! The commands that assign the change reader and record its progress. Pure.
 
+// A cycle with the parent module, whose `Command` wraps these.
+use super::{Command, DatabaseCommand};
 use crate::ids::{Epoch, GroupId, NodeId};
 use crate::topology::model::changes::{Assignee, Started};
 use crate::topology::model::follow::ResetReason;
@@ -68,6 +70,12 @@ pub struct ReaderHeader {
     /// Increases from 1 within a term. A command that is not above the group's last one has no effect, so it is safe
     /// to retry. The reader must have at most one command per group outstanding.
     pub sequence: u64,
+}
+
+impl From<FollowCommand> for Command {
+    fn from(command: FollowCommand) -> Self {
+        Self::Database(DatabaseCommand::Follow(command))
+    }
 }
 
 impl FollowCommand {

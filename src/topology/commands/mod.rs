@@ -463,12 +463,6 @@ impl Command {
     }
 }
 
-impl From<FollowCommand> for Command {
-    fn from(command: FollowCommand) -> Self {
-        Self::Database(DatabaseCommand::Follow(command))
-    }
-}
-
 /// The lowest version whose executables know all fields that a group uses.
 fn version_of(spec: &GroupSpec) -> u32 {
     if spec.is_followed() {
