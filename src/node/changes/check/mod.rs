@@ -181,7 +181,10 @@ impl ConsistencyChecker {
         verdicts: &mut Verdicts,
     ) -> Vec<Entry> {
         let covered = if group.spec.is_followed() {
-            let (tracker, deadline) = (&self.node.tracker, Instant::now() + BARRIER_TIMEOUT);
+            // No barrier covers a group that the reader has stopped.
+            let started = self.view().following(group.id).and_then(|it| it.started);
+            let wait = started.map_or(Duration::ZERO, |_| BARRIER_TIMEOUT);
+            let (tracker, deadline) = (&self.node.tracker, Instant::now() + wait);
             let partitions = different.iter().map(Entry::partition);
             let barriers = partitions.map(|partition| {
                 let scope = move || KeyScope::of(&self.view(), group.id, partition);

@@ -5,7 +5,7 @@ use std::cell::Cell;
 use serde_json::{Value, json};
 
 use crate::harness::followed::{
-    Followed, Options, followed_table, is_hit, logical_server, origin_url,
+    Followed, Options, followed_table, is_behind, is_hit, logical_server, origin_url,
 };
 use crate::harness::fronted::{query, table};
 use crate::testkit::wait::until;
@@ -48,7 +48,7 @@ fn sorted_keys(report: &Value) -> Vec<&str> {
 async fn verify_finds_and_invalidates_entries_that_no_change_invalidated() {
     let groups = prices("prices", "") + &followed_table("items", "items", "id", "price");
     let followed = Followed::start(Options {
-        nodes: 2,
+        nodes: 3,
         sql: PRICES,
         groups: &groups,
         set: &["changes.checks_per_second=0", "origin.max_batch=4"],
@@ -64,7 +64,7 @@ async fn verify_finds_and_invalidates_entries_that_no_change_invalidated() {
     let (code, report, error) = verify(&followed, &["prices"]).await;
     assert_eq!((code, &report["checked"]), (Some(0), &json!(30)), "{error}");
     let (code, report, _) = verify(&followed, &["prices", "--limit", "1"]).await;
-    assert_eq!((code, &report["checked"]), (Some(0), &json!(2)), "{report}");
+    assert_eq!((code, &report["checked"]), (Some(0), &json!(3)), "{report}");
     assert_eq!(report["nodes"][0]["is_truncated"], true);
 
     // Another value, a value that became absent, and an absence that became a value.
@@ -102,6 +102,27 @@ async fn verify_finds_and_invalidates_entries_that_no_change_invalidated() {
         code == Some(1) && error.contains("does not exist"),
         "{error}"
     );
+    gives_no_verdict_while_behind(&followed).await;
+}
+
+/// Without barriers, a difference may be an invalidation that is still to come.
+async fn gives_no_verdict_while_behind(followed: &Followed) {
+    followed.sql("alter publication gcache drop table items");
+    until("the group is behind", async || {
+        let answer = followed.get("items", "2").await;
+        (is_hit(&answer) && is_behind(&answer))
+            .then_some(())
+            .ok_or(answer)
+    })
+    .await;
+    followed.sql("update items set price = 0 where id = 2");
+    let (code, report, error) = verify(followed, &["items"]).await;
+    assert_eq!(
+        (code, &report["mismatched"]),
+        (Some(1), &json!(0)),
+        "{report}"
+    );
+    assert!(error.contains("the change stream is behind"), "{error}");
 }
 
 #[tokio::test]
@@ -110,7 +131,7 @@ async fn background_checks_heal_a_wrong_entry_and_raise_no_false_alarm_under_wri
         + &prices("ignoring", ", { table = 'rates', ignore = true }")
         + &followed_table("items", "items", "id", "price");
     let followed = Followed::start(Options {
-        nodes: 2,
+        nodes: 3,
         sql: PRICES,
         groups: &groups,
         set: &["changes.checks_per_second=200"],
