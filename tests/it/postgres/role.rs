@@ -74,7 +74,7 @@ const APPLICATION_ROLES: &str = "
     GRANT EXECUTE ON FUNCTION f TO by_function;
     CREATE ROLE owner; CREATE VIEW v AS SELECT 1; ALTER VIEW v OWNER TO owner;
     CREATE ROLE admin LOGIN CREATEROLE PASSWORD 'old'; CREATE ROLE root SUPERUSER;
-    CREATE ROLE elsewhere; CREATE ROLE by_public";
+    CREATE ROLE elsewhere; CREATE ROLE by_public; CREATE ROLE standby REPLICATION";
 
 #[tokio::test]
 async fn a_role_that_something_else_uses_is_refused_and_left_unchanged() {
@@ -106,6 +106,7 @@ async fn a_role_that_something_else_uses_is_refused_and_left_unchanged() {
         (url, "owner", "owns view public.v"),
         (url, "admin", "has CREATEROLE"),
         (url, "root", "is a superuser"),
+        (url, "standby", "has REPLICATION"),
         (url, "elsewhere", "has privileges in database other"),
         (&other, "by_public", "on public.t through PUBLIC"),
         (&admin, "admin", "that this session is connected as"),
@@ -127,6 +128,12 @@ async fn a_role_that_something_else_uses_is_refused_and_left_unchanged() {
         let is_warned = ended.stdout.contains("can write to public.t through");
         assert_eq!(is_warned, url == other, "{ended:?}");
     }
+    // `gcache changes sql` grants this, and every deployment runs the command again.
+    postgres.sql("ALTER ROLE reader REPLICATION");
+    let ended = database_role(folder.path(), url, "reader", "public").await;
+    assert_eq!(ended.code, Some(0), "{ended:?}");
+    let attribute = postgres.sql("SELECT rolreplication FROM pg_roles WHERE rolname = 'reader'");
+    assert_eq!(attribute, "t");
 }
 
 /// `master` is like the master user of RDS, but without CREATEDB. `earlier` is a role as the last release created it.

@@ -30,8 +30,8 @@ WITH reader AS (
   UNION ALL
   SELECT CASE via WHEN '' THEN 2 ELSE 3 END, via || CASE
     WHEN rolsuper THEN 'is a superuser' WHEN rolcreaterole THEN 'has CREATEROLE' WHEN rolcreatedb THEN 'has CREATEDB'
-    WHEN rolreplication THEN 'has REPLICATION' ELSE 'can write' END
-  FROM held WHERE rolsuper OR rolcreaterole OR rolcreatedb OR rolreplication
+    ELSE 'can write' END
+  FROM held WHERE rolsuper OR rolcreaterole OR rolcreatedb
   OR rolname IN ('pg_write_all_data', 'pg_write_server_files', 'pg_execute_server_program')
   UNION ALL
   SELECT 4, via || 'owns ' || CASE
@@ -45,6 +45,9 @@ WITH reader AS (
 ), possible AS (
   -- A reader can have these too, so they count only against a role that is not read-only yet.
   SELECT format('has the %s privilege on %s through PUBLIC', privilege_type, object) AS reason FROM writes WHERE grantee = 0
+  UNION ALL
+  -- Groups with `follow` need it.
+  SELECT via || 'has REPLICATION' FROM held WHERE rolreplication
   UNION ALL
   SELECT format('%scan execute %s, which runs as its owner', via, p.oid::regprocedure)
   FROM pg_proc p, aclexplode(proacl), held WHERE grantee = held.oid AND prosecdef AND provolatile = 'v'
