@@ -106,7 +106,13 @@ impl GroupSource {
             return Err(Failure::Usage(reason.into()));
         }
         let catalog = init::open_catalog(config)?;
-        let draft = init::generate(&catalog, &names, &self.options).await?;
+        let request = init::Request {
+            tables: &names,
+            options: &self.options,
+            follow: init::FollowMode::WhenReady,
+            publication: &config.changes().publication,
+        };
+        let draft = init::generate(&catalog, &request).await?;
         let groups = draft.groups().iter();
         let specs = groups
             .map(|it| (it.name.clone(), it.spec.clone()))

@@ -1,5 +1,6 @@
 //! `gcache group init` and `gcache dev --tables`: groups generated from the catalog serve what PostgreSQL has.
 
+mod follow;
 mod grants;
 
 use std::fmt::Write as _;

@@ -1,8 +1,10 @@
 //! Collects generated groups within the limits of a cluster and of a groups file, and writes the file. Pure.
 
+use super::follow::{Decision, Outcome};
 use super::propose::{Generated, Skipped};
 use super::toml_text::comment;
 use crate::escape;
+use crate::topology::model::group::GroupSpec;
 use crate::topology::model::rules::MAX_GROUPS;
 
 /// The most bytes of a generated file. A groups file can have 256 KiB, which leaves room for edits.
@@ -18,8 +20,9 @@ const INTRODUCTION: &str = "\
 # Review this file, then run `gcache group plan FILE` and `gcache group apply FILE`.
 #
 # Each group serves JSON at /v1/GROUP/KEY; a composite key joins its parts with \"/\". A value is cached until its ttl
-# expires or you invalidate it, in each group that contains the row. Tables are ordered by the number of scans in
-# PostgreSQL's statistics. Secrets are recognized by column name only, so check what else clients should not see.
+# expires or it is invalidated: by gcache if the group has `follow`, and otherwise by you, in each group that contains
+# the row. Tables are ordered by the number of scans in PostgreSQL's statistics. Secrets are recognized by column name
+# only, so check what else clients should not see.
 ";
 
 const TEMPLATE: &str = "\
@@ -40,6 +43,10 @@ pub(in crate::cli) struct Draft {
     skipped: Vec<Skipped>,
     /// The subjects of the groups that exceed a limit.
     over_limit: Vec<String>,
+    /// Groups that cannot have `follow`, each with the reason.
+    unfollowed: Vec<String>,
+    /// Printable lines about `follow`, for the summary.
+    notices: Vec<String>,
 }
 
 impl Draft {
@@ -49,13 +56,13 @@ impl Draft {
     }
 
     pub(super) fn has_room_for(&self, group: &Generated) -> bool {
-        self.groups.len() < MAX_GROUPS && self.group_bytes + group.text.len() <= MAX_GROUP_BYTES
+        self.groups.len() < MAX_GROUPS && self.group_bytes + group_bytes(group) <= MAX_GROUP_BYTES
     }
 
     /// Adds a group, or records that it exceeds a limit.
     pub(super) fn add(&mut self, group: Generated) {
         if self.has_room_for(&group) {
-            self.group_bytes += group.text.len();
+            self.group_bytes += group_bytes(&group);
             self.groups.push(group);
         } else {
             self.over_limit.push(group.subject);
@@ -64,6 +71,41 @@ impl Draft {
 
     pub(super) fn skip(&mut self, skipped: Skipped) {
         self.skipped.push(skipped);
+    }
+
+    /// The groups that have a form with `follow`, in that form.
+    pub(super) fn followed_specs(&self) -> Vec<&GroupSpec> {
+        let forms = self
+            .groups
+            .iter()
+            .filter_map(|it| it.followed.as_ref().ok());
+        forms.map(|followed| &followed.spec).collect()
+    }
+
+    /// Adds `follow` to the groups, as decided for each of the [`followed_specs`](Self::followed_specs).
+    pub(super) fn apply_follow(&mut self, outcome: Outcome) {
+        let mut decisions = outcome.decisions.into_iter();
+        for group in &mut self.groups {
+            let obstacle = match &group.followed {
+                Ok(followed) => match decisions.next() {
+                    Some(Decision::Follows) => {
+                        group.text += &followed.field;
+                        group.spec = followed.spec.clone();
+                        None
+                    }
+                    Some(Decision::Unsupported(reason)) => Some(reason),
+                    Some(Decision::NotReady) | None => None,
+                },
+                Err(reason) => Some(reason.clone()),
+            };
+            let line = obstacle.map(|reason| format!("`follow` in group {}: {reason}", group.name));
+            self.unfollowed.extend(line);
+        }
+        self.notices = outcome.notices;
+    }
+
+    pub(super) fn add_notice(&mut self, text: &str) {
+        self.notices.push(escape::line(text));
     }
 
     /// The groups file. `origin` must not contain credentials.
@@ -81,6 +123,7 @@ impl Draft {
         let over_limit = self.over_limit.iter();
         let lines: Vec<_> = lines
             .chain(over_limit.map(|it| format!("{it}: over the limit")))
+            .chain(self.unfollowed.iter().cloned())
             .collect();
         if !lines.is_empty() {
             text += "\n# Skipped:\n";
@@ -106,6 +149,16 @@ impl Draft {
             "generated {count} group{}",
             if count == 1 { "" } else { "s" }
         )];
+        let followed = self
+            .groups
+            .iter()
+            .filter(|it| it.spec.is_followed())
+            .count();
+        if followed > 0 {
+            lines.push(format!(
+                "`follow` invalidates {followed} of them when rows change"
+            ));
+        }
         let secrets = self
             .groups
             .iter()
@@ -119,6 +172,9 @@ impl Draft {
             notable.map(|it| format!("skipped {}", describe(it))),
         ));
         lines.extend(self.limit_advice().into_iter().flatten());
+        let unfollowed = self.unfollowed.iter();
+        lines.extend(abridged(unfollowed.map(|it| format!("skipped {it}"))));
+        lines.extend(self.notices.iter().cloned());
         lines
     }
 
@@ -143,6 +199,11 @@ impl Draft {
             ]
         })
     }
+}
+
+/// The size of a group's section, if it gets `follow`.
+fn group_bytes(group: &Generated) -> usize {
+    group.text.len() + group.followed.as_ref().map_or(0, |it| it.field.len())
 }
 
 fn describe(skipped: &Skipped) -> String {

@@ -2,6 +2,8 @@
 
 mod draft;
 pub(in crate::cli) mod examples;
+mod fields;
+mod follow;
 mod foreign_key;
 mod group_names;
 mod propose;
@@ -9,9 +11,13 @@ mod secrets;
 mod select;
 mod toml_text;
 
+use std::time::Duration;
+
 use clap::Args as ClapArgs;
+use tokio::time::timeout;
 
 pub(in crate::cli) use self::draft::Draft;
+pub(in crate::cli) use self::follow::FollowMode;
 use self::propose::{Proposal, Proposer};
 use crate::cli::args::common::{Common, flag};
 use crate::cli::failure::Failure;
@@ -19,11 +25,15 @@ use crate::cli::print::write;
 use crate::cli::setup::{Configured, configure};
 use crate::config::{Config, OriginUrl, read_duration};
 use crate::origin::catalog::{Catalog, Kind};
+use crate::origin::follow::SetupOptions;
 use crate::telemetry::complain;
 use crate::topology::model::rules::{MAX_TTL, MIN_TTL};
 
 /// The help heading of [`Options`].
 pub(in crate::cli) const GENERATED: &str = "Generated groups";
+
+/// The time limit for checking whether the database is ready for `follow`.
+const FOLLOW_CHECK_TIMEOUT: Duration = Duration::from_secs(30);
 
 #[derive(Debug, ClapArgs)]
 pub(in crate::cli) struct Init {
@@ -36,6 +46,9 @@ pub(in crate::cli) struct Init {
     /// PostgreSQL URL, preferably with the role that the nodes use
     #[arg(long, value_name = "URL")]
     origin: Option<String>,
+    /// Add `follow` even if the database is not ready for it, to pass the file to `gcache changes sql`
+    #[arg(long, conflicts_with = "no_follow", help_heading = GENERATED)]
+    follow: bool,
     #[command(flatten)]
     options: Options,
     #[command(flatten)]
@@ -57,6 +70,9 @@ pub(in crate::cli) struct Options {
     /// Also serve columns whose names suggest secrets, such as password_hash
     #[arg(long, help_heading = GENERATED)]
     include_secrets: bool,
+    /// Omit `follow`, which groups get by default if the database is ready for it
+    #[arg(long, help_heading = GENERATED)]
+    no_follow: bool,
     /// Time to live of cached values, instead of 60s
     #[arg(long, value_name = "DURATION", help_heading = GENERATED)]
     ttl: Option<String>,
@@ -83,7 +99,17 @@ pub(super) async fn init(args: &Init) -> Result<(), Failure> {
         let reason = "the list of tables is empty: name tables, or omit the list for all of them";
         return Err(Failure::Usage(reason.into()));
     }
-    let draft = Box::pin(generate(&catalog, &names, &args.options)).await?;
+    let request = Request {
+        tables: &names,
+        options: &args.options,
+        follow: if args.follow {
+            FollowMode::Always
+        } else {
+            FollowMode::WhenReady
+        },
+        publication: &config.changes().publication,
+    };
+    let draft = Box::pin(generate(&catalog, &request)).await?;
     write(draft.file(&catalog.describe()).as_bytes(), false)?;
     draft.print_summary();
     Ok(())
@@ -116,8 +142,51 @@ pub(in crate::cli) fn open_catalog(config: &Config) -> Result<Catalog, Failure> 
         .map_err(|error| Failure::Usage(format!("origin.url: {error}")))
 }
 
-/// Generates groups for the tables in `names`, or for all tables if it is empty. Fails if that yields no group.
+/// The groups to generate.
+pub(in crate::cli) struct Request<'a> {
+    /// All tables if it is empty.
+    pub(in crate::cli) tables: &'a [String],
+    pub(in crate::cli) options: &'a Options,
+    pub(in crate::cli) follow: FollowMode,
+    /// The value of `changes.publication`.
+    pub(in crate::cli) publication: &'a str,
+}
+
+/// Generates the requested groups. Fails if there are none.
 pub(in crate::cli) async fn generate(
+    catalog: &Catalog,
+    request: &Request<'_>,
+) -> Result<Draft, Failure> {
+    let mut draft = propose_groups(catalog, request.tables, request.options).await?;
+    if !request.options.no_follow
+        && let Err(cause) = Box::pin(add_follow(catalog, request, &mut draft)).await
+    {
+        let failure =
+            format!("failed to check whether the database is ready for `follow`: {cause}");
+        if request.follow == FollowMode::Always {
+            return Err(Failure::Failed(failure));
+        }
+        draft.add_notice(&failure);
+    }
+    Ok(draft)
+}
+
+async fn add_follow(
+    catalog: &Catalog,
+    request: &Request<'_>,
+    draft: &mut Draft,
+) -> Result<(), String> {
+    let specs = draft.followed_specs();
+    let options = SetupOptions::new(request.publication);
+    let setup = timeout(FOLLOW_CHECK_TIMEOUT, catalog.follow_setup(&specs, &options)).await;
+    let setup = setup.map_err(|_| format!("no response within {FOLLOW_CHECK_TIMEOUT:?}"))?;
+    let setup = setup.map_err(|error| error.message)?;
+    let command = follow::init_command(request.tables, request.options);
+    draft.apply_follow(follow::decide(&setup, request.follow, &command));
+    Ok(())
+}
+
+async fn propose_groups(
     catalog: &Catalog,
     names: &[String],
     options: &Options,

@@ -3,14 +3,14 @@
 use std::collections::{BTreeSet, HashMap};
 
 use super::Options;
+use super::fields::{array_source, follow_list, row_source};
 use super::foreign_key::Lookup;
 use super::group_names::GroupNames;
 use super::secrets::is_secret;
-use super::toml_text::{array_field, comment, field};
+use super::toml_text::{comment, field};
 use crate::config::{SourceFile, read_groups};
 use crate::origin::catalog::{Column, Index, Kind, RowSecurity, Table};
 use crate::topology::model::group::{GroupSpec, MAX_KEY_COLUMNS};
-use crate::topology::model::keys::KeyType;
 use crate::topology::model::names::{quote_identifier, spelling};
 
 const DEFAULT_TTL: &str = "60s";
@@ -26,6 +26,8 @@ pub(in crate::cli) struct Generated {
     pub(in crate::cli) name: String,
     /// What `text` parses to.
     pub(in crate::cli) spec: GroupSpec,
+    /// Its form with `follow`, or why it has none.
+    pub(super) followed: Result<Followed, String>,
     /// The table, with the key unless this is its main group.
     pub(super) subject: String,
     /// Its section of the groups file.
@@ -36,6 +38,13 @@ pub(in crate::cli) struct Generated {
     pub(super) sample_statement: Option<String>,
     /// Whether the catalog alone cannot show that `group plan` accepts it.
     pub(super) needs_check: bool,
+}
+
+/// A generated group with `follow`.
+pub(super) struct Followed {
+    /// The line to append to its section.
+    pub(super) field: String,
+    pub(super) spec: GroupSpec,
 }
 
 /// A table or key without a group.
@@ -185,7 +194,8 @@ impl<'a> Proposer<'a> {
     fn other_keys<'t>(&self, table: &'t Table) -> Vec<(&'t [i16], Role)> {
         let mut keys: Vec<(&[i16], Role)> = Vec::new();
         if self.options.unique_keys {
-            keys.extend(unique_keys(table).map(|index| (&index.columns[..], Role::Unique)));
+            let indexes = unique_keys(table).filter(|index| !is_only_identity(table, index));
+            keys.extend(indexes.map(|index| (&index.columns[..], Role::Unique)));
         }
         if self.options.foreign_keys {
             for key in &table.foreign_keys {
@@ -231,25 +241,28 @@ impl<'a> Proposer<'a> {
         text += &format!("[groups.{name}]\n");
         text += &match key.role {
             Role::Main | Role::Unique => row_source(table, &key.columns, columns),
-            Role::Foreign => array_source(table, &key.columns, columns),
-        };
-        text += &field("ttl", self.options.ttl.as_deref().unwrap_or(DEFAULT_TTL));
-        let file = SourceFile {
-            name: "generated group",
-            text: &text,
-        };
-        let spec = match read_groups(file) {
-            Ok(mut groups) => groups.remove(0).1,
-            Err(error) => {
-                let mistakes: Vec<_> = error.mistakes().iter().map(ToString::to_string).collect();
-                return skipped(subject, mistakes.join("; "));
+            Role::Foreign => {
+                let order = main_key(table).filter(|key| !is_nullable(key));
+                array_source(&Lookup {
+                    table,
+                    key: &key.columns,
+                    columns,
+                    order: order.as_deref().unwrap_or_default(),
+                })
             }
         };
+        text += &field("ttl", self.options.ttl.as_deref().unwrap_or(DEFAULT_TTL));
+        let spec = match parse(&text) {
+            Ok(spec) => spec,
+            Err(mistakes) => return skipped(subject, mistakes),
+        };
+        let followed = followed(table, key, &text);
         let has_secret_key = key.columns.iter().any(|column| is_secret(column));
         let omitted = secrets.iter().filter(|_| omits_secrets);
         Proposal::Group(Box::new(Generated {
             name,
             spec,
+            followed,
             subject,
             text,
             omitted_secrets: omitted.map(|column| spelling(&column.name)).collect(),
@@ -264,6 +277,30 @@ impl<'a> Proposer<'a> {
                     .any(|column| column.builtin_type().is_none()),
         }))
     }
+}
+
+/// Adds `follow` to the group in `text`.
+fn followed(table: &Table, key: &Key<'_>, text: &str) -> Result<Followed, String> {
+    let field = match (key.role, &key.columns[..]) {
+        (Role::Main | Role::Unique, _) => "follow = true\n".to_owned(),
+        (Role::Foreign, [column]) => follow_list(table, column),
+        (Role::Foreign, _) => return Err("a query's key must come from a single column".into()),
+    };
+    let spec = parse(&[text, &field].concat())?;
+    Ok(Followed { field, spec })
+}
+
+/// Parses a file with one group.
+fn parse(text: &str) -> Result<GroupSpec, String> {
+    let file = SourceFile {
+        name: "generated group",
+        text,
+    };
+    let mut groups = read_groups(file).map_err(|error| {
+        let mistakes: Vec<_> = error.mistakes().iter().map(ToString::to_string).collect();
+        mistakes.join("; ")
+    })?;
+    Ok(groups.remove(0).1)
 }
 
 fn skipped(subject: String, reason: String) -> Proposal {
@@ -321,6 +358,15 @@ fn unique_keys(table: &Table) -> impl Iterator<Item = &Index> {
         .collect();
     unique.sort_by_key(|index| !index.is_primary);
     unique.into_iter()
+}
+
+/// Whether `index` only extends another unique key to form a replica identity, as those of `changes sql` do.
+fn is_only_identity(table: &Table, index: &Index) -> bool {
+    let is_extended = |key: &Index| {
+        key.columns.len() < index.columns.len()
+            && key.columns.iter().all(|it| index.columns.contains(it))
+    };
+    index.is_replica_identity && unique_keys(table).any(is_extended)
 }
 
 fn has_unusable_unique_index(table: &Table) -> bool {
@@ -440,44 +486,4 @@ fn notes(table: &Table, key: &Key<'_>) -> Vec<String> {
         notes.push("The key is nullable: rows without one cannot be looked up.".to_owned());
     }
     notes
-}
-
-fn spellings<'c>(columns: &'c [&Column]) -> impl Iterator<Item = String> + 'c {
-    columns.iter().map(|column| spelling(&column.name))
-}
-
-/// The source fields of a group that serves one row per key.
-fn row_source(table: &Table, key: &[&Column], columns: Option<&[&Column]>) -> String {
-    let mut uuids = key.to_vec();
-    uuids.retain(|column| column.builtin_type() == Some("uuid"));
-    let mut text = field("table", &table.qualified_name().to_string());
-    if let [only] = key {
-        text += &field("key_column", &spelling(&only.name));
-        if !uuids.is_empty() {
-            text += &field("key_type", KeyType::Uuid.name());
-        }
-    } else {
-        text += &array_field("key_columns", spellings(key));
-        if !uuids.is_empty() {
-            text += &array_field("uuid_columns", spellings(&uuids));
-        }
-    }
-    text += &field("value", "row");
-    text.extend(columns.map(|columns| array_field("columns", spellings(columns))));
-    text
-}
-
-/// The source fields of a group that serves all rows of a foreign key.
-fn array_source(table: &Table, key: &[&Column], columns: Option<&[&Column]>) -> String {
-    let order = main_key(table).filter(|key| !is_nullable(key));
-    let lookup = Lookup {
-        table,
-        key,
-        columns,
-        order: order.as_deref().unwrap_or_default(),
-    };
-    let key_type = lookup.native_type().unwrap_or(KeyType::Text);
-    field("query", &lookup.query())
-        + &field("key_type", key_type.name())
-        + &field("content_type", "application/json")
 }

@@ -84,6 +84,8 @@ pub(crate) struct Index {
     pub(crate) is_primary: bool,
     pub(crate) is_unique: bool,
     pub(crate) is_partial: bool,
+    /// Whether `REPLICA IDENTITY USING INDEX` names it.
+    pub(crate) is_replica_identity: bool,
 }
 
 impl Table {

@@ -29,6 +29,7 @@ WITH RECURSIVE domains (oid, base, typmod) AS (
       'columns', (i.indkey::int2[])[0:i.indnkeyatts - 1],
       'is_primary', i.indisprimary,
       'is_unique', i.indisunique,
+      'is_replica_identity', i.indisreplident,
       'is_partial', i.indpred IS NOT NULL
     ) ORDER BY x.relname) FILTER (WHERE i.indisvalid AND m.amname IN ('btree', 'hash')) AS list
   FROM pg_index i JOIN pg_class x ON x.oid = i.indexrelid JOIN pg_am m ON m.oid = x.relam
