@@ -25,7 +25,7 @@ use crate::topology::state::State;
 const PATIENCE: Duration = Duration::from_secs(2);
 
 /// Between two looks.
-const POLL: Duration = Duration::from_millis(20);
+pub(super) const POLL: Duration = Duration::from_millis(20);
 
 /// Voters that there are to be where there are members enough.
 const VOTERS: usize = 3;

@@ -11,16 +11,17 @@ mod tests;
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use anyhow::bail;
 use bytes::Bytes;
+use parking_lot::Mutex;
 use tokio::net::TcpListener;
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, sleep, timeout_at};
 
-use self::form::{Forming, name};
+use self::form::{Forming, POLL, name};
 use self::manifest::Manifest;
 use crate::admin::{self, Asked, Probe, Targets};
 use crate::clock::Clock;
@@ -47,6 +48,9 @@ pub const MAX_NODES: u16 = 32;
 /// How long it may take until everything serves: a new cluster takes about a second, and one that was
 /// killed waits besides for what its disks owe.
 const START_DEADLINE: Duration = Duration::from_secs(30);
+
+/// How long the start waits for followed groups to become current. They serve meanwhile, marked `behind`.
+const FOLLOW_WAIT: Duration = Duration::from_secs(5);
 
 /// Members are spread over this many made-up zones.
 const ZONES: [&str; 3] = ["zone-a", "zone-b", "zone-c"];
@@ -138,7 +142,7 @@ pub async fn start(config: &Config, parts: Parts) -> anyhow::Result<Addresses> {
         clock: Clock::start(),
         shutdown: parts.shutdown.clone(),
         addresses: &addresses,
-        node_probe: OnceLock::new(),
+        node_probes: Mutex::default(),
     };
     world.origin.register(&world.registry);
     parts.lost.register(&world.registry);
@@ -166,7 +170,9 @@ pub async fn start(config: &Config, parts: Parts) -> anyhow::Result<Addresses> {
     }
     let ready = world.frontend(http, access);
     let has_groups = Arc::new(AtomicBool::new(false));
-    let node = world.node_probe.get().cloned();
+    let nodes = world.node_probes.lock().clone();
+    // All nodes share the origin, so the first one speaks for them about groups.
+    let node = nodes.first().cloned();
     let whole = with_groups(Arc::clone(&ready), node, Arc::clone(&has_groups));
     world.admin(admin, whole, targets);
     let rest = Box::pin(async {
@@ -175,8 +181,26 @@ pub async fn start(config: &Config, parts: Parts) -> anyhow::Result<Addresses> {
         forming.served(&ready).await
     });
     by(deadline, &forming, rest).await?;
+    wait_until_current(&nodes).await;
     has_groups.store(true, Ordering::Relaxed);
     Ok(addresses)
+}
+
+/// Waits until no node reports a followed group as behind, or warns after [`FOLLOW_WAIT`].
+async fn wait_until_current(nodes: &[Probe]) {
+    let deadline = Instant::now() + FOLLOW_WAIT;
+    loop {
+        let mut checks = nodes.iter().flat_map(|node| node().checks);
+        let Some(behind) = checks.find(|check| check.name == "changes" && check.is_wrong) else {
+            return;
+        };
+        if Instant::now() >= deadline {
+            let reason = behind.note.unwrap_or_default();
+            tracing::warn!(%reason, "followed groups are not current yet");
+            return;
+        }
+        sleep(POLL).await;
+    }
 }
 
 /// A frontend that is ready, and that has the groups it was started for. Includes what `node` reports about them.
@@ -185,7 +209,7 @@ fn with_groups(ready: Probe, node: Option<Probe>, has_groups: Arc<AtomicBool>) -
         let mut readiness = ready();
         if has_groups.load(Ordering::Relaxed) {
             let checks = node.iter().flat_map(|node| node().checks);
-            let groups = checks.filter(|check| check.name == "groups");
+            let groups = checks.filter(|check| matches!(check.name, "groups" | "changes"));
             readiness.checks.extend(groups);
         } else {
             readiness.check("groups", Err("the groups are not applied yet".to_owned()));
@@ -229,8 +253,8 @@ struct World<'a> {
     clock: Clock,
     shutdown: Shutdown,
     addresses: &'a Addresses,
-    /// The readiness of the first node. All nodes share the origin, so it speaks for them about groups.
-    node_probe: OnceLock<Probe>,
+    /// The readiness of each node that has been started.
+    node_probes: Mutex<Vec<Probe>>,
 }
 
 impl World<'_> {
@@ -278,7 +302,7 @@ impl World<'_> {
         };
         // What the process waits for at its start is more than a node alone can say.
         let started = node::start(self.config, parts);
-        self.node_probe.get_or_init(|| started.ready);
+        self.node_probes.lock().push(started.ready);
         Ok(started.targets)
     }
 
