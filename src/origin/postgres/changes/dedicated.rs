@@ -16,7 +16,7 @@ use crate::topology::model::databases::History;
 pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// How long a closing connection may take to tell the server.
-pub(super) const CLOSE_TIMEOUT: Duration = Duration::from_millis(100);
+const CLOSE_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// Settings of every dedicated connection, which override those of the role, the database and the URL.
 const SETTINGS: [(&str, &str); 5] = [

@@ -4,17 +4,17 @@ use std::io;
 use std::time::Duration;
 
 use bytes::{BufMut, BytesMut};
+use futures_util::FutureExt;
 use postgres_protocol::message::frontend;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::time::{Instant, timeout, timeout_at};
+use tokio::time::{Instant, timeout_at};
 
-use super::dedicated::{CLOSE_TIMEOUT, REQUEST_TIMEOUT};
+use super::dedicated::REQUEST_TIMEOUT;
 use super::error::{ChangeError, ChangeErrorKind, within};
 use crate::changes::pgoutput::Extractor;
 use crate::changes::{Event, Lsn};
 use crate::clock::unix_ms;
 use crate::origin::postgres::pool::dial::replication::Transport;
-use crate::topology::model::databases::History;
 
 /// The most bytes of one read, which bounds its events.
 const READ_BYTES: usize = 64 << 10;
@@ -35,7 +35,6 @@ const POSTGRES_EPOCH_UNIX_MS: u64 = 946_684_800_000;
 pub(crate) struct ReplicationStream {
     transport: Transport,
     extractor: Extractor,
-    history: History,
     input: Box<[u8]>,
     /// The unsent rest of a message, kept here so that a cancelled send does not corrupt the stream.
     output: BytesMut,
@@ -53,12 +52,10 @@ impl ReplicationStream {
         transport: Transport,
         command: &str,
         extractor: Extractor,
-        history: History,
     ) -> Result<Self, ChangeError> {
         let mut stream = Self {
             transport,
             extractor,
-            history,
             input: vec![0; READ_BYTES].into(),
             output: BytesMut::new(),
             early_events: Vec::new(),
@@ -82,11 +79,6 @@ impl ReplicationStream {
     /// The extractor, for changing its groups.
     pub(crate) fn extractor(&mut self) -> &mut Extractor {
         &mut self.extractor
-    }
-
-    /// The system identifier and timeline of the server.
-    pub(crate) fn history(&self) -> History {
-        self.history
     }
 
     /// Reads once and appends the resulting events, which may be none. Cancel-safe.
@@ -127,12 +119,6 @@ impl ReplicationStream {
         within(REQUEST_TIMEOUT, "a replication status update", send).await?
     }
 
-    /// Ends the session, so that the server logs no lost connection.
-    pub(crate) async fn close(mut self) {
-        frontend::terminate(&mut self.output);
-        let _sent = timeout(CLOSE_TIMEOUT, self.flush()).await;
-    }
-
     async fn read(&mut self, events: &mut Vec<Event>) -> Result<(), ChangeError> {
         let read = self.transport.read(&mut self.input);
         let read = match self.reply_deadline {
@@ -159,6 +145,14 @@ impl ReplicationStream {
             self.transport.flush().await
         };
         write.await.map_err(|error| ChangeError::of_io(&error))
+    }
+}
+
+impl Drop for ReplicationStream {
+    /// Ends the session if that needs no wait, so that the server logs no lost connection.
+    fn drop(&mut self) {
+        frontend::terminate(&mut self.output);
+        let _sent = self.flush().now_or_never();
     }
 }
 

@@ -14,7 +14,6 @@ use crate::changes::Lsn;
 use crate::changes::pgoutput::Extractor;
 use crate::origin::postgres::pool::dial::dedicated::STATEMENT_TIMEOUT;
 use crate::origin::postgres::pool::dial::replication::Handover;
-use crate::topology::model::databases::History;
 use crate::topology::model::names::quote_identifier;
 
 /// Longer than the statement timeout, so that the server reports why a slot was not created.
@@ -72,11 +71,6 @@ impl ReplicationConnection {
             connection,
             handover,
         })
-    }
-
-    /// The system identifier and timeline of the server.
-    pub(crate) fn history(&self) -> History {
-        self.connection.history
     }
 
     /// The WAL that another connection's slot retains; `None` if it does not exist or is invalidated.
@@ -171,16 +165,6 @@ impl Slot {
         self.position
     }
 
-    /// The system identifier and timeline of the server.
-    pub(crate) fn history(&self) -> History {
-        self.owner.history()
-    }
-
-    /// Whether the connection, and with it the slot, is known to be gone.
-    pub(crate) fn is_closed(&self) -> bool {
-        self.owner.connection.client.is_closed()
-    }
-
     /// Starts to stream the changes of `publication` through `extractor`, which must be unused.
     pub(crate) async fn start(
         self,
@@ -199,7 +183,7 @@ impl Slot {
             quote_identifier(&self.name),
             literal(&quote_identifier(publication))
         );
-        ReplicationStream::start(transport, &command, extractor, connection.history).await
+        ReplicationStream::start(transport, &command, extractor).await
     }
 }
 
