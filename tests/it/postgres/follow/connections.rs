@@ -5,9 +5,12 @@ use crate::harness::fronted::server;
 use crate::harness::pgbouncer::PgBouncer;
 use crate::testkit::address::Block;
 use crate::testkit::postgres::Tls;
+use crate::testkit::wait::until;
 
 const SQL: &str = "create table t (k int primary key, v text); insert into t values (1, 'old'); \
     create publication gcache for table t;";
+
+const LOGICAL: [&str; 2] = ["wal_level=logical", "synchronous_commit=on"];
 
 const WAL_SENDERS: &str =
     "select distinct usename, ssl from pg_stat_replication join pg_stat_ssl using (pid)";
@@ -45,8 +48,7 @@ async fn the_stream_uses_tls_with_channel_binding_and_takes_no_connection_from_l
     let (cert, key) = (files.path().join("cert.pem"), files.path().join("key.pem"));
     std::fs::write(&cert, certified.cert.pem()).unwrap();
     std::fs::write(&key, certified.signing_key.serialize_pem()).unwrap();
-    let settings = ["wal_level=logical", "synchronous_commit=on"];
-    let (folder, postgres) = server(SQL, &settings, Some(Tls { cert, key }));
+    let (folder, postgres) = server(SQL, &LOGICAL, Some(Tls { cert, key }));
     let url = format!("{}?sslmode=require&channel_binding=require", postgres.url());
     let options = Options {
         set: &["origin.max_connections=1", "origin.initial_connections=1"],
@@ -100,6 +102,55 @@ async fn a_changes_url_that_leads_to_another_database_or_server_is_refused() {
     // The other server was not taken for a replacement of the database.
     followed.cached("t", "1", "old").await;
     assert_eq!(followed.generation("t").await, generation);
+}
+
+#[tokio::test]
+async fn the_reader_displaces_idle_connections_to_stay_within_the_budget() {
+    const BUDGET: usize = 7;
+    let options = Options {
+        sql: SQL,
+        set: &["origin.max_connections=20", "origin.initial_connections=20"],
+        ..Options::default()
+    };
+    let (folder, postgres) = logical_server(&options);
+    let url = origin_url(&[&postgres]);
+    let followed = Followed::without_groups(folder, postgres, &url, &options).await;
+    let budget = format!("origin.connections={BUDGET}");
+    followed.cluster.json(&["settings", "set", &budget]).await;
+    let connections = || {
+        let count = followed.sql("select count(*) from pg_stat_activity where usename = 'cache'");
+        count.parse::<usize>().unwrap()
+    };
+    until("the node keeps to its share", async || {
+        let open = connections();
+        (open <= BUDGET).then_some(()).ok_or(open)
+    })
+    .await;
+    assert_follows(&followed).await;
+    assert!(connections() <= BUDGET);
+}
+
+#[tokio::test]
+async fn a_changes_url_with_several_hosts_passes_over_a_former_primary() {
+    let options = Options {
+        sql: SQL,
+        ..Options::default()
+    };
+    let (folder, primary) = logical_server(&options);
+    let standby_folder = tempfile::tempdir().unwrap();
+    let standby = primary.replica(standby_folder.path(), &LOGICAL);
+    let url = origin_url(&[&primary, &standby]);
+    let options = Options {
+        set: &[&format!("changes.url={url}")],
+        ..options
+    };
+    let followed = Followed::without_groups(folder, primary, &url, &options).await;
+    assert_follows(&followed).await;
+    standby.sql("select pg_promote()");
+    standby.sql("update t set v = 'promoted'");
+    followed.cached("t", "1", "promoted").await;
+    standby.sql("update t set v = 'followed'");
+    followed.cached("t", "1", "followed").await;
 }
 
 async fn restart_with(followed: &mut Followed, setting: &str) {
