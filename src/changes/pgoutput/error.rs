@@ -4,10 +4,10 @@
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum DecodeError {
     /// The server sent an error with this SQLSTATE.
-    #[error("PostgreSQL: {message} ({code})")]
+    #[error("error from PostgreSQL: {message} ({code})")]
     Server { code: String, message: String },
     /// The server ended the stream in an orderly way, as it does when it shuts down.
-    #[error("PostgreSQL ended the replication stream")]
+    #[error("the server ended the replication stream")]
     Ended,
     #[error("malformed replication stream: {0}")]
     Malformed(&'static str),

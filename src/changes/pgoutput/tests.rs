@@ -219,7 +219,7 @@ fn a_stream_that_cannot_continue_names_the_cause() {
     };
     assert_eq!(
         error(|w| w.frame(b'E', b"SFATAL\0C57P01\0Mshutting\ndown\0Drow data\0\0")),
-        "PostgreSQL: shutting down (57P01)"
+        "error from PostgreSQL: shutting down (57P01)"
     );
     assert!(error(|w| w.frame(b'c', b"")).contains("ended"));
     assert!(error(|w| w.commit(1)).contains("outside a transaction"));
