@@ -23,9 +23,9 @@ ttl = "1h"
 follow = [{{ table = "orders", columns = ["id"] }}]
 """
 
-# Takes every free slot, and the one that the spare frees whenever it replaces its copy.
+# Retries, because the spare briefly holds a second slot whenever it replaces its copy.
 TAKE_SLOTS = """do $$ begin
-  for n in 1..150 loop
+  for n in 1..30 loop
     begin
       perform pg_create_physical_replication_slot('drill_' || n);
     exception when configuration_limit_exceeded then
@@ -80,7 +80,7 @@ def slots_exhausted(drill: Drill) -> None:
     """Take all free replication slots, so that the spare cannot copy the reader's."""
     primary = drill.cluster.primary
     start(drill)
-    drill.expect_incident(lambda: primary.sql(TAKE_SLOTS), {ticket("GcacheChangesNoSpare"): 720}, tiles=[])
+    drill.expect_incident(lambda: primary.sql(TAKE_SLOTS), {ticket("GcacheChangesNoSpare"): 780}, tiles=[])
     drill.expect_recovery(lambda: primary.sql(FREE_SLOTS), RECOVERY_SECONDS)
     drill.expect_no_other_pages()
 

@@ -262,9 +262,10 @@ groups:
           summary: "The replication slot of {{ $labels.cluster }} retains more than half of changes.max_retained"
           runbook_url: '{{ or $externalLabels.runbook_base_url "https://gcache.example/docs/runbooks.md" }}#gcachechangesretainwal'
           dashboard_url: '{{ or $externalLabels.grafana_base_url "http://localhost:3000" }}/d/gcache-changes?var-cluster={{ urlquery $labels.cluster }}'
+      # Averaged, because a spare without a free slot still gets a copy each time that its previous one times out.
       - alert: GcacheChangesNoSpare
         expr: |
-          max by (cluster) (gcache_changes_spare_ready) == 0
+          max by (cluster) (avg_over_time(gcache_changes_spare_ready[2m])) < 0.5
             and on (cluster) gcache_changes_stream_up == 1
             and on (cluster) gcache:nodes:expected > 1
           or ignoring (alertname) gcache:alerts:unobserved{alertname="GcacheChangesNoSpare"}

@@ -40,14 +40,14 @@ tests:
       - { series: 'up{job="gcache",cluster="c",role="node",node="n1",instance="n1"}', values: 1x60 }
       - { series: 'up{job="gcache",cluster="c",role="node",node="n2",instance="n2"}', values: 1x60 }
       - { series: 'gcache_changes_stream_up{cluster="c",node="n1"}', values: 1x60 }
-      - { series: 'gcache_changes_spare_ready{cluster="c",node="n1"}', values: 1x10 0x50 }
+      - { series: 'gcache_changes_spare_ready{cluster="c",node="n1"}', values: 1x10 0x4 1 0x4 1 0x4 1 0x4 1 0x30 }
       - { series: 'gcache_changes_spare_ready{cluster="c",node="n2"}', values: 0x60 }
       - { series: 'up{job="gcache",cluster="single",role="node",node="n1",instance="s1"}', values: 1x60 }
       - { series: 'gcache_changes_stream_up{cluster="single",node="n1"}', values: 1x60 }
       - { series: 'gcache_changes_spare_ready{cluster="single",node="n1"}', values: 0x60 }
     alert_rule_test:
       - { eval_time: 15m, alertname: GcacheChangesNoSpare }
-      - eval_time: 16m
+      - eval_time: 18m
         alertname: GcacheChangesNoSpare
         exp_alerts:
           - exp_labels: { severity: ticket, cluster: c }

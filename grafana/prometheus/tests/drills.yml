@@ -154,14 +154,14 @@ tests:
       - { series: 'up{cluster="c",job="gcache",role="node",node="n2",instance="n2"}', values: 1x99 }
       - { series: 'up{cluster="c",job="gcache",role="frontend",node="f1",instance="f1"}', values: 1x99 }
       - { series: 'gcache_changes_stream_up{cluster="c",node="n1"}', values: 1x99 }
-      - { series: 'gcache_changes_spare_ready{cluster="c",node="n1"}', values: 1x3 0x43 1x20 }
+      - { series: 'gcache_changes_spare_ready{cluster="c",node="n1"}', values: 1x3 0x51 1x20 }
     promql_expr_test:
       - { eval_time: 10m45s, expr: *firing }
-      - eval_time: 11m15s
+      - eval_time: 12m30s
         expr: *firing
         exp_samples:
           - { labels: '{alertname="GcacheChangesNoSpare",severity="ticket",cluster="c"}', value: 1 }
-      - { eval_time: 12m15s, expr: *firing }
+      - { eval_time: 15m30s, expr: *firing }
   - name: table-truncated
     interval: 15s
     input_series:
