@@ -35,11 +35,8 @@ pub(super) enum Outcome {
     Probe(Result<Probe, ReaderError>),
     Health(Result<Health, ReaderError>),
     ListBlocking(Vec<BlockingTransaction>),
-    Flush {
-        is_ok: bool,
-    },
-    /// Empty if the query failed.
-    Fingerprints(Vec<Fingerprint>),
+    Flush { is_ok: bool },
+    Fingerprints(Result<Vec<Fingerprint>, FollowError>),
     Map(Option<Vec<Bytes>>),
     Reset(GroupId, Option<Epoch>),
 }
@@ -87,22 +84,18 @@ async fn flush(shared: &Shared) -> Result<(), ReaderError> {
 async fn fingerprints(
     shared: &Shared,
     groups: Vec<(GroupId, Arc<ResolvedGroup>)>,
-) -> Vec<Fingerprint> {
+) -> Result<Vec<Fingerprint>, FollowError> {
     let mut resolved = Vec::with_capacity(groups.len());
     for (_, group) in &groups {
         resolved.push(&**group);
     }
-    let current = shared.database.fingerprints(&resolved).await;
-    let current = current.unwrap_or_else(|error| {
-        tracing::debug!(%error, "failed to check the schema of the followed groups");
-        Vec::new()
-    });
+    let current = shared.database.fingerprints(&resolved).await?;
     let fingerprint = |((group, resolved), current)| Fingerprint {
         group,
         resolved,
         current,
     };
-    groups.into_iter().zip(current).map(fingerprint).collect()
+    Ok(groups.into_iter().zip(current).map(fingerprint).collect())
 }
 
 /// Retries a transient failure once, because the alternative is a reset.

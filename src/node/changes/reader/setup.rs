@@ -3,11 +3,12 @@
 use std::convert::Infallible;
 use std::time::Duration;
 
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use super::connection::{Connections, Database, in_time, observed};
 use super::error::{ReaderError, check_health};
 use super::progress::show_blocking;
+use crate::changes::Lsn;
 use crate::changes::pgoutput::Extractor;
 use crate::changes::takeover::continues;
 use crate::ids::GroupId;
@@ -21,8 +22,8 @@ use crate::topology::model::changes::Started;
 use crate::topology::model::databases::Databases;
 use crate::topology::model::group::Group;
 
-/// How often a takeover tries to resolve a group whose table is locked, before it lets the group start again.
-const RESOLVE_ATTEMPTS: usize = 5;
+/// How long a takeover retries groups whose tables are locked, before it lets them start again. All groups wait for it.
+const RESOLVE_TIMEOUT: Duration = Duration::from_secs(2);
 const RESOLVE_PAUSE: Duration = Duration::from_millis(200);
 
 /// The interval at which the status lists the transactions that delay a new slot.
@@ -32,6 +33,8 @@ const BLOCKING_INTERVAL: Duration = Duration::from_millis(500);
 pub(super) struct Opened {
     pub(super) stream: ReplicationStream,
     pub(super) session: Session,
+    /// The slot's confirmed position.
+    pub(super) position: Lsn,
     pub(super) database: Database,
     /// What the cluster knew about databases before the connections were opened.
     pub(super) known: Databases,
@@ -94,6 +97,7 @@ pub(super) async fn open(
     Ok(Opened {
         stream,
         session,
+        position,
         database,
         known: known.unwrap_or_default(),
         continued,
@@ -113,12 +117,13 @@ async fn continued_groups(
         return Ok(Vec::new());
     }
     let (view, probe) = (context.view(), probes.probe().await?);
+    let deadline = Instant::now() + RESOLVE_TIMEOUT;
     let mut continued = Vec::new();
     for (&id, progress) in &view.changes().groups {
         let (Some(group), Some(started)) = (view.group(id), progress.started) else {
             continue;
         };
-        let Ok(resolved) = resolve(context, &connections.queries, group).await else {
+        let Ok(resolved) = resolve(context, &connections.queries, group, deadline).await else {
             continue;
         };
         if continues(
@@ -176,7 +181,7 @@ async fn check_any_group(
         let Some(group) = view.group(*id) else {
             continue;
         };
-        let Err(error) = resolve(context, connection, group).await else {
+        let Err(error) = resolve(context, connection, group, Instant::now()).await else {
             context.hub.update_status(|status| status.groups.clear());
             return Ok(());
         };
@@ -190,20 +195,20 @@ async fn check_any_group(
     Err(ReaderError::NoGroup(reason))
 }
 
+/// Retries transient failures until `deadline`.
 async fn resolve(
     context: &Context,
     connection: &ProbeConnection,
     group: &Group,
+    deadline: Instant,
 ) -> Result<ResolvedGroup, FollowError> {
-    let mut attempts = 1;
     loop {
         let resolved = follow::resolve(connection.client(), &group.spec, &context.publication);
         match in_time(Box::pin(resolved)).await {
             Err(FollowError::Transient(_))
-                if attempts < RESOLVE_ATTEMPTS && !connection.is_closed() => {}
+                if Instant::now() < deadline && !connection.is_closed() => {}
             result => return result,
         }
-        attempts += 1;
         sleep(RESOLVE_PAUSE).await;
     }
 }

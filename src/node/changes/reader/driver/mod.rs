@@ -22,13 +22,14 @@ use super::jobs::{Job, Mapping, Outcome};
 use super::progress::{Stopwatch, show_blocking};
 use super::setup::Opened;
 use super::{SpareReports, spare_status};
-use crate::changes::Event;
 use crate::changes::reader::{Action, ProbeResult, Reader, ReaderSettings, ReaderView};
+use crate::changes::{Event, Lsn};
 use crate::ids::{GroupId, Millis};
 use crate::node::changes::hub::{HubSession, NodeEvent};
 use crate::node::changes::roles::Context;
 use crate::node::changes::status::Phase;
 use crate::origin::changes::ReplicationStream;
+use crate::origin::follow::FollowError;
 use crate::rpc::changes::{ChangedKey, NodeMessage, ReaderMessage, SpareStatus};
 use crate::topology::model::databases::Databases;
 
@@ -59,6 +60,8 @@ pub(super) struct Driver {
     shared: Arc<Shared>,
     machine: Reader,
     stream: ReplicationStream,
+    /// The slot's confirmed position when the stream began.
+    start: Lsn,
     nodes: HubSession,
     requests: mpsc::Receiver<Request>,
     jobs: FuturesUnordered<BoxFuture<'static, Outcome>>,
@@ -113,6 +116,7 @@ impl Driver {
             shared: Arc::new(shared),
             machine,
             stream: opened.stream,
+            start: opened.position,
             nodes,
             requests,
             jobs: FuturesUnordered::new(),
@@ -188,7 +192,8 @@ impl Driver {
 
     async fn send_status(&mut self, wants_keepalive: bool) -> Result<(), ReaderError> {
         self.status_sent_at = Instant::now();
-        let confirmed = self.machine.confirmed();
+        // A stream from a copy first reports earlier positions, and confirming one could move the slot back.
+        let confirmed = self.machine.confirmed().max(self.start);
         Ok(self.stream.send_status(confirmed, wants_keepalive).await?)
     }
 
@@ -299,7 +304,10 @@ impl Driver {
                 show_blocking(&self.context.hub, transactions);
             }
             Outcome::Flush { is_ok } => self.machine.flushed(now, is_ok),
-            Outcome::Fingerprints(fingerprints) => self.compare(fingerprints),
+            Outcome::Fingerprints(fingerprints) => {
+                self.show_schema_error(fingerprints.as_ref().err());
+                self.compare(fingerprints.unwrap_or_default());
+            }
             Outcome::Map(keys) => self.machine.mapped(keys),
             Outcome::Reset(group, epoch) => self.machine.reset_finished(group, epoch),
         }
@@ -347,6 +355,20 @@ impl Driver {
             status.pending_bytes = pending as u64;
             status.spare = spare;
         });
+    }
+
+    /// The groups fall behind while their schema cannot be checked, although the stream runs.
+    fn show_schema_error(&self, error: Option<&FollowError>) {
+        let problem = error
+            .map(|error| format!("cannot check the followed tables for schema changes: {error}"));
+        let mut is_new = false;
+        self.context.hub.update_status(|status| {
+            is_new = status.problem.is_none();
+            status.problem = problem;
+        });
+        if let Some(error) = error.filter(|_| is_new) {
+            tracing::warn!(%error, "failed to check the followed tables for schema changes");
+        }
     }
 
     /// Lists the oldest write transactions while a group is not covered or the slot retains much WAL.
