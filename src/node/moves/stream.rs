@@ -11,7 +11,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::Streaming;
 
 use super::Moves;
-use crate::cache::{Entry, Feed, Item, Role, Walk, Worth};
+use crate::cache::{Entry, Feed, Item, Retention, Role, Walk, Worth};
 use crate::net::Connection;
 use crate::node::maintenance::yielding::Lateness;
 use crate::ownership::streams::CopyStamps;
@@ -199,14 +199,16 @@ impl Walker {
 }
 
 impl Moves {
-    /// Tests whether an entry is valid for its owner, by the view at the time of this call.
+    /// Tests whether an entry is valid or retained for its owner, by the view at the time of this call.
     pub(super) fn is_ours(&self) -> impl Fn(&Entry) -> bool + use<> {
         let view = Arc::clone(&self.0.parts.view.borrow());
+        let now = self.0.parts.clock.now();
         move |entry| {
-            let group = view.group(entry.group());
-            let stamps = group.map(|group| view.stamps(entry.partition(), group));
-            let worth = stamps.map(|stamps| entry.worth(&stamps, Some(Role::Owner)));
-            worth == Some(Worth::Valid)
+            view.group(entry.group()).is_some_and(|group| {
+                let stamps = view.stamps(entry.partition(), group);
+                let retained = Retention::of(&view, group.id).stamps_for(entry, &stamps, now);
+                entry.worth(&retained.unwrap_or(stamps), Some(Role::Owner)) == Worth::Valid
+            })
         }
     }
 }

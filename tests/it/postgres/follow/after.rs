@@ -26,7 +26,7 @@ async fn consistent_reads_reflect_every_earlier_commit() {
         table("unfollowed", "t", "k", "v"),
     ];
     let f = Followed::start(Options {
-        nodes: 2,
+        nodes: 3,
         sql: SQL,
         groups: &groups.concat(),
         set: &[

@@ -15,6 +15,7 @@ use crate::harness::followed::{
     Followed, Options, followed_table, is_behind, is_hit, logical_server, origin_url,
 };
 use crate::harness::metrics::sum;
+use crate::testkit::http::ask;
 use crate::testkit::wait::{in_time, until};
 
 const SQL: &str = "create table t (k int primary key, v text); \
@@ -217,6 +218,8 @@ async fn every_client_sees_the_mark(f: &Followed) {
 
 async fn only_plain_reads_survive_the_primary(f: &Followed) {
     until("a plain miss reads the replica", async || {
+        // Only a fenced key needs the primary.
+        ask(f.cluster.http(0), "DELETE", "/v1/tolerant/100").await;
         let answer = f.get("tolerant", "100").await;
         answer
             .cache_status()

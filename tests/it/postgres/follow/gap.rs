@@ -18,16 +18,20 @@ async fn a_retained_entry_stays_marked_through_moves_and_copies_until_it_is_relo
         followed_table("origin", "t", "k", "v") + "on_behind = 'origin'\n",
     ];
     let mut f = Followed::start(Options {
-        nodes: 2,
+        nodes: 3,
         sql: SQL,
         groups: &groups.concat(),
         set: &["hot.max_age=100ms"],
         ..Options::default()
     })
     .await;
-    for key in 0..KEYS {
-        f.cached("kept", &key.to_string(), "old").await;
-    }
+    until("every row is cached", async || {
+        multi_get(&f, "kept", KEYS, &[]).await;
+        let results = results(&multi_get(&f, "kept", KEYS, &[ONLY_IF_CACHED]).await);
+        let is_cached = |result: &Value| result["status"] == 200 && result["detail"].is_null();
+        results.iter().all(is_cached).then_some(()).ok_or(results)
+    })
+    .await;
     f.cached("origin", "0", "old").await;
     miss_an_update(&mut f).await;
     all_are_retained(&f).await;
@@ -35,7 +39,7 @@ async fn a_retained_entry_stays_marked_through_moves_and_copies_until_it_is_relo
 
     let added = f.cluster.another();
     f.cluster.run(added);
-    f.cluster.complete(3).await;
+    f.cluster.complete(4).await;
     f.current().await;
     all_are_retained(&f).await;
 
@@ -44,7 +48,7 @@ async fn a_retained_entry_stays_marked_through_moves_and_copies_until_it_is_relo
         for key in (2..KEYS).map(|key| key.to_string()) {
             let explained = f.cluster.json(&["ring", "explain", "kept", &key]).await;
             let [owner, standby] = [0, 1].map(|index| &explained["members"][index]);
-            if owner["name"] == "n3" && [owner, standby].iter().all(|it| it["stamps"] == "retained")
+            if owner["name"] == "n4" && [owner, standby].iter().all(|it| it["stamps"] == "retained")
             {
                 return Ok(key);
             }
