@@ -34,6 +34,8 @@ pub(super) enum RingCommand {
     /// `validity` shows whether ownership and the group's generation still allow the entry to be served, and
     /// `source` how the member obtained it. `near_cache_leases` is the number of frontend pipelines that hold a
     /// near-cache lease on the key. In JSON, these are `stamps`, `how` and `loans`.
+    ///
+    /// In a group with `follow`, a `retained` entry predates a gap in the change stream, and is served only as `behind`.
     #[command(after_help = examples(&["gcache ring explain scores Tom"]))]
     Explain {
         /// Cache group
