@@ -184,7 +184,7 @@ async fn findings(cluster: &Grown, groups: &[String], severity: &str) -> Vec<Vec
         .await;
     let plan: Value = serde_json::from_str(&ended.stdout).unwrap_or_else(|_| panic!("{ended:?}"));
     assert!(!ended.stdout.contains("not checked"), "{ended:?}");
-    let all = plan["findings"].as_array().unwrap();
+    let all = plan["findings"].as_array().expect("findings are a list");
     let has_error = all.iter().any(|found| found["severity"] == "error");
     assert_eq!(ended.code, Some(has_error.into()), "{ended:?}");
     let of_group = |at: usize| {
@@ -193,7 +193,7 @@ async fn findings(cluster: &Grown, groups: &[String], severity: &str) -> Vec<Vec
             .iter()
             .filter(|it| it["group"] == name && it["severity"] == severity);
         found
-            .map(|it| it["text"].as_str().unwrap().to_owned())
+            .map(|it| it["text"].as_str().expect("a finding has text").to_owned())
             .collect()
     };
     (0..groups.len()).map(of_group).collect()

@@ -85,7 +85,8 @@ impl Database {
 
     /// Runs `changes sql` as the nodes' role, with `groups` in groups.toml.
     async fn try_script(&self, groups: &str, args: &[&str]) -> Ended {
-        std::fs::write(self.folder.path().join("groups.toml"), groups).unwrap();
+        std::fs::write(self.folder.path().join("groups.toml"), groups)
+            .expect("the folder is writable");
         let url = self.url(ROLE_IN_URL);
         let args = [&["changes", "sql", "--origin", &url], args].concat();
         let start = Start::new("sql", self.folder.path());
@@ -122,7 +123,7 @@ impl Database {
 
 fn psql(folder: &Path, url: &str, script: &str, variable: &str) -> Output {
     let file = folder.join("script.sql");
-    std::fs::write(&file, script).unwrap();
+    std::fs::write(&file, script).expect("the folder is writable");
     let mut psql = Command::new("psql");
     psql.args(["-Xq", "-v", variable, "-f"]).arg(file).arg(url);
     psql.stdin(Stdio::null())
@@ -291,9 +292,11 @@ async fn flags_choose_the_role_and_publication_and_bad_input_prints_no_sql() {
     let granted = "select pg_has_role('owner', 'rds_replication', 'member'), \
         (select string_agg(pubname || ' ' || tablename, ',') from pg_publication_tables)";
     assert_eq!(database.postgres.sql(granted), "t|other plain");
+    database.postgres.sql("alter table plain rename to renamed");
     let undo = database
         .script(&[], &["--undo", "--publication", "other"])
         .await;
+    assert!(undo.contains("Skipped public.plain"), "{undo}");
     database.run(database.postgres.url(), &undo);
     assert_eq!(database.postgres.sql(granted), "f|");
 

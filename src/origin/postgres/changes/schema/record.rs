@@ -2,6 +2,8 @@
 //!
 //! It is a line of JSON at the end of the publication's comment, so it follows the database through dumps and restores.
 
+use std::collections::BTreeSet;
+
 use serde::{Deserialize, Serialize};
 
 use super::catalog::QualifiedName;
@@ -95,6 +97,13 @@ impl Record {
 
     pub(super) fn identity(&self, table: &QualifiedName) -> Option<&RecordedIdentity> {
         self.identities.iter().find(|it| it.table == *table)
+    }
+
+    /// Each table that was changed, once.
+    pub(super) fn tables(&self) -> impl Iterator<Item = &QualifiedName> {
+        let identities = self.identities.iter().map(|it| &it.table);
+        let tables: BTreeSet<_> = self.published.iter().chain(identities).collect();
+        tables.into_iter()
     }
 
     pub(super) fn has_tables(&self) -> bool {

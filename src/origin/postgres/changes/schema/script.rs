@@ -87,7 +87,8 @@ pub(super) fn setup(server: &Server, missing: &Missing) -> String {
     }
     let mut script = Script::default();
     script.section(
-        "Publishes the changes that gcache follows. Run it with psql as the owner of the tables, outside a \
+        "Publishes the changes that gcache follows. It is valid only for this database and its current schema. \
+         Run it with psql as the owner of the tables, outside a \
          transaction. `gcache changes sql --undo` prints the reverse.",
     );
     for note in migration_notes(server, missing) {

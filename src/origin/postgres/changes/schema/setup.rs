@@ -130,15 +130,10 @@ impl Catalog {
             record = record.after(&server, &survey.missing);
             only = Some(followed_tables(session, specs).await?);
         }
-        let identities = record.identities.iter().map(|it| &it.table);
-        let names = record
-            .published
-            .iter()
-            .chain(identities)
-            .map(|table| TableName {
-                schema: Some(table.schema.clone()),
-                name: table.name.clone(),
-            });
+        let names = record.tables().map(|table| TableName {
+            schema: Some(table.schema.clone()),
+            name: table.name.clone(),
+        });
         let names: Vec<_> = names.collect();
         let undo = Undo {
             relations: &Relations::read(session, &[], &names).await?,

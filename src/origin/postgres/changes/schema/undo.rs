@@ -51,6 +51,11 @@ impl Undo<'_> {
             "Reverses `gcache changes sql`. Remove `follow` from the groups first, then run it with psql as the \
              owner of the tables.",
         );
+        for table in self.record.tables().filter(|it| !existing.contains_key(it)) {
+            script.section(&format!(
+                "Skipped {table}, which no longer exists. If it was renamed, check its publications and replica identity."
+            ));
+        }
         script.limit_lock_waits();
         // Ancestors first: a partition is published until they are not.
         let mut tables: Vec<_> = existing.values().filter(|it| !is_kept(&it.table)).collect();
