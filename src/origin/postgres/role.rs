@@ -220,11 +220,14 @@ async fn grant(
              ALTER DEFAULT PRIVILEGES IN SCHEMA {schema} GRANT SELECT ON TABLES TO {role}"
         ));
     }
-    // ON ALL TABLES would fail as a whole on one table of another owner.
+    // ON ALL TABLES would fail as a whole on one table of another owner. A repeated grant would rewrite the table's
+    // catalog row, which resets the groups that follow it.
     let grantable = format!(
-        "SELECT c.oid::regclass::text {TABLES} AND has_table_privilege(c.oid, 'SELECT WITH GRANT OPTION')"
+        "SELECT c.oid::regclass::text {TABLES} AND has_table_privilege(c.oid, 'SELECT WITH GRANT OPTION') \
+         AND NOT EXISTS (SELECT FROM aclexplode(c.relacl) \
+         WHERE grantee = $2::text::regrole AND privilege_type = 'SELECT')"
     );
-    for row in transaction.query(&grantable, &[&schemas]).await? {
+    for row in transaction.query(&grantable, &[&schemas, &role]).await? {
         let table: &str = row.get(0);
         statements.push(format!("GRANT SELECT ON {table} TO {role}"));
     }

@@ -130,10 +130,12 @@ async fn a_role_that_something_else_uses_is_refused_and_left_unchanged() {
     }
     // `gcache changes sql` grants this, and every deployment runs the command again.
     postgres.sql("ALTER ROLE reader REPLICATION");
+    // A new version of the table's catalog row would reset the groups that follow it.
+    let state = "SELECT rolreplication, c.xmin FROM pg_roles, pg_class c WHERE rolname = 'reader' AND relname = 't'";
+    let before = postgres.sql(state);
     let ended = database_role(folder.path(), url, "reader", "public").await;
     assert_eq!(ended.code, Some(0), "{ended:?}");
-    let attribute = postgres.sql("SELECT rolreplication FROM pg_roles WHERE rolname = 'reader'");
-    assert_eq!(attribute, "t");
+    assert_eq!(postgres.sql(state), before);
 }
 
 /// `master` is like the master user of RDS, but without CREATEDB. `earlier` is a role as the last release created it.
