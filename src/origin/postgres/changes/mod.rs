@@ -14,6 +14,6 @@ mod source;
 pub(crate) use self::error::{ChangeError, ChangeErrorKind};
 pub(crate) use self::probe::{BlockingTransaction, Health, Probe, ProbeConnection};
 pub(crate) use self::replication::ReplicationStream;
-pub(crate) use self::slot::{ReplicationConnection, Slot};
+pub(crate) use self::slot::Slot;
 pub use self::source::ChangeSource;
 pub(crate) use self::source::Reservation;
