@@ -88,3 +88,88 @@ fn difference(started: &Started, observed: &Observed) -> Option<ResetReason> {
         None
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::ids::{Epoch, Generation};
+    use crate::topology::model::follow::Follow;
+
+    const STARTED: Started = Started {
+        id: 1,
+        stream: 2,
+        term: 3,
+        fingerprint: 77,
+        system_id: 9,
+        timeline: 1,
+        lsn: 100,
+    };
+    const UNCHANGED: Observed = Observed {
+        system_id: 9,
+        timeline: 1,
+        fingerprint: 77,
+        lsn: Lsn(200),
+    };
+
+    fn following() -> Following {
+        Following {
+            follow: Follow::default(),
+            definition: Epoch(1),
+            started: Some(STARTED),
+            retained_from: Generation(1),
+        }
+    }
+
+    #[test]
+    fn a_copy_continues_a_group_of_its_stream_that_its_source_followed() {
+        for (stream, copied_term, expected) in
+            [(2, 3, true), (2, 4, true), (2, 2, false), (1, 3, false)]
+        {
+            let copy = SlotCopy {
+                stream,
+                copied_term,
+            };
+            assert_eq!(continues(&STARTED, copy, &UNCHANGED), expected, "{copy:?}");
+        }
+    }
+
+    #[test]
+    fn any_change_of_the_database_resets_the_group() {
+        let copy = SlotCopy {
+            stream: 2,
+            copied_term: 3,
+        };
+        for (system_id, timeline, fingerprint, lsn, reason) in [
+            (8, 1, 77, 200, ResetReason::NewDatabase),
+            (9, 2, 77, 200, ResetReason::NewTimeline),
+            (9, 1, 78, 200, ResetReason::SchemaChange),
+            (9, 1, 77, 99, ResetReason::NewDatabase),
+        ] {
+            let observed = Observed {
+                system_id,
+                timeline,
+                fingerprint,
+                lsn: Lsn(lsn),
+            };
+            assert!(!continues(&STARTED, copy, &observed));
+            let restart = restart(&following(), &observed, std::iter::empty());
+            assert_eq!((restart.reason, restart.keep_entries), (reason, false));
+        }
+    }
+
+    #[test]
+    fn entries_are_retained_only_after_a_plain_gap() {
+        let keeps = |following: &Following, timeline, lsn| {
+            let highest = std::iter::once(Position { timeline, lsn });
+            restart(following, &UNCHANGED, highest).keep_entries
+        };
+        let mut following = following();
+        assert!(keeps(&following, 1, Lsn(200)));
+        assert!(keeps(&following, 2, Lsn(201)));
+        assert!(!keeps(&following, 1, Lsn(201)));
+        following.follow.on_behind = OnBehind::Origin;
+        assert!(!keeps(&following, 1, Lsn(200)));
+        (following.follow, following.started) = (Follow::default(), None);
+        assert!(!keeps(&following, 1, Lsn(200)));
+    }
+}

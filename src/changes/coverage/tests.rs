@@ -1,1 +1,209 @@
 //! Tests of the coverage and of the read plans that rest on it.
+
+use super::*;
+use crate::changes::{After, GroupStart, Lsn, Read, ReadPlan};
+
+const GROUP: GroupId = GroupId(1);
+const APPLIED: Applied = Applied {
+    epoch: Epoch(5),
+    term: 2,
+};
+const SCOPE: KeyScope = KeyScope {
+    epoch: APPLIED.epoch,
+    group: GROUP,
+    start: 7,
+    partition: Partition(3),
+    bound_ms: 1000,
+    on_behind: OnBehind::Serve,
+    consistency: Consistency::Bounded,
+};
+const OTHER_PARTITION: KeyScope = KeyScope {
+    partition: Partition(4),
+    ..SCOPE
+};
+
+fn position(lsn: u64) -> Position {
+    Position {
+        timeline: 1,
+        lsn: Lsn(lsn),
+    }
+}
+
+/// The response to a periodic request that is sent at `time`. Its LSN is the same number.
+fn barrier(coverage: &Coverage, time: u64, pending: &[Partition]) -> Barrier {
+    Barrier {
+        request: coverage.request(Millis(time), true),
+        is_periodic: true,
+        term: APPLIED.term,
+        epoch: APPLIED.epoch,
+        position: position(time),
+        groups: starts(GROUP, SCOPE.start),
+        pending: pending.iter().copied().collect(),
+    }
+}
+
+fn starts(group: GroupId, start: u64) -> std::sync::Arc<[GroupStart]> {
+    [GroupStart { group, start }].into()
+}
+
+fn covered_at(time: u64) -> Coverage {
+    let coverage = Coverage::new(100);
+    let recorded = coverage.record(&barrier(&coverage, time, &[]), APPLIED);
+    assert_eq!(recorded, Recorded::Counted);
+    coverage
+}
+
+#[test]
+fn a_key_is_current_until_the_bound_after_the_request_was_sent() {
+    assert!(!Coverage::new(1).is_current(&SCOPE, Millis(0)));
+    let coverage = covered_at(0);
+    assert!(coverage.is_current(&SCOPE, Millis(1000)));
+    assert!(!coverage.is_current(&SCOPE, Millis(1001)));
+    assert_eq!(coverage.current_until(&SCOPE), Some(Millis(1000)));
+}
+
+#[test]
+fn an_immediate_barrier_advances_the_position_but_not_the_time() {
+    let coverage = covered_at(0);
+    let mut immediate = barrier(&coverage, 900, &[]);
+    immediate.is_periodic = false;
+    coverage.record(&immediate, APPLIED);
+    assert!(coverage.covers(&SCOPE, position(900)));
+    assert!(coverage.covers_request(&SCOPE, immediate.request));
+    assert!(!coverage.covers_periodic(&SCOPE, immediate.request));
+    assert_eq!(coverage.age(&SCOPE, Millis(950)), Some(950));
+}
+
+#[test]
+fn a_pending_partition_keeps_its_last_barrier() {
+    let coverage = covered_at(0);
+    coverage.record(&barrier(&coverage, 250, &[Partition(9)]), APPLIED);
+    let mut stuck = barrier(&coverage, 500, &[SCOPE.partition, Partition(9)]);
+    coverage.record(&stuck, APPLIED);
+    assert_eq!(coverage.current_until(&SCOPE), Some(Millis(1250)));
+    assert!(coverage.is_current(&OTHER_PARTITION, Millis(1500)));
+    assert!(!coverage.is_group_current(&OTHER_PARTITION, Millis(1500)));
+    stuck.pending = [Partition(9)].into_iter().collect();
+    coverage.record(&stuck, APPLIED);
+    assert_eq!(coverage.current_until(&SCOPE), Some(Millis(1500)));
+}
+
+#[test]
+fn a_successor_that_does_not_follow_a_group_finishes_none_of_its_partitions() {
+    let coverage = covered_at(0);
+    coverage.record(&barrier(&coverage, 250, &[SCOPE.partition]), APPLIED);
+    let mut successor = barrier(&coverage, 500, &[]);
+    // The same bucket of the table.
+    (successor.term, successor.groups) = (3, starts(GroupId(257), 9));
+    coverage.record(&successor, APPLIED);
+    assert_eq!(coverage.current_until(&SCOPE), Some(Millis(1000)));
+    let other = KeyScope {
+        group: GroupId(257),
+        start: 9,
+        ..SCOPE
+    };
+    assert_eq!(coverage.current_until(&other), Some(Millis(1500)));
+}
+
+#[test]
+fn a_barrier_covers_only_its_start_and_views_from_its_epoch_on() {
+    let coverage = covered_at(0);
+    for (epoch, start) in [(4, 7), (5, 0), (5, 8)] {
+        let scope = KeyScope {
+            epoch: Epoch(epoch),
+            start,
+            ..SCOPE
+        };
+        assert!(!coverage.is_current(&scope, Millis(0)), "{scope:?}");
+        assert!(!coverage.covers(&scope, position(0)), "{scope:?}");
+    }
+}
+
+#[test]
+fn a_new_start_forgets_the_positions_of_the_old_one() {
+    let coverage = covered_at(900);
+    let mut rewound = barrier(&coverage, 950, &[]);
+    (rewound.term, rewound.position, rewound.groups) = (3, position(10), starts(GROUP, 8));
+    coverage.record(&rewound, APPLIED);
+    let scope = KeyScope { start: 8, ..SCOPE };
+    assert!(coverage.covers(&scope, position(10)));
+    assert!(!coverage.covers(&scope, position(11)));
+    assert_eq!(coverage.highest(), Some(position(10)));
+}
+
+#[test]
+fn foreign_outdated_and_early_barriers_do_not_count() {
+    let coverage = Coverage::new(100);
+    let valid = barrier(&coverage, 0, &[]);
+    for (request, term, epoch, expected) in [
+        (99, 2, 5, Recorded::Void),
+        (101, 2, 5, Recorded::Void),
+        (100, 1, 5, Recorded::Void),
+        (100, 2, 6, Recorded::Early),
+    ] {
+        let barrier = Barrier {
+            request,
+            term,
+            epoch: Epoch(epoch),
+            ..valid.clone()
+        };
+        assert_eq!(coverage.record(&barrier, APPLIED), expected);
+    }
+    assert!(!coverage.is_current(&SCOPE, Millis(0)));
+}
+
+#[test]
+fn a_cleared_coverage_accepts_lower_epochs_and_starts() {
+    let coverage = covered_at(0);
+    coverage.clear();
+    assert!(!coverage.is_current(&SCOPE, Millis(0)));
+    let mut recovered = barrier(&coverage, 0, &[]);
+    (recovered.epoch, recovered.groups) = (Epoch(1), starts(GROUP, 1));
+    coverage.record(&recovered, APPLIED);
+    let scope = KeyScope {
+        epoch: Epoch(1),
+        start: 1,
+        ..SCOPE
+    };
+    assert!(coverage.is_current(&scope, Millis(0)));
+}
+
+#[test]
+fn the_plan_follows_the_header_and_the_options() {
+    use Consistency::{Bounded, Strict};
+    use OnBehind::{Origin, Serve};
+    use ReadPlan::{AwaitBarrier, Behind, Primary};
+    let current = |serves_retained| ReadPlan::Current { serves_retained };
+    let token = |timeline, lsn| Some(After::Position(Position { timeline, lsn }));
+    let (passed, ahead) = (token(1, Lsn(50)), token(1, Lsn(51)));
+    let coverage = covered_at(50);
+    for (consistency, on_behind, after, is_owner, now, expected) in [
+        (Bounded, Serve, None, true, 60, current(true)),
+        (Bounded, Origin, None, true, 60, current(false)),
+        (Bounded, Serve, None, true, 2000, Behind),
+        (Bounded, Origin, None, true, 2000, Primary),
+        (Bounded, Serve, passed, true, 60, current(false)),
+        (Bounded, Serve, passed, false, 60, Primary),
+        (Bounded, Serve, passed, true, 2000, Primary),
+        (Bounded, Serve, ahead, true, 60, AwaitBarrier),
+        (Bounded, Serve, token(2, Lsn(1)), true, 60, AwaitBarrier),
+        (Bounded, Serve, Some(After::Now), true, 60, AwaitBarrier),
+        (Strict, Serve, None, true, 60, AwaitBarrier),
+        (Strict, Serve, passed, true, 60, AwaitBarrier),
+        (Strict, Serve, None, true, 2000, Primary),
+    ] {
+        let scope = KeyScope {
+            consistency,
+            on_behind,
+            ..SCOPE
+        };
+        let read = Read { after, is_owner };
+        let plan = coverage.plan(&scope, read, Millis(now));
+        assert_eq!(plan, expected, "{scope:?} {read:?} {now}");
+    }
+    let request = coverage.next_request();
+    let plan = |is_owner| coverage.plan_after_barrier(&SCOPE, request, is_owner, Millis(70));
+    assert_eq!(plan(true), Primary);
+    coverage.record(&barrier(&coverage, 60, &[]), APPLIED);
+    assert_eq!([plan(true), plan(false)], [current(false), Primary]);
+}
