@@ -5,7 +5,8 @@
 //! `heal` mends everything and waits for agreement; `check` watches the promises of
 //! [`Promise`](violation::Promise). `run` is where to begin reading.
 //!
-//! `ownership` is a simulator of its own: caches, moves and leases over a log that is taken for granted.
+//! `ownership` is a simulator of its own: caches, moves and leases over a log that is taken for granted. So is
+//! `changes`, for the change stream and its barriers.
 //!
 //! Plain runs break nothing. Wild runs have faults besides that are rarer and worse (`wild`). Rollouts are
 //! services of tasks that are started, replaced and stopped for ever (`rollout`), and break nothing. What wild runs
@@ -18,6 +19,7 @@
 //!
 //! `GCACHE_SIM_SEEDS` says how many seeds, `GCACHE_SIM_SEED` from which one on.
 
+mod changes;
 mod check;
 mod churn;
 mod clients;

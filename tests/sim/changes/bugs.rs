@@ -1,0 +1,72 @@
+//! Bugs that the simulation must catch. Each is injected at the boundary of the production code, as a wrong input or a
+//! misused output.
+
+use super::run;
+
+/// The number of histories within which each bug must cause a stale response.
+const HISTORIES: u64 = 600;
+
+/// Declares the bugs, and a test for each.
+macro_rules! bugs {
+    ($($(#[$doc:meta])* $bug:ident: $test:ident,)*) => {
+        #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+        pub(super) enum Bug {
+            $($(#[$doc])* $bug,)*
+        }
+
+        $(#[test]
+        fn $test() {
+            assert_caught(Bug::$bug);
+        })*
+    };
+}
+
+bugs! {
+    /// Every decoded commit counts as visible.
+    NoVisibilityWait: invalidating_before_visibility_is_caught,
+    /// The reader confirms whatever it has received.
+    EarlyConfirmation: confirming_before_acknowledgment_is_caught,
+    /// The reader confirms while it skips a group that is started on its stream.
+    ConfirmationPastSkippedGroup: confirming_past_a_skipped_group_is_caught,
+    /// A probe returns the previous probe's position.
+    OldProbe: a_probe_older_than_its_request_is_caught,
+    /// A barrier uses the flush position instead of the insert position.
+    FlushPosition: a_barrier_at_the_flush_position_is_caught,
+    /// A node counts a barrier from its arrival.
+    TimeOfArrival: timing_a_barrier_from_its_arrival_is_caught,
+    /// A node ignores the pending partitions.
+    IgnoredPending: ignoring_pending_partitions_is_caught,
+    /// A node counts a barrier before it has applied its epoch.
+    IgnoredEpoch: counting_a_barrier_before_its_epoch_is_caught,
+    /// A barrier counts for any start of a group.
+    IgnoredStart: counting_a_barrier_for_another_definition_is_caught,
+    /// A reader with a new slot continues the groups.
+    GapWithoutReset: a_gap_without_a_reset_is_caught,
+    /// A copy of an earlier term's slot continues a group that was started later.
+    OldTermCopy: continuing_from_an_old_terms_copy_is_caught,
+    /// A token is compared by its LSN alone.
+    TokenWithoutTimeline: a_token_without_a_timeline_is_caught,
+    /// A near-cache lease outlasts the staleness bound.
+    LongLoan: a_loan_beyond_the_bound_is_caught,
+    /// A read from the primary joins a flight that began before it.
+    OlderFlight: joining_an_older_flight_is_caught,
+    /// A group starts without waiting for the writers of its tables.
+    NoWriterWait: starting_before_writers_finish_is_caught,
+    /// A barrier does not wait for the stream after a mapping query.
+    NoMappingRounds: a_mapping_without_extra_rounds_is_caught,
+    /// A group with two mappings gets one extra round.
+    OneMappingRound: too_few_mapping_rounds_are_caught,
+    /// Fingerprints always compare as equal.
+    NoFingerprint: unnoticed_ddl_is_caught,
+    /// An entry from before a gap is served without its mark.
+    RetainedUnmarked: an_unmarked_retained_entry_is_caught,
+    /// An entry from before a gap is served to a read with `Gcache-After`.
+    RetainedForAfter: a_retained_entry_for_a_strict_read_is_caught,
+}
+
+fn assert_caught(bug: Bug) {
+    let mut violations = (0..HISTORIES).filter_map(|seed| run(seed, Some(bug)).err());
+    let caught = violations.find(|violation| violation.contains("stale"));
+    let violation = caught.unwrap_or_else(|| panic!("{bug:?} survived {HISTORIES} histories"));
+    println!("{bug:?}: {violation}");
+}

@@ -1,0 +1,478 @@
+//! The reader's task: it holds the slot, starts groups, and carries out the state machine's actions.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use gcache::changes::reader::{Action, ProbeResult, Reader, ReaderSettings, ReaderView};
+use gcache::changes::takeover::{self, Observed, SlotCopy};
+use gcache::changes::{Event, GroupStart, Lsn, Work};
+use gcache::ids::{Epoch, GroupId, Millis};
+use gcache::topology::commands::{FollowCommand, ReaderHeader};
+use gcache::topology::model::changes::{Following, Started};
+use gcache::topology::model::follow::ResetReason;
+
+use super::bugs::Bug;
+use super::database::{Record, Source, Table, Update};
+use super::nodes::SpareSlot;
+use super::world::{ACCOUNTS, GROUPS, LOAD_ENDS, World, node_id, node_index};
+use crate::queue::{MILLISECOND, Micros};
+
+const TICK: Micros = 40 * MILLISECOND;
+
+/// The reader of one term.
+pub(super) struct Session {
+    pub(super) node: usize,
+    pub(super) reader: Reader,
+    pub(super) stream: u64,
+    /// The run of the database that its connections belong to.
+    pub(super) run: u64,
+    /// The slot's confirmed position, once the slot exists.
+    pub(super) slot: Option<Lsn>,
+    term: u64,
+    /// The transactions that the creation of the slot waits for.
+    blockers: Vec<u64>,
+    /// The next WAL record to decode, and the position before which commits are skipped.
+    cursor: usize,
+    skips_until: usize,
+    groups: BTreeMap<GroupId, Extracted>,
+    sequence: u64,
+    wakes_at: Option<Millis>,
+    last_probe: Option<ProbeResult>,
+}
+
+/// A group whose changes are extracted.
+struct Extracted {
+    definition: Epoch,
+    source: Source,
+    fingerprint: u64,
+    start: u64,
+    /// The writers that its start waits for; `None` once the start is proposed.
+    writers: Option<Vec<u64>>,
+}
+
+fn key(row: usize) -> Bytes {
+    Bytes::from(vec![row as u8])
+}
+
+fn work(group: GroupId, update: Update) -> Work {
+    let (key, reason) = (key(update.row), ResetReason::ResetTable);
+    match update.table {
+        Table::Accounts | Table::NewAccounts | Table::Items => Work::Key { group, key },
+        Table::Rates => Work::Reset { group, reason },
+        Table::Products | Table::Vendors => Work::Map {
+            group,
+            mapping: u16::from(update.table == Table::Vendors),
+            input: key,
+        },
+    }
+}
+
+impl Session {
+    fn header(&mut self, group: GroupId) -> ReaderHeader {
+        self.sequence += 1;
+        ReaderHeader {
+            node: node_id(self.node),
+            term: self.term,
+            group,
+            sequence: self.sequence,
+        }
+    }
+
+    /// Decodes the flushed records, streaming the changes of open transactions.
+    fn decode(&mut self, wal: &[Record]) {
+        for (index, record) in wal.iter().enumerate().skip(self.cursor) {
+            match *record {
+                Record::Update(xid, update) => {
+                    for (group, extracted) in &self.groups {
+                        if extracted.source.tables().contains(&update.table) {
+                            let (xid, work) = (xid as u32, work(*group, update));
+                            self.reader.event(Event::Change { xid, work });
+                        }
+                    }
+                }
+                Record::Commit(xid) if index >= self.skips_until => {
+                    let (xid, end) = (xid as u32, Lsn(index as u64 + 1));
+                    self.reader.event(Event::Commit { xid, end });
+                }
+                Record::Commit(xid) | Record::Abort(xid) => {
+                    self.reader.event(Event::Abort { xid: xid as u32 });
+                }
+                Record::Restart | Record::Other => {}
+            }
+        }
+        self.cursor = wal.len();
+        let position = Lsn(wal.len() as u64);
+        self.reader.event(Event::Keepalive { position });
+    }
+
+    /// Starts streaming from `confirmed`, with the transactions that are unfinished there.
+    fn open_slot(&mut self, confirmed: Lsn, wal: &[Record]) {
+        self.slot = Some(confirmed);
+        self.skips_until = confirmed.0 as usize;
+        let mut unfinished = BTreeMap::new();
+        for (index, record) in wal[..self.skips_until].iter().enumerate() {
+            match *record {
+                Record::Update(xid, _) => _ = unfinished.entry(xid).or_insert(index),
+                Record::Commit(xid) | Record::Abort(xid) => _ = unfinished.remove(&xid),
+                Record::Restart => unfinished.clear(),
+                Record::Other => {}
+            }
+        }
+        self.cursor = unfinished.into_values().min().unwrap_or(self.skips_until);
+    }
+}
+
+impl World {
+    /// Runs a task of a reader, then polls its state machine. A reader that has lost its connections resigns.
+    pub(super) fn on_reader(
+        &mut self,
+        term: u64,
+        delay: Micros,
+        task: impl FnOnce(&mut Self, &mut Session) + 'static,
+    ) {
+        let Some(&node) = self.readers.get(&term) else {
+            return;
+        };
+        self.on_node(node, delay, move |world| {
+            let Some(mut session) = world.sessions.remove(&term) else {
+                return;
+            };
+            if session.run != world.database.run {
+                return world.resign(node, term);
+            }
+            task(world, &mut session);
+            world.poll(&mut session);
+            world.sessions.insert(term, session);
+        });
+    }
+
+    /// Runs a query for a reader, and passes its result back.
+    fn query<T: 'static>(
+        &mut self,
+        term: u64,
+        slowness: Micros,
+        run: impl FnOnce(&mut Self, &mut Session) -> T + 'static,
+        finish: impl FnOnce(&mut Reader, Millis, T) + 'static,
+    ) {
+        let delay = slowness + self.latency();
+        self.on_reader(term, delay, move |world, session| {
+            let (result, delay) = (run(world, session), world.latency());
+            world.on_reader(term, delay, move |world, session| {
+                finish(&mut session.reader, world.clock(session.node), result);
+            });
+        });
+    }
+
+    pub(super) fn resign(&mut self, node: usize, term: u64) {
+        self.sessions.remove(&term);
+        let node = node_id(node);
+        self.commit(FollowCommand::Resign { node, term });
+    }
+
+    pub(super) fn begin_session(&mut self, node: usize, term: u64, copy: Option<SpareSlot>) {
+        let copy = copy.filter(|copy| copy.run == self.database.run);
+        let settings = ReaderSettings {
+            term,
+            timeline: self.database.timeline,
+            max_pending: self.workload.max_pending,
+        };
+        let stream = copy.map_or(term, |copy| copy.origin.stream);
+        let view = ReaderView::of(&self.nodes[node].applied.view, stream);
+        let mut session = Session {
+            node,
+            reader: Reader::new(settings, &view),
+            stream,
+            run: self.database.run,
+            slot: None,
+            term,
+            blockers: self.database.running(),
+            cursor: 0,
+            skips_until: 0,
+            groups: BTreeMap::new(),
+            sequence: 0,
+            wakes_at: None,
+            last_probe: None,
+        };
+        for group in GROUPS {
+            self.resume_group(&mut session, group, copy.map(|copy| copy.origin));
+        }
+        if let Some(copy) = copy {
+            session.open_slot(copy.confirmed, &self.database.wal);
+        }
+        self.update_view(&mut session);
+        self.readers.insert(term, node);
+        self.sessions.insert(term, session);
+        self.on_reader(term, 0, Self::tick);
+    }
+
+    fn following(&self, session: &Session, group: GroupId) -> Following {
+        let following = self.nodes[session.node].applied.view.following(group);
+        following.expect("all groups are followed").clone()
+    }
+
+    fn observe(&self, source: Source) -> Observed {
+        Observed {
+            system_id: 1,
+            timeline: self.database.timeline,
+            fingerprint: self.database.fingerprints[source as usize],
+            lsn: self.database.position().lsn,
+        }
+    }
+
+    fn can_resolve(&self, group: GroupId) -> bool {
+        group != ACCOUNTS || self.now() >= self.unresolvable_until
+    }
+
+    fn mappings(&self, source: Source) -> u16 {
+        match self.bug {
+            _ if source != Source::Orders => 0,
+            Some(Bug::NoMappingRounds) => 0,
+            Some(Bug::OneMappingRound) => 1,
+            _ => 2,
+        }
+    }
+
+    fn resume_group(&mut self, session: &mut Session, group: GroupId, copy: Option<SlotCopy>) {
+        let following = self.following(session, group);
+        let Some(started) = following.started.filter(|_| self.can_resolve(group)) else {
+            return;
+        };
+        let copy = match (self.bug, copy) {
+            (Some(Bug::GapWithoutReset), None) => {
+                session.stream = started.stream;
+                Some(SlotCopy {
+                    stream: started.stream,
+                    copied_term: session.term,
+                })
+            }
+            (Some(Bug::OldTermCopy), Some(copy)) => Some(SlotCopy {
+                copied_term: session.term,
+                ..copy
+            }),
+            _ => copy,
+        };
+        let source = self.nodes[session.node].applied.source(group);
+        if copy.is_some_and(|copy| takeover::continues(&started, copy, &self.observe(source))) {
+            let start = started.id;
+            (session.reader).resume_group(GroupStart { group, start }, self.mappings(source));
+            let extracted = Extracted {
+                definition: following.definition,
+                source,
+                fingerprint: started.fingerprint,
+                start,
+                writers: None,
+            };
+            session.groups.insert(group, extracted);
+            self.count("continued group");
+        }
+    }
+
+    pub(super) fn update_view(&mut self, session: &mut Session) {
+        let applied = &self.nodes[session.node].applied;
+        let mut view = ReaderView {
+            owners: applied.all_owners(),
+            ..ReaderView::of(&applied.view, session.stream)
+        };
+        if self.has(Bug::ConfirmationPastSkippedGroup) {
+            (view.started).retain(|it| session.groups.contains_key(&it.group));
+        }
+        session.reader.set_view(&view);
+    }
+
+    fn tick(&mut self, session: &mut Session) {
+        self.on_reader(session.term, TICK, Self::tick);
+        if session.slot.is_none() {
+            if !self.database.have_finished(&session.blockers) {
+                return;
+            }
+            self.flush();
+            session.open_slot(self.database.position().lsn, &self.database.wal);
+        }
+        for group in GROUPS {
+            self.start_group(session, group);
+        }
+        let confirmed = if self.has(Bug::EarlyConfirmation) {
+            session.reader.received()
+        } else {
+            session.reader.confirmed()
+        };
+        session.slot = session.slot.max(Some(confirmed));
+        self.wake_stream(session.term);
+    }
+
+    /// Takes the next step towards following a group by its current definition.
+    fn start_group(&mut self, session: &mut Session, group: GroupId) {
+        let following = self.following(session, group);
+        let known = session.groups.get(&group);
+        if known.is_some_and(|known| known.definition != following.definition) {
+            session.groups.remove(&group);
+            session.reader.remove_group(group);
+        }
+        if !session.groups.contains_key(&group) && self.can_resolve(group) {
+            let source = self.nodes[session.node].applied.source(group);
+            let mut writers = self.database.writers(source.tables());
+            writers.retain(|_| !self.has(Bug::NoWriterWait));
+            let extracted = Extracted {
+                definition: following.definition,
+                source,
+                fingerprint: self.observe(source).fingerprint,
+                start: session.reader.begin_group(group, self.mappings(source)),
+                writers: Some(writers),
+            };
+            session.groups.insert(group, extracted);
+        }
+        let Some(extracted) = session.groups.get_mut(&group) else {
+            return;
+        };
+        let have_finished = |writers: &mut Vec<u64>| self.database.have_finished(writers);
+        if extracted.writers.take_if(have_finished).is_none() {
+            return;
+        }
+        let observed = Observed {
+            fingerprint: extracted.fingerprint,
+            ..self.observe(extracted.source)
+        };
+        let highest = self.nodes.iter().filter_map(|it| it.coverage.highest());
+        let restart = takeover::restart(&following, &observed, highest);
+        let started = Started {
+            id: extracted.start,
+            stream: session.stream,
+            term: session.term,
+            fingerprint: observed.fingerprint,
+            system_id: observed.system_id,
+            timeline: observed.timeline,
+            lsn: observed.lsn.0,
+        };
+        let command = FollowCommand::StartFollowing {
+            header: session.header(group),
+            definition: following.definition,
+            started,
+            keep_entries: restart.keep_entries,
+            reason: restart.reason,
+            at_unix_ms: 0,
+        };
+        let delay = 3 * self.latency();
+        self.later(delay, move |world| _ = world.commit(command));
+    }
+
+    pub(super) fn wake_stream(&mut self, term: u64) {
+        let (flushed, delay) = (self.database.flushed, self.latency());
+        self.on_reader(term, delay, move |world, session| {
+            let is_congested = session.reader.is_congested(world.clock(session.node));
+            let is_open = session.slot.is_some() && flushed >= session.skips_until;
+            if is_open && flushed >= session.cursor && !is_congested {
+                session.decode(&world.database.wal[..flushed]);
+            }
+        });
+    }
+
+    fn poll(&mut self, session: &mut Session) {
+        let (term, now) = (session.term, self.clock(session.node));
+        for action in session.reader.poll(now) {
+            self.act(session, action);
+        }
+        session.wakes_at.take_if(|time| *time <= now);
+        if let Some(deadline) = session.reader.deadline()
+            && session.wakes_at.is_none_or(|time| deadline < time)
+        {
+            assert!(deadline > now, "a deadline in the past makes the task spin");
+            session.wakes_at = Some(deadline);
+            let delay = deadline.since(now) * MILLISECOND * 102 / 100;
+            self.on_reader(term, delay, |_, _| {});
+        }
+    }
+
+    fn act(&mut self, session: &mut Session, action: Action) {
+        let term = session.term;
+        match action {
+            Action::Probe => self.query(term, 0, Self::probe, Reader::probed),
+            Action::CheckFingerprints => {
+                self.query(term, 0, Self::check_fingerprints, |reader, _, groups| {
+                    reader.fingerprints_checked(&groups);
+                });
+            }
+            Action::Flush => {
+                self.count("flush");
+                let flush = |world: &mut Self, session: &mut Session| {
+                    world.database.wal.push(Record::Other);
+                    world.flush();
+                    world.wake_stream(session.term);
+                    true
+                };
+                self.query(term, 0, flush, Reader::flushed);
+            }
+            Action::Map {
+                mapping, inputs, ..
+            } => self.map(term, mapping, &inputs),
+            Action::Reset { group, reason } => {
+                self.count(reason.name());
+                self.is_disturbed = true;
+                let command = FollowCommand::ResetFollowed {
+                    header: session.header(group),
+                    reason,
+                    at_unix_ms: 0,
+                };
+                let commit = move |world: &mut Self, _: &mut Session| {
+                    let is_lost = world.now() < LOAD_ENDS && world.dice.chance(100);
+                    (!is_lost && world.commit(command)).then(|| world.state.epoch())
+                };
+                self.query(term, 0, commit, move |reader, _, epoch| {
+                    reader.reset_finished(group, epoch);
+                });
+            }
+            Action::Invalidate { node, batch, keys } => {
+                let node = node_index(node);
+                self.send_down(term, node, move |world| world.invalidate(node, batch, keys));
+            }
+            Action::Barrier { node, barrier } => {
+                let node = node_index(node);
+                self.send_down(term, node, move |world| {
+                    world.receive_barrier(node, barrier)
+                });
+            }
+        }
+    }
+
+    fn probe(&mut self, session: &mut Session) -> ProbeResult {
+        let mut result = ProbeResult {
+            snapshot: self.database.snapshot(),
+            insert: self.database.position().lsn,
+            flush: Lsn(self.database.flushed as u64),
+        };
+        match self.bug {
+            Some(Bug::NoVisibilityWait) => {
+                result.snapshot = format!("1:{}:", 5_u64 << 30).parse().expect("a snapshot");
+            }
+            Some(Bug::FlushPosition) => result.insert = result.flush,
+            Some(Bug::OldProbe) => {
+                let before = session.last_probe.replace(result.clone());
+                result.insert = before.map_or(result.insert, |before| before.insert);
+            }
+            _ => {}
+        }
+        result
+    }
+
+    fn check_fingerprints(&mut self, session: &mut Session) -> Vec<GroupId> {
+        session.groups.retain(|group, extracted| {
+            let is_same = extracted.fingerprint == self.observe(extracted.source).fingerprint
+                || self.has(Bug::NoFingerprint);
+            if !is_same {
+                session.reader.remove_group(*group);
+            }
+            is_same
+        });
+        session.groups.keys().copied().collect()
+    }
+
+    fn map(&mut self, term: u64, mapping: u16, inputs: &[Bytes]) {
+        self.count("mapping");
+        let rows: Vec<usize> = inputs.iter().map(|input| input[0].into()).collect();
+        let run = move |world: &mut Self, _: &mut Session| {
+            let keys = world.database.map(mapping, &rows).into_iter().map(key);
+            (!world.dice.chance(2)).then(|| keys.collect::<Vec<_>>())
+        };
+        let slowness = self.dice.within(0..15 * MILLISECOND);
+        self.query(term, slowness, run, |reader, _, keys| reader.mapped(keys));
+    }
+}

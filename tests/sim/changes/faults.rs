@@ -1,0 +1,201 @@
+//! The faults of a history, and the leader that replaces failed nodes.
+
+use gcache::ids::Incarnation;
+use gcache::topology::commands::FollowCommand;
+use gcache::topology::model::changes::Assignee;
+
+use super::database::{Source, Table};
+use super::nodes::Node;
+use super::world::{ACCOUNTS, LOAD_ENDS, NODES, SHARDS, World, node_id, node_index};
+use crate::queue::{MILLISECOND, SECOND};
+
+/// A fault of a node has the node's index, and most faults have a duration in milliseconds.
+#[derive(Clone, Copy, Debug)]
+enum Fault {
+    Kill(usize, u64),
+    Freeze(usize, u64),
+    /// The node applies no log entries, and so keeps a role that it has lost.
+    StallLog(usize, u64),
+    /// The node cannot reach the reader.
+    Cut(usize, u64),
+    SlowLink(usize, u64),
+    /// The leader names a reader and a spare.
+    SetRoles(usize, usize),
+    /// A shard moves to a node.
+    Move(usize, usize),
+    /// The reader loses its slot.
+    DropSlot,
+    Redefine,
+    Alter(Source),
+    Unresolvable(u64),
+    StallStandby(u64),
+    RestartDatabase,
+    Promote,
+    /// Later writes would invalidate a stale entry before a read finds it.
+    PauseWrites(u64),
+}
+
+/// A former reader and its former spare run on. A group is redefined, and then that spare takes over.
+const OLD_COPY: [(u64, Fault); 8] = [
+    (1000, Fault::StallLog(0, 3500)),
+    (1000, Fault::StallLog(1, 2800)),
+    (1050, Fault::SetRoles(0, 2)),
+    (1500, Fault::SetRoles(2, 3)),
+    (1900, Fault::Redefine),
+    (2700, Fault::Cut(3, 1100)),
+    (3200, Fault::PauseWrites(3000)),
+    (3750, Fault::SetRoles(1, 3)),
+];
+
+/// A reader cannot resolve a group, and its successor can.
+const SKIPPED_GROUP: [(u64, Fault); 4] = [
+    (1400, Fault::Unresolvable(1500)),
+    (1500, Fault::SetRoles(1, 2)),
+    (2200, Fault::PauseWrites(3000)),
+    (2900, Fault::SetRoles(2, 3)),
+];
+
+/// A reader that has not applied a group's new definition goes on issuing barriers.
+const OLD_DEFINITION: [(u64, Fault); 2] =
+    [(1500, Fault::StallLog(0, 2000)), (1600, Fault::Redefine)];
+
+impl World {
+    /// Plans random faults. Some histories begin with a sequence that would rarely arise by chance.
+    pub(super) fn plan_faults(&mut self) {
+        let (mut faults, table) = match self.dice.within(0..20) {
+            0 => (OLD_COPY.to_vec(), Some(Table::NewAccounts)),
+            1 => (SKIPPED_GROUP.to_vec(), Some(Table::Accounts)),
+            2 => (OLD_DEFINITION.to_vec(), Some(Table::NewAccounts)),
+            _ => (Vec::new(), None),
+        };
+        let limit = if table.is_some() { 2 } else { 10 };
+        if let Some(table) = table {
+            (self.workload.tables, self.workload.groups) = (vec![table], vec![ACCOUNTS]);
+        }
+        for _ in 0..self.dice.within(0..limit) {
+            let at_ms = self.dice.within(300..(LOAD_ENDS - SECOND) / MILLISECOND);
+            faults.push((at_ms, self.random_fault()));
+            if self.dice.chance(300) {
+                let pause_at_ms = at_ms + self.dice.within(0..500);
+                faults.push((pause_at_ms, Fault::PauseWrites(1500)));
+            }
+        }
+        for (at_ms, fault) in faults {
+            self.later(at_ms * MILLISECOND, move |world| world.inject(fault));
+        }
+    }
+
+    fn random_fault(&mut self) -> Fault {
+        let node = self.dice.within(0..NODES as u64) as usize;
+        let other = (node + self.dice.within(1..NODES as u64) as usize) % NODES;
+        let ms = self.dice.within(50..2000);
+        let faults = [
+            Fault::Kill(node, ms),
+            Fault::Kill(0, ms),
+            Fault::Freeze(node, ms),
+            Fault::StallLog(node, ms),
+            Fault::Cut(node, ms),
+            Fault::SlowLink(node, ms),
+            Fault::SetRoles(node, other),
+            Fault::Move(self.dice.within(0..SHARDS as u64) as usize, node),
+            Fault::DropSlot,
+            Fault::Redefine,
+            Fault::Alter(self.dice.pick(&Source::ALL).expect("a source")),
+            Fault::Unresolvable(ms),
+            Fault::StallStandby(ms),
+            Fault::RestartDatabase,
+            Fault::Promote,
+        ];
+        self.dice.pick(&faults).expect("a fault")
+    }
+
+    fn inject(&mut self, fault: Fault) {
+        self.is_disturbed = true;
+        let now = self.now();
+        let until = |ms: u64| now + ms * MILLISECOND;
+        match fault {
+            Fault::Kill(node, ms) => self.kill(node, ms),
+            Fault::Freeze(node, ms) => {
+                let frozen_until = &mut self.nodes[node].frozen_until;
+                *frozen_until = until(ms).max(*frozen_until);
+            }
+            Fault::StallLog(node, ms) => self.nodes[node].stalled_until = until(ms),
+            Fault::Cut(node, ms) => {
+                self.nodes[node].cut_until = until(ms);
+                self.disconnect(node);
+            }
+            Fault::SlowLink(node, ms) => self.nodes[node].slow_until = until(ms),
+            Fault::SetRoles(reader, spare) => self.set_roles(reader, spare),
+            Fault::Move(shard, node) => self.move_shard(shard, node),
+            Fault::DropSlot => {
+                let term = self.state.changes().term;
+                if let Some(&node) = self.readers.get(&term) {
+                    self.resign(node, term);
+                }
+            }
+            Fault::Redefine => self.redefine(),
+            Fault::Alter(source) => self.alter(source),
+            Fault::Unresolvable(ms) => self.unresolvable_until = until(ms),
+            Fault::StallStandby(ms) => self.database.standby_stalled_until = until(ms),
+            Fault::RestartDatabase => self.crash_database(false),
+            Fault::Promote => self.crash_database(true),
+            Fault::PauseWrites(ms) => self.workload.writes_paused_until = until(ms),
+        }
+    }
+
+    fn kill(&mut self, node: usize, ms: u64) {
+        if !self.nodes[node].is_running {
+            return;
+        }
+        self.nodes[node].is_running = false;
+        self.sessions.retain(|_, session| session.node != node);
+        self.disconnect(node);
+        self.later(ms * MILLISECOND, move |world| {
+            world.nodes[node] = Node::new(&mut world.dice, &world.head);
+            world.start_node(node);
+        });
+    }
+
+    fn move_shard(&mut self, shard: usize, node: usize) {
+        self.head.owners[shard] = node;
+        self.cache.close_flights();
+        self.replicate();
+    }
+
+    pub(super) fn set_roles(&mut self, reader: usize, spare: usize) {
+        let [reader, spare] = [reader, spare].map(|node| {
+            Some(Assignee {
+                node: node_id(node),
+                incarnation: Incarnation(1),
+            })
+        });
+        assert!(self.commit(FollowCommand::SetReader {
+            expected_term: self.state.changes().term,
+            reader,
+            spare,
+        }));
+    }
+
+    /// Gives the roles and shards of dead and frozen nodes to others.
+    pub(super) fn lead(&mut self) {
+        let interval = self.dice.within(100..700) * MILLISECOND;
+        self.later(interval, Self::lead);
+        let is_up = |node: &Node| node.is_running && node.frozen_until <= self.now();
+        let up: Vec<usize> = (0..NODES).filter(|it| is_up(&self.nodes[*it])).collect();
+        if up.len() < 2 {
+            return;
+        }
+        for shard in 0..SHARDS {
+            if !up.contains(&self.head.owners[shard]) {
+                self.move_shard(shard, up[shard % up.len()]);
+            }
+        }
+        let changes = self.state.changes();
+        let assigned = [changes.reader, changes.spare].into_iter().flatten();
+        let assigned = assigned.map(|it| node_index(it.node));
+        let mut candidates = assigned.chain(0..NODES).filter(|it| up.contains(it));
+        let reader = candidates.next().expect("two are up");
+        let spare = candidates.find(|it| *it != reader).expect("two are up");
+        self.set_roles(reader, spare);
+    }
+}

@@ -1,0 +1,77 @@
+//! Simulates the change stream: PostgreSQL's commits, the reader and its spare, barriers, and reads of followed groups.
+//!
+//! The reader's state machine, the coverage, the read plans and the replicated state are the production code. The Raft log
+//! is a list, and an acknowledged invalidation holds on every node, because both have their own simulations.
+//!
+//! `database` is PostgreSQL, `driver` the reader's task, `nodes` the subscribers and the spare, `reads` the cache and its
+//! clients, `oracle` the guarantees. `bugs` shows that the oracle catches each bug that the protocol is there to prevent.
+//!
+//! `GCACHE_SIM_SEEDS` and `GCACHE_SIM_SEED` are as for the other simulations.
+
+mod bugs;
+mod database;
+mod driver;
+mod faults;
+mod nodes;
+mod oracle;
+mod reads;
+mod world;
+
+use self::bugs::Bug;
+use self::world::{Counts, World};
+
+/// The default number of histories.
+const HISTORIES: u64 = 300;
+
+/// What a batch of histories must contain to prove anything.
+const EXPECTED: [&str; 17] = [
+    "plain hit",
+    "token hit",
+    "hit after barrier",
+    "behind",
+    "retained hit",
+    "loan hit",
+    "primary read",
+    "partial barrier",
+    "early barrier",
+    "void barrier",
+    "flush",
+    "mapping",
+    "continued group",
+    "overflow",
+    "reset_table",
+    "mapping_failed",
+    "late key",
+];
+
+/// Runs one history. Returns what happened in it, or the first violation.
+fn run(seed: u64, bug: Option<Bug>) -> Result<Counts, String> {
+    let result = World::new(seed, bug).run();
+    result.map_err(|violation| format!("seed {seed}: {violation}"))
+}
+
+#[test]
+fn no_history_of_changes_breaks_a_promise() {
+    let first = crate::number("GCACHE_SIM_SEED", 0);
+    let histories = crate::number("GCACHE_SIM_SEEDS", HISTORIES);
+    let mut total = Counts::new();
+    for seed in first..first + histories {
+        for (name, count) in run(seed, None).unwrap_or_else(|it| panic!("{it}")) {
+            *total.entry(name).or_default() += count;
+        }
+    }
+    println!("{histories} histories, {total:?}");
+    if histories >= HISTORIES {
+        for name in EXPECTED {
+            let count = total.get(name).copied().unwrap_or(0);
+            assert!(count >= 10, "{name}: {count} in {histories} histories");
+        }
+    }
+}
+
+#[test]
+fn a_seed_determines_its_history() {
+    for seed in 0..3 {
+        assert_eq!(run(seed, None), run(seed, None));
+    }
+}
