@@ -28,6 +28,8 @@ struct Shared {
     coverage: Coverage,
     /// The highest request number that a read waits for.
     wanted: AtomicU64,
+    /// The number of the last request that was not periodic.
+    requested: AtomicU64,
     /// Wakes the subscriber when `wanted` rises.
     demand: Notify,
     /// Wakes waiters after a barrier, and when the stream ends.
@@ -55,6 +57,7 @@ impl ChangeTracker {
             // Random, so that no response to an earlier process matches a request of this one.
             coverage: Coverage::new(fastrand::u64(1..1 << 62)),
             wanted: AtomicU64::new(0),
+            requested: AtomicU64::new(0),
             demand: Notify::new(),
             progress: Notify::new(),
             is_connected: AtomicBool::new(false),
@@ -154,16 +157,21 @@ impl ChangeTracker {
         self.0.progress.notify_waiters();
     }
 
-    /// Waits until a read needs a request that has not begun. Cancel-safe.
+    /// Waits until a read needs a request that has not begun. A periodic request does not satisfy it, because the
+    /// reader delays those until its next fingerprint check. Cancel-safe.
     pub(super) async fn demand(&self) {
-        while self.0.wanted.load(Ordering::SeqCst) < self.0.coverage.next_request() {
+        while self.0.wanted.load(Ordering::SeqCst) <= self.0.requested.load(Ordering::SeqCst) {
             self.0.demand.notified().await;
         }
     }
 
     /// Records the time of a request that is about to be sent, and returns its number.
     pub(super) fn begin_request(&self, is_periodic: bool) -> u64 {
-        self.0.coverage.request(self.0.clock.now(), is_periodic)
+        let request = self.0.coverage.request(self.0.clock.now(), is_periodic);
+        if !is_periodic {
+            self.0.requested.store(request, Ordering::SeqCst);
+        }
+        request
     }
 
     pub(super) fn set_session(&self, session: Session) {
@@ -208,6 +216,8 @@ mod tests {
         assert_eq!(tracker.request_barrier(), first);
         assert!(tracker.demand().now_or_never().is_some());
         assert_eq!(tracker.begin_request(true), first);
+        assert!(tracker.demand().now_or_never().is_some());
+        tracker.begin_request(false);
         assert!(tracker.demand().now_or_never().is_none());
         assert!(tracker.request_barrier() > first);
         assert!(tracker.demand().now_or_never().is_some());
