@@ -9,6 +9,7 @@ use std::time::Duration;
 use futures_util::StreamExt;
 use futures_util::stream::{BoxStream, SelectAll};
 use tokio::sync::{mpsc, watch};
+use tokio::task::yield_now;
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep, timeout};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Streaming;
@@ -44,6 +45,9 @@ const MAX_QUEUED_MESSAGES: usize = 256;
 
 /// With this many requests unanswered, waiting reads share the next one instead of causing more.
 const MAX_UNANSWERED_REQUESTS: u64 = 8;
+
+/// The task yields after this many keys. Buffered messages are always ready, and Raft shares the runtime.
+const KEYS_PER_YIELD: usize = 512;
 
 /// The most barriers that wait for their epoch. The oldest is discarded, which only delays reads.
 const MAX_EARLY_BARRIERS: usize = 64;
@@ -183,6 +187,7 @@ impl Subscriber {
             batches: SelectAll::new(),
             early: VecDeque::new(),
             first_unanswered: coverage.next_request(),
+            keys_since_yield: 0,
         })
     }
 }
@@ -209,6 +214,7 @@ struct Stream<'a> {
     /// Barriers whose epoch this node has not applied yet.
     early: VecDeque<Barrier>,
     first_unanswered: u64,
+    keys_since_yield: usize,
 }
 
 impl Stream<'_> {
@@ -230,6 +236,10 @@ impl Stream<'_> {
                 message = self.incoming.message() => {
                     silence = Duration::ZERO;
                     self.receive(message?.ok_or(StreamError::Closed)?)?;
+                    if self.keys_since_yield >= KEYS_PER_YIELD {
+                        self.keys_since_yield = 0;
+                        yield_now().await;
+                    }
                     continue;
                 }
                 Some(acknowledge) = self.batches.next() => Upstream::Acknowledge(acknowledge),
@@ -271,6 +281,7 @@ impl Stream<'_> {
                 let batch = invalidate.batch;
                 let keys = invalidate.into_keys()?;
                 tracker.sample(&keys);
+                self.keys_since_yield += keys.len();
                 self.batches.push(invalidator.invalidate(batch, keys));
             }
             Some(Downstream::Barrier(barrier)) => {
