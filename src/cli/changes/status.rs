@@ -289,6 +289,10 @@ fn render_groups(summary: &Value) -> String {
 fn render_problems(summary: &Value) -> String {
     let mut text = String::new();
     for (kind, list, field) in [("Group", "groups", "detail"), ("Node", "nodes", "problem")] {
+        // No node can connect to a reader that is not streaming, and its state says why.
+        if list == "nodes" && summary["state"] != "streaming" {
+            continue;
+        }
         let items = items(&summary[list]).iter();
         for item in items.filter(|item| !item[field].is_null()) {
             let (name, detail) = (plain(&item["name"]), message(&item[field], 2));

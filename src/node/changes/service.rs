@@ -108,7 +108,7 @@ impl Changes for Service {
         let term = subscription.term;
         let messages = messages.map(|message| NodeMessage::decode(message.ok()?));
         let Some(outgoing) = self.hub.accept(subscription, messages).await else {
-            let reason = format!("it is not reading changes in term {term}");
+            let reason = format!("it is not streaming in term {term}");
             return Err(Status::unavailable(reason));
         };
         let outgoing = stream::unfold(outgoing, async |mut outgoing| {
