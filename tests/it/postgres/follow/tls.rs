@@ -15,6 +15,8 @@ async fn changes_arrive_across_a_certificate_renewal_and_a_frontend_may_not_read
     let made = cluster.operate(&["certs", "new", "certs"]).await;
     assert_eq!(made.code, Some(0), "{}", made.stderr);
     cluster.origin = origin_url(&[&postgres]);
+    // The checker would hide a lost invalidation.
+    cluster.set = vec!["changes.checks_per_second=0".into()];
     cluster.set_nodes = vec![
         "tls.bundle=certs/node.pem".into(),
         "tls.lifetime=10s".into(),
