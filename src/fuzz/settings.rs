@@ -60,7 +60,8 @@ pub(super) const PROPERTIES: &[Property] = &[
         name: "groups",
         check: groups,
         seeds: groups_files,
-        tokens: "$1 query key_type value_columns copies max_age on_isolated admission ttl_jitter",
+        tokens: "$1 query key_type value_columns copies max_age on_isolated admission ttl_jitter follow true \
+                 columns keys reset ignore max_staleness on_behind consistency on_change",
     },
     Property {
         name: "prices",
@@ -174,6 +175,9 @@ fn groups_files() -> Vec<Vec<u8>> {
     let files = [
         include_str!("../../config/dev-groups.toml"),
         include_str!("../../config/groups.example.toml"),
+        "[groups.orders]\nquery = 'SELECT id, v FROM orders WHERE id = ANY($1)'\nttl = '1m'\nmax_staleness = '2s'\n\
+         follow = [{ table = 'orders', columns = ['id'] }, { table = 'a', columns = ['id'], keys = 'SELECT $1' }, \
+         { table = 's.b', reset = true }, { table = 'c', ignore = true }]\n",
     ];
     files.map(|file| without_comments(file).into_bytes()).into()
 }

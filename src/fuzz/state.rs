@@ -4,12 +4,15 @@ use std::sync::LazyLock;
 
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::ids::{ClusterId, Epoch, Incarnation, NodeId, Partition};
+use crate::ids::{ClusterId, Epoch, GroupId, Incarnation, NodeId, Partition};
 use crate::property::Property;
 use crate::topology::commands::{
-    Audited, Finalize, GroupRef, MoveRun, PrepareMoves, Resume, SetGroups, SetTiming, SetVoting,
+    Audited, Finalize, FollowCommand, GroupRef, MoveRun, PrepareMoves, ReaderHeader, Resume,
+    SetGroups, SetTiming, SetVoting,
 };
 use crate::topology::fixtures::{joiner, status, table_spec};
+use crate::topology::model::changes::{Assignee, Started};
+use crate::topology::model::follow::{Follow, FollowAction, FollowedTable, ResetReason};
 use crate::topology::model::member::MemberStatus;
 use crate::topology::state::snapshot_file;
 use crate::topology::{Agreed, COMMAND_VERSION, Command, Founding, GroupSpec, Joiner, State};
@@ -67,6 +70,75 @@ static CLUSTER: LazyLock<State> = LazyLock::new(|| {
     state
 });
 
+/// [`CLUSTER`] with its group followed, and with member 1 as the reader in term 1.
+static FOLLOWING: LazyLock<State> = LazyLock::new(|| {
+    let mut state = CLUSTER.clone();
+    for command in begin_following() {
+        state.apply(&command).expect("a valid command");
+    }
+    state
+});
+
+fn begin_following() -> [Command; 2] {
+    let action = FollowAction::Mapping {
+        columns: vec!["id".into()],
+        query: "SELECT $1".into(),
+    };
+    let table = "teams".into();
+    let follow = Follow {
+        tables: vec![FollowedTable { table, action }],
+        ..Follow::default()
+    };
+    let [reader, spare] = [1, 2].map(|node| {
+        Some(Assignee {
+            node: NodeId(node),
+            incarnation: Incarnation(1),
+        })
+    });
+    let assign = FollowCommand::SetReader {
+        expected_term: 0,
+        reader,
+        spare,
+    };
+    let spec = table_spec("scores", 60).with_follow(Some(&follow));
+    [set_group(1, spec), assign.into()]
+}
+
+/// The reader's commands for [`FOLLOWING`].
+fn reader_commands() -> [Command; 4] {
+    let (node, term, group) = (NodeId(1), 1, GroupId(1));
+    let header = ReaderHeader {
+        node,
+        term,
+        group,
+        sequence: 1,
+    };
+    let (reason, at_unix_ms) = (ResetReason::NewSlot, 1);
+    let start = FollowCommand::StartFollowing {
+        header,
+        definition: FOLLOWING.changes().groups[&group].definition,
+        started: Started {
+            id: 1,
+            stream: term,
+            term,
+            fingerprint: 2,
+            system_id: 3,
+            timeline: 1,
+            lsn: 4,
+        },
+        keep_entries: true,
+        reason,
+        at_unix_ms,
+    };
+    let reset = FollowCommand::ResetFollowed {
+        header,
+        reason,
+        at_unix_ms,
+    };
+    let stop = FollowCommand::StopFollowing { header };
+    [start, reset, stop, FollowCommand::Resign { node, term }].map(Command::from)
+}
+
 fn node(number: u64) -> Joiner {
     Joiner {
         version: COMMAND_VERSION,
@@ -95,7 +167,7 @@ pub(super) fn set_group(expected: u64, spec: GroupSpec) -> Command {
     })
 }
 
-/// Commands for [`CLUSTER`].
+/// Commands for [`CLUSTER`] and [`FOLLOWING`].
 fn commands() -> Vec<Command> {
     let (id, incarnation) = (NodeId(2), Incarnation(1));
     let copied = GroupSpec {
@@ -141,6 +213,8 @@ fn commands() -> Vec<Command> {
             command: Some(Box::new(Command::SetPaused(true))),
         }),
     ];
+    commands.extend(begin_following());
+    commands.extend(reader_commands());
     commands.extend(CLUSTER.plan_assign());
     commands.extend(CLUSTER.plan_fail_over(NodeId(1)));
     commands
@@ -149,8 +223,8 @@ fn commands() -> Vec<Command> {
 /// The states that each of the [`commands`] leads to.
 fn states() -> Vec<State> {
     let applied = |command: &Command| {
-        let mut state = CLUSTER.clone();
-        state.apply(command).ok().map(|_| state)
+        let mut states = [CLUSTER.clone(), FOLLOWING.clone()].into_iter();
+        states.find_map(|mut state| state.apply(command).ok().map(|_| state))
     };
     commands()
         .iter()
@@ -165,8 +239,10 @@ fn command(input: &[u8]) {
         return;
     };
     assert_eq!(command.encode(), input);
-    let mut state = CLUSTER.clone();
-    if state.apply(&command).is_ok() {
+    for mut state in [CLUSTER.clone(), FOLLOWING.clone()] {
+        if state.apply(&command).is_err() {
+            continue;
+        }
         let decoded = State::decode(&state.encode()).expect("a state that a command led to");
         assert!(
             decoded == state,
