@@ -38,8 +38,8 @@ async fn verify(followed: &Followed, args: &[&str]) -> (Option<i32>, Value, Stri
 }
 
 fn sorted_keys(report: &Value) -> Vec<&str> {
-    let keys = report["mismatched_keys"].as_array().unwrap().iter();
-    let mut keys: Vec<_> = keys.map(|key| key.as_str().unwrap()).collect();
+    let keys = report["mismatched_keys"].as_array().expect("a list").iter();
+    let mut keys: Vec<_> = keys.map(|key| key.as_str().expect("a key")).collect();
     keys.sort_unstable();
     keys
 }
