@@ -16,4 +16,3 @@ pub(crate) use self::probe::{BlockingTransaction, Health, Probe, ProbeConnection
 pub(crate) use self::replication::ReplicationStream;
 pub(crate) use self::slot::Slot;
 pub use self::source::ChangeSource;
-pub(crate) use self::source::Reservation;
