@@ -26,7 +26,7 @@ pub(crate) enum AfterError {
     #[error("invalid Gcache-After: the header is repeated; send only the newest token")]
     Repeated,
     #[error(
-        "Gcache-After requires a group that follows the database; set follow in its definition"
+        "the header Gcache-After requires a group that follows the database; set follow in its definition"
     )]
     NotFollowed,
 }
