@@ -148,15 +148,6 @@ impl Cluster {
         response.map(|response| response.text()).unwrap_or_default()
     }
 
-    /// The sum of a metric over all running nodes.
-    pub(super) async fn total(&self, name: &str) -> f64 {
-        let mut total = 0.0;
-        for node in self.processes.running() {
-            total += sum(&self.metrics(node).await, name, &[]);
-        }
-        total
-    }
-
     /// Waits until a running node streams, and returns it.
     pub(super) async fn reader(&self) -> usize {
         until_every(SLOW_POLL / 4, "a node streams", async || {
@@ -174,9 +165,13 @@ impl Cluster {
     pub(super) async fn wait_until_stable(&self) {
         self.wait_until_balanced().await;
         until_every(SLOW_POLL, "the group is current", async || {
-            let spares = self.total("gcache_changes_spare_ready").await;
-            let lag = self.total("gcache_changes_lag_seconds").await;
-            let is_stable = spares > 0.0 && lag < 2.0;
+            let (mut spares, mut lag) = (0.0, 0.0_f64);
+            for node in self.processes.running() {
+                let metrics = self.metrics(node).await;
+                spares += sum(&metrics, "gcache_changes_spare_ready", &[]);
+                lag = lag.max(sum(&metrics, "gcache_changes_lag_seconds", &[]));
+            }
+            let is_stable = spares > 0.0 && lag < 1.0;
             is_stable.then_some(()).ok_or((spares, lag))
         })
         .await;

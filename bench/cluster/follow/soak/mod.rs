@@ -68,6 +68,8 @@ pub(super) async fn measure(reads: u64) -> anyhow::Result<()> {
         settings: vec![
             format!("origin.replicas={}", standby.url()),
             "hot.max_age=200ms".into(),
+            // The checker would repair a missed invalidation.
+            "changes.checks_per_second=0".into(),
         ],
     };
     let cluster = Cluster::start(&url, options).await?;
@@ -81,7 +83,9 @@ pub(super) async fn measure(reads: u64) -> anyhow::Result<()> {
         database,
         clients,
     };
-    print("\n## Soak\n\n| Fault | Until stable, s | New generations |\n|---|---|---|\n");
+    print(
+        "\n## Soak\n\n| Fault | Duration, s | Then until stable, s | New generations |\n|---|---|---|---|\n",
+    );
     let reads_between = reads / (2 * FAULTS.len() as u64);
     for fault in FAULTS {
         soak.clients
@@ -89,10 +93,13 @@ pub(super) async fn measure(reads: u64) -> anyhow::Result<()> {
             .await;
         let (began, generation) = (Instant::now(), soak.cluster.generation().await?);
         soak.inject(fault).await;
+        let duration = began.elapsed().as_secs_f64();
         soak.cluster.wait_until_stable().await;
         let generations = soak.cluster.generation().await? - generation;
-        let seconds = began.elapsed().as_secs_f64();
-        print(&format!("| {fault:?} | {seconds:.1} | {generations} |\n"));
+        let recovery = began.elapsed().as_secs_f64() - duration;
+        print(&format!(
+            "| {fault:?} | {duration:.1} | {recovery:.1} | {generations} |\n"
+        ));
     }
     soak.clients
         .wait_for(reads.max(soak.clients.reads() + reads_between))
