@@ -112,6 +112,11 @@ impl Groups {
         started.all(|group| self.covered_start(*group).is_some())
     }
 
+    /// The reason of the group's reset that is not proposed yet.
+    pub(super) fn queued_reset(&self, group: GroupId) -> Option<ResetReason> {
+        Some(self.get(group)?.next_reset?.reason)
+    }
+
     /// Queues a reset. Of two, the older stands for both.
     pub(super) fn queue_reset(&mut self, id: GroupId, mut reset: Reset, ledger: &mut Ledger) {
         let group = self.get_mut(id).expect("work ends with its group");

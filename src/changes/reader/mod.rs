@@ -188,6 +188,17 @@ impl Reader {
                 let reset = Reset { origin, reason };
                 (self.groups).queue_reset(share.group, reset, &mut self.ledger);
             }
+            self.skip_mappings_before_reset(share.group);
+        }
+    }
+
+    /// Lets a reset that is not proposed yet stand for the group's visible inputs. A mapping query that fails or times
+    /// out would otherwise run again for each commit, and for each batch of a large one.
+    fn skip_mappings_before_reset(&mut self, group: GroupId) {
+        if let Some(reason) = self.groups.queued_reset(group)
+            && let Some(origin) = self.mappings.discard(group, &mut self.ledger)
+        {
+            self.reset(group, Reset { origin, reason });
         }
     }
 
@@ -289,7 +300,8 @@ impl Reader {
         };
         let Some(keys) = keys else {
             let reason = ResetReason::MappingFailed;
-            return self.reset(group, Reset { origin, reason });
+            self.reset(group, Reset { origin, reason });
+            return self.skip_mappings_before_reset(group);
         };
         if let Some(group) = self.groups.get_mut(group) {
             group.probe_after_mapping = self.probes_started + 1;

@@ -240,6 +240,35 @@ fn a_mapped_group_waits_for_the_commits_that_its_query_saw() {
 }
 
 #[test]
+fn a_failing_mapping_runs_once_for_each_reset() {
+    let mut f = Fixture::new(1 << 20);
+    let (group, reason) = (MAPPED, ResetReason::MappingFailed);
+    let input = |number| Work::Map {
+        group,
+        mapping: 0,
+        input: key(number),
+    };
+    f.commit((0..1000).map(input));
+    assert!(matches!(f.run()[..], [Action::Map { .. }]));
+    f.reader.mapped(None);
+    assert_eq!(f.run(), [Action::Reset { group, reason }]);
+    assert_eq!(f.reader.confirmed(), Lsn(10));
+
+    // The proposed reset does not cover a later commit, but a queued one does.
+    f.commit([input(1)]);
+    assert!(matches!(f.run()[..], [Action::Map { .. }]));
+    f.reader.mapped(None);
+    f.reader.reset_finished(group, Some(Epoch(6)));
+    for number in 0..10 {
+        f.commit([input(number)]);
+        assert_eq!((f.run(), f.reader.confirmed()), (vec![], Lsn(20)));
+    }
+    assert_eq!(f.run_at_deadline(), [Action::Reset { group, reason }]);
+    f.reader.reset_finished(group, Some(Epoch(7)));
+    assert_eq!(f.reader.confirmed(), f.end());
+}
+
+#[test]
 fn resets_are_a_second_apart_and_raise_the_epoch_of_barriers() {
     let mut f = Fixture::new(1 << 20);
     let (group, reason) = (GROUP, ResetReason::Truncate);
