@@ -29,8 +29,9 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 /// The pause between attempts for a group that needs an operator.
 const UNSUPPORTED_INTERVAL: Duration = Duration::from_secs(2);
 
-/// The interval at which open write transactions are checked.
-const WRITERS_INTERVAL: Duration = Duration::from_millis(100);
+/// The range of pauses between checks for open write transactions. Each briefly blocks the server's lock manager.
+const MIN_WRITERS_PAUSE: Duration = Duration::from_millis(50);
+const MAX_WRITERS_PAUSE: Duration = Duration::from_secs(2);
 
 /// How long a group may stay started on this stream without being extracted. Meanwhile the slot cannot advance.
 const RESTART_TIMEOUT: Duration = Duration::from_secs(5);
@@ -223,9 +224,11 @@ impl Starter {
     async fn wait_for_writers(&self, resolved: &ResolvedGroup) -> Result<(), FollowError> {
         let database = &self.shared.database;
         let mut writers = database.writers(resolved, None).await?;
+        let mut pause = MIN_WRITERS_PAUSE;
         while !writers.is_empty() {
             self.show_waiting(describe(&writers));
-            sleep(WRITERS_INTERVAL).await;
+            sleep(pause).await;
+            pause = (pause * 2).min(MAX_WRITERS_PAUSE);
             writers = database.writers(resolved, Some(&writers)).await?;
         }
         Ok(())
