@@ -22,6 +22,9 @@ use crate::shutdown::Shutdown;
 use crate::topology::model::changes::Assignee;
 use crate::topology::view::View;
 
+/// Identifies gcache's slots in `pg_replication_slots`.
+const SLOT_PREFIX: &str = "gcache";
+
 /// What the reader and the spare need from their node.
 pub(in crate::node) struct Parts {
     pub(in crate::node) proposer: Proposer,
@@ -171,6 +174,7 @@ impl Assignment {
     /// A name that no slot has had before, so that a spare never copies a namesake from another stream.
     pub(super) fn new_slot_name(&self) -> String {
         let cluster: String = self.ident.cluster.to_string().chars().take(8).collect();
-        format!("gcache_{cluster}_{}_{:016x}", self.term, fastrand::u64(..))
+        let (term, nonce) = (self.term, fastrand::u64(..));
+        format!("{SLOT_PREFIX}_{cluster}_{term}_{nonce:016x}")
     }
 }
