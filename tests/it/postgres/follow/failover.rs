@@ -32,10 +32,10 @@ fn update_all(followed: &Followed, value: &str) {
 async fn term(followed: &Followed) -> u64 {
     let has_term = |status: &Value| status["term"].is_u64();
     let status = followed.until_status("there is a term", has_term).await;
-    status["term"].as_u64().unwrap()
+    status["term"].as_u64().expect("the condition checked it")
 }
 
-async fn until_streaming_after(followed: &Followed, term: u64) -> Value {
+async fn until_streaming_after(followed: &Followed, term: u64) {
     let is_streaming = |status: &Value| {
         status["term"].as_u64() > Some(term)
             && status["state"] == "streaming"
@@ -43,7 +43,17 @@ async fn until_streaming_after(followed: &Followed, term: u64) -> Value {
     };
     followed
         .until_status("a later term streams", is_streaming)
-        .await
+        .await;
+}
+
+/// Waits for a reset with this reason, and returns it.
+async fn until_reset(followed: &Followed, reason: &str) -> Value {
+    let find = |status: &Value| {
+        let mut resets = status["groups"][0]["resets"].as_array()?.iter();
+        resets.find(|reset| reset["reason"] == reason).cloned()
+    };
+    let status = followed.until_status(reason, |status| find(status).is_some());
+    find(&status.await).expect("the condition checked it")
 }
 
 fn terminate_stream(followed: &Followed) {
@@ -144,9 +154,8 @@ async fn a_server_that_refuses_slot_copies_is_followed_without_a_spare() {
 
     terminate_stream(&followed);
     update_all(&followed, "new");
-    let status = until_streaming_after(&followed, status["term"].as_u64().unwrap()).await;
-    let resets = status["groups"][0]["resets"].to_string();
-    assert!(resets.contains("new_slot"), "{status}");
+    let reset = until_reset(&followed, "new_slot").await;
+    assert_eq!(reset["kept_entries"], true);
     until_all_cached(&followed, "new").await;
 }
 
@@ -164,7 +173,6 @@ async fn a_promotion_that_loses_a_commit_resets_the_group_while_the_former_prima
     let followed = Followed::without_groups(folder, primary, &url, &options).await;
     followed.apply(&group()).await;
     followed.current().await;
-    let before = term(&followed).await;
 
     standby.sql("alter system set primary_conninfo = ''");
     standby.sql("select pg_reload_conf()");
@@ -178,11 +186,8 @@ async fn a_promotion_that_loses_a_commit_resets_the_group_while_the_former_prima
     let lost_token = followed.token();
 
     standby.sql("select pg_promote()");
-    let status = until_streaming_after(&followed, before).await;
-    let resets = status["groups"][0]["resets"].as_array().unwrap();
-    let is_reset =
-        |reset: &Value| reset["reason"] == "new_timeline" && reset["kept_entries"] == false;
-    assert!(resets.iter().any(is_reset), "{status}");
+    let reset = until_reset(&followed, "new_timeline").await;
+    assert_eq!(reset["kept_entries"], false);
     followed.current().await;
     for key in 1..=KEYS {
         let read = followed.get("t", &key.to_string()).await;
