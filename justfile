@@ -229,7 +229,7 @@ bench-faults *ARGS:
 
 # Measure latency, rate, failover and staleness of groups with `follow`; ARGS select parts
 bench-follow *ARGS:
-    cargo bench --bench cluster -- follow "$@"
+    cargo bench {{ optimized }} --bench cluster -- follow "$@"
 
 # Measure errors, hit ratio and latency while nodes join, leave and fail; ARGS select scenarios
 bench-moves *ARGS:
