@@ -26,6 +26,15 @@ const READS_STANDBY: &str = "follow needs an origin.url that reads from the prim
 const OTHER_DATABASE: &str = "changes.url and origin.url lead to different databases; point both at the same \
     database on the same primary";
 
+/// What decides which tables a connection finds.
+struct Identity {
+    /// The database and its running server. A restored snapshot has the same system identifier and timeline, but
+    /// another start time.
+    database: String,
+    /// The schemas of the `search_path` that exist and that the role may use.
+    schemas: String,
+}
+
 /// The primary of a PostgreSQL origin, as a source of changes. It holds no connection itself.
 #[derive(Clone)]
 pub struct ChangeSource {
@@ -112,31 +121,48 @@ impl ChangeSource {
         Ok((connection, handover))
     }
 
-    /// The changes of any other database would leave the cache stale while it appears current.
+    /// The changes of another database, or of namesakes in another schema, would leave the cache stale while it appears
+    /// current.
     async fn check_same_database(&self, connection: &Dedicated) -> Result<(), ChangeError> {
+        const NAME: &str = "the database identity query";
         let of_loads = self.origin.primary.ask_aside(async |pooled| {
             let identity = identity(pooled.client()).await;
             identity.map_err(|error| of_statement(&error))
         });
         let both = async { tokio::join!(Box::pin(of_loads), identity(&connection.client)) };
-        let (of_loads, own) = within(REQUEST_TIMEOUT, "the database identity query", both).await?;
+        let (of_loads, own) = within(REQUEST_TIMEOUT, NAME, both).await?;
         let of_loads =
             of_loads.map_err(|error| ChangeErrorKind::Unavailable.with(error.message))?;
-        if own.map_err(|error| ChangeError::of_statement(&error))? != of_loads {
+        let own = own.map_err(|error| ChangeError::of_statement(&error))?;
+        let (Some(own), Some(of_loads)) = (own, of_loads) else {
+            return Err(ChangeError::unexpected_result(NAME));
+        };
+        if own.database != of_loads.database {
             return Err(ChangeErrorKind::Prerequisite.with(OTHER_DATABASE));
+        }
+        if own.schemas != of_loads.schemas {
+            return Err(ChangeErrorKind::Prerequisite.with(format!(
+                "changes.url searches the schemas {:?}, but origin.url {:?}, so a name could denote different tables; \
+                 give both the same search_path, and their roles USAGE on its schemas",
+                own.schemas, of_loads.schemas
+            )));
         }
         Ok(())
     }
 }
 
-/// Identifies the database and its running server. A restored snapshot has the same system identifier and timeline,
-/// but another start time.
-async fn identity(client: &Client) -> Result<Option<String>, tokio_postgres::Error> {
+async fn identity(client: &Client) -> Result<Option<Identity>, tokio_postgres::Error> {
     const TEXT: &str = "SELECT pg_catalog.concat_ws(' ', (pg_catalog.pg_control_system()).system_identifier, \
         extract(epoch FROM pg_catalog.pg_postmaster_start_time()), \
-        (SELECT oid FROM pg_catalog.pg_database WHERE datname = pg_catalog.current_database()))";
+        (SELECT oid FROM pg_catalog.pg_database WHERE datname = pg_catalog.current_database())), \
+        pg_catalog.current_schemas(false)";
     let row = last_row(client.simple_query(TEXT).await?);
-    Ok(row.and_then(|row| row.get(0).map(str::to_owned)))
+    Ok(row.and_then(|row| {
+        Some(Identity {
+            database: row.get(0)?.to_owned(),
+            schemas: row.get(1)?.to_owned(),
+        })
+    }))
 }
 
 /// A user or password in `changes.url` takes precedence over the origin's settings.

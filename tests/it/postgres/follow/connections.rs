@@ -105,6 +105,32 @@ async fn a_changes_url_that_leads_to_another_database_or_server_is_refused() {
 }
 
 #[tokio::test]
+async fn a_changes_url_that_finds_other_tables_by_the_same_names_is_refused() {
+    let options = Options {
+        sql: SQL,
+        ..Options::default()
+    };
+    let (folder, postgres) = logical_server(&options);
+    postgres.sql(
+        "create schema tenant; create table tenant.t (like t including all); insert into tenant.t table t; \
+         grant usage on schema tenant to cache; grant select on tenant.t to cache; \
+         alter publication gcache add table tenant.t",
+    );
+    let public = origin_url(&[&postgres]);
+    let tenant = format!("{public}?options=-csearch_path%3Dtenant");
+    let mut followed = Followed::without_groups(folder, postgres, &tenant, &options).await;
+    restart_with(&mut followed, &format!("changes.url={public}")).await;
+    assert_refused(&followed, "the same search_path").await;
+
+    restart_with(&mut followed, &format!("changes.url={tenant}")).await;
+    followed.apply(&group()).await;
+    followed.current().await;
+    followed.cached("t", "1", "old").await;
+    followed.sql("update tenant.t set v = 'new'");
+    followed.cached("t", "1", "new").await;
+}
+
+#[tokio::test]
 async fn the_reader_displaces_idle_connections_to_stay_within_the_budget() {
     const BUDGET: usize = 7;
     let options = Options {
