@@ -46,6 +46,15 @@ pub fn continues(started: &Started, copy: SlotCopy, observed: &Observed) -> bool
         && difference(started, observed).is_none()
 }
 
+/// Whether a reader may stream from the copy at all, given the starts of all groups.
+///
+/// The copy may be past the changes of a group that was started on its stream in a later term. Copies of it would have the
+/// same position under the new reader's term, and a successor would continue that group from them.
+#[must_use]
+pub fn is_usable(copy: SlotCopy, mut starts: impl Iterator<Item = Started>) -> bool {
+    starts.all(|started| started.stream != copy.stream || started.term <= copy.copied_term)
+}
+
 /// Decides how to start a group that is not continued. `highest` has the positions that the nodes reported before
 /// `observed` was read.
 ///
@@ -130,6 +139,17 @@ mod tests {
                 copied_term,
             };
             assert_eq!(continues(&STARTED, copy, &UNCHANGED), expected, "{copy:?}");
+        }
+    }
+
+    #[test]
+    fn a_copy_from_before_a_start_on_its_stream_is_unusable() {
+        for (stream, copied_term, expected) in [(2, 3, true), (2, 2, false), (1, 2, true)] {
+            let copy = SlotCopy {
+                stream,
+                copied_term,
+            };
+            assert_eq!(is_usable(copy, [STARTED].into_iter()), expected, "{copy:?}");
         }
     }
 

@@ -44,6 +44,8 @@ bugs! {
     GapWithoutReset: a_gap_without_a_reset_is_caught,
     /// A copy of an earlier term's slot continues a group that was started later.
     OldTermCopy: continuing_from_an_old_terms_copy_is_caught,
+    /// A reader streams from such a copy for the other groups, and its spare copies it.
+    CopyOfOldTermCopy: continuing_from_a_copy_of_an_old_terms_copy_is_caught,
     /// A token is compared by its LSN alone.
     TokenWithoutTimeline: a_token_without_a_timeline_is_caught,
     /// A near-cache lease outlasts the staleness bound.
@@ -66,7 +68,6 @@ bugs! {
 
 fn assert_caught(bug: Bug) {
     let mut violations = (0..HISTORIES).filter_map(|seed| run(seed, Some(bug)).err());
-    let caught = violations.find(|violation| violation.contains("stale"));
-    let violation = caught.unwrap_or_else(|| panic!("{bug:?} survived {HISTORIES} histories"));
-    println!("{bug:?}: {violation}");
+    let is_caught = violations.any(|violation| violation.contains("stale"));
+    assert!(is_caught, "{bug:?} survived {HISTORIES} histories");
 }

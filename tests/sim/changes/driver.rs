@@ -170,7 +170,12 @@ impl World {
     }
 
     pub(super) fn begin_session(&mut self, node: usize, term: u64, copy: Option<SpareSlot>) {
-        let copy = copy.filter(|copy| copy.run == self.database.run);
+        let groups = &self.nodes[node].applied.view.changes().groups;
+        let is_usable = |copy: &SpareSlot| {
+            matches!(self.bug, Some(Bug::OldTermCopy | Bug::CopyOfOldTermCopy))
+                || takeover::is_usable(copy.origin, groups.values().filter_map(|it| it.started))
+        };
+        let copy = copy.filter(|copy| copy.run == self.database.run && is_usable(copy));
         let settings = ReaderSettings {
             term,
             timeline: self.database.timeline,

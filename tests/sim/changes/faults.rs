@@ -47,6 +47,12 @@ const OLD_COPY: [(u64, Fault); 8] = [
     (3750, Fault::SetRoles(1, 3)),
 ];
 
+/// After [`OLD_COPY`], another takeover precedes the restart of the redefined group.
+const SECOND_TAKEOVER: [(u64, Fault); 2] = [
+    (3700, Fault::Unresolvable(800)),
+    (4500, Fault::SetRoles(3, 2)),
+];
+
 /// A reader cannot resolve a group, and its successor can.
 const SKIPPED_GROUP: [(u64, Fault); 4] = [
     (1400, Fault::Unresolvable(1500)),
@@ -66,6 +72,10 @@ impl World {
             0 => (OLD_COPY.to_vec(), Some(Table::NewAccounts)),
             1 => (SKIPPED_GROUP.to_vec(), Some(Table::Accounts)),
             2 => (OLD_DEFINITION.to_vec(), Some(Table::NewAccounts)),
+            3 => (
+                [&OLD_COPY[..], &SECOND_TAKEOVER].concat(),
+                Some(Table::NewAccounts),
+            ),
             _ => (Vec::new(), None),
         };
         let limit = if table.is_some() { 2 } else { 10 };
