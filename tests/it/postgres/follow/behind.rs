@@ -1,12 +1,13 @@
 //! Reads while the change stream is stalled: the mark `behind`, `on_behind`, and the fallback to the primary.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::{StreamExt, stream};
 use gcache::rpc::proto::{Call, Detail, PipelineRequest};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
+use tokio::time::Instant;
 
 use super::requests::{
     AFTER, ONLY_IF_CACHED, get_with, grpc, make_hot, multi_get, results, unary_get,
