@@ -10,7 +10,7 @@ use super::error::{ReaderError, check_health};
 use super::progress::show_blocking;
 use crate::changes::Lsn;
 use crate::changes::pgoutput::Extractor;
-use crate::changes::takeover::continues;
+use crate::changes::takeover::{continues, is_usable};
 use crate::ids::GroupId;
 use crate::node::changes::roles::{Assignment, Context};
 use crate::node::changes::spare::HeldCopy;
@@ -117,6 +117,13 @@ async fn continued_groups(
         return Ok(Vec::new());
     }
     let (view, probe) = (context.view(), probes.probe().await?);
+    let groups = view.changes().groups.values();
+    if !is_usable(origin, groups.filter_map(|progress| progress.started)) {
+        tracing::warn!(
+            "discarding this node's copy of the replication slot, which predates a group's start"
+        );
+        return Ok(Vec::new());
+    }
     let deadline = Instant::now() + RESOLVE_TIMEOUT;
     let mut continued = Vec::new();
     for (&id, progress) in &view.changes().groups {
