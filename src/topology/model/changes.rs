@@ -15,10 +15,15 @@ pub const READER_CONNECTIONS: u32 = 3;
 pub const SPARE_CONNECTIONS: u32 = 2;
 
 /// The lowest `origin.connections` that gives each of `members` one for loads, and the reader and its spare theirs.
+/// A reader that is down keeps its share, so its successor needs another.
 pub(crate) fn connections_to_follow(members: usize) -> u32 {
-    let spare = if members > 1 { SPARE_CONNECTIONS } else { 0 };
+    let failover = if members > 1 {
+        SPARE_CONNECTIONS + READER_CONNECTIONS
+    } else {
+        0
+    };
     let members = u32::try_from(members).unwrap_or(u32::MAX);
-    members.saturating_add(READER_CONNECTIONS + spare)
+    members.saturating_add(READER_CONNECTIONS + failover)
 }
 
 /// One run of a member. A restart ends its assignment, because its temporary slot is gone.

@@ -50,6 +50,10 @@ impl ChangeError {
         if refusal.is_rejected && !refusal.is_full {
             return ChangeErrorKind::Prerequisite.with(message.clone());
         }
+        if refusal.is_full && !refusal.is_server_limit() {
+            let fix = "if this lasts, raise origin.connections with gcache settings set";
+            return ChangeErrorKind::Unavailable.with(format!("{message}; {fix}"));
+        }
         ChangeErrorKind::Unavailable.with(message.clone())
     }
 

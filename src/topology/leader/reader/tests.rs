@@ -7,7 +7,7 @@ use crate::ids::Incarnation;
 use crate::topology::commands::{COMMAND_VERSION, Joiner, Resume};
 use crate::topology::connections::{self, Connections};
 use crate::topology::fixtures::{cluster, following, joiner, set_groups, status};
-use crate::topology::model::changes::connections_to_follow;
+use crate::topology::model::changes::{READER_CONNECTIONS, connections_to_follow};
 
 const LEADER: NodeId = NodeId(1);
 
@@ -108,8 +108,7 @@ fn both_roles_get_their_connections_within_the_budget() {
     assert_eq!(shares(&mut state), [8, 8, 8]);
     assert_eq!(roles(&mut state), [2, 3]);
     assert_eq!(shares(&mut state), [8, 11, 10]);
-    let least = Command::SetConnections(connections_to_follow(3));
-    state.apply(&least).unwrap();
+    state.apply(&Command::SetConnections(8)).unwrap();
     assert_eq!(shares(&mut state), [1, 4, 3]);
     let (node, term) = (NodeId(2), 1);
     let resign = FollowCommand::Resign { node, term };
@@ -119,4 +118,21 @@ fn both_roles_get_their_connections_within_the_budget() {
     // The reader comes before the spare.
     state.apply(&Command::SetConnections(6)).unwrap();
     assert_eq!(shares(&mut state), [1, 1, 4]);
+}
+
+#[test]
+fn the_lowest_accepted_budget_has_room_for_the_successor_of_a_dead_reader() {
+    for members in 2..=6 {
+        let mut state = following(members);
+        let least = connections_to_follow(state.members().len());
+        state.apply(&Command::SetConnections(least)).unwrap();
+        let [reader, _] = roles(&mut state);
+        shares(&mut state);
+        state.apply(&status(reader, MemberStatus::Down)).unwrap();
+        let [successor, _] = roles(&mut state);
+        assert_ne!(successor, reader);
+        shares(&mut state);
+        let share = state.member(NodeId(successor)).unwrap().share.most;
+        assert!(share > READER_CONNECTIONS, "{share} of {members} members");
+    }
 }
