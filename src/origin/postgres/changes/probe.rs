@@ -11,8 +11,10 @@ use super::slot::retained_bytes_sql;
 use crate::changes::{Lsn, Position, Snapshot};
 use crate::topology::model::databases::History;
 
-const SETTINGS: [(&str, &str); 3] = [
+const SETTINGS: [(&str, &str); 4] = [
     ("lock_timeout", "1s"),
+    // A statement that is blocked sending rows to a frozen process can outlast its timeout, with its tables locked.
+    ("tcp_user_timeout", "10s"),
     ("idle_session_timeout", "0"),
     // A message must be flushed, but must not wait for a standby.
     ("synchronous_commit", "local"),
