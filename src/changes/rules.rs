@@ -1,6 +1,7 @@
 //! Rules that say which cache keys a changed row affects, and how PostgreSQL's text becomes a key. Pure.
 
 use std::borrow::Cow;
+use std::collections::BTreeSet;
 
 use crate::topology::model::keys::KeyFormat;
 
@@ -10,6 +11,28 @@ pub(crate) struct TableRule {
     /// The OIDs of the table and of all its partitions or child tables.
     pub(crate) relations: Vec<u32>,
     pub(crate) action: RuleAction,
+    /// Set for a partitioned table, which can get partitions that `relations` lacks.
+    pub(crate) partition_shape: Option<Shape>,
+}
+
+/// The names of the columns that every partition of a table has.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Shape {
+    pub(crate) ordinary: BTreeSet<Box<[u8]>>,
+    /// The stream may omit these.
+    pub(crate) generated: BTreeSet<Box<[u8]>>,
+}
+
+impl Shape {
+    /// Whether a table with these distinct columns could be a partition.
+    pub(crate) fn matches<'a>(&self, columns: impl Iterator<Item = &'a [u8]>) -> bool {
+        let ordinary = columns.filter(|name| !self.generated.contains(*name));
+        let mut count = 0;
+        let is_subset = ordinary
+            .inspect(|_| count += 1)
+            .all(|name| self.ordinary.contains(name));
+        is_subset && count == self.ordinary.len()
+    }
 }
 
 /// What a changed row causes. It applies to the old and the new row. A row with NULL in one of the columns causes nothing.

@@ -58,6 +58,7 @@ fn extractor() -> Extractor {
     let rule = |relation, action| TableRule {
         relations: vec![relation],
         action,
+        partition_shape: None,
     };
     let mapping = RuleAction::Map {
         mapping: 0,

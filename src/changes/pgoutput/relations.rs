@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use super::error::DecodeError;
 use super::message::{Column, Relation};
-use crate::changes::rules::{KeyColumn, RuleAction, Spelling, TableRule};
+use crate::changes::rules::{KeyColumn, RuleAction, Shape, Spelling, TableRule};
 use crate::ids::GroupId;
 use crate::topology::model::follow::ResetReason;
 
@@ -51,6 +51,8 @@ pub(super) struct Relations {
     description_bytes: usize,
     /// Each group's actions, by table.
     rules: BTreeMap<GroupId, HashMap<u32, Vec<Arc<RuleAction>>>>,
+    /// The actions of each group's partitioned tables.
+    partitioned: BTreeMap<GroupId, Vec<(Shape, Arc<RuleAction>)>>,
     /// Computed on first use. `None` if no group follows the table.
     plans: HashMap<u32, Option<Arc<Plan>>>,
 }
@@ -59,6 +61,7 @@ impl Relations {
     pub(super) fn set_group(&mut self, group: GroupId, rules: &[TableRule]) {
         self.plans.clear();
         self.rules.remove(&group);
+        self.partitioned.remove(&group);
         for rule in rules {
             let (tables, action) = (
                 self.rules.entry(group).or_default(),
@@ -66,6 +69,12 @@ impl Relations {
             );
             for relation in &rule.relations {
                 tables.entry(*relation).or_default().push(action.clone());
+            }
+            if let Some(shape) = rule.partition_shape.clone() {
+                self.partitioned
+                    .entry(group)
+                    .or_default()
+                    .push((shape, action));
             }
         }
     }
@@ -97,14 +106,19 @@ impl Relations {
         let description = self.descriptions.get(&relation);
         let description =
             description.ok_or(DecodeError::Malformed("a row of an undescribed table"))?;
-        let (mut targets, mut captured) = (Vec::new(), Vec::new());
+        let mut targets = Vec::new();
         for (group, tables) in &self.rules {
             for action in tables.get(&relation).into_iter().flatten() {
-                let target = target(action, description);
-                if let Target::Columns(columns) = &target {
-                    captured.extend(columns.parts.iter().map(|part| part.column));
-                }
-                targets.push((*group, target));
+                targets.push((*group, target(action, description)));
+            }
+        }
+        if targets.is_empty() {
+            targets = self.targets_as_new_partition(description);
+        }
+        let mut captured = Vec::new();
+        for (_, target) in &targets {
+            if let Target::Columns(columns) = target {
+                captured.extend(columns.parts.iter().map(|part| part.column));
             }
         }
         captured.sort_unstable();
@@ -118,6 +132,26 @@ impl Relations {
         });
         self.plans.insert(relation, plan.clone());
         Ok(plan)
+    }
+
+    /// The stream does not name a partition's parent, and a read that waits for a row of a new partition cannot wait
+    /// for the next fingerprint check. So an unknown table counts as a partition of each table with the same columns.
+    fn targets_as_new_partition(&self, description: &[Column]) -> Vec<(GroupId, Target)> {
+        let mut targets = Vec::new();
+        for (group, tables) in &self.partitioned {
+            for (shape, action) in tables {
+                if !shape.matches(description.iter().map(|column| &*column.name)) {
+                    continue;
+                }
+                let mut target = target(action, description);
+                if let Target::Columns(columns) = &mut target {
+                    // The table may be unrelated, so a missing old key must not reset the group.
+                    columns.is_identity = true;
+                }
+                targets.push((*group, target));
+            }
+        }
+        targets
     }
 }
 

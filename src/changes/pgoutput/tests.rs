@@ -4,7 +4,7 @@ use super::decoder::MAX_VALUE_BYTES;
 use super::writer::Cell::{Null, Text, Unchanged};
 use super::writer::{Cell, Writer};
 use super::*;
-use crate::changes::rules::{KeyColumn, RuleAction, Spelling};
+use crate::changes::rules::{KeyColumn, RuleAction, Shape, Spelling};
 use crate::hash::MAX_KEY_BYTES;
 
 const GROUP: GroupId = GroupId(1);
@@ -23,7 +23,11 @@ fn key(spelling: Spelling) -> RuleAction {
 
 fn rules(action: RuleAction) -> [TableRule; 1] {
     let relations = vec![TABLE, PARTITION];
-    [TableRule { relations, action }]
+    [TableRule {
+        relations,
+        action,
+        partition_shape: None,
+    }]
 }
 
 fn following(action: RuleAction) -> Extractor {
@@ -228,4 +232,27 @@ fn a_stream_that_cannot_continue_names_the_cause() {
     assert!(error(|w| w.message(b'B', &[b"short"])).contains("too short"));
     assert!(error(|w| w.message(b'R', &[&vec![0; 1 << 20]])).contains("too long"));
     assert!(error(|w| w.message(b'P', &[])).contains("0x50"));
+}
+
+#[test]
+fn an_unknown_table_with_the_columns_of_a_partitioned_one_yields_keys() {
+    let names = |names: &[&str]| names.iter().map(|name| name.as_bytes().into()).collect();
+    let [mut rule] = rules(key(Spelling::Verbatim));
+    rule.partition_shape = Some(Shape {
+        ordinary: names(&["k", "v"]),
+        generated: names(&["g"]),
+    });
+    for (columns, expected) in [
+        (&["v", "k"][..], &["7 key 1"][..]),
+        (&["k", "g", "v"], &["7 key 1"]),
+        (&["k"], &[]),
+        (&["k", "v", "other"], &[]),
+    ] {
+        let (mut extractor, mut writer) = (Extractor::new(), Writer::default());
+        extractor.set_group(GROUP, std::slice::from_ref(&rule));
+        let row: Vec<_> = columns.iter().map(|_| Text(b"1")).collect();
+        writer.begin(7).relation(99, columns);
+        let events = feed(&mut extractor, writer.row(b'I', 99, &[(b'N', &row)]));
+        assert_eq!(events, expected, "{columns:?}");
+    }
 }

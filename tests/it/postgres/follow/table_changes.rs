@@ -77,6 +77,26 @@ async fn toast_partitions_cascades_and_truncation_invalidate_what_they_change() 
     followed.absent("parts", "1").await;
     followed.cached("parts", "19", "bystander").await;
     assert!(is_hit(&followed.get("hot", "1").await));
+
+    rows_of_a_new_partition_reach_consistent_reads(&followed).await;
+}
+
+/// Each read usually arrives before the fingerprint check that notices the partition.
+async fn rows_of_a_new_partition_reach_consistent_reads(followed: &Followed) {
+    let client = followed.connect().await;
+    for key in 100..104 {
+        followed.absent("parts", &key.to_string()).await;
+        let create = format!(
+            "create table part_{key} partition of parts for values from ({key}) to ({key} + 1); \
+             insert into parts (k, v) values ({key}, 'first')"
+        );
+        client
+            .batch_execute(&create)
+            .await
+            .expect("the SQL is valid");
+        let read = followed.get_after("parts", &key.to_string(), "now").await;
+        read.assert_value("first");
+    }
 }
 
 async fn only_hot_keys_are_reloaded(followed: &Followed) {

@@ -2,10 +2,10 @@
 
 use std::collections::BTreeSet;
 
-use super::catalog::{Column, Kind, Relation, Relations};
+use super::catalog::{Column, Generated, Kind, Relation, Relations};
 use super::mapping::Mapping;
 use super::publish::Need;
-use crate::changes::rules::{KeyColumn as RuleColumn, RuleAction, Spelling, TableRule};
+use crate::changes::rules::{KeyColumn as RuleColumn, RuleAction, Shape, Spelling, TableRule};
 use crate::origin::postgres::query::key_column::{KeyColumn, SUPPORTED};
 use crate::topology::model::follow::{FollowAction, FollowedTable};
 use crate::topology::model::group::Source;
@@ -202,9 +202,22 @@ impl Definition<'_> {
         rules.rules.push(TableRule {
             relations: leaves.iter().map(|leaf| leaf.oid).collect(),
             action: rule,
+            partition_shape: (table.kind == Kind::Partitioned).then(|| shape(table)),
         });
         Ok(())
     }
+}
+
+fn shape(table: &Relation) -> Shape {
+    let mut shape = Shape::default();
+    for column in &table.columns {
+        let names = match column.generated {
+            Generated::No => &mut shape.ordinary,
+            Generated::Stored | Generated::Virtual => &mut shape.generated,
+        };
+        names.insert(column.name.as_bytes().into());
+    }
+    shape
 }
 
 fn column<'a>(table: &'a Relation, name: &str) -> Result<&'a Column, String> {
