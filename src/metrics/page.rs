@@ -6,7 +6,7 @@ use super::catalogue::{self, Values};
 #[must_use]
 pub fn page() -> String {
     let mut page = String::new();
-    for part in &catalogue::PARTS {
+    for part in catalogue::parts() {
         page.push_str(&format!("\n## {}\n\n", part.title));
         if !part.about.is_empty() {
             page.push_str(&format!("{}\n\n", part.about));

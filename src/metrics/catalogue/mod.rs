@@ -65,13 +65,13 @@ pub enum Values {
     Any(&'static str),
 }
 
-/// The parts, in the order in which a request meets them.
-pub const PARTS: [Part; 9] = [
+/// The parts, in the order in which a request meets them. Its length is part of the released API, so it lacks the
+/// metrics of followed groups, which [`all`] includes.
+pub const PARTS: [Part; 8] = [
     frontend::PART,
     node::PART,
     cache::PART,
     origin::PART,
-    changes::PART,
     consensus::PART,
     security::PART,
     process::PART,
@@ -159,9 +159,14 @@ const fn batch(name: &'static str, labels: &'static [Label], meaning: &'static s
     metric(Kind::Batch, name, labels, meaning)
 }
 
+/// [`PARTS`] and the later ones.
+pub(super) fn parts() -> impl Iterator<Item = &'static Part> {
+    PARTS.iter().chain([&changes::PART])
+}
+
 /// All metrics.
 pub fn all() -> impl Iterator<Item = &'static Metric> {
-    PARTS.iter().flat_map(|part| part.metrics)
+    parts().flat_map(|part| part.metrics)
 }
 
 /// The metric of this name.
