@@ -184,9 +184,16 @@ fn extended(table: &Relation, needed: &BTreeSet<&str>, unique: &[&str]) -> Optio
     let added: Vec<&str> = (needed.iter().copied())
         .filter(|name| !unique.contains(name))
         .collect();
-    let fits = added.len() + unique.len() <= MAX_INDEX_COLUMNS
-        && (added.iter()).all(|name| table.column(name).is_some_and(is_indexable));
     let columns = added.iter().chain(unique);
+    // Values that each fit in an index row can be too long together.
+    let is_variable = |name: &&&str| {
+        table
+            .column(name)
+            .is_some_and(|it| !it.base.is_fixed_length)
+    };
+    let fits = added.len() + unique.len() <= MAX_INDEX_COLUMNS
+        && columns.clone().filter(is_variable).count() <= 1
+        && (added.iter()).all(|name| table.column(name).is_some_and(is_indexable));
     fits.then(|| columns.map(|name| (*name).to_owned()).collect())
 }
 
