@@ -80,7 +80,7 @@ pub(super) async fn open(
         stream,
         slot: slot.name().to_owned(),
     };
-    let database = Database::new(source, &session.slot, connections).await?;
+    let database = Box::pin(Database::new(source, &session.slot, connections)).await?;
     check_health(database.health().await?, context.max_retained_bytes)?;
     let mut extractor = Extractor::new();
     for group in &continued {
