@@ -46,7 +46,11 @@ pub(super) async fn sql(args: &Sql) -> Result<(), Failure> {
     let Some(Configured { config, .. }) = configure(&args.common, flags.collect(), None)? else {
         return Ok(());
     };
-    let groups = args.file.as_deref().map(followed_groups).transpose()?;
+    let groups = args
+        .file
+        .as_deref()
+        .map(|file| followed_groups(file, args.undo))
+        .transpose()?;
     let specs: Vec<&GroupSpec> = groups.iter().flatten().map(|(_, spec)| spec).collect();
     let catalog = open_catalog(&config)?;
     let options = SetupOptions {
@@ -69,22 +73,29 @@ pub(super) async fn sql(args: &Sql) -> Result<(), Failure> {
         .await
         .map_err(failed)?;
     check_supported(groups.as_deref().unwrap_or_default(), &setup)?;
-    print(
-        &setup.script,
-        "Nothing to do: the role, tables and publication are ready.",
-    )?;
+    let nothing_to_run = if setup.server_errors.is_empty() {
+        "Nothing to do: the role, tables and publication are ready."
+    } else {
+        "There is no SQL to run, but the server's settings do not allow follow yet; see the warnings."
+    };
+    print(&setup.script, nothing_to_run)?;
     for warning in setup.server_errors.iter().chain(&setup.warnings) {
         complain(&format!("gcache: warning: {warning}"));
     }
     Ok(())
 }
 
-fn followed_groups(file: &Path) -> Result<Vec<(String, GroupSpec)>, Failure> {
+fn followed_groups(file: &Path, is_undo: bool) -> Result<Vec<(String, GroupSpec)>, Failure> {
     let mut groups = groups_of(file)?;
     groups.retain(|(_, spec)| spec.is_followed());
     if groups.is_empty() {
+        let remedy = if is_undo {
+            "omit the file to undo the setup of all tables"
+        } else {
+            "add follow = true to a table group"
+        };
         return Err(Failure::Usage(format!(
-            "{}: no group has follow; add follow = true to a table group",
+            "{}: no group has follow; {remedy}",
             file.display()
         )));
     }

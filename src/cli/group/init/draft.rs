@@ -155,9 +155,7 @@ impl Draft {
             .filter(|it| it.spec.is_followed())
             .count();
         if followed > 0 {
-            lines.push(format!(
-                "`follow` invalidates {followed} of them when rows change"
-            ));
+            lines.push(format!("`follow` is set on {followed} of them"));
         }
         let secrets = self
             .groups

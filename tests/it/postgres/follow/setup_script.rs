@@ -233,7 +233,9 @@ async fn an_existing_publication_is_extended_and_restored_by_the_owner_of_the_ta
 
     // Without FULL, this publication would break the table's writes.
     postgres.sql("create publication later for table heap");
-    database.run(&owner, &database.script(&[], &["--undo"]).await);
+    let undo = database.script(&[], &["--undo"]).await;
+    assert!(undo.contains("keeps its replication privilege"), "{undo}");
+    database.run(&owner, &undo);
     assert_eq!(database.identity("heap"), "f");
     postgres.sql("drop publication later; alter table heap replica identity default");
     assert_eq!(postgres.sql(STATE), before);
@@ -305,6 +307,7 @@ async fn flags_choose_the_role_and_publication_and_bad_input_prints_no_sql() {
     let unknown_role = format!("{ROLE}\n");
     for (groups, args, code, words) in [
         (&unfollowed, &["groups.toml"][..], 2, "no group has follow"),
+        (&unfollowed, &["groups.toml", "--undo"], 2, "omit the file"),
         (&missing, &[], 2, "<FILE>"),
         (
             &missing,

@@ -101,7 +101,8 @@ pub(super) fn setup(server: &Server, missing: &Missing) -> String {
             "a superuser"
         };
         script.section(&format!(
-            "This needs {admin}. The role can then read the changes of every table in the database."
+            "This statement needs {admin}. If someone else runs it, delete it from the script. The role can then \
+             read the changes of every table in the database."
         ));
         script.line(&grant);
     }

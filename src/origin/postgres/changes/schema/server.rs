@@ -151,8 +151,8 @@ impl Server {
         let mut warnings = Vec::new();
         if !self.limits_slot_wal {
             warnings.push(
-                "max_slot_wal_keep_size is unlimited; gcache gives up its slots above changes.max_retained, but \
-                 set it to a larger value as a second guard against a full disk"
+                "max_slot_wal_keep_size is unlimited; set it above changes.max_retained, as a second guard against \
+                 a full disk"
                     .to_owned(),
             );
         }

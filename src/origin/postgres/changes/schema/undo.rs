@@ -74,6 +74,17 @@ impl Undo<'_> {
             script.section("Skip this if the role still follows another database on this server.");
             script.atomic(&[ignoring("undefined_object", &self.revoke(role))]);
         }
+        let role = self.server.role();
+        if is_last
+            && role.can_replicate
+            && !role.is_superuser
+            && !self.record.roles.contains(&role.name)
+        {
+            script.section(&format!(
+                "The role keeps its replication privilege, which no script granted. To revoke it, run: {}",
+                self.revoke(&role.name)
+            ));
+        }
         script.finish()
     }
 
