@@ -107,6 +107,7 @@ impl Millis {
 
 /// A duration in whole milliseconds, stopping at `u64::MAX`.
 #[must_use]
+#[inline]
 pub fn as_millis(duration: Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }

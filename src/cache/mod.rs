@@ -154,6 +154,7 @@ impl Cache {
     }
 
     /// As [`get_or_join`](Self::get_or_join). A retained entry is [`Found::Fresh`] with a generation below the request's.
+    #[inline(always)]
     pub(crate) fn get_or_join_with(&self, request: &Request<'_>, retention: Retention) -> Found {
         let mut shard = self.shard(request.hash);
         let sampling = shard.stride.advance(request.now);
@@ -162,7 +163,7 @@ impl Cache {
         found
     }
 
-    #[inline]
+    #[inline(always)]
     fn find(&self, shard: &mut Shard, request: &Request<'_>, retention: Retention) -> Found {
         let fallback = match shard.look(request, retention, &self.inner.budget) {
             Some((entry, Phase::Fresh)) => {

@@ -34,10 +34,24 @@ const WITHOUT_RETAINED: ReadPlan = ReadPlan::Current {
 };
 
 impl Coverage {
+    /// The usual case of [`plan`](Self::plan), for the hit path: a read without a header, of a group that is current and
+    /// not strict. Returns its `serves_retained`.
+    #[must_use]
+    #[inline(always)]
+    pub fn plan_plain(&self, scope: &KeyScope, now: Millis) -> Option<bool> {
+        let is_plain =
+            scope.consistency == Consistency::Bounded && self.is_group_current(scope, now);
+        is_plain.then_some(scope.on_behind == OnBehind::Serve)
+    }
+
     /// Decides how to serve a read, at a time `now` after its arrival.
     #[must_use]
-    #[inline]
     pub fn plan(&self, scope: &KeyScope, read: Read, now: Millis) -> ReadPlan {
+        if read.after.is_none()
+            && let Some(serves_retained) = self.plan_plain(scope, now)
+        {
+            return ReadPlan::Current { serves_retained };
+        }
         let is_current = self.is_current(scope, now);
         let after = match scope.consistency {
             Consistency::Strict => Some(After::Now),

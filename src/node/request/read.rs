@@ -213,6 +213,7 @@ impl ReadPath {
         begun
     }
 
+    #[inline(always)]
     fn judge(&self, call: Call, key: Bytes, view: &View, span: &Span) -> Begun {
         if matches!(call.op(), Op::Delete | Op::Expire) {
             return self.take_back(call, key);
@@ -272,8 +273,12 @@ impl ReadPath {
             },
             policy: Policy::UNFOLLOWED,
         };
-        if group.spec.is_followed() || !matches!(requirement, Requirement::None) {
-            return self.read_followed(&mut lookup, answer, requirement, view);
+        let has_requirement = !matches!(requirement, Requirement::None);
+        if group.spec.is_followed() || has_requirement {
+            match self.plain_retention(&lookup.request, view) {
+                Some(retention) if !has_requirement => lookup.policy.retention = retention,
+                _ => return self.read_followed(&mut lookup, answer, requirement, view),
+            }
         }
         self.look_up(&mut lookup, answer)
     }
@@ -298,6 +303,7 @@ impl ReadPath {
     }
 
     /// The answer that an entry gives, as of `now`.
+    #[inline(always)]
     fn serve(&self, call: &Call, entry: Entry, provenance: Provenance, now: Millis) -> AnswerItem {
         if entry.value().len() > self.shared.settings.max_value_bytes {
             let message = format!(

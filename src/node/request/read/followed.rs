@@ -9,7 +9,7 @@ use tokio::time::Instant;
 // A cycle with the parent module: this file holds more methods of its types.
 use super::lookup::{Lookup, Policy};
 use super::{Begun, Later, ReadPath, WaitsFor};
-use crate::cache::{Retention, Role};
+use crate::cache::{Request, Retention, Role};
 use crate::changes::{After, KeyScope, Read, ReadPlan};
 use crate::ids::{GroupId, Millis, Partition, as_millis};
 use crate::node::diagnostics::metrics::FollowedOutcome;
@@ -55,8 +55,25 @@ impl ReadPath {
         self.read(&call, &key, Requirement::After(after), view, span)
     }
 
+    /// How a read without a requirement treats retained entries, if its group needs nothing but an ordinary lookup.
+    #[inline(always)]
+    pub(super) fn plain_retention(&self, request: &Request<'_>, view: &View) -> Option<Retention> {
+        let following = view.following(request.group)?;
+        let scope = KeyScope::new(
+            view.epoch(),
+            request.group,
+            following,
+            request.hash.partition(),
+        );
+        let coverage = self.parts().changes.coverage();
+        Some(Retention {
+            serves_retained: coverage.plan_plain(&scope, request.now)?,
+            from: following.retained_from,
+        })
+    }
+
     /// Serves a read of a followed group, or one with a requirement. `answer` is what the node's duty allows.
-    #[inline]
+    #[inline(never)]
     pub(super) fn read_followed(
         &self,
         lookup: &mut Lookup<'_>,

@@ -55,6 +55,7 @@ impl Lookup<'_> {
 
 impl ReadPath {
     /// Looks a key up as far as the node's duty, which led to `answer`, allows.
+    #[inline(always)]
     pub(super) fn look_up(&self, lookup: &mut Lookup<'_>, answer: Answer) -> Begun {
         let parts = self.parts();
         let (role, detail) = match answer {
@@ -143,7 +144,7 @@ impl ReadPath {
     }
 
     /// Serves an entry that is within its TTL.
-    #[inline]
+    #[inline(always)]
     fn hit(&self, lookup: &Lookup<'_>, entry: Entry, detail: Detail) -> AnswerItem {
         let outcome = CallOutcome::of_fresh(entry.kind());
         self.parts().metrics.count(lookup.group, outcome);

@@ -77,7 +77,7 @@ impl Parts {
     ///
     /// # Errors
     /// The refusal, which is counted.
-    #[inline]
+    #[inline(always)]
     pub(super) fn judge<'a>(
         &self,
         call: &Call,
