@@ -68,7 +68,7 @@ class Drill:
             return [
                 f"{title} shows {readings}"
                 for title, readings in shown.items()
-                if any(reading.is_red or reading.value != counts.get(title, reading.value) for reading in readings)
+                if any(reading.is_red or (title in counts and reading.value != counts[title]) for reading in readings)
             ]
 
         try:
