@@ -13,7 +13,7 @@ import tempfile
 import drivers
 import examples
 import failover
-from cluster import HTTP, NODES, TOKEN, Cluster
+from cluster import GROUPS, HTTP, NODES, TOKEN, Cluster
 
 
 def schemathesis(cluster):
@@ -31,7 +31,12 @@ checks.allow_header_conformance.enabled = false
     (cluster.folder / "schemathesis.toml").write_text(config)
     program = pathlib.Path(sys.executable).parent / "schemathesis"
     header = f"Authorization: Bearer {TOKEN}"
+    # Only a followed group accepts `Gcache-After`. The other checks need one that only a delete invalidates.
+    (cluster.folder / "followed.toml").write_text(f"{GROUPS}follow = true\n")
+    cluster.sql("CREATE PUBLICATION gcache FOR TABLE scores")
+    cluster.cli("group", "apply", "followed.toml")
     cluster.run(program, "run", f"{HTTP}/openapi.json", "--header", header, "--max-examples", "50", "--seed", "1")
+    cluster.cli("group", "apply", "groups.toml")
 
 
 def grpcio(cluster):
