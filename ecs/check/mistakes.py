@@ -96,7 +96,7 @@ MISTAKES = [
     ("a lifecycle rule for all snapshots", "snapshots", 'Prefix: "2", ', "", "the rule snapshots expires the latest snapshot"),
     ("an alarm on a metric that nobody publishes", "snapshots", "MetricName: SnapshotsSaved", "MetricName: SnapshotSaved", "snapshots.SnapshotMissing: the snapshot task does not publish"),
     ("a latency metric with gaps", "frontends", "IF(hosts, p95, 0)", "p95", "frontends.Slow: without requests"),
-    ("logical WAL that nobody asked for", "data", '!If [HasLogicalReplication, "1", !Ref AWS::NoValue]', '"1"', "data.Parameters: rds.logical_replication differs"),
+    ("logical WAL without the option", "data", '!If [HasLogicalReplication, "1", !Ref AWS::NoValue]', '"1"', "data.Parameters: rds.logical_replication differs"),
     # ownership.py
     ("an endpoint in the user's VPC", "network", "    Type: AWS::EC2::InternetGateway\n    Condition: NewVpc\n", "    Type: AWS::EC2::VPCEndpoint\n    Properties: {VpcId: !Ref ExistingVpcId}\n", "network.Gateway: VpcId may modify the user's vpc-", "existing"),
     ("a gateway beside the user's VPC", "network", "    Type: AWS::EC2::InternetGateway\n    Condition: NewVpc\n", "    Type: AWS::EC2::InternetGateway\n", "network.Gateway: is created although the VPC exists", "existing"),
