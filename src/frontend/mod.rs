@@ -1,31 +1,13 @@
 //! The frontend: a stateless HTTP server that knows which node owns a key and asks it.
 
-mod access;
-mod access_log;
-mod batch;
 mod budget;
-mod caching;
-mod delete_many;
 mod follow;
-#[cfg(any(test, feature = "fuzz"))]
-pub(crate) mod fuzz;
 mod gate;
+mod http;
 mod isolation;
-mod json;
-mod keys;
-mod list;
-mod many;
-mod metrics;
-mod no_answer;
 mod nodes;
-mod operation;
-mod path;
-mod problem;
-mod query;
-mod read_mode;
-mod respond;
+mod request;
 mod route;
-mod service;
 mod unread;
 
 use std::sync::Arc;
@@ -36,13 +18,17 @@ use bytes::Bytes;
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 
-pub use self::access::{Access, TokenError};
+#[cfg(any(test, feature = "fuzz"))]
+pub(crate) use self::http::fuzz;
+use self::http::{keys, service};
 use self::isolation::Isolation;
+pub use self::request::{Access, TokenError};
+use self::request::{no_answer, read_mode};
 use crate::admin::{Probe, Readiness};
 use crate::clock::Clock;
 use crate::config::{self, Config, Seed};
 use crate::discovery::Discovery;
-use crate::http::{self, Limits};
+use crate::http::{Limits, Port, serve};
 use crate::ids::{Epoch, as_millis};
 use crate::metrics::Registry;
 use crate::net::{Caller, Cores};
@@ -211,13 +197,13 @@ pub(crate) fn start_with(config: &Config, parts: Parts, dev_manifest: Option<Byt
         ready: ready_for_clients,
         dev_manifest,
         tracer: tracer.clone(),
-        guard: Arc::new(access::Guard::new(entrance.access, &registry, &shutdown)),
+        guard: Arc::new(request::Guard::new(entrance.access, &registry, &shutdown)),
     };
     if let Some(front) = &entrance.front {
         front.keep(&shutdown);
     }
     let services = shared.services(config, &routings, &registry);
-    let port = http::Port {
+    let port = Port {
         listener,
         cores,
         limits: limits(config),
@@ -226,7 +212,7 @@ pub(crate) fn start_with(config: &Config, parts: Parts, dev_manifest: Option<Byt
         is_draining: Arc::clone(&drainer.0),
     };
     let service = move |core: usize| services[core].clone();
-    let serving = http::serve(port, stages.connections.clone(), service);
+    let serving = serve(port, stages.connections.clone(), service);
     stages.connections.spawn_critical("HTTP port", serving);
     let ending = stages.end(tracer, shutdown.clone(), config.process.shutdown_grace);
     shutdown.spawn_critical("frontend shutdown", ending);
@@ -239,7 +225,7 @@ struct Shared {
     ready: Probe,
     dev_manifest: Option<Bytes>,
     tracer: Tracer,
-    guard: Arc<access::Guard>,
+    guard: Arc<request::Guard>,
 }
 
 impl Shared {
@@ -256,10 +242,10 @@ impl Shared {
             many: many_keys(&config.frontend),
             ready: Arc::clone(&self.ready),
             dev_manifest: self.dev_manifest.clone(),
-            metrics: metrics::Metrics::register(registry),
+            metrics: request::Metrics::register(registry),
             tracer: self.tracer.clone(),
             guard: Arc::clone(&self.guard),
-            log: access_log::AccessLog::new(&config.frontend),
+            log: request::AccessLog::new(&config.frontend),
         };
         let services = routings.all().map(|routing| Arc::new(service(routing)));
         let services: Vec<_> = services.collect();

@@ -9,23 +9,23 @@ use http::{HeaderValue, Method, Request, StatusCode, Version, header};
 use hyper::body::{Body, Incoming};
 use tokio::time::Instant;
 
-use super::access::Guard;
-use super::access_log::{AccessLog, REQUEST_ID, Told};
 use super::caching::{self, AFTER, NO_STORE};
 use super::delete_many;
 use super::keys::{self, Limits};
 use super::many;
-use super::metrics::{Counted, Metrics, Op as Asked, Outcome};
-use super::operation::Operation;
 use super::path::{self, Path};
-use super::problem::Problem;
 use super::query;
-use super::read_mode::ReadMode;
 use super::respond::respond;
-use super::route::{Asking, Router};
 use crate::admin::{DEV_PATH, Probe};
 use crate::changes::After;
 use crate::config::Scope;
+use crate::frontend::request::Guard;
+use crate::frontend::request::Operation;
+use crate::frontend::request::Problem;
+use crate::frontend::request::ReadMode;
+use crate::frontend::request::{AccessLog, REQUEST_ID, Told};
+use crate::frontend::request::{Counted, Metrics, Op as Asked, Outcome};
+use crate::frontend::route::{Asking, Router};
 use crate::http::{Client, Reply, empty, text, with_type};
 use crate::ids::Epoch;
 use crate::metrics::Registry;
@@ -36,24 +36,24 @@ use crate::topology::model::group::Group;
 use crate::trace::{Span, Tracer};
 
 /// What `/openapi.json` answers.
-pub(super) const OPENAPI: &str = include_str!("openapi.json");
+pub(in crate::frontend) const OPENAPI: &str = include_str!("openapi.json");
 
 /// Answers requests. Shared by all connections that one core serves.
-pub(super) struct Service {
-    pub(super) router: Router,
-    pub(super) deadline: Duration,
-    pub(super) many: Limits,
-    pub(super) ready: Probe,
-    pub(super) dev_manifest: Option<Bytes>,
-    pub(super) metrics: Metrics,
-    pub(super) tracer: Tracer,
-    pub(super) guard: Arc<Guard>,
-    pub(super) log: AccessLog,
+pub(in crate::frontend) struct Service {
+    pub(in crate::frontend) router: Router,
+    pub(in crate::frontend) deadline: Duration,
+    pub(in crate::frontend) many: Limits,
+    pub(in crate::frontend) ready: Probe,
+    pub(in crate::frontend) dev_manifest: Option<Bytes>,
+    pub(in crate::frontend) metrics: Metrics,
+    pub(in crate::frontend) tracer: Tracer,
+    pub(in crate::frontend) guard: Arc<Guard>,
+    pub(in crate::frontend) log: AccessLog,
 }
 
 /// The service as the HTTP server has it.
 #[derive(Clone)]
-pub(super) struct Door(pub(super) Arc<Service>);
+pub(in crate::frontend) struct Door(pub(in crate::frontend) Arc<Service>);
 
 impl crate::http::Service for Door {
     fn answer(
@@ -133,7 +133,7 @@ fn tell(span: &mut Span, counted: &Counted, status: StatusCode) {
 
 impl Service {
     /// Shows how many calls wait, whenever somebody scrapes while the service is there.
-    pub(super) fn show_waiting(service: &Arc<Self>, registry: &Registry) {
+    pub(in crate::frontend) fn show_waiting(service: &Arc<Self>, registry: &Registry) {
         let watched = Arc::downgrade(service);
         registry.on_scrape(move || {
             let Some(service) = watched.upgrade() else {
@@ -151,7 +151,7 @@ impl Service {
     }
 
     /// Answers one request.
-    pub(super) async fn answer(
+    pub(in crate::frontend) async fn answer(
         self: Arc<Self>,
         request: Request<Incoming>,
         client: Client,
@@ -457,7 +457,7 @@ fn invalidation(head: &Parts) -> Result<Op, Problem> {
 
 /// Whether a request names one host, as HTTP/1.1 demands (RFC 9112, 3.2): else two servers may take it for different
 /// requests.
-pub(super) fn has_host(head: &Parts) -> bool {
+pub(in crate::frontend) fn has_host(head: &Parts) -> bool {
     if head.version < Version::HTTP_11 {
         return true;
     }

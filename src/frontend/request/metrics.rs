@@ -15,7 +15,7 @@ use crate::topology::view::View;
 
 /// What was asked for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Op {
+pub(in crate::frontend) enum Op {
     /// A value.
     Get,
     /// Many values.
@@ -32,7 +32,7 @@ pub(super) enum Op {
 
 /// What became of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Outcome {
+pub(in crate::frontend) enum Outcome {
     /// A value or "no such key" from the cache.
     Hit,
     /// A value past its time.
@@ -48,11 +48,11 @@ pub(super) enum Outcome {
 }
 
 /// What a request counts as: every request that is answered counts as exactly one.
-pub(super) struct Counted {
-    pub(super) op: Op,
-    pub(super) outcome: Outcome,
+pub(in crate::frontend) struct Counted {
+    pub(in crate::frontend) op: Op,
+    pub(in crate::frontend) outcome: Outcome,
     /// The group of a get.
-    pub(super) group: Option<Arc<Group>>,
+    pub(in crate::frontend) group: Option<Arc<Group>>,
 }
 
 impl Op {
@@ -66,7 +66,7 @@ impl Op {
     ];
 
     /// The method and the path that ask for it, without names; none for what is about no key.
-    pub(super) fn route(self) -> Option<&'static str> {
+    pub(in crate::frontend) fn route(self) -> Option<&'static str> {
         match self {
             Self::Get => Some("GET /v1/{group}/{key}"),
             Self::GetMany => Some("POST /v1/{group}"),
@@ -88,7 +88,7 @@ impl Outcome {
     ];
 
     /// Returns what a node's answer to a look-up counts as.
-    pub(super) fn of(answer: &Answer) -> Self {
+    pub(in crate::frontend) fn of(answer: &Answer) -> Self {
         match (answer.status(), answer.via()) {
             (Status::Ok | Status::Absent, Via::Hit) => Self::Hit,
             (Status::Ok | Status::Absent, Via::Stale | Via::StaleIfError) => Self::Stale,
@@ -99,7 +99,7 @@ impl Outcome {
     }
 
     /// What an answer with this status counts as, where it is no value.
-    pub(super) fn of_status(status: StatusCode) -> Self {
+    pub(in crate::frontend) fn of_status(status: StatusCode) -> Self {
         match status.as_u16() {
             500.. => Self::Failed,
             400..500 => Self::Refused,
@@ -108,7 +108,7 @@ impl Outcome {
     }
 
     /// The outcome of a multi-key request after one more key: that of its worst key.
-    pub(super) fn with_key(self, key: Self) -> Self {
+    pub(in crate::frontend) fn with_key(self, key: Self) -> Self {
         match (self, key) {
             (Self::Failed, _) | (_, Self::Failed) => Self::Failed,
             (Self::Refused, _) | (_, Self::Refused) => Self::Refused,
@@ -130,7 +130,7 @@ impl Outcome {
 const CLASSES: [&str; 5] = ["1xx", "2xx", "3xx", "4xx", "5xx"];
 
 /// The details that an answer's `Cache-Status` may have, which say that something stood in the way.
-pub(super) const DETAILS: [&str; 7] = [
+pub(in crate::frontend) const DETAILS: [&str; 7] = [
     "isolated",
     "last-resort",
     "standby",
@@ -144,7 +144,7 @@ pub(super) const DETAILS: [&str; 7] = [
 type ByOutcome = [Option<Histogram>; Outcome::ALL.len()];
 
 /// Counts requests by what was asked, by outcome and status class, and how long they took.
-pub(super) struct Metrics {
+pub(in crate::frontend) struct Metrics {
     registry: Registry,
     by_class: [Counter; CLASSES.len()],
     seconds: [ByOutcome; Op::ALL.len()],
@@ -152,13 +152,13 @@ pub(super) struct Metrics {
     degraded: [Counter; DETAILS.len()],
     sent_bytes: Counter,
     /// Look-ups under way.
-    pub(super) waiting: Gauge,
+    pub(in crate::frontend) waiting: Gauge,
     /// Bytes reserved for responses.
-    pub(super) unread: Gauge,
+    pub(in crate::frontend) unread: Gauge,
 }
 
 impl Metrics {
-    pub(super) fn register(registry: &Registry) -> Self {
+    pub(in crate::frontend) fn register(registry: &Registry) -> Self {
         let of_op = |(op, label): (Op, &'static str)| {
             Outcome::ALL.map(|(outcome, word)| {
                 let labels = [("op", label), ("outcome", word)];
@@ -184,11 +184,11 @@ impl Metrics {
     }
 
     /// Shows the groups in `view` and no others.
-    pub(super) fn show_groups(&self, view: &View) {
+    pub(in crate::frontend) fn show_groups(&self, view: &View) {
         self.registry.show_groups(view);
     }
 
-    pub(super) fn count(&self, counted: &Counted, reply: &Reply, took: Duration) {
+    pub(in crate::frontend) fn count(&self, counted: &Counted, reply: &Reply, took: Duration) {
         // hyper lets only 1xx to 9xx exist, and this frontend sends none above 5xx.
         let class = usize::from(reply.status().as_u16() / 100).clamp(1, CLASSES.len()) - 1;
         self.by_class[class].increment(1);
@@ -210,12 +210,12 @@ impl Metrics {
     }
 
     /// Counts a request that could not be read: the HTTP library has refused it.
-    pub(super) fn unreadable(&self) {
+    pub(in crate::frontend) fn unreadable(&self) {
         self.by_class[CLASSES.len() - 2].increment(1);
     }
 
     /// Counts an answer whose `Cache-Status` has this detail.
-    pub(super) fn degraded(&self, detail: &str) {
+    pub(in crate::frontend) fn degraded(&self, detail: &str) {
         let counter = DETAILS.iter().zip(&self.degraded);
         let mut counter = counter.filter(|(known, _)| **known == detail);
         if let Some((_, counter)) = counter.next() {

@@ -6,10 +6,10 @@ use http::{HeaderValue, StatusCode, header};
 use serde::Serialize;
 
 use super::access::Refusal;
-use super::caching::NO_STORE;
-use super::json::escaped_len;
 use super::no_answer::NoAnswer;
-use super::path::BadKey;
+use crate::frontend::http::caching::NO_STORE;
+use crate::frontend::http::json::escaped_len;
+use crate::frontend::http::path::BadKey;
 use crate::http::{Reply, why_refused, with_type};
 use crate::rpc::after::AfterError;
 use crate::rpc::proto::{Answer, Status};
@@ -26,7 +26,7 @@ const FIELD_NAMES_BYTES: usize = 100;
 
 /// What went wrong, as a client reads it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub(super) struct Problem {
+pub(in crate::frontend) struct Problem {
     #[serde(rename = "type")]
     kind: String,
     title: &'static str,
@@ -61,7 +61,7 @@ impl Problem {
     }
 
     /// The owner has to be replaced before the request can be carried out.
-    pub(super) fn until_taken_over(self) -> Self {
+    pub(in crate::frontend) fn until_taken_over(self) -> Self {
         match self.retry_after {
             Some(_) => self.retry_after(TAKEN_OVER),
             None => self,
@@ -75,17 +75,17 @@ impl Problem {
         }
     }
 
-    pub(super) fn status(&self) -> StatusCode {
+    pub(in crate::frontend) fn status(&self) -> StatusCode {
         StatusCode::from_u16(self.status).expect("made from a status code")
     }
 
     /// Returns an upper bound of its size as a JSON field.
-    pub(super) fn encoded_len(&self) -> usize {
+    pub(in crate::frontend) fn encoded_len(&self) -> usize {
         FIELD_NAMES_BYTES + self.kind.len() + self.title.len() + escaped_len(&self.detail)
     }
 
     /// As an answer of its own.
-    pub(super) fn reply(&self) -> Reply {
+    pub(in crate::frontend) fn reply(&self) -> Reply {
         let mut body = serde_json::to_vec(self).expect("strings and numbers always serialize");
         // A person with curl gets the prompt on a line of its own.
         body.push(b'\n');
@@ -105,7 +105,7 @@ impl Problem {
         reply
     }
 
-    pub(super) fn no_such_group(group: &str) -> Self {
+    pub(in crate::frontend) fn no_such_group(group: &str) -> Self {
         // A name longer than any group's is not worth repeating.
         let shown: String = group.chars().take(64).collect();
         Self::new(
@@ -116,7 +116,7 @@ impl Problem {
         )
     }
 
-    pub(super) fn no_topology() -> Self {
+    pub(in crate::frontend) fn no_topology() -> Self {
         Self::new(
             StatusCode::SERVICE_UNAVAILABLE,
             "no-topology",
@@ -126,7 +126,7 @@ impl Problem {
         .retry_after(Duration::from_secs(1))
     }
 
-    pub(super) fn no_groups() -> Self {
+    pub(in crate::frontend) fn no_groups() -> Self {
         Self::new(
             StatusCode::SERVICE_UNAVAILABLE,
             "no-groups",
@@ -135,7 +135,7 @@ impl Problem {
         )
     }
 
-    pub(super) fn no_such_key() -> Self {
+    pub(in crate::frontend) fn no_such_key() -> Self {
         Self::new(
             StatusCode::NOT_FOUND,
             "no-such-key",
@@ -144,7 +144,7 @@ impl Problem {
         )
     }
 
-    pub(super) fn no_such_path() -> Self {
+    pub(in crate::frontend) fn no_such_path() -> Self {
         Self::new(
             StatusCode::NOT_FOUND,
             "no-such-path",
@@ -154,7 +154,7 @@ impl Problem {
         )
     }
 
-    pub(super) fn method(allow: &'static str) -> Reply {
+    pub(in crate::frontend) fn method(allow: &'static str) -> Reply {
         let problem = Self::new(
             StatusCode::METHOD_NOT_ALLOWED,
             "method-not-allowed",
@@ -168,7 +168,7 @@ impl Problem {
         reply
     }
 
-    pub(super) fn bad_key(error: &BadKey) -> Self {
+    pub(in crate::frontend) fn bad_key(error: &BadKey) -> Self {
         Self::new(
             StatusCode::BAD_REQUEST,
             "bad-key",
@@ -178,14 +178,14 @@ impl Problem {
     }
 
     /// A multi-delete was sent with the method DELETE.
-    pub(super) fn key_list_in_delete() -> Self {
+    pub(in crate::frontend) fn key_list_in_delete() -> Self {
         let detail = "DELETE would invalidate the key \"delete\" and ignore the body; send a key list with \
                       POST /v1/{group}/delete";
         Self::new(StatusCode::BAD_REQUEST, "bad-key", "invalid key", detail)
     }
 
     /// A request without the token that it needs, with what is wrong in the words of RFC 6750.
-    pub(super) fn no_access(refusal: Refusal) -> Reply {
+    pub(in crate::frontend) fn no_access(refusal: Refusal) -> Reply {
         let unauthorized = StatusCode::UNAUTHORIZED;
         let (status, slug, title, detail, challenge) = match refusal {
             Refusal::Missing => (
@@ -233,12 +233,12 @@ impl Problem {
     }
 
     /// The HTTP library could not read the request.
-    pub(super) fn unreadable(status: StatusCode) -> Self {
+    pub(in crate::frontend) fn unreadable(status: StatusCode) -> Self {
         let why = why_refused(status);
         Self::new(status, "unreadable", "invalid request", why)
     }
 
-    pub(super) fn bad_host() -> Self {
+    pub(in crate::frontend) fn bad_host() -> Self {
         let detail = "the request must have exactly one Host header with a single host";
         Self::new(
             StatusCode::BAD_REQUEST,
@@ -248,7 +248,7 @@ impl Problem {
         )
     }
 
-    pub(super) fn bad_after(error: AfterError) -> Self {
+    pub(in crate::frontend) fn bad_after(error: AfterError) -> Self {
         let (slug, title) = match error {
             AfterError::Malformed(_) | AfterError::Repeated => {
                 ("bad-after", "invalid Gcache-After header")
@@ -259,14 +259,14 @@ impl Problem {
     }
 
     /// No place for the connection has become free in time.
-    pub(super) fn no_connection() -> Self {
+    pub(in crate::frontend) fn no_connection() -> Self {
         Self::overloaded(
             "too many open connections: frontend.max_connections reached",
             SOON,
         )
     }
 
-    pub(super) fn bad_coding() -> Self {
+    pub(in crate::frontend) fn bad_coding() -> Self {
         Self::new(
             StatusCode::NOT_IMPLEMENTED,
             "bad-coding",
@@ -276,7 +276,7 @@ impl Problem {
         .leaving_body()
     }
 
-    pub(super) fn bad_base64(why: &str) -> Self {
+    pub(in crate::frontend) fn bad_base64(why: &str) -> Self {
         let status = StatusCode::BAD_REQUEST;
         Self::new(
             status,
@@ -287,14 +287,14 @@ impl Problem {
     }
 
     /// A query that may belong to the key.
-    pub(super) fn no_query(shown: &str) -> Self {
+    pub(in crate::frontend) fn no_query(shown: &str) -> Self {
         Self::bad_query(format!(
             "unexpected query {shown:?}; encode a ? in a key as %3F"
         ))
     }
 
     /// Another query than a delete may have.
-    pub(super) fn not_expire(shown: &str) -> Self {
+    pub(in crate::frontend) fn not_expire(shown: &str) -> Self {
         Self::bad_query(format!(
             "unexpected query {shown:?}; a delete accepts only ?expire, which allows stale values to be \
              served; encode a ? in a key as %3F"
@@ -302,14 +302,14 @@ impl Problem {
     }
 
     /// A query that multi-get does not accept.
-    pub(super) fn bad_format(shown: &str) -> Self {
+    pub(in crate::frontend) fn bad_format(shown: &str) -> Self {
         Self::bad_query(format!(
             "unexpected query {shown:?}; multi-get accepts only ?format=json, ?format=text or ?format=both; \
              encode a ? in a path as %3F"
         ))
     }
 
-    pub(super) fn bad_query(detail: String) -> Self {
+    pub(in crate::frontend) fn bad_query(detail: String) -> Self {
         Self::new(
             StatusCode::BAD_REQUEST,
             "bad-query",
@@ -318,7 +318,7 @@ impl Problem {
         )
     }
 
-    pub(super) fn bad_body(detail: String) -> Self {
+    pub(in crate::frontend) fn bad_body(detail: String) -> Self {
         Self::new(
             StatusCode::BAD_REQUEST,
             "bad-body",
@@ -327,7 +327,7 @@ impl Problem {
         )
     }
 
-    pub(super) fn body_too_large(max: u64) -> Self {
+    pub(in crate::frontend) fn body_too_large(max: u64) -> Self {
         Self::new(
             StatusCode::PAYLOAD_TOO_LARGE,
             "body-too-large",
@@ -337,7 +337,7 @@ impl Problem {
         .leaving_body()
     }
 
-    pub(super) fn values_too_large() -> Self {
+    pub(in crate::frontend) fn values_too_large() -> Self {
         Self::new(
             StatusCode::PAYLOAD_TOO_LARGE,
             "values-too-large",
@@ -346,7 +346,7 @@ impl Problem {
         )
     }
 
-    pub(super) fn body_too_slow() -> Self {
+    pub(in crate::frontend) fn body_too_slow() -> Self {
         Self::new(
             StatusCode::REQUEST_TIMEOUT,
             "body-too-slow",
@@ -357,7 +357,10 @@ impl Problem {
     }
 
     /// No node answered. `busy`: how long a load of the key's group takes these days.
-    pub(super) fn no_answer(reason: NoAnswer, busy: impl FnOnce() -> Duration) -> Self {
+    pub(in crate::frontend) fn no_answer(
+        reason: NoAnswer,
+        busy: impl FnOnce() -> Duration,
+    ) -> Self {
         let unavailable = StatusCode::SERVICE_UNAVAILABLE;
         match reason {
             NoAnswer::Unreachable => Self::new(
@@ -406,7 +409,7 @@ impl Problem {
 
     /// A node answered, but not with a value; none if it did. `busy`: how long a load of the group takes
     /// these days.
-    pub(super) fn of_answer(
+    pub(in crate::frontend) fn of_answer(
         answer: &Answer,
         group: &str,
         busy: impl FnOnce() -> Duration,

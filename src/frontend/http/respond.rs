@@ -9,8 +9,8 @@ use http_body_util::Full;
 
 use super::caching::of_value;
 use super::list::{Quoted, members};
-use super::problem::Problem;
-use super::route::Routed;
+use crate::frontend::request::Problem;
+use crate::frontend::route::Routed;
 use crate::http::Reply;
 use crate::rpc::proto::{Answer, Detail, Role, Status, Via};
 use crate::rpc::{behind, replica_read};
@@ -28,7 +28,7 @@ fn taken(text: &mut BytesMut) -> HeaderValue {
 
 /// The response to a GET or HEAD that a node answered. `busy`: how long a load of the group takes these
 /// days.
-pub(super) fn respond(
+pub(in crate::frontend) fn respond(
     routed: &Routed,
     group: &Group,
     request: &HeaderMap,
@@ -75,16 +75,16 @@ fn max_age(routed: &Routed, configured: Duration) -> Duration {
 
 /// What `Cache-Status` tells a client about a value that may be outdated.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct Marks {
+pub(in crate::frontend) struct Marks {
     /// The parameter `detail`.
-    pub(super) detail: Option<&'static str>,
+    pub(in crate::frontend) detail: Option<&'static str>,
     /// Whether the parameter `ttl` is negative because an expired value was served.
-    pub(super) is_stale: bool,
+    pub(in crate::frontend) is_stale: bool,
 }
 
 impl Marks {
     /// The marks of a node's response to a read.
-    pub(super) fn of(routed: &Routed) -> Self {
+    pub(in crate::frontend) fn of(routed: &Routed) -> Self {
         let answer = &routed.reply.answer;
         Self {
             detail: detail(answer, routed.role).filter(|_| tells_of_the_cache(answer.status())),
@@ -171,14 +171,14 @@ fn etag(value: &[u8]) -> [u8; ETAG_BYTES] {
 }
 
 /// Whether an `If-None-Match` list names `etag`. The comparison is weak, as RFC 9110 wants here.
-pub(super) fn matches(list: &[u8], etag: &[u8]) -> bool {
+pub(in crate::frontend) fn matches(list: &[u8], etag: &[u8]) -> bool {
     members(list, Quoted::EntityTags)
         .any(|tag| tag == b"*" || tag.strip_prefix(b"W/").unwrap_or(tag) == etag)
 }
 
 /// What was not as usual with an answer, as `Cache-Status` has it. What matters most to the reader comes first: how wrong the
 /// value may be.
-pub(super) fn detail(answer: &Answer, role: Role) -> Option<&'static str> {
+pub(in crate::frontend) fn detail(answer: &Answer, role: Role) -> Option<&'static str> {
     match (answer.detail(), role, answer.via()) {
         (Detail::None, _, Via::StaleIfError) if replica_read::is_marked(answer) => {
             Some(replica_read::NAME)

@@ -10,7 +10,7 @@ use crate::rpc::{after, behind, replica_read};
 
 /// How one key is read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum ReadMode {
+pub(in crate::frontend) enum ReadMode {
     /// From the cache, with a load on a miss.
     Normal,
     /// From the cache only.
@@ -31,10 +31,10 @@ pub(super) enum ReadMode {
 
 impl ReadMode {
     /// The first attempt of a bypass.
-    pub(super) const BYPASS: Self = Self::Bypass { waited_at: None };
+    pub(in crate::frontend) const BYPASS: Self = Self::Bypass { waited_at: None };
 
     /// The same mode for a read that must reflect the commits that `after` names. A reload already reflects all.
-    pub(super) fn after(self, after: Option<After>) -> Self {
+    pub(in crate::frontend) fn after(self, after: Option<After>) -> Self {
         match after {
             Some(after) if self.allows_cached() => {
                 let cached_only = self.call(Role::Owner).0 == Op::Cached;
@@ -45,18 +45,18 @@ impl ReadMode {
     }
 
     /// Whether a value loaded before the request may be served.
-    pub(super) fn allows_cached(self) -> bool {
+    pub(in crate::frontend) fn allows_cached(self) -> bool {
         matches!(self, Self::Normal | Self::CachedOnly | Self::After { .. })
     }
 
     /// Whether the near cache may serve the read, or be filled by it.
-    pub(super) fn allows_near_cache(self) -> bool {
+    pub(in crate::frontend) fn allows_near_cache(self) -> bool {
         matches!(self, Self::Normal | Self::CachedOnly)
     }
 
     /// Adds the mode's consistency requirement to `call`, and returns the bytes to send as its key.
     #[inline]
-    pub(super) fn attach(self, call: &mut Call, key: Bytes) -> Bytes {
+    pub(in crate::frontend) fn attach(self, call: &mut Call, key: Bytes) -> Bytes {
         match self {
             Self::After { after, .. } => after::attach(after, call, &key),
             _ => key,
@@ -64,7 +64,7 @@ impl ReadMode {
     }
 
     /// The operation and role to send to a node that has `role` for the key.
-    pub(super) fn call(self, role: Role) -> (Op, Role) {
+    pub(in crate::frontend) fn call(self, role: Role) -> (Op, Role) {
         match self {
             Self::CachedOnly
             | Self::After {
@@ -77,7 +77,12 @@ impl ReadMode {
 
     /// Checks the reply to a read that demands a current value. A replica's row becomes an error, and for other replies
     /// the result is that of [`repeat`](Self::repeat).
-    pub(super) fn check(self, node: NodeId, role: Role, reply: &mut Reply) -> Option<Self> {
+    pub(in crate::frontend) fn check(
+        self,
+        node: NodeId,
+        role: Role,
+        reply: &mut Reply,
+    ) -> Option<Self> {
         if !replica_read::is_marked(&reply.answer) {
             return self.repeat(node, role, &reply.answer);
         }

@@ -15,7 +15,7 @@ use crate::shutdown::Shutdown;
 
 /// Why a request is refused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Refusal {
+pub(in crate::frontend) enum Refusal {
     /// It has no token.
     Missing,
     /// Its `Authorization` is no `Bearer`.
@@ -61,7 +61,7 @@ struct Counts {
 }
 
 /// [`Access`] that is counted.
-pub(super) struct Guard {
+pub(in crate::frontend) struct Guard {
     access: Arc<Access>,
     counts: Counts,
 }
@@ -133,7 +133,7 @@ impl Access {
 }
 
 /// The token in an `Authorization` header.
-pub(super) fn bearer(value: &[u8]) -> Option<&[u8]> {
+pub(in crate::frontend) fn bearer(value: &[u8]) -> Option<&[u8]> {
     let at = value.iter().position(|&byte| byte == b' ')?;
     let (scheme, token) = value.split_at(at);
     let token = token.trim_ascii();
@@ -142,7 +142,11 @@ pub(super) fn bearer(value: &[u8]) -> Option<&[u8]> {
 
 impl Guard {
     /// Counts, and reads files with tokens again when they change.
-    pub(super) fn new(access: Access, registry: &Registry, shutdown: &Shutdown) -> Self {
+    pub(in crate::frontend) fn new(
+        access: Access,
+        registry: &Registry,
+        shutdown: &Shutdown,
+    ) -> Self {
         let accepted = access.entries.iter().map(|entry| {
             let labels = [("token", entry.config.name.as_str())];
             registry.counter("gcache_frontend_token_requests_total", &labels)
@@ -169,7 +173,7 @@ impl Guard {
     }
 
     /// Lets a request in, with the name of its token if it needs one.
-    pub(super) fn admit(
+    pub(in crate::frontend) fn admit(
         &self,
         headers: &HeaderMap,
         scope: Scope,
@@ -190,7 +194,7 @@ impl Guard {
     }
 
     /// Whether the sender of these headers may take back what is cached. It is not counted.
-    pub(super) fn may_delete(&self, headers: &HeaderMap, group: &str) -> bool {
+    pub(in crate::frontend) fn may_delete(&self, headers: &HeaderMap, group: &str) -> bool {
         self.access.check(headers, Scope::Delete, group).is_ok()
     }
 }

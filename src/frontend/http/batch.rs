@@ -11,12 +11,12 @@ use tokio::task::spawn_blocking;
 use super::caching::NO_STORE;
 use super::json::Value;
 use super::keys::Name;
-use super::metrics::Outcome;
-use super::no_answer::NoAnswer;
-use super::operation::Operation;
-use super::problem::Problem;
 use super::respond::Marks;
-use super::unread::Reservation;
+use crate::frontend::request::NoAnswer;
+use crate::frontend::request::Operation;
+use crate::frontend::request::Outcome;
+use crate::frontend::request::Problem;
+use crate::frontend::unread::Reservation;
 use crate::http::{Reply, with_type};
 
 /// A larger response is encoded on a blocking thread, because that takes a millisecond or more.
@@ -224,7 +224,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::frontend::query::Format;
+    use crate::frontend::http::query::Format;
 
     #[test]
     fn a_response_is_no_larger_than_what_was_reserved_for_it() {

@@ -7,7 +7,8 @@ use percent_encoding::{NON_ALPHANUMERIC, percent_decode_str, percent_encode};
 use serde_json::json;
 
 use super::path::{self, Path};
-use super::{access, caching, keys, query, respond, service};
+use super::{caching, keys, query, respond, service};
+use crate::frontend::request::bearer;
 use crate::hash::MAX_KEY_BYTES;
 use crate::property::{Property, texts};
 
@@ -189,7 +190,7 @@ fn authorization(input: &[u8]) {
         .filter(|(scheme, _)| scheme.eq_ignore_ascii_case(b"bearer "))
         .map(|(_, token)| token.trim_ascii())
         .filter(|token| !token.is_empty());
-    assert_eq!(access::bearer(input), expected);
+    assert_eq!(bearer(input), expected);
 }
 
 /// One host with an optional port is accepted, and nothing that could name another (RFC 9112, 3.2).

@@ -9,8 +9,8 @@ use super::metrics::{Metrics, Outcome};
 use super::no_answer::NoAnswer;
 use super::problem::Problem;
 use super::read_mode::ReadMode;
-use super::respond::detail;
-use super::route::{Asking, Routed, Router};
+use crate::frontend::http::respond::detail;
+use crate::frontend::route::{Asking, Routed, Router};
 use crate::rpc::proto::{Answer, Op};
 use crate::topology::model::group::Group;
 use crate::topology::model::keys::uuid_case::lowercase_uuids;
@@ -23,17 +23,17 @@ const INVALIDATION_DIVISOR: u32 = 3;
 
 /// One authorized request to a group.
 #[derive(Clone, Copy)]
-pub(super) struct Operation<'a> {
-    pub(super) router: &'a Router,
-    pub(super) metrics: &'a Metrics,
-    pub(super) group: &'a Group,
-    pub(super) asking: Asking<'a>,
+pub(in crate::frontend) struct Operation<'a> {
+    pub(in crate::frontend) router: &'a Router,
+    pub(in crate::frontend) metrics: &'a Metrics,
+    pub(in crate::frontend) group: &'a Group,
+    pub(in crate::frontend) asking: Asking<'a>,
 }
 
 impl Operation<'_> {
     /// Replaces a client's key with that of its cache entry. Must precede routing, which hashes the key.
     #[inline]
-    pub(super) fn normalize(&self, key: &mut Bytes) {
+    pub(in crate::frontend) fn normalize(&self, key: &mut Bytes) {
         if let Some(lowercase) = lowercase_uuids(key, || self.group.spec.uuid_parts())
             && self.router.routing().view.normalizes_uuids()
         {
@@ -42,13 +42,16 @@ impl Operation<'_> {
     }
 
     /// Deletes or expires a key at its owner. A node's refusal, such as that of an invalid key, is final.
-    pub(super) async fn invalidate(self, op: Op, key: Bytes) -> Result<(), Problem> {
+    pub(in crate::frontend) async fn invalidate(self, op: Op, key: Bytes) -> Result<(), Problem> {
         let sent = self.router.invalidate(op, self.group, key, self.asking);
         self.acknowledged(sent.await)
     }
 
     /// Turns the outcome of an invalidation into its result.
-    pub(super) fn acknowledged(self, outcome: Result<Routed, NoAnswer>) -> Result<(), Problem> {
+    pub(in crate::frontend) fn acknowledged(
+        self,
+        outcome: Result<Routed, NoAnswer>,
+    ) -> Result<(), Problem> {
         match outcome {
             Ok(routed) => self.problem(&routed.reply.answer).map_or(Ok(()), Err),
             // No other node can invalidate for an unreachable owner.
@@ -58,7 +61,7 @@ impl Operation<'_> {
     }
 
     /// Invalidates a key for a `no-cache` read, and returns how to read it. Fails only if the request is invalid.
-    pub(super) async fn prepare_reload(self, key: Bytes) -> Result<ReadMode, Problem> {
+    pub(in crate::frontend) async fn prepare_reload(self, key: Bytes) -> Result<ReadMode, Problem> {
         let ((deadline, span), now) = (self.asking, Instant::now());
         let share = deadline.saturating_duration_since(now) / INVALIDATION_DIVISOR;
         let asking = (now + share.min(INVALIDATION_TIMEOUT), span);
@@ -73,7 +76,7 @@ impl Operation<'_> {
     }
 
     /// Counts a node's response to a read if it is degraded, and returns its outcome.
-    pub(super) fn record(&self, routed: &Routed) -> Outcome {
+    pub(in crate::frontend) fn record(&self, routed: &Routed) -> Outcome {
         if let Some(detail) = detail(&routed.reply.answer, routed.role) {
             self.metrics.degraded(detail);
         }
@@ -81,17 +84,17 @@ impl Operation<'_> {
     }
 
     /// The problem that a node reported, if any.
-    pub(super) fn problem(&self, answer: &Answer) -> Option<Problem> {
+    pub(in crate::frontend) fn problem(&self, answer: &Answer) -> Option<Problem> {
         Problem::of_answer(answer, &self.group.name, || self.retry_after())
     }
 
     /// The problem of a key or request that got no response from a node.
-    pub(super) fn unanswered(&self, reason: NoAnswer) -> Problem {
+    pub(in crate::frontend) fn unanswered(&self, reason: NoAnswer) -> Problem {
         Problem::no_answer(reason, || self.retry_after())
     }
 
     /// When a client may retry if the group is overloaded.
-    pub(super) fn retry_after(&self) -> Duration {
+    pub(in crate::frontend) fn retry_after(&self) -> Duration {
         self.router.gate().retry_after(self.group.id)
     }
 }

@@ -6,14 +6,14 @@ use http::request::Parts;
 use http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
 use hyper::body::Body;
 
-use super::caching::AFTER;
-use super::path::{self, Path};
 use crate::config::{AccessLog as Which, Frontend};
+use crate::frontend::http::caching::AFTER;
+use crate::frontend::http::path::{self, Path};
 use crate::http::{Client, Reply};
 use crate::topology::model::rules::is_group_name;
 
 /// By which a request is found again in other logs.
-pub(super) const REQUEST_ID: HeaderName = HeaderName::from_static("x-request-id");
+pub(in crate::frontend) const REQUEST_ID: HeaderName = HeaderName::from_static("x-request-id");
 
 /// The same where an ALB has made it.
 const AMZN_TRACE_ID: HeaderName = HeaderName::from_static("x-amzn-trace-id");
@@ -29,21 +29,21 @@ const MAX_CHARS: usize = 128;
 
 /// What is written of requests.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct AccessLog {
+pub(in crate::frontend) struct AccessLog {
     which: Which,
     ratio: f64,
     has_keys: bool,
 }
 
 /// What the line says beside the request and its answer.
-pub(super) struct Told<'a> {
-    pub(super) client: Client,
-    pub(super) took: Duration,
-    pub(super) token: Option<&'a str>,
+pub(in crate::frontend) struct Told<'a> {
+    pub(in crate::frontend) client: Client,
+    pub(in crate::frontend) took: Duration,
+    pub(in crate::frontend) token: Option<&'a str>,
 }
 
 impl AccessLog {
-    pub(super) fn new(frontend: &Frontend) -> Self {
+    pub(in crate::frontend) fn new(frontend: &Frontend) -> Self {
         Self {
             which: frontend.access_log,
             ratio: frontend.access_log_ratio,
@@ -52,7 +52,7 @@ impl AccessLog {
     }
 
     /// The id of a request: its own, or a new one if there may be a line about it. It goes back with the answer.
-    pub(super) fn id(&self, headers: &HeaderMap) -> Option<HeaderValue> {
+    pub(in crate::frontend) fn id(&self, headers: &HeaderMap) -> Option<HeaderValue> {
         match headers.get(REQUEST_ID) {
             Some(own) if own.len() <= MAX_CHARS => Some(own.clone()),
             _ if self.which == Which::Off => None,
@@ -75,7 +75,7 @@ impl AccessLog {
     }
 
     /// Writes the line, if there is to be one.
-    pub(super) fn write(&self, head: &Parts, reply: &Reply, told: &Told<'_>) {
+    pub(in crate::frontend) fn write(&self, head: &Parts, reply: &Reply, told: &Told<'_>) {
         if self.which != Which::Off && self.has(reply.status()) {
             self.line(head, reply, told);
         }

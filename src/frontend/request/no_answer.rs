@@ -2,7 +2,7 @@
 
 /// Why no node answered.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum NoAnswer {
+pub(in crate::frontend) enum NoAnswer {
     /// No member that may answer can be reached, or the retry budget is spent.
     Unreachable,
     /// This setting's bound was reached.

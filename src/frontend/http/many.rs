@@ -8,14 +8,14 @@ use futures_util::stream::{FuturesUnordered, StreamExt};
 use super::batch::Batch;
 use super::json::{Value, format_for};
 use super::keys::Name;
-use super::metrics::Outcome;
-use super::no_answer::NoAnswer;
-use super::operation::Operation;
-use super::problem::Problem;
 use super::query::Format;
-use super::read_mode::ReadMode;
 use super::respond::Marks;
-use super::route::{Hold, Progress, Routed, TOGETHER_MAX};
+use crate::frontend::request::NoAnswer;
+use crate::frontend::request::Operation;
+use crate::frontend::request::Outcome;
+use crate::frontend::request::Problem;
+use crate::frontend::request::ReadMode;
+use crate::frontend::route::{Hold, Progress, Routed, TOGETHER_MAX};
 use crate::http::Reply;
 
 /// A parsed multi-get request.

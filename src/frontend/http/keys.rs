@@ -13,16 +13,16 @@ use tokio::time::timeout;
 
 use super::json::escaped_len;
 use super::path;
-use super::problem::Problem;
+use crate::frontend::request::Problem;
 
 /// The bounds of such a request.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Limits {
-    pub(super) max_body_bytes: u64,
-    pub(super) max_keys: usize,
+pub(in crate::frontend) struct Limits {
+    pub(in crate::frontend) max_body_bytes: u64,
+    pub(in crate::frontend) max_keys: usize,
     /// Bytes of all values together.
-    pub(super) max_value_bytes: u64,
-    pub(super) body_timeout: Duration,
+    pub(in crate::frontend) max_value_bytes: u64,
+    pub(in crate::frontend) body_timeout: Duration,
 }
 
 /// So much of a body that is too large is read for the sake of its client.
@@ -61,7 +61,7 @@ fn digits(number: &Number) -> Option<String> {
 
 /// A key as its client wrote it, which stands beside its answer.
 #[derive(Clone, Debug, PartialEq, Serialize)]
-pub(super) enum Name {
+pub(in crate::frontend) enum Name {
     /// Text, or a whole number.
     #[serde(rename = "key")]
     Plain(Value),
@@ -75,7 +75,7 @@ const NUMBER_BYTES: usize = 24;
 
 impl Name {
     /// Returns an upper bound of the key's size in JSON, without quotes.
-    pub(super) fn encoded_len(&self) -> usize {
+    pub(in crate::frontend) fn encoded_len(&self) -> usize {
         match self {
             Self::Plain(Value::String(text)) | Self::Base64(text) => escaped_len(text),
             Self::Plain(_) => NUMBER_BYTES,
@@ -83,7 +83,7 @@ impl Name {
     }
 
     /// The key's bytes.
-    pub(super) fn key(&self) -> Result<Bytes, Problem> {
+    pub(in crate::frontend) fn key(&self) -> Result<Bytes, Problem> {
         let key: Bytes = match self {
             Self::Plain(Value::String(text)) => Bytes::copy_from_slice(text.as_bytes()),
             Self::Plain(value) => {
@@ -104,7 +104,10 @@ const EXPECTED: &str =
     "expected {\"keys\": [\"…\"]} with strings or integers, or {\"keys_base64\": [\"…\"]}";
 
 /// Reads a body: its keys in their order, those in base64 last.
-pub(super) async fn read(body: Incoming, limits: Limits) -> Result<Vec<Name>, Problem> {
+pub(in crate::frontend) async fn read(
+    body: Incoming,
+    limits: Limits,
+) -> Result<Vec<Name>, Problem> {
     let whole = timeout(limits.body_timeout, whole(body, limits.max_body_bytes))
         .await
         .map_err(|_| Problem::body_too_slow())??;
@@ -184,7 +187,7 @@ fn describe(error: &serde_json::Error) -> String {
     format!("{start}… at line {line} column {column}; {EXPECTED}")
 }
 
-pub(super) fn names(body: &[u8]) -> Result<Vec<Name>, String> {
+pub(in crate::frontend) fn names(body: &[u8]) -> Result<Vec<Name>, String> {
     // RFC 8259 requires UTF-8 and lets a parser ignore the byte order mark.
     let body = body.strip_prefix("\u{feff}".as_bytes()).unwrap_or(body);
     let asked: Asked = serde_json::from_slice(body)

@@ -9,7 +9,7 @@ use crate::hash::MAX_KEY_BYTES;
 
 /// What a path asks for.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Path<'a> {
+pub(in crate::frontend) enum Path<'a> {
     /// `/v1/{group}/{key}`.
     Key { group: Cow<'a, str>, key: Bytes },
     /// `/v1/{group}`.
@@ -20,7 +20,7 @@ pub(super) enum Path<'a> {
 
 /// Why the rest of a path, or an item of a key list, is not a key.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
-pub(super) enum BadKey {
+pub(in crate::frontend) enum BadKey {
     #[error("the key is empty; use /v1/{{group}}/{{key}} with a key of 1 to {MAX_KEY_BYTES} bytes")]
     Missing,
     #[error(
@@ -37,7 +37,7 @@ pub(super) enum BadKey {
 ///
 /// # Errors
 /// [`BadKey`].
-pub(super) fn parse(path: &str) -> Result<Path<'_>, BadKey> {
+pub(in crate::frontend) fn parse(path: &str) -> Result<Path<'_>, BadKey> {
     let Some(rest) = path.strip_prefix("/v1/") else {
         return Ok(Path::Other(path));
     };
@@ -81,7 +81,7 @@ fn decode(encoded: &str) -> Result<Bytes, BadKey> {
 ///
 /// # Errors
 /// [`BadKey::Empty`] or [`BadKey::TooLong`].
-pub(super) fn check(key: &[u8]) -> Result<(), BadKey> {
+pub(in crate::frontend) fn check(key: &[u8]) -> Result<(), BadKey> {
     match key.len() {
         0 => Err(BadKey::Empty),
         len if len > MAX_KEY_BYTES => Err(BadKey::TooLong(len)),

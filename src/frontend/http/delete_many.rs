@@ -6,11 +6,11 @@ use futures_util::stream::{FuturesUnordered, StreamExt};
 
 use super::batch::Batch;
 use super::keys::Name;
-use super::metrics::Outcome;
-use super::no_answer::NoAnswer;
-use super::operation::Operation;
 use super::respond::Marks;
-use super::route::Progress;
+use crate::frontend::request::NoAnswer;
+use crate::frontend::request::Operation;
+use crate::frontend::request::Outcome;
+use crate::frontend::route::Progress;
 use crate::http::Reply;
 use crate::rpc::proto::Op;
 
