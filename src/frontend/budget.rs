@@ -21,12 +21,13 @@ const COUNT_BITS: u32 = 32;
 struct Count(AtomicU64);
 
 impl Count {
-    fn add(&self, second: u64) {
+    fn add(&self, second: u64, count: u64) {
         // Whoever comes first in a second begins anew. One that is lost between the two looks does not matter.
         if self.0.load(Ordering::Relaxed) >> COUNT_BITS == second {
-            self.0.fetch_add(1, Ordering::Relaxed);
+            self.0.fetch_add(count, Ordering::Relaxed);
         } else {
-            self.0.store(second << COUNT_BITS | 1, Ordering::Relaxed);
+            self.0
+                .store(second << COUNT_BITS | count, Ordering::Relaxed);
         }
     }
 
@@ -70,8 +71,13 @@ impl RetryBudget {
 
     /// Counts a first attempt.
     pub(super) fn first_attempt(&self, now: Millis) {
+        self.count_first_attempts(now, 1);
+    }
+
+    /// Counts the first attempts of a batch.
+    pub(super) fn count_first_attempts(&self, now: Millis, count: u64) {
         let second = now.0 / 1000;
-        of(&self.first_attempts, second).add(second);
+        of(&self.first_attempts, second).add(second, count);
     }
 
     /// Grants a retry, or not.
@@ -84,7 +90,7 @@ impl RetryBudget {
         let floor = u64::from(self.floor_per_second) * WINDOW_SECONDS;
         let granted = (spent as f64) < (first as f64).mul_add(self.ratio, floor as f64);
         if granted {
-            of(&retries, second).add(second);
+            of(&retries, second).add(second, 1);
         }
         granted
     }

@@ -52,35 +52,45 @@ impl Shares {
 
     /// Takes a place for `group`. The caller gives it back with [`Shares::leave`].
     pub(crate) fn enter(&mut self, group: GroupId) -> Result<(), Full> {
+        self.enter_up_to(group, 1).map(drop)
+    }
+
+    /// Takes as many of `wanted` places as that many calls of [`Shares::enter`] would, and returns their number.
+    #[inline]
+    fn enter_up_to(&mut self, group: GroupId, wanted: usize) -> Result<usize, Full> {
+        debug_assert!(wanted > 0);
         let own = self.by_group.entry(group.0.into()).or_default();
+        let free = self.bounds.in_all - self.taken;
         let full = if *own >= self.bounds.per_group {
-            Some(Full::PerGroup)
-        } else if *own >= self.bounds.in_all - self.taken {
-            Some(Full::InAll)
+            Full::PerGroup
+        } else if *own >= free {
+            Full::InAll
         } else {
-            None
+            // Each place narrows the gap between the free places and the group's by two.
+            let granted = wanted
+                .min(self.bounds.per_group - *own)
+                .min((free - *own).div_ceil(2));
+            *own += granted;
+            self.taken += granted;
+            return Ok(granted);
         };
-        match full {
-            None => {
-                *own += 1;
-                self.taken += 1;
-                Ok(())
-            }
-            Some(full) => {
-                if *own == 0 {
-                    self.by_group.remove(&group.0.into());
-                }
-                Err(full)
-            }
+        if *own == 0 {
+            self.by_group.remove(&group.0.into());
         }
+        Err(full)
     }
 
     /// Gives back a place that `group` took.
     pub(crate) fn leave(&mut self, group: GroupId) {
+        self.leave_many(group, 1);
+    }
+
+    #[inline]
+    fn leave_many(&mut self, group: GroupId, count: usize) {
         let own = self.by_group.get_mut(&group.0.into());
         let own = own.expect("a group that leaves has entered");
-        *own -= 1;
-        self.taken -= 1;
+        *own -= count;
+        self.taken -= count;
         if *own == 0 {
             self.by_group.remove(&group.0.into());
         }
@@ -124,6 +134,16 @@ impl Gate {
 }
 
 impl Gate {
+    /// Takes between one and `wanted` places for `group` under one lock. Never waits.
+    pub(crate) fn enter_up_to(&self, group: GroupId, wanted: usize) -> Result<Places<'_>, Full> {
+        let count = self.shares.lock().enter_up_to(group, wanted)?;
+        Ok(Places {
+            gate: self,
+            group,
+            count,
+        })
+    }
+
     /// How many places are taken.
     #[must_use]
     pub fn taken(&self) -> usize {
@@ -134,6 +154,43 @@ impl Gate {
 impl Drop for Place {
     fn drop(&mut self) {
         self.gate.shares.lock().leave(self.group);
+    }
+}
+
+/// Places of one group at a gate. They are given back under one lock when this is dropped.
+#[derive(Debug)]
+#[must_use = "dropping it gives the places back"]
+pub(crate) struct Places<'a> {
+    gate: &'a Gate,
+    group: GroupId,
+    count: usize,
+}
+
+impl Places<'_> {
+    /// Moves one place into a value of its own, if any is left.
+    pub(crate) fn split_one(&mut self) -> Option<Self> {
+        self.count = self.count.checked_sub(1)?;
+        Some(Self { count: 1, ..*self })
+    }
+
+    /// Adds these places to `released`, so that they are given back together. Those of another group there are given
+    /// back now. Both must be of the same gate.
+    pub(crate) fn release_with(mut self, released: &mut Option<Self>) {
+        match released {
+            Some(others) if others.group == self.group => {
+                others.count += std::mem::take(&mut self.count);
+            }
+            _ => *released = Some(self),
+        }
+    }
+}
+
+impl Drop for Places<'_> {
+    #[inline]
+    fn drop(&mut self) {
+        if self.count > 0 {
+            self.gate.shares.lock().leave_many(self.group, self.count);
+        }
     }
 }
 
@@ -197,6 +254,41 @@ mod tests {
             let (got, full) = greedy(&mut shares, group);
             assert_eq!((got, full), (1 << (10 - group), Full::InAll));
         }
+    }
+
+    #[test]
+    fn a_batch_gets_as_many_places_as_single_calls_would() {
+        for in_all in 1..12 {
+            for per_group in 1..8 {
+                let bounds = Bounds { in_all, per_group };
+                let (mut batched, mut single) = (Shares::new(bounds), Shares::new(bounds));
+                for (group, wanted) in [(1, 2), (2, 3), (1, 9), (3, 1), (2, 9), (1, 1)] {
+                    let group = GroupId(group);
+                    let results: Vec<_> = (0..wanted).map(|_| single.enter(group)).collect();
+                    let expected = results[0].map(|()| results.iter().flatten().count());
+                    assert_eq!(batched.enter_up_to(group, wanted), expected, "{bounds:?}");
+                }
+            }
+        }
+    }
+
+    #[test]
+    fn places_are_given_back_once_however_they_are_split_and_joined() {
+        let gate = Gate::new(Bounds {
+            in_all: 100,
+            per_group: 3,
+        });
+        let mut first = gate.enter_up_to(GroupId(1), 5).unwrap();
+        let mut second = gate.enter_up_to(GroupId(2), 2).unwrap();
+        let mut released = None;
+        while let Some(place) = first.split_one() {
+            place.release_with(&mut released);
+        }
+        assert_eq!(gate.taken(), 5);
+        second.split_one().unwrap().release_with(&mut released);
+        assert_eq!(gate.taken(), 2);
+        drop((first, second, released));
+        assert!(gate.shares.lock().by_group.is_empty());
     }
 
     #[test]

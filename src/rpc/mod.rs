@@ -43,6 +43,7 @@ pub mod explain;
 #[cfg(any(test, feature = "fuzz"))]
 pub(crate) mod fuzz;
 mod health;
+pub(crate) mod inbox;
 mod lane;
 pub mod leader;
 mod liveness;

@@ -2,6 +2,8 @@
 
 use std::collections::{HashMap, VecDeque};
 use std::hash::BuildHasherDefault;
+use std::ops::Range;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
@@ -9,24 +11,10 @@ use parking_lot::Mutex;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
+use super::inbox::{CallError, Inbox};
 use super::wire::{CallItem, Reply};
 use crate::ids::{GroupId, as_millis};
-use crate::overload::shares::{Bounds, Full, NumberHasher, Shares};
-
-/// Why a call was not answered by its node.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum CallError {
-    /// The node cannot be reached. Nothing was sent.
-    #[error("the node is unreachable")]
-    Unreachable,
-    /// The node stopped answering while the call waited. It may or may not have been carried out.
-    #[error("the node stopped responding")]
-    Lost,
-    /// Too many calls wait already, by `pipeline.max_in_flight` or `max_in_flight_per_group`. Nothing was
-    /// sent.
-    #[error("too many requests are waiting for the node")]
-    Overloaded(Full),
-}
+use crate::overload::shares::{Bounds, NumberHasher, Shares};
 
 struct Table {
     /// Whether the node is reachable. Kept under the same lock as the calls, so that no call can
@@ -40,11 +28,35 @@ struct Table {
 }
 
 /// A call that waits for its answer, and the group that it has its place of.
-type Waiting = (oneshot::Sender<Reply>, GroupId);
+type Waiting = (Caller, GroupId);
+
+/// Where the result of a call goes.
+enum Caller {
+    Single(oneshot::Sender<Reply>),
+    Batched { inbox: Arc<Inbox>, tag: u64 },
+}
+
+impl Caller {
+    fn fail(self, error: CallError) {
+        match self {
+            // Dropping the sender is the failure.
+            Self::Single(_) => {}
+            Self::Batched { inbox, tag } => inbox.push(tag, Err(error)),
+        }
+    }
+}
 
 impl Table {
+    /// Takes a place for a call of `group`.
+    fn admit(&mut self, group: GroupId) -> Result<(), CallError> {
+        if !self.open {
+            return Err(CallError::Unreachable);
+        }
+        self.shares.enter(group).map_err(CallError::Overloaded)
+    }
+
     /// Gives the place of a call back, if it still has one.
-    fn leave(&mut self, id: u64) -> Option<oneshot::Sender<Reply>> {
+    fn leave(&mut self, id: u64) -> Option<Caller> {
         let (caller, group) = self.waiting.remove(&id)?;
         self.shares.leave(group);
         Some(caller)
@@ -77,7 +89,7 @@ pub(super) struct Ticket<'a> {
 impl Drop for Ticket<'_> {
     fn drop(&mut self) {
         if !self.answer.is_terminated() {
-            self.pending.table.lock().leave(self.id);
+            self.pending.cancel(self.id);
         }
     }
 }
@@ -100,14 +112,11 @@ impl Pending {
     /// Enters a call of `group`.
     pub(super) fn enter(&self, group: GroupId) -> Result<Ticket<'_>, CallError> {
         let mut table = self.table.lock();
-        if !table.open {
-            return Err(CallError::Unreachable);
-        }
-        table.shares.enter(group).map_err(CallError::Overloaded)?;
+        table.admit(group)?;
         let id = table.next_id;
         table.next_id += 1;
         let (tx, rx) = oneshot::channel();
-        table.waiting.insert(id, (tx, group));
+        table.waiting.insert(id, (Caller::Single(tx), group));
         Ok(Ticket {
             pending: self,
             id,
@@ -115,12 +124,49 @@ impl Pending {
         })
     }
 
+    /// Enters calls whose results go to `inbox`, and replaces the tag in each `call.id` with the call's id. A refused
+    /// call is removed and its error delivered. Returns the ids in order, including those of refused calls.
+    pub(super) fn enter_all(&self, inbox: &Arc<Inbox>, calls: &mut Vec<CallItem>) -> Range<u64> {
+        let mut table = self.table.lock();
+        let first_id = table.next_id;
+        calls.retain_mut(|CallItem { call, .. }| {
+            let tag = std::mem::replace(&mut call.id, table.next_id);
+            table.next_id += 1;
+            let group = GroupId(call.group);
+            if let Err(error) = table.admit(group) {
+                inbox.push(tag, Err(error));
+                return false;
+            }
+            let inbox = Arc::clone(inbox);
+            table
+                .waiting
+                .insert(call.id, (Caller::Batched { inbox, tag }, group));
+            true
+        });
+        first_id..table.next_id
+    }
+
+    /// Fails calls that were entered but could not be queued.
+    pub(super) fn fail_unsent(&self, ids: Range<u64>) {
+        let mut table = self.table.lock();
+        for caller in ids.filter_map(|id| table.leave(id)) {
+            caller.fail(CallError::Unreachable);
+        }
+    }
+
+    /// Forgets a call, if it still waits.
+    pub(super) fn cancel(&self, id: u64) {
+        self.table.lock().leave(id);
+    }
+
     /// Hands a reply to its caller. A caller that left is not missed.
     pub(super) fn deliver(&self, replies: impl Iterator<Item = Reply>) {
         let mut table = self.table.lock();
         for reply in replies {
-            if let Some(caller) = table.leave(reply.answer.id) {
-                let _left = caller.send(reply);
+            match table.leave(reply.answer.id) {
+                Some(Caller::Single(sender)) => drop(sender.send(reply)),
+                Some(Caller::Batched { inbox, tag }) => inbox.push(tag, Ok(reply)),
+                None => {}
             }
         }
     }
@@ -156,8 +202,10 @@ impl Pending {
             was_open,
             failed: failed.len(),
         };
-        // Dropping a sender is the failure; outside the lock, since it wakes the caller.
-        drop(failed);
+        // Outside the lock, since it wakes the callers.
+        for (caller, _) in failed.into_values() {
+            caller.fail(CallError::Lost);
+        }
         closed
     }
 
@@ -198,9 +246,12 @@ fn time_left(until: Instant, now: Instant) -> u32 {
 
 #[cfg(test)]
 mod tests {
+    use std::task::Waker;
+
     use bytes::Bytes;
 
     use super::*;
+    use crate::overload::shares::Full;
     use crate::rpc::proto::{Answer, Call};
 
     fn reply(id: u64) -> Reply {
@@ -267,6 +318,55 @@ mod tests {
             times,
             [(1, there.id, 980), (1, there.id, 380), (1, there.id, 1)]
         );
+    }
+
+    fn tagged(tags: Range<u64>) -> Vec<CallItem> {
+        let item = |id| CallItem {
+            call: Call {
+                id,
+                group: GROUP.0,
+                ..Call::default()
+            },
+            key: Bytes::new(),
+            trace: None,
+            until: Instant::now(),
+        };
+        tags.map(item).collect()
+    }
+
+    /// Each delivery's tag, with its call's id or its error.
+    fn taken(inbox: &Inbox) -> Vec<(u64, Result<u64, CallError>)> {
+        let mut deliveries = Vec::new();
+        inbox.take(&mut deliveries, Waker::noop());
+        let deliveries = deliveries.into_iter();
+        deliveries
+            .map(|one| (one.tag, one.result.map(|reply| reply.answer.id)))
+            .collect()
+    }
+
+    #[test]
+    fn each_call_of_a_batch_gets_one_result_unless_it_is_cancelled() {
+        let (pending, inbox) = (open(4), Arc::default());
+        let mut calls = tagged(10..15);
+        assert_eq!(pending.enter_all(&inbox, &mut calls), 0..5);
+        assert!(calls.iter().map(|item| item.call.id).eq(0..4));
+        assert_eq!(
+            taken(&inbox),
+            [(14, Err(CallError::Overloaded(Full::PerGroup)))]
+        );
+
+        pending.cancel(0);
+        pending.deliver([reply(0), reply(2), reply(2)].into_iter());
+        assert_eq!(taken(&inbox), [(12, Ok(2))]);
+        pending.fail_unsent(2..5);
+        assert_eq!(taken(&inbox), [(13, Err(CallError::Unreachable))]);
+        assert_eq!(pending.close().failed, 1);
+        assert_eq!(taken(&inbox), [(11, Err(CallError::Lost))]);
+
+        let mut calls = tagged(15..16);
+        pending.enter_all(&inbox, &mut calls);
+        assert!(calls.is_empty());
+        assert_eq!(taken(&inbox), [(15, Err(CallError::Unreachable))]);
     }
 
     #[tokio::test]

@@ -16,7 +16,8 @@ use tokio::time::Instant;
 
 use super::borrowing::Borrowing;
 pub use super::connect::Target;
-pub use super::pending::CallError;
+pub use super::inbox::CallError;
+use super::inbox::Inbox;
 use super::pending::{Pending, Ticket};
 use super::proto::Call;
 pub use super::settings::Settings;
@@ -146,6 +147,59 @@ impl Pipeline {
             timed,
             times: &self.shared.metrics.calls,
         })
+    }
+
+    /// Sends `calls` with one acquisition of each lock, empties the buffer, and returns a handle for each call in order.
+    ///
+    /// Each `call.id` holds the caller's tag. The call's reply or error, including a refusal to send it, arrives in
+    /// `inbox` under that tag. As with [`call`](Self::call), the caller enforces the deadline.
+    pub(crate) fn begin_all<'a>(
+        &'a self,
+        inbox: &Arc<Inbox>,
+        calls: &mut Vec<CallItem>,
+    ) -> impl Iterator<Item = BatchedCall> + use<'a> {
+        let ids = self.shared.pending.enter_all(inbox, calls);
+        let is_queued = match &*self.shared.outbox.lock() {
+            Some(outbox) => outbox.push_all(calls.drain(..)),
+            None => false,
+        };
+        if !is_queued {
+            calls.clear();
+            self.shared.pending.fail_unsent(ids.clone());
+        }
+        ids.map(|id| BatchedCall {
+            shared: Arc::clone(&self.shared),
+            id,
+            timed: id.is_multiple_of(TIMED_ONE_OF).then(Instant::now),
+            is_answered: false,
+        })
+    }
+}
+
+/// A call whose result goes to an [`Inbox`]. Dropping it cancels the call, but does not remove a delivered result.
+pub(crate) struct BatchedCall {
+    shared: Arc<Shared>,
+    id: u64,
+    /// When it began, if it is timed.
+    timed: Option<Instant>,
+    is_answered: bool,
+}
+
+impl BatchedCall {
+    /// Records that the node's reply has been delivered.
+    pub(crate) fn answered(mut self) {
+        self.is_answered = true;
+        if let Some(began) = self.timed {
+            self.shared.metrics.calls.record(began.elapsed());
+        }
+    }
+}
+
+impl Drop for BatchedCall {
+    fn drop(&mut self) {
+        if !self.is_answered {
+            self.shared.pending.cancel(self.id);
+        }
     }
 }
 
