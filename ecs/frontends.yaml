@@ -1,5 +1,5 @@
 AWSTemplateFormatVersion: "2010-09-09"
-Description: "gcache 6/8: autoscaled frontends behind the ALB (2 to 10 by default)"
+Description: "gcache 6/8: autoscaled frontends behind the ALB (2 to 10 by default), and an optional NLB for the Redis protocol"
 
 Parameters:
   Env: {Type: String, Description: "Environment name, used in resource names"}
@@ -12,9 +12,20 @@ Parameters:
   FrontendsMax: {Type: Number, Default: 10, MinValue: 2, MaxValue: 100, Description: "Maximum number of frontends"}
   Algorithm: {Type: String, Default: round_robin, AllowedValues: [round_robin, least_outstanding_requests], Description: "ALB routing algorithm. Only least_outstanding_requests avoids a partitioned zone before health checks do"}
   FaultInjection: {Type: String, Default: "false", AllowedValues: ["true", "false"], Description: "Enable ECS fault injection on tasks, for experiments"}
+  Resp: {Type: String, Default: "off", AllowedValues: ["off", tcp, tls], Description: "Serve the Redis protocol on port 9379 of an internal NLB, in plain text or with TLS. Requires FrontendsMin of 3 or more"}
+  RespClientCidr: {Type: String, Default: "", Description: "Address range allowed to reach the NLB. If empty, the primary range of the VPC"}
+  RespCertificateArn: {Type: String, Default: "", Description: "ACM certificate of the NLB with Resp=tls. If empty, CertificateArn or the certificate of the private name"}
+  RespConnectionSeconds: {Type: Number, Default: 600, MinValue: 0, MaxValue: 86400, Description: "Maximum age of a Redis connection, so that new frontends receive load. 0 is unlimited"}
+  CertificateArn: {Type: String, Default: "", Description: "ACM certificate for DomainName. If empty, one is created and renewed automatically"}
+  # The default has three items, so that Fn::Select is valid without the NLB too.
+  NlbZones: {Type: String, Default: "none,none,none", Description: "Availability zones of the private subnets, for the zonal names of the NLB. Set by deploy"}
 
 Conditions:
   LeastOutstanding: !Equals [!Ref Algorithm, least_outstanding_requests]
+  HasNlb: !Not [!Equals [!Ref Resp, "off"]]
+  NlbTls: !Equals [!Ref Resp, tls]
+  HasRespClientCidr: !Not [!Equals [!Ref RespClientCidr, ""]]
+  HasRespCertificate: !Not [!Equals [!Ref RespCertificateArn, ""]]
 
 Rules:
   Access:
@@ -22,6 +33,18 @@ Rules:
     Assertions:
       - Assert: !Not [!Equals [!Ref Access, open]]
         AssertDescription: "Access must be all or delete when the ALB is internet-facing; otherwise anyone could read and invalidate keys"
+  NlbZones:
+    RuleCondition: !Not [!Equals [!Ref Resp, "off"]]
+    Assertions:
+      - Assert: !Not [!Equals [!Ref FrontendsMin, "2"]]
+        AssertDescription: Resp requires FrontendsMin of 3 or more, because each zone of the NLB uses only its own frontends
+      - Assert: !Not [!Equals [!Ref NlbZones, "none,none,none"]]
+        AssertDescription: Resp requires NlbZones
+  NlbCertificate:
+    RuleCondition: !Equals [!Ref Resp, tls]
+    Assertions:
+      - Assert: !Or [!Not [!Equals [!Ref RespCertificateArn, ""]], !Not [!Equals [!Ref CertificateArn, ""]]]
+        AssertDescription: Resp=tls requires RespCertificateArn or CertificateArn
 
 Resources:
   ExecutionRole:
@@ -62,7 +85,8 @@ Resources:
       EnableFaultInjection: !Ref FaultInjection
       ContainerDefinitions:
         - Name: frontend
-          Command: [frontend, --port, "9999"]
+          # A flag, so that an image without RESP fails to start and the deployment rolls back.
+          Command: !If [HasNlb, [frontend, --port, "9999", --resp-port, "9379"], [frontend, --port, "9999"]]
           Image: !Ref Image
           Essential: true
           User: "65532:65532"
@@ -72,6 +96,7 @@ Resources:
           PortMappings:
             - {ContainerPort: 9999, Name: http, AppProtocol: http}
             - {ContainerPort: 2112, Name: metrics}
+            - !If [HasNlb, {ContainerPort: 9379, Name: resp}, !Ref AWS::NoValue]
           Environment:
             - {Name: GCACHE_SEEDS, Value: !Sub "cloudmap:gcache-${Env}.internal/nodes"}
             - {Name: GCACHE__CLUSTER__NAME, Value: !Ref Env}
@@ -81,6 +106,7 @@ Resources:
             - {Name: GCACHE__FRONTEND__TOKENS, Value: "name=clients;env=TOKEN"}
             # An isolated frontend looks busy only while it holds requests, and the ALB needs up to 11 s to remove it.
             - !If [LeastOutstanding, {Name: GCACHE__FRONTEND__DEADLINE, Value: 11500ms}, !Ref AWS::NoValue]
+            - !If [HasNlb, {Name: GCACHE__RESP__MAX_CONNECTION_AGE, Value: !Sub "${RespConnectionSeconds}s"}, !Ref AWS::NoValue]
           Secrets:
             - {Name: GCACHE__TLS__BUNDLE, ValueFrom: {"Fn::ImportValue": !Sub "gcache-${Env}-FrontendBundle"}}
             - {Name: TOKEN, ValueFrom: {"Fn::ImportValue": !Sub "gcache-${Env}-Token"}}
@@ -91,6 +117,8 @@ Resources:
             Options: {awslogs-group: {"Fn::ImportValue": !Sub "gcache-${Env}-Logs"}, awslogs-region: !Ref AWS::Region, awslogs-stream-prefix: frontend, mode: non-blocking, max-buffer-size: 4m}
   Service:
     Type: AWS::ECS::Service
+    # DependsOn cannot be conditional. ECS refuses a target group without a load balancer, and health checks need their rule.
+    Metadata: {After: !If [HasNlb, [!Ref NlbListener, !Ref NlbToFrontends, !Ref NlbHealthChecks], none]}
     Properties:
       ServiceName: frontends
       Cluster: {"Fn::ImportValue": !Sub "gcache-${Env}-Cluster"}
@@ -105,7 +133,9 @@ Resources:
         MinimumHealthyPercent: 100
         MaximumPercent: 200
         DeploymentCircuitBreaker: {Enable: true, Rollback: true}
-      LoadBalancers: [{ContainerName: frontend, ContainerPort: 9999, TargetGroupArn: {"Fn::ImportValue": !Sub "gcache-${Env}-FrontendTargets"}}]
+      LoadBalancers:
+        - {ContainerName: frontend, ContainerPort: 9999, TargetGroupArn: {"Fn::ImportValue": !Sub "gcache-${Env}-FrontendTargets"}}
+        - !If [HasNlb, {ContainerName: frontend, ContainerPort: 9379, TargetGroupArn: !Ref NlbTargets}, !Ref AWS::NoValue]
       ServiceRegistries: [{RegistryArn: {"Fn::ImportValue": !Sub "gcache-${Env}-FrontendsRegistry"}}]
       NetworkConfiguration:
         AwsvpcConfiguration:
@@ -170,3 +200,81 @@ Resources:
                   Dimensions:
                     - {Name: LoadBalancer, Value: {"Fn::ImportValue": !Sub "gcache-${Env}-Alb"}}
                     - {Name: TargetGroup, Value: {"Fn::ImportValue": !Sub "gcache-${Env}-FrontendTargetsName"}}
+
+  # The NLB is in this stack because an export cannot be removed while it is imported, so Resp could not be turned off.
+  NlbGroup:
+    Type: AWS::EC2::SecurityGroup
+    Condition: HasNlb
+    Properties:
+      GroupDescription: NLB
+      VpcId: {"Fn::ImportValue": !Sub "gcache-${Env}-Vpc"}
+      SecurityGroupIngress:
+        - IpProtocol: tcp
+          FromPort: 9379
+          ToPort: 9379
+          CidrIp: !If [HasRespClientCidr, !Ref RespClientCidr, {"Fn::ImportValue": !Sub "gcache-${Env}-Cidr"}]
+          Description: Redis clients
+  NlbToFrontends:
+    Type: AWS::EC2::SecurityGroupIngress
+    Condition: HasNlb
+    Properties: {GroupId: {"Fn::ImportValue": !Sub "gcache-${Env}-FrontendGroup"}, IpProtocol: tcp, FromPort: 9379, ToPort: 9379, SourceSecurityGroupId: !GetAtt NlbGroup.GroupId, Description: RESP from the NLB}
+  NlbHealthChecks:
+    Type: AWS::EC2::SecurityGroupIngress
+    Condition: HasNlb
+    Properties: {GroupId: {"Fn::ImportValue": !Sub "gcache-${Env}-FrontendGroup"}, IpProtocol: tcp, FromPort: 9999, ToPort: 9999, SourceSecurityGroupId: !GetAtt NlbGroup.GroupId, Description: health checks of the NLB}
+  Nlb:
+    Type: AWS::ElasticLoadBalancingV2::LoadBalancer
+    Condition: HasNlb
+    Properties:
+      Type: network
+      Scheme: internal
+      SecurityGroups: [!GetAtt NlbGroup.GroupId]
+      Subnets: !Split [",", {"Fn::ImportValue": !Sub "gcache-${Env}-PrivateSubnets"}]
+      LoadBalancerAttributes:
+        # Each zonal name then fails only with its own zone, and clients can switch to another.
+        - {Key: load_balancing.cross_zone.enabled, Value: "false"}
+        - {Key: zonal_shift.config.enabled, Value: "true"}
+  NlbTargets:
+    Type: AWS::ElasticLoadBalancingV2::TargetGroup
+    Condition: HasNlb
+    Properties:
+      VpcId: {"Fn::ImportValue": !Sub "gcache-${Env}-Vpc"}
+      TargetType: ip
+      Protocol: TCP
+      Port: 9379
+      HealthCheckProtocol: HTTP
+      HealthCheckPort: "9999"
+      HealthCheckPath: /health
+      HealthCheckIntervalSeconds: 5
+      HealthCheckTimeoutSeconds: 2
+      HealthyThresholdCount: 2
+      UnhealthyThresholdCount: 2
+      Matcher: {HttpCode: "200"}
+      TargetGroupAttributes:
+        # The minimum that AWS recommends for an NLB. Open connections outlast it: ECS then sends SIGTERM, and the frontend
+        # closes each one between commands, within frontend.drain_delay.
+        - {Key: deregistration_delay.timeout_seconds, Value: "120"}
+        - {Key: deregistration_delay.connection_termination.enabled, Value: "false"}
+        # Resets the connections to a silent frontend, on which clients without a timeout would wait.
+        - {Key: target_health_state.unhealthy.connection_termination.enabled, Value: "true"}
+  NlbListener:
+    Type: AWS::ElasticLoadBalancingV2::Listener
+    Condition: HasNlb
+    Properties:
+      LoadBalancerArn: !Ref Nlb
+      Port: 9379
+      Protocol: !If [NlbTls, TLS, TCP]
+      SslPolicy: !If [NlbTls, ELBSecurityPolicy-TLS13-1-2-2021-06, !Ref AWS::NoValue]
+      Certificates: !If [NlbTls, [{CertificateArn: !If [HasRespCertificate, !Ref RespCertificateArn, !Ref CertificateArn]}], !Ref AWS::NoValue]
+      DefaultActions: [{Type: forward, TargetGroupArn: !Ref NlbTargets}]
+
+Outputs:
+  NlbName: {Condition: HasNlb, Description: DNS name of the NLB in all healthy zones, Value: !GetAtt Nlb.DNSName}
+  RespEndpoints:
+    Condition: HasNlb
+    Description: HOST:PORT of the NLB in each zone, comma-separated
+    Value: !Sub
+      - "${A}.${Nlb.DNSName}:9379,${B}.${Nlb.DNSName}:9379,${C}.${Nlb.DNSName}:9379"
+      - A: !Select [0, !Split [",", !Ref NlbZones]]
+        B: !Select [1, !Split [",", !Ref NlbZones]]
+        C: !Select [2, !Split [",", !Ref NlbZones]]

@@ -124,7 +124,7 @@ def load_balancer(stacks: Stacks) -> Iterator[str]:
     for name, group in of(stacks, "AWS::ElasticLoadBalancingV2::TargetGroup"):
         held = attributes(group.get("TargetGroupAttributes", []))
         minimum = held.get("target_group_health.dns_failover.minimum_healthy_targets.count")
-        if name != "cluster.FrontendTargets" and minimum != "off":
+        if name not in ("cluster.FrontendTargets", "frontends.NlbTargets") and minimum != "off":
             yield f"{name}: its health affects DNS failover for the frontends"
 
 

@@ -110,6 +110,19 @@ def get(ca: Path, key: int, *options: str) -> tuple[str, str]:
     return body, status
 
 
+def require_redis_reads(ca: Path) -> None:
+    """Each zone serves through its own name of the NLB, with TLS and only with the token."""
+    endpoints = stacks.output(ENV, "frontends", "RespEndpoints").split(",")
+    require(len(set(endpoints)) == 3, f"expected three zonal endpoints, found {endpoints}")
+    commands = f"GET accounts:42\r\nAUTH {ask('token')}\r\nGET accounts:42\r\nQUIT\r\n"
+    tls = ["-CAfile", str(ca), "-verify_return_error", "-verify_hostname", URL.removeprefix("https://")]
+    for endpoint in endpoints:
+        refusal, *replies = in_vpc("openssl", "s_client", "-quiet", *tls, endpoint, stdin=commands).splitlines()
+        is_expected = refusal.startswith("-NOAUTH") and replies == ["+OK", "$2", "42", "+OK"]
+        require(is_expected, f"{endpoint} replied {[refusal, *replies]}")
+    report("ok: all zones of the NLB serve the Redis protocol")
+
+
 class AccountsLoad(Load):
     """Reads pgbench's accounts through the private name, and compares the responses with the database at the end."""
 
@@ -177,7 +190,7 @@ def scenario(gcache: str, folder: Path) -> None:
         rotate_twice()
         before |= credentials()
         replaced = tasks("nodes", "frontends", env=ENV)
-        tool(gcache, "deploy", ENV, f"Image={image(gcache, 'second')}")
+        tool(gcache, "deploy", ENV, f"Image={image(gcache, 'second')}", "Resp=tls", says=["redis-cli --tls"])
         require(not replaced.keys() & tasks("nodes", "frontends", env=ENV), "the upgrade kept old tasks")
         judged = load.judge(began)
     finally:
@@ -186,6 +199,7 @@ def scenario(gcache: str, folder: Path) -> None:
     require(judged["requests"] and not judged["failed"], "reads failed during the rotations or the upgrade")
     require(verification["keys_compared"] and not verification["keys_different"], "responses differ from the rows")
     require(tool(gcache, "client-ca", ENV) == ca.read_text(), "the upgrade replaced the clients' CA")
+    require_redis_reads(ca)
 
     earlier = snapshots(ENV)
     tool(gcache, "snapshot", ENV)

@@ -16,6 +16,7 @@ EXISTING_DATABASE = {
     "DatabaseSecretArn": "arn:aws:secretsmanager:us-east-1:123456789012:secret:orders/reader-AbCdEf",
     "DatabaseSecurityGroupId": "sg-0123456789abcdef0",
 }
+NLB = {"Resp": "tls", "NlbZones": "us-east-1a,us-east-1b,us-east-1c"}
 
 SCENARIOS: dict[str, dict[str, str]] = {
     "dev": environment("dev"),
@@ -34,6 +35,9 @@ SCENARIOS: dict[str, dict[str, str]] = {
         "CertificateArn": "",
         "HostedZoneId": "Z0123456789ABCDEFGHIJ",
         "RunbookUrl": "https://example.com/runbooks.md",
+        **NLB,
+        "RespCertificateArn": "arn:aws:acm:us-east-1:123456789012:certificate/2",
+        "RespClientCidr": "10.0.0.0/8",
     },
     "existing, all options": {
         **environment("existing"),
@@ -46,7 +50,9 @@ SCENARIOS: dict[str, dict[str, str]] = {
         "DatabaseSecretKmsKeyArn": "arn:aws:kms:us-east-1:123456789012:key/01234567-89ab-cdef-0123-456789abcdef",
         "DatabaseReplicaEndpoints": "10.0.0.1,replica.example.com:5433",
         "OwnDatabaseCa": "true",
+        **NLB,
     },
+    "NLB without TLS": {**environment("small"), **NLB, "Resp": "tcp"},
     "existing VPC only": {**environment("large"), **EXISTING_VPC, "DomainName": "", "AlarmTopic": ""},
     "existing database only": {
         **environment("small"),

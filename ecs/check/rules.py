@@ -17,6 +17,11 @@ TARGETS = {
     "deregistration_delay.timeout_seconds", "load_balancing.algorithm.type", "stickiness.enabled", "stickiness.type",
     "slow_start.duration_seconds", "load_balancing.cross_zone.enabled", "target_group_health.dns_failover.minimum_healthy_targets.count",
 }  # fmt: skip
+NLB_TARGETS = {
+    "deregistration_delay.timeout_seconds", "deregistration_delay.connection_termination.enabled", "preserve_client_ip.enabled",
+    "target_health_state.unhealthy.connection_termination.enabled",
+}  # fmt: skip
+NLB = {"load_balancing.cross_zone.enabled", "dns_record.client_routing_policy", "zonal_shift.config.enabled", "deletion_protection.enabled"}
 BALANCER = {"idle_timeout.timeout_seconds", "client_keep_alive.seconds", "routing.http.drop_invalid_header_fields.enabled", "zonal_shift.config.enabled", "deletion_protection.enabled"}
 TLS = {"ELBSecurityPolicy-TLS13-1-2-2021-06", "ELBSecurityPolicy-TLS13-1-3-2021-06"}
 
@@ -157,18 +162,18 @@ def balancers(stacks):
     """Time-outs that fit together, and attributes that exist."""
     for name, target in of(stacks, "AWS::ElasticLoadBalancingV2::TargetGroup"):
         held = attributes(target.get("TargetGroupAttributes", []))
-        yield from (f"{name}: targets have no attribute {key}" for key in held if key not in TARGETS)
+        yield from (f"{name}: targets have no attribute {key}" for key in held if key not in (NLB_TARGETS if target["Protocol"] == "TCP" else TARGETS))
         if held.get("load_balancing.algorithm.type", "round_robin") != "round_robin" and int(held.get("slow_start.duration_seconds", 0)):
             yield f"{name}: a slow start goes with round_robin alone"
         if target.get("HealthCheckTimeoutSeconds", 5) >= target.get("HealthCheckIntervalSeconds", 30):
             yield f"{name}: the ALB's health check takes longer than its interval"
     for name, balancer in of(stacks, "AWS::ElasticLoadBalancingV2::LoadBalancer"):
         held = attributes(balancer["LoadBalancerAttributes"])
-        yield from (f"{name}: load balancers have no attribute {key}" for key in held if key not in BALANCER)
+        yield from (f"{name}: load balancers have no attribute {key}" for key in held if key not in (NLB if balancer.get("Type") == "network" else BALANCER))
         if not 1 <= int(held.get("idle_timeout.timeout_seconds", 60)) < FRONTEND_IDLE:
             yield f"{name}: the idle time is not below frontend.idle_timeout"
     for name, listener in of(stacks, "AWS::ElasticLoadBalancingV2::Listener"):
-        if listener["SslPolicy"] not in TLS:
+        if listener["Protocol"] != "TCP" and listener["SslPolicy"] not in TLS:
             yield f"{name}: {listener['SslPolicy']} is no policy of today"
 
 

@@ -17,6 +17,7 @@
 | `agent` | what a task can ask: metadata, credentials, protection, faults |
 | `certificates` | CAs and server certificates |
 | `balancer`, `balancer_node` | HAProxy as the ALB, outside the zones and in each |
+| `nlb` | HAProxy as the NLB, in each zone |
 | `health` | the ALB's target health rules: pure |
 | `database` | PostgreSQL as RDS |
 | `scaling`, `series` | autoscaling, and the metrics of CloudWatch |

@@ -119,10 +119,10 @@ class Stacks:
         watch("AWS::Events::Rule", lambda name, properties, _: region.rules.update({name: properties}), lambda name: region.rules.pop(name, None))
         watch("AWS::ECS::Cluster", lambda name, *_: setattr(region, "cluster", name), self.drop_cluster)
         watch("AWS::EC2::Subnet", self.make_subnet, lambda name: region.subnets.pop(name, None))
-        watch("AWS::ElasticLoadBalancingV2::LoadBalancer", region.balancer.make_balancer)
-        watch("AWS::ElasticLoadBalancingV2::TargetGroup", region.balancer.make_group, region.balancer.drop_group)
+        watch("AWS::ElasticLoadBalancingV2::LoadBalancer", self.make_balancer)
+        watch("AWS::ElasticLoadBalancingV2::TargetGroup", self.make_group, lambda arn: region.balancer_of(arn).drop_group(arn))
         watch("AWS::ElasticLoadBalancingV2::ListenerRule", region.balancer.make_rule, region.balancer.drop_rule)
-        watch("AWS::ElasticLoadBalancingV2::Listener", self.make_listener)
+        watch("AWS::ElasticLoadBalancingV2::Listener", self.make_listener, region.nlb.drop_listener)
         watch("AWS::RDS::DBParameterGroup", region.databases.set_parameters)
         watch("AWS::RDS::DBInstance", region.databases.make, self.drop_database)
         slow_before = stacks._runs_on_worker_thread
@@ -133,8 +133,25 @@ class Stacks:
     def make_subnet(self, name, properties, _attributes):
         self.region.subnets[name] = (properties["CidrBlock"], properties["AvailabilityZone"][-1])
 
-    def make_listener(self, _arn, properties, _attributes):
-        self.region.balancer.make_listener(properties, imported_certificate(properties["Certificates"][0]["CertificateArn"]))
+    def make_balancer(self, arn, properties, attributes):
+        if properties.get("Type") == "network":
+            self.region.nlb.make_balancer(attributes["DNSName"])
+        else:
+            self.region.balancer.make_balancer(arn, properties, attributes)
+
+    def make_group(self, arn, properties, attributes):
+        if properties["Protocol"] == "TCP":
+            self.region.nlb.make_group(arn, properties)
+        else:
+            self.region.balancer.make_group(arn, properties, attributes)
+
+    def make_listener(self, arn, properties, _attributes):
+        certificates = properties.get("Certificates")
+        imported = imported_certificate(certificates[0]["CertificateArn"]) if certificates else None
+        if properties["Protocol"] in ("TCP", "TLS"):
+            self.region.nlb.make_listener(arn, properties, imported)
+        else:
+            self.region.balancer.make_listener(properties, imported)
 
     def drop_cluster(self, _name):
         if any(task.status != "STOPPED" for task in list(self.region.tasks.values())):

@@ -47,7 +47,7 @@ class Group:
 
 def passes(target: Target, check: HealthCheck) -> bool:
     """Sends one health check on a new connection."""
-    connection = http.client.HTTPConnection(*target, timeout=check.timeout)
+    connection = http.client.HTTPConnection(target[0], check.port or target[1], timeout=check.timeout)
     try:
         connection.request("GET", check.path)
         with connection.getresponse() as response:

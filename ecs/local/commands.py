@@ -192,6 +192,7 @@ class Commands:
         region = self.region
         region.down.add(self.zone(zone))
         region.balancer.lose(zone)
+        region.nlb.lose(zone)
         tasks = [task for task in list(region.tasks.values()) if task.zone == zone and task.status != "STOPPED"]
         for task in tasks:
             task.kill(f"zone {zone} is down")
@@ -201,6 +202,7 @@ class Commands:
     def zone_up(self, zone):
         self.region.down.discard(self.zone(zone))
         self.region.balancer.bring_back(zone)
+        self.region.nlb.bring_back(zone)
         back = self.region.databases.bring_back(zone)
         return f"zone {zone} is up{''.join(f', restored {each}' for each in back)}"
 

@@ -17,16 +17,20 @@ class HealthCheck:
     timeout: float
     healthy_threshold: int
     unhealthy_threshold: int
+    # None is the target's own port.
+    port: int | None = None
 
     @classmethod
     def of(cls, properties: Mapping[str, Any]) -> "HealthCheck":
         """Reads a target group's CloudFormation properties, with AWS's defaults."""
+        port = properties.get("HealthCheckPort", "traffic-port")
         return cls(
             path=properties.get("HealthCheckPath", "/"),
             interval=float(properties.get("HealthCheckIntervalSeconds", 30)),
             timeout=float(properties.get("HealthCheckTimeoutSeconds", 5)),
             healthy_threshold=int(properties.get("HealthyThresholdCount", 5)),
             unhealthy_threshold=int(properties.get("UnhealthyThresholdCount", 2)),
+            port=None if port == "traffic-port" else int(port),
         )
 
 

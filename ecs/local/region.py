@@ -71,7 +71,7 @@ class Region:
         self.tasks = collections.OrderedDict()
         # Subnets by their id, as (network, zone); filled by the stack `network`.
         self.subnets, self.addresses = {}, {}
-        self.cluster = self.endpoint = self.balancer = self.databases = self.scaling = self.metrics = None
+        self.cluster = self.endpoint = self.balancer = self.nlb = self.databases = self.scaling = self.metrics = None
         self.session = botocore.session.get_session()
         self.lock = threading.Lock()
 
@@ -88,6 +88,10 @@ class Region:
     def arn(self, kind, name, service="ecs"):
         inside = f"{self.cluster}/" if kind in ("task", "service") else ""
         return f"arn:aws:{service}:us-east-1:000000000000:{kind}/{inside}{name}"
+
+    def balancer_of(self, group):
+        """The load balancer of a target group."""
+        return self.nlb if group in self.nlb.groups else self.balancer
 
     def free_address(self, zone):
         """The next address of the zone's private subnet."""
@@ -138,6 +142,8 @@ class Region:
     def look_up(self, name):
         """The addresses of a name, as the VPC's resolver knows it."""
         if self.databases and (found := self.databases.look_up(name)):
+            return found
+        if self.nlb and (found := self.nlb.look_up(name)):
             return found
         service, _, namespace = name.partition(".")
         try:

@@ -14,6 +14,7 @@ from . import account, agent, certificates, names, network
 from .balancer import Balancer
 from .commands import Commands
 from .database import DOMAIN, Databases
+from .nlb import Nlb
 from .refused import Refused
 from .region import Delays, Region
 from .scaling import Scaling
@@ -86,6 +87,7 @@ def main():
     region.scaling = Scaling(region, region.metrics)
     region.databases = Databases(region)
     region.balancer = Balancer(folder, sockets, region.delays)
+    region.nlb = Nlb(region)
     account.Stacks(region)
     region.connect(f"http://{network.AGENT}:{ENDPOINT_PORT}")
     for work in (region.run, region.metrics.hear):

@@ -18,7 +18,7 @@ class Service:
         self.wanted = int(properties.get("DesiredCount", 1))
         self.properties, self.definition = properties, region.definitions[properties["TaskDefinition"]]
         # The last definition that all tasks were healthy with.
-        self.proven = None
+        self.proven = self.proven_properties = None
         # Older tasks are replaced although their definition is the present one.
         self.renewed_at = 0
         self.begin_deployment()
@@ -67,6 +67,7 @@ class Service:
         seen = self.seen()
         if self.rollout == "IN_PROGRESS" and scheduler.is_steady(self.wanted, seen):
             self.rollout, self.proven = "COMPLETED", self.definition
+            self.proven_properties = self.properties
         if self.rollout == "IN_PROGRESS" and scheduler.breaks(self.wanted, self.failures):
             self.roll_back()
             return
@@ -90,7 +91,7 @@ class Service:
         """The circuit breaker: the last definition that worked comes back, if there is one."""
         self.why = f"ECS deployment circuit breaker: {self.failures} tasks of {self.definition.name} failed to start; last failure: {self.last_failure}"
         if self.proven and self.proven is not self.definition:
-            why, self.definition = self.why, self.proven
+            why, self.definition, self.properties = self.why, self.proven, self.proven_properties
             self.begin_deployment()
             self.why = why
         else:
@@ -130,16 +131,17 @@ class Service:
         return [each["RegistryArn"].rsplit("/", 1)[1] for each in self.properties.get("ServiceRegistries", [])]
 
     def targets(self, task):
-        """The balancer's target groups, with the port that each asks."""
-        return [(each["TargetGroupArn"], task.address, int(each["ContainerPort"])) for each in self.properties.get("LoadBalancers", [])]
+        """The load balancer and the registration of each target group of a task. A deleted group has none."""
+        found = [(each["TargetGroupArn"], task.address, int(each["ContainerPort"])) for each in task.load_balancers]
+        return [(balancer, target) for target in found if target[0] in (balancer := self.region.balancer_of(target[0])).groups]
 
     def register(self, task):
         for registry in self.registries():
             attributes = {"AWS_INSTANCE_IPV4": task.address, "AVAILABILITY_ZONE": f"us-east-1{task.zone}", "ECS_SERVICE_NAME": self.name}
             self.region.cloud_map.register_instance(ServiceId=registry, InstanceId=task.name, Attributes=attributes)
             self.tell_health(task)
-        for target in self.targets(task):
-            self.region.balancer.add(*target)
+        for balancer, target in self.targets(task):
+            balancer.add(*target)
         if self.name == "monitoring":
             self.region.balancer.let_through("prometheus", task.address, 9090)
 
@@ -152,7 +154,7 @@ class Service:
         """Takes it out of names at once, and out of the balancer when its requests have ended."""
         for registry in self.registries():
             self.region.cloud_map.deregister_instance(ServiceId=registry, InstanceId=task.name)
-        drains = [threading.Thread(target=self.region.balancer.remove, args=target) for target in self.targets(task)]
+        drains = [threading.Thread(target=balancer.remove, args=target) for balancer, target in self.targets(task)]
         for each in drains:
             each.start()
         for each in drains:
@@ -160,7 +162,7 @@ class Service:
 
     def fails_checks(self, task):
         """Whether a balancer has found it ill, or never well."""
-        return any(self.region.balancer.is_ill(*target) for target in self.targets(task))
+        return any(balancer.is_ill(*target) for balancer, target in self.targets(task))
 
     def is_target_healthy(self, task):
-        return all(self.region.balancer.is_healthy(*target) for target in self.targets(task))
+        return all(balancer.is_healthy(*target) for balancer, target in self.targets(task))

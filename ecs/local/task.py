@@ -27,6 +27,8 @@ class Task:
         self.region, self.definition, self.zone = region, definition, zone
         self.group, self.capacity, self.service = group, capacity, service
         self.started_by = service and service.deployment
+        # A task keeps the target groups that its service had when it started.
+        self.load_balancers = service.properties.get("LoadBalancers", []) if service else []
         self.name = secrets.token_hex(16)
         self.status, self.reason, self.code = "PROVISIONING", "", None
         self.made_at, self.protected_until = time.time(), 0

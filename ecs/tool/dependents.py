@@ -24,7 +24,7 @@ def blocks_interface(inventory: Inventory, interface: Json) -> bool:
     if inventory.vpc not in inventory.owned and not own:
         return False
     if not groups:
-        # A NAT gateway has no security group, and its description ends with its ID.
+        # The interface of a NAT gateway or an NLB may list no security group, and its description ends with the ID.
         return interface.get("Description", "").rpartition(" ")[2] not in inventory.owned
     return own != groups or "InstanceId" in interface.get("Attachment", {})
 
@@ -87,10 +87,13 @@ def find(env: str) -> list[str]:
     vpc = (stacks.outputs(env, "network") or {}).get("Vpc")
     if not vpc:
         return []
-    resources = [each for stack in ("network", "cluster", "data") for each in stacks.resources(env, stack)]
+    owners = ("network", "cluster", "data", "frontends")
+    resources = [each for stack in owners for each in stacks.resources(env, stack)]
     # Other resources, such as the ECS cluster, can share their name with the user's database.
-    kinds = ("AWS::EC2::", "AWS::RDS::")
-    owned = {each["PhysicalResourceId"] for each in resources if each["ResourceType"].startswith(kinds)}
+    kinds = ("AWS::EC2::", "AWS::RDS::", "AWS::ElasticLoadBalancingV2::LoadBalancer")
+    identifiers = [each["PhysicalResourceId"] for each in resources if each["ResourceType"].startswith(kinds)]
+    # A network interface names its load balancer by the end of the ARN.
+    owned = {each.rpartition(":loadbalancer/")[2] for each in identifiers}
     inventory = Inventory(env, vpc, owned, stacks.held(env, "data").get("DatabaseSecurityGroupId", ""))
     lookups: list[Callable[[Inventory], list[str]]] = [tasks, databases, interfaces, rules]
     found = []

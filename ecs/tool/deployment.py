@@ -11,6 +11,7 @@ from . import (
     groups,
     images,
     monitoring,
+    nlb,
     parameters,
     preflight,
     private_certificate,
@@ -76,6 +77,7 @@ def plan(env: str, values: Values, keep_images: bool) -> None:
     is_kept = keep_images or not values.get("Image")
     placeholders = dict.fromkeys(["Image", *images.OTHERS], "none@sha256:" + "0" * 64)
     values = {**placeholders, **stacks.images(env), **values, **services.spot_percent(env), "Started": "true"}
+    values |= nlb.zone_parameter(env, values)
     if stacks.held(env, "data"):
         values |= database.prepare(env, values, dry_run=True) | data_steps(stacks.held(env, "data"), values)[-1]
     for stack in stacks.ORDER:
@@ -155,7 +157,7 @@ def create_or_update(options: Options, values: Values) -> None:
     deploy_nodes(env, values, is_efs_new=not held_data)
     if not database.is_existing(values):
         tasks.run(env, tasks.Launch("database-role"))
-    stack_operations.apply(env, "frontends", values)
+    stack_operations.apply(env, "frontends", values | nlb.zone_parameter(env, values))
     stack_operations.apply(env, "snapshots", values)
     deploy_monitoring(options, values, is_built)
     for service in autoscaling.SERVICES:

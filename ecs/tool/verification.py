@@ -4,7 +4,7 @@ import http.client
 import time
 import urllib.request
 
-from . import aws, database, diagnostics, polling, private_certificate, stacks, tasks
+from . import aws, database, diagnostics, nlb, polling, private_certificate, stacks, tasks
 from .aws import Failed, Json, say
 
 # A group that reads no table. Planning it makes a node log in with its own network, credentials and CAs.
@@ -122,5 +122,7 @@ def print_summary(env: str, values: dict[str, str]) -> None:
         say(f"  CA       ./justw client-ca {env} > ca.pem")
     trust = "--cacert ca.pem " if has_private_ca else ""
     say(f'  request  curl {trust}-H "Authorization: Bearer $TOKEN" {url}/v1/GROUP/KEY')
+    for line in nlb.summary(env, values, has_private_ca):
+        say(line)
     if values.get("Monitoring") != "false":
         say(f"  Grafana  {url}/grafana/ as admin, with the password in the secret gcache/{env}/grafana")

@@ -26,6 +26,7 @@ REMOTE_CHECKS = {
     "the Elastic IP quota": quotas.check_addresses,
     "the hosted zone": domain.check_zone,
     "the certificate": domain.check_certificate,
+    "the NLB's certificate": domain.check_nlb_certificate,
     "the existing database": origin.check_existing,
     "DatabaseClass": origin.check_instance_class,
     "AlarmTopic": account.check_topic,
@@ -57,6 +58,7 @@ def check(env: str, values: Mapping[str, str], groups_file: str | None = None, *
     rules.check_sizes(context)
     rules.check_existing(context)
     rules.check_exposure(context)
+    rules.check_nlb(context)
     rules.check_changes(context)
     rules.check_logical_replication(context)
     origin.check_endpoints(context)

@@ -125,23 +125,33 @@ def covers(pattern: str, domain: str) -> bool:
     return dns_name(pattern) in (domain, f"*.{domain.partition('.')[2]}")
 
 
-def check_certificate(context: Context) -> None:
-    arn = context.usable("CertificateArn")
+def certificate_names(context: Context, name: str, balancer: str) -> list[str]:
+    """Checks the ACM certificate in a parameter, and returns its host names; none if it is unset or not found."""
+    arn = context.usable(name)
     if ":acm:" not in arn:
-        return
+        return []
     if (region := arn.split(":")[3]) != context.region:
-        context.refuse("CertificateArn", f"it is in {region}; the ALB needs a certificate in {context.region}")
-        return
+        context.refuse(name, f"it is in {region}; the {balancer} needs a certificate in {context.region}")
+        return []
     certificate = (aws.find("acm", "describe-certificate", "--certificate-arn", arn) or {}).get("Certificate")
     if not certificate:
-        context.refuse("CertificateArn", f"{arn} does not exist in this account; see 'aws acm list-certificates'")
-        return
+        context.refuse(name, f"{arn} does not exist in this account; see 'aws acm list-certificates'")
+        return []
     if certificate.get("Status") != "ISSUED":
-        context.refuse("CertificateArn", f"its status is {certificate.get('Status')}; validate, renew or replace it")
+        context.refuse(name, f"its status is {certificate.get('Status')}; validate, renew or replace it")
     elif (end := certificate.get("NotAfter")) and aws.seconds(end) - time.time() < EXPIRY_WARNING_DAYS * 86400:
         context.warnings.append(f"certificate {arn} expires within {EXPIRY_WARNING_DAYS} days; renew or replace it")
-    names = certificate.get("SubjectAlternativeNames") or [certificate.get("DomainName", "")]
+    return certificate.get("SubjectAlternativeNames") or [certificate.get("DomainName", "")]
+
+
+def check_certificate(context: Context) -> None:
+    names = certificate_names(context, "CertificateArn", "ALB")
     domain = context.usable("DomainName").partition(":")[0]
-    if domain and not any(covers(each, domain) for each in names):
+    if names and domain and not any(covers(each, domain) for each in names):
         remedy = "choose another one, or pass an empty CertificateArn= to have one created"
         context.refuse("CertificateArn", f"it is for {', '.join(names)}, not for {domain}; {remedy}")
+
+
+def check_nlb_certificate(context: Context) -> None:
+    if context.values["Resp"] == "tls":
+        certificate_names(context, "RespCertificateArn", "NLB")

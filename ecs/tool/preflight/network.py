@@ -2,7 +2,7 @@
 
 import ipaddress
 
-from .. import aws, database, parameters
+from .. import aws, database, nlb, parameters
 from ..aws import Json
 from ..services import VOTERS
 from .context import Context, items
@@ -15,6 +15,9 @@ WITHOUT_FARGATE = {"apne1-az3", "usw1-az2"}
 # An ALB requires this many free addresses in each of its subnets, and subnets of at least this size.
 ALB_ADDRESSES = 8
 ALB_MAX_PREFIX = 27
+
+# An internal NLB takes one address in each subnet, but is created only where this many are free.
+NLB_ADDRESSES = 8
 
 # The APIs that tasks call, as the names of their interface endpoints. Image layers come from S3.
 ENDPOINTS = ["ecr.api", "ecr.dkr", "s3", "logs", "secretsmanager", "data-servicediscovery"]
@@ -162,7 +165,7 @@ def check_subnets(context: Context) -> None:
 
 
 def check_space(context: Context, private: list[Json], public: list[Json]) -> None:
-    """Counts the addresses that are still to be taken: by tasks during a rolling deployment, EFS, RDS and the ALB."""
+    """Counts the addresses that are still to be taken: by tasks during a rolling deployment, EFS, RDS, ALB and NLB."""
     if not context.is_valid("SpotNodes", "FrontendsMin", "Replicas"):
         return
     values = context.values
@@ -171,6 +174,8 @@ def check_space(context: Context, private: list[Json], public: list[Json]) -> No
     per_zone = -(-tasks // ZONE_COUNT)
     if not context.held("data"):
         per_zone += 1 if database.is_existing(values) else 2 + int(values["Replicas"])
+    if nlb.is_enabled(values) and not nlb.is_enabled(context.held("frontends")):
+        per_zone += NLB_ADDRESSES
     needs_alb = not context.held("cluster")
     for name, subnets, count, has_alb in (
         ("ExistingPrivateSubnets", private, per_zone, needs_alb and values["Scheme"] == "internal"),

@@ -4,10 +4,11 @@ import ipaddress
 import re
 from collections.abc import Iterator
 
-from .. import database, parameters, private_certificate, stacks
+from .. import database, nlb, parameters, private_certificate, stacks
 from ..parameters import Parameter
 from .context import Context
 from .domain import dns_name
+from .network import ZONE_COUNT
 
 # Fargate's memory sizes in MiB, by CPU units.
 FARGATE_MEMORY = {
@@ -48,19 +49,24 @@ EXPECTED = {
     "DatabaseSecurityGroupId": "the ID of one security group, such as sg-0123456789abcdef0",
     "HostedZoneId": "the ID of a Route 53 hosted zone, such as Z0123456789ABC",
     "CertificateArn": "the ARN of an ACM certificate",
+    "RespCertificateArn": "the ARN of an ACM certificate",
     "AlarmTopic": "the ARN of a standard SNS topic",
     "DomainName": "a host name such as cache.example.com, without https:// or a port",
     "DatabaseClass": "an RDS instance class, such as db.t4g.medium",
     "DatabaseVersion": "a PostgreSQL major version from 15 on, such as 17",
     "ClientCidr": "one IPv4 range that starts at its first address, such as 203.0.113.0/24 or 203.0.113.7/32",
     "GrafanaCidr": "one IPv4 range that starts at its first address, such as 203.0.113.0/24 or 203.0.113.7/32",
+    "RespClientCidr": "one IPv4 range that starts at its first address, such as 10.0.0.0/8, or nothing for the VPC's",
     "LogDays": f"one of {', '.join(LOG_DAYS)}",
 }
+
+CERTIFICATE_ARN = r"arn:[a-z-]+:(acm:[a-z0-9-]+:\d{12}:certificate|iam::\d{12}:server-certificate)/[\w+=,.@/-]+"
 
 # Formats that the services require, in addition to the templates' constraints.
 FORMATS = {
     "HostedZoneId": r"[A-Z0-9]{1,32}",
-    "CertificateArn": r"arn:[a-z-]+:(acm:[a-z0-9-]+:\d{12}:certificate|iam::\d{12}:server-certificate)/[\w+=,.@/-]+",
+    "CertificateArn": CERTIFICATE_ARN,
+    "RespCertificateArn": CERTIFICATE_ARN,
     "AlarmTopic": r"arn:[a-z-]+:sns:[a-z0-9-]+:\d{12}:[\w-]{1,256}",
     "DomainName": r"(?=.{1,253}$)((?!-)[a-z0-9-]{1,63}(?<!-)\.)+[a-z][a-z0-9-]{1,62}|localhost(:\d+)?",
 }
@@ -206,6 +212,7 @@ def check_formats(context: Context) -> None:
         ("Cidr", is_cidr),
         ("ClientCidr", is_cidr),
         ("GrafanaCidr", is_cidr),
+        ("RespClientCidr", lambda text: not text or is_cidr(text)),
     ):
         if context.is_valid(name) and (name, values[name]) not in deployed and not is_right(values[name]):
             refuse_value(context, name)
@@ -277,6 +284,23 @@ def check_exposure(context: Context) -> None:
             )
         if context.has_monitoring and "GrafanaCidr" not in {*context.given, *context.held("monitoring")}:
             context.refuse("GrafanaCidr", "is required; set the range that may open Grafana, such as 203.0.113.0/24")
+
+
+def check_nlb(context: Context) -> None:
+    values = context.values
+    if not context.is_valid("Resp"):
+        return
+    if not nlb.is_enabled(values):
+        if nlb.is_enabled(context.held("frontends")):
+            context.warnings.append("Resp=off deletes the NLB; a later one will have other DNS names")
+        return
+    if context.is_valid("FrontendsMin") and int(values["FrontendsMin"]) < ZONE_COUNT:
+        reason = "each zone of the NLB uses only its own frontends"
+        context.refuse("FrontendsMin", f"must be at least {ZONE_COUNT} with Resp={values['Resp']}, because {reason}")
+    has_certificate = values["RespCertificateArn"] or values["CertificateArn"] or private_certificate.is_needed(values)
+    if values["Resp"] == "tls" and not has_certificate:
+        remedy = "set it to the ARN of an ACM certificate for the NLB"
+        context.refuse("RespCertificateArn", f"is required with Resp=tls when CertificateArn is empty; {remedy}")
 
 
 def check_logical_replication(context: Context) -> None:

@@ -96,6 +96,10 @@ class Values(Case):
             "Egress": ["none"],
             "Access": ["open"],
             "Monitoring": ["no"],
+            "Resp": ["true", ""],
+            "RespClientCidr": ["10.0.0.1", "::/0"],
+            "RespCertificateArn": ["1234"],
+            "RespConnectionSeconds": ["-1", "10m", "86401"],
             "DomainName": ["", "https://cache.example.com", "cache.example.com:443", "a_b.example.com", "a\x1b[2J.com"],
             "CertificateArn": ["1234", f"{ARN.format('acm').replace('us-east', 'eu-west')}:certificate/a"],
             "AlarmTopic": ["alerts", "arn:aws:sns:eu-west-1:111122223333:a"],
@@ -396,6 +400,16 @@ class Domain(Case):
         self.refuses({}, "PENDING_VALIDATION")
         self.fake.fail("acm describe-certificate", "ResourceNotFoundException")
         self.refuses({}, "does not exist")
+
+    def test_the_nlb_needs_a_frontend_in_each_zone_and_a_certificate_for_tls(self):
+        tls = {"Resp": "tls", "FrontendsMin": "3"}
+        self.refuses({"Resp": "tcp"}, "FrontendsMin: must be at least 3")
+        self.passes(tls)
+        self.passes({**tls, **ZONE, "Resp": "tcp"})
+        self.refuses({**tls, **ZONE}, "RespCertificateArn: is required")
+        self.passes({**tls, **ZONE, "RespCertificateArn": NEW["CertificateArn"]})
+        elsewhere = NEW["CertificateArn"].replace("us-east", "eu-west")
+        self.refuses({**tls, "RespCertificateArn": elsewhere}, "the NLB needs a certificate in us-east-1")
 
     def test_moving_from_the_private_name_drops_its_certificate(self):
         self.deploy("cluster", Scheme="internal", DomainName="cache.gcache-prod.internal", CertificateArn="private")

@@ -38,6 +38,7 @@ ENVIRONMENTS = {"new": NEW, "existing": EXISTING, "legacy": NEW}
 # The parameters of release dddd134 that later releases added.
 ADDED = ["Started", "DatabaseProtection", "DatabaseEndpoint", "DatabasePort", "DatabaseName", "DatabaseSecretArn"]
 ADDED += ["OwnDatabaseCa", "ExistingVpcId", "Zones", "MonitoringDigest", "LogicalReplication"]
+ADDED += ["Resp", "RespClientCidr", "RespCertificateArn", "RespConnectionSeconds", "NlbZones"]
 
 OLD_SNAPSHOT = "2026-12-01T031700Z"
 

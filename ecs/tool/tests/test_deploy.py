@@ -5,6 +5,7 @@ import unittest
 
 from tool import deployment, monitoring, services
 
+from .fake.resources import NLB_NAME
 from .support import BROKEN, DEPLOY, FIRST, OLD_SNAPSHOT, SECOND, Case
 
 
@@ -62,6 +63,18 @@ class NewDatabase(Case):
 
         self.start("existing")
         self.tool(*DEPLOY, "LogicalReplication=true", code=2, says=["applies only to a new database"])
+
+    def test_the_nlb_is_added_kept_and_removed_in_the_frontends_stack_alone(self):
+        self.start("existing")
+        self.tool(*DEPLOY, never=["redis-cli"])
+        zonal = [f"us-east-1{zone}.{NLB_NAME}:9379" for zone in "abc"]
+        self.tool(*DEPLOY, "Resp=tls", "--dry-run", says=["cluster: no change"], never=["frontends: no change"])
+        self.tool(*DEPLOY, "Resp=tls", says=[f"redis-cli --tls --cacert ca.pem -h {NLB_NAME} -p 9379", *zonal])
+        self.assertEqual(len(self.fake.named("cloudformation execute-change-set")), 1)
+        self.assertEqual(self.held("frontends")["CertificateArn"], self.held("cluster")["CertificateArn"])
+        self.tool(*DEPLOY, says=["frontends: no change", *zonal])
+        self.tool(*DEPLOY, "Resp=tcp", says=[f"redis-cli -h {NLB_NAME}"])
+        self.tool(*DEPLOY, "Resp=off", says=["warning: Resp=off deletes the NLB"], never=["redis-cli"])
 
     def test_check_and_dry_run_change_nothing(self):
         for is_deployed, says in (

@@ -2,7 +2,7 @@
 
 import copy
 
-from .fake.resources import USER_GROUP, USER_VPC
+from .fake.resources import NLB, USER_GROUP, USER_VPC
 from .support import DEPLOY, EXISTING, USER_CERTIFICATE, USER_SECRET, Case
 
 DESTROY = ("destroy", "prod", "--yes")
@@ -96,6 +96,15 @@ class Destroy(Case):
         says = ["(CloudShell)", "database gcache-prod-old", f"security group {USER_GROUP}", "(migration)"]
         self.tool(*DESTROY, code=1, says=says, never=["attachment", "nat-own", "replica"])
         self.assertEqual(self.fake.mutations(), [])
+
+    def test_the_nlb_does_not_block_the_deletion(self):
+        self.start()
+        self.tool(*DEPLOY, "Resp=tcp", "FrontendsMin=3")
+        self.account.interfaces = [interface("ELB net/users/1")]
+        self.tool(*DESTROY, code=1, says=["(ELB net/users/1)"])
+        self.account.interfaces = [interface(f"ELB {NLB}"), interface(f"ELB {NLB}", "sg-nlb")]
+        self.tool(*DESTROY)
+        self.assert_destroyed()
 
     def test_a_denied_lookup_is_a_warning(self):
         self.start()

@@ -9,6 +9,8 @@ SUBNETS = [f"subnet-0123456789abcdef{zone}" for zone in "abc"]
 SERVICE, DATABASE, GROUP = "AWS::ECS::Service", "AWS::RDS::DBInstance", "AWS::EC2::SecurityGroup"
 SECRET, BUCKET, FILE_SYSTEM = "AWS::SecretsManager::Secret", "AWS::S3::Bucket", "AWS::EFS::FileSystem"
 
+NLB, NLB_NAME = "net/nlb/0123456789abcdef", "nlb-0123456789abcdef.elb.us-east-1.amazonaws.com"
+
 
 def resources(kind, env, values, serial, is_legacy):
     """The type and physical ID of each resource, by logical ID. `serial` differs for each new stack of one name."""
@@ -28,6 +30,9 @@ def resources(kind, env, values, serial, is_legacy):
     if kind == "nodes":
         return {"Voters": (SERVICE, "nodes"), "Spot": (SERVICE, "spot-nodes")}
     found = {"Service": (SERVICE, kind)} if kind in ("frontends", "monitoring") else {}
+    if kind == "frontends" and values.get("Resp", "off") != "off":
+        arn = f"{ARN.format('elasticloadbalancing')}:loadbalancer/{NLB}"
+        found |= {"Nlb": ("AWS::ElasticLoadBalancingV2::LoadBalancer", arn), "NlbGroup": (GROUP, "sg-nlb")}
     if kind == "snapshots" or (kind == "monitoring" and is_legacy):
         found["Snapshots"] = (BUCKET, f"{kind}-bucket-{serial}")
     return found or {"Only": ("AWS::SSM::Parameter", kind)}
@@ -45,4 +50,7 @@ def outputs(kind, values, created):
         },
         "data": {"Replicas": "none"},
     }.get(kind, {})
+    if "Nlb" in created:
+        endpoints = [f"{zone}.{NLB_NAME}:9379" for zone in values["NlbZones"].split(",")]
+        found |= {"NlbName": NLB_NAME, "RespEndpoints": ",".join(endpoints)}
     return found | ({"Snapshots": created["Snapshots"][1]} if "Snapshots" in created else {})
