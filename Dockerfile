@@ -19,6 +19,6 @@ COPY --from=build /image/ /
 COPY --from=build --chown=65532:65532 /volumes/ /
 VOLUME ["/data", "/monitoring"]
 USER 65532:65532
-EXPOSE 9999 8001 7000 2112
+EXPOSE 9999 9379 8001 7000 2112
 STOPSIGNAL SIGTERM
 ENTRYPOINT ["/gcache"]

@@ -1,5 +1,5 @@
 # A gcache cluster with PostgreSQL, Prometheus and Grafana on one machine. Run `docker compose up --build`, then open
-# http://localhost:9999/v1/scores/Tom, and Grafana at http://localhost:3000.
+# http://localhost:9999/v1/scores/Tom, and Grafana at http://localhost:3000. Or run `redis-cli -p 9379 GET scores:Tom`.
 # `docker compose --profile load up --build` also sends a steady load, so that the dashboards have data.
 # For evaluation only: TLS is off and the passwords are in this file, so ports are published on 127.0.0.1 only.
 
@@ -71,17 +71,17 @@ services:
   frontend-1:
     <<: *frontend
     hostname: frontend-1
-    command: [frontend, --zone, a]
+    command: [frontend, --zone, a, --resp-port, "9379"]
     environment: { <<: *environment, GCACHE__PROCESS__HOST: 172.30.9.21 }
     networks: { gcache: { ipv4_address: 172.30.9.21 } }
-    ports: ["127.0.0.1:9999:9999"]
+    ports: ["127.0.0.1:9999:9999", "127.0.0.1:9379:9379"]
   frontend-2:
     <<: *frontend
     hostname: frontend-2
-    command: [frontend, --zone, b]
+    command: [frontend, --zone, b, --resp-port, "9379"]
     environment: { <<: *environment, GCACHE__PROCESS__HOST: 172.30.9.22 }
     networks: { gcache: { ipv4_address: 172.30.9.22 } }
-    ports: ["127.0.0.1:9998:9999"]
+    ports: ["127.0.0.1:9998:9999", "127.0.0.1:9378:9379"]
 
   # Applies the cache groups, then exits.
   groups:
