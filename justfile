@@ -9,8 +9,10 @@ shared := "--features simulation --examples"
 # One optimized library for process tests, simulations and instruction counts. Line tables would only slow its build.
 optimized := "--locked --features simulation --config profile.release.package.gcache.debug=false"
 
+target_directory := absolute_path(env("CARGO_TARGET_DIR", "target"))
+
 # The release executable with the test features. It is a copy, because `release` builds another one in the same place.
-tested_executable := absolute_path(env("CARGO_TARGET_DIR", "target")) / "tested/gcache"
+tested_executable := target_directory / "tested/gcache"
 
 # List the recipes
 [private]
@@ -63,10 +65,14 @@ tested:
 oldest-release:
     @tests/oldest-release
 
-# Test the API with third-party clients: schemathesis, grpcio, h2load and the examples of docs/applications.md
-foreign: tested
+# Test with third-party clients: Redis clients, schemathesis, grpcio, h2load and the code in examples/
+foreign: tested foreign-build
     @NODE_MODULES="$HOME/.cache/gcache/tools/foreign/" "$HOME/.cache/gcache/tools/foreign/bin/python" \
-        tests/foreign/run.py "{{ tested_executable }}"
+        tests/foreign/run.py "{{ tested_executable }}" "{{ target_directory }}/debug"
+
+[private]
+foreign-build:
+    cargo build --quiet --locked --package gcache-example --bins --examples
 
 # Run every kind of simulation for SEEDS seeds, starting at SEED, and print the trace of a violation
 sim SEEDS SEED="0":
@@ -113,7 +119,7 @@ ci-build-tests:
 
 # Everything in `ci` after `test`. `counts` runs alone: starved of CPU, it would count timeouts and split batches.
 [private]
-ci-rest: fmt-check tested counts oldest-release ci-lanes ci-last-lanes
+ci-rest: fmt-check tested foreign-build counts oldest-release ci-lanes ci-last-lanes
 
 # The manual runs one command at a time and the origin tests mostly wait, so they share the machine.
 [private, parallel]
@@ -248,6 +254,7 @@ lint: lint-scripts
     @# By pattern: those that are only run when named are not among all benches.
     cargo clippy --locked --lib --bins --tests --examples --bench '*' --features simulation,fuzz -- -D warnings
     cargo clippy --locked --package dashboards --all-targets -- -D warnings
+    cargo clippy --locked --package gcache-example --all-targets -- -D warnings
 
 # Check shell, Python, JavaScript, TypeScript and compose.yaml, and test the checks in .ci/
 lint-scripts:
