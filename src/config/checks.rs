@@ -4,7 +4,8 @@ use super::Config;
 use super::names::OriginUrl;
 use super::pooler::Pooler;
 use super::report::Mistakes;
-use super::sections::{Frontend, Origin, Tls};
+use super::resp::PortChoice;
+use super::sections::{Frontend, Origin, Resp, Tls};
 use super::settings::Settings;
 use super::tls::TlsMode;
 use super::tokens::Access;
@@ -20,8 +21,8 @@ struct Conflict {
 }
 
 /// Notes every pair of settings that do not fit, except where one of them has a mistake of its own.
-pub(super) fn check(config: &Config, settings: &Settings, mistakes: &mut Mistakes) {
-    for conflict in conflicts(config) {
+pub(super) fn check(config: &Config, resp: &Resp, settings: &Settings, mistakes: &mut Mistakes) {
+    for conflict in conflicts(config).into_iter().chain(of_resp(config, resp)) {
         let row = |(section, key)| {
             settings
                 .row(section, key)
@@ -136,6 +137,26 @@ fn of_frontend(frontend: &Frontend) -> Vec<Conflict> {
         });
     }
     found
+}
+
+/// A RESP port that another listener of the frontend uses on the same address.
+fn of_resp(config: &Config, resp: &Resp) -> Option<Conflict> {
+    let PortChoice::Number(port @ 1..) = resp.port else {
+        return None;
+    };
+    let (section, key) = if port == config.frontend.port {
+        ("frontend", "port")
+    } else if port == config.process.admin_port && config.process.admin_host.is_none() {
+        ("process", "admin_port")
+    } else {
+        return None;
+    };
+    Some(Conflict {
+        first: ("resp", "port"),
+        second: (section, key),
+        what: format!("resp.port and {section}.{key} are both {port}"),
+        right: "expected different ports",
+    })
 }
 
 /// Those of encryption.

@@ -24,6 +24,7 @@ mod print;
 mod redact;
 mod replicas;
 mod report;
+mod resp;
 mod rule;
 mod schema;
 mod secret;
@@ -69,7 +70,8 @@ pub(crate) use document::from_toml;
 pub(crate) use redact::{
     HIDDEN, URL_PARAMETERS, redact, redact_path, redact_rejected, redact_variable,
 };
-pub(crate) use sections::Changes;
+pub(crate) use resp::PortChoice;
+pub(crate) use sections::{Changes, Resp};
 pub(crate) use seeds::parse_seeds;
 pub(crate) use token_file::{TokenList, TokenWarning};
 pub(crate) use units::read_duration;
@@ -140,6 +142,12 @@ pub struct Loaded {
     pub printed: String,
 }
 
+/// A configuration with the sections that [`Config`] has no field for: adding one would break its struct literals.
+pub(crate) struct AllSections {
+    pub(crate) loaded: Loaded,
+    pub(crate) resp: Resp,
+}
+
 impl Process {
     /// The address that listeners bind to and that connections leave from.
     ///
@@ -188,14 +196,21 @@ impl Raft {
 ///
 /// Every mistake of every layer, also of values that a stronger layer replaces.
 pub fn load(layers: &Layers<'_>) -> Result<Loaded, ConfigError> {
+    load_all(layers).map(|all| all.loaded)
+}
+
+/// As [`load`], and also returns the sections that are not public.
+pub(crate) fn load_all(layers: &Layers<'_>) -> Result<AllSections, ConfigError> {
     let mut settings = Settings::new(SCHEMA);
     let mut mistakes = Mistakes::default();
     layers::lay_all(layers, &mut settings, &mut mistakes);
     let config = Config::read(&settings);
-    checks::check(&config, &settings, &mut mistakes);
+    let resp = Resp::read(&settings);
+    checks::check(&config, &resp, &settings, &mut mistakes);
     mistakes.or(())?;
-    Ok(Loaded {
+    let loaded = Loaded {
         config,
         printed: print::print(&settings),
-    })
+    };
+    Ok(AllSections { loaded, resp })
 }

@@ -43,12 +43,15 @@ impl Schema {
         };
         let what = format!("unknown setting {}", quote(&format!("{section}.{key}")));
         // The right name in the wrong section is likelier than a mistyped one.
-        let elsewhere = self
-            .sections
-            .iter()
-            .find(|other| other.keys.iter().any(|k| k.name == key));
+        let elsewhere = self.sections.iter().find_map(|other| {
+            // The section may be part of the name, as in the flag `--resp-port`.
+            let unprefixed = key.strip_prefix(&format!("{}_", other.name));
+            let mut names = other.keys.iter().map(|known| known.name);
+            let name = names.find(|name| *name == key || Some(*name) == unprefixed)?;
+            Some(format!("{}.{name}", other.name))
+        });
         let right = match elsewhere {
-            Some(other) => format!("did you mean {}.{key}?", other.name),
+            Some(setting) => format!("did you mean {setting}?"),
             None => instead_of(key, known.keys.iter().map(|key| key.name)),
         };
         (what, right)

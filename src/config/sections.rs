@@ -19,6 +19,7 @@ use super::names::{
 };
 use super::pooler::{POOLER, Pooler};
 use super::replicas::{Replica, Replicas};
+use super::resp::{OptionalPort, PortChoice};
 use super::rule::{Count, Either, Rule, Share, Size, Span, Switch};
 use super::schema::{Key, Schema, Section};
 use super::secret::{OptionalSecret, Secret};
@@ -87,7 +88,7 @@ const MINUTE: u64 = 60 * SECOND;
 const HOUR: u64 = 60 * MINUTE;
 
 /// A port to listen on.
-const PORT: Count<u16> = Count {
+pub(super) const PORT: Count<u16> = Count {
     min: 0,
     max: u16::MAX,
 };
@@ -325,6 +326,16 @@ sections! {
         retry_ratio: f64 = SHARE;
         /// How many retries per second are allowed in any case.
         retry_floor_per_second: u32 = Count { min: 0, max: 100_000 };
+    }
+
+    /// A frontend's Redis protocol listener.
+    pub(crate) Resp("resp") {
+        /// The port, on the same address as HTTP.
+        port: PortChoice = OptionalPort;
+        /// The timeout for each read of a key.
+        deadline: Duration = span_ms(10, 5 * MINUTE);
+        /// The age at which a connection is closed; zero for no limit.
+        max_connection_age: Duration = span_ms(0, 7 * 24 * HOUR);
     }
 
     /// The pipeline from a frontend to a node.

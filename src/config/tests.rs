@@ -217,7 +217,7 @@ fn every_layer_reports_its_mistakes_in_one_go() {
          --set node.port: unknown setting \"node.port\"; did you mean frontend.port?\n  \
          --set: invalid argument \"whatever\"; expected section.key=value\n  \
          --set \"a\\nb.c\": unknown section \"a\\nb\"; \
-         expected one of process, cluster, tls, node, raft, transfer, origin, changes, frontend, pipeline, hot, trace\n  \
+         expected one of process, cluster, tls, node, raft, transfer, origin, changes, frontend, resp, pipeline, hot, trace\n  \
          --port: frontend.port is \"http\"; expected an integer from 0 to 65535"
     );
 }

@@ -21,7 +21,11 @@ fn a_misspelled_variable_gets_a_suggestion() {
         ("gcache__node__memory", "GCACHE__NODE__MEMORY"),
         ("GCACHE_NODE_MEMROY", "GCACHE__NODE__MEMORY"),
         ("GCACHE_LOG", "GCACHE__PROCESS__LOG"),
-        ("GCACHE_PORT", "GCACHE__FRONTEND__PORT"),
+        (
+            "GCACHE_PORT",
+            "GCACHE__FRONTEND__PORT or GCACHE__RESP__PORT",
+        ),
+        ("GCACHE_RESP_PORT", "GCACHE__RESP__PORT"),
         ("GCACHE_ORIGIN", "GCACHE__ORIGIN__URL"),
         ("GCACHE_WORKER", "GCACHE__PROCESS__WORKERS"),
         ("GCACHE_SEED", "GCACHE_SEEDS"),
