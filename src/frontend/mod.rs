@@ -20,13 +20,12 @@ use tokio::sync::watch;
 
 #[cfg(any(test, feature = "fuzz"))]
 pub(crate) use self::http::fuzz;
-use self::http::{keys, service};
 use self::isolation::Isolation;
 pub use self::request::{Access, TokenError};
-use self::request::{no_answer, read_mode};
+use self::request::{Core, Protocol};
 use crate::admin::{Probe, Readiness};
 use crate::clock::Clock;
-use crate::config::{self, Config, Seed};
+use crate::config::{Config, Seed};
 use crate::discovery::Discovery;
 use crate::http::{Limits, Port, serve};
 use crate::ids::{Epoch, as_millis};
@@ -208,7 +207,7 @@ pub(crate) fn start_with(config: &Config, parts: Parts, dev_manifest: Option<Byt
         cores,
         limits: limits(config),
         front: entrance.front,
-        connections: registry.gauge("gcache_frontend_connections", &[]),
+        connections: Protocol::Http.connections(&registry),
         is_draining: Arc::clone(&drainer.0),
     };
     let service = move |core: usize| services[core].clone();
@@ -229,29 +228,46 @@ struct Shared {
 }
 
 impl Shared {
-    /// The service of each core, in their order.
+    /// The request core of each CPU core for one protocol, in the order of the CPU cores. Registers its metrics.
+    fn cores(
+        &self,
+        protocol: Protocol,
+        config: &Config,
+        routings: &nodes::Routings,
+        registry: &Registry,
+    ) -> Vec<Arc<Core>> {
+        let core = |routing| Core {
+            router: self.router.on(routing),
+            guard: Arc::clone(&self.guard),
+            metrics: request::Metrics::register(registry, protocol),
+            log: request::AccessLog::new(&config.frontend),
+            tracer: self.tracer.clone(),
+            limits: (&config.frontend).into(),
+        };
+        routings.all().map(core).map(Arc::new).collect()
+    }
+
+    /// The HTTP service of each core, in their order.
     fn services(
         &self,
         config: &Config,
         routings: &nodes::Routings,
         registry: &Registry,
-    ) -> Vec<service::Door> {
-        let service = |routing| service::Service {
-            router: self.router.on(routing),
-            deadline: config.frontend.deadline,
-            many: many_keys(&config.frontend),
+    ) -> Vec<http::Door> {
+        let cores = self.cores(Protocol::Http, config, routings, registry);
+        cores[0].export_gauges(registry);
+        let service = |core| http::Service {
+            core,
+            body_timeout: config.frontend.body_timeout,
             ready: Arc::clone(&self.ready),
             dev_manifest: self.dev_manifest.clone(),
-            metrics: request::Metrics::register(registry),
-            tracer: self.tracer.clone(),
-            guard: Arc::clone(&self.guard),
-            log: request::AccessLog::new(&config.frontend),
         };
-        let services = routings.all().map(|routing| Arc::new(service(routing)));
-        let services: Vec<_> = services.collect();
-        // What waits is bounded, and counted, for all of them together.
-        service::Service::show_waiting(&services[0], registry);
-        services.into_iter().map(service::Door).collect()
+        cores
+            .into_iter()
+            .map(service)
+            .map(Arc::new)
+            .map(http::Door)
+            .collect()
     }
 }
 
@@ -292,16 +308,6 @@ fn router(
     let gate = gate::Gate::new(waiting, unread, registry);
     let borrows = !config.hot.max_age.is_zero();
     route::Router::new(routing, isolation, budget, gate, clock, borrows, registry)
-}
-
-/// The bounds of a request for many keys.
-fn many_keys(frontend: &config::Frontend) -> keys::Limits {
-    keys::Limits {
-        max_body_bytes: frontend.max_body_bytes.0,
-        max_keys: frontend.multi_get_max_keys,
-        max_value_bytes: frontend.multi_get_max_bytes.0,
-        body_timeout: frontend.body_timeout,
-    }
 }
 
 /// The bounds of what clients hold open.

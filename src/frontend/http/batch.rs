@@ -11,11 +11,7 @@ use tokio::task::spawn_blocking;
 use super::caching::NO_STORE;
 use super::json::Value;
 use super::keys::Name;
-use super::respond::Marks;
-use crate::frontend::request::NoAnswer;
-use crate::frontend::request::Operation;
-use crate::frontend::request::Outcome;
-use crate::frontend::request::Problem;
+use crate::frontend::request::{Marks, NoAnswer, Operation, Outcome, Problem};
 use crate::frontend::unread::Reservation;
 use crate::http::{Reply, with_type};
 
@@ -146,11 +142,10 @@ impl<'a> Batch<'a> {
             if self.results[index].status != 0 {
                 continue;
             }
-            match self.results[index].name.key() {
-                Ok(mut key) => {
-                    self.operation.normalize(&mut key);
-                    keys.push((index, key));
-                }
+            let Operation { core, group, .. } = self.operation;
+            let key = self.results[index].name.key();
+            match key.and_then(|key| core.key(group, key)) {
+                Ok(key) => keys.push((index, key)),
                 Err(problem) => self.fail(index, problem)?,
             }
         }

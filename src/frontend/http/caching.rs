@@ -9,16 +9,16 @@ use super::list::{Quoted, members};
 
 /// What a request asks for.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(in crate::frontend) struct Asked {
+pub(super) struct Asked {
     /// Only what is cached (RFC 9111, 5.2.1.7).
-    pub(in crate::frontend) only_if_cached: bool,
+    pub(super) only_if_cached: bool,
     /// Nothing that was loaded before the request (5.2.1.4).
-    pub(in crate::frontend) no_cache: bool,
+    pub(super) no_cache: bool,
 }
 
 impl Asked {
     /// Reads a request's directives. Those that are not ours to follow, such as `max-age`, are passed over.
-    pub(in crate::frontend) fn of(headers: &HeaderMap) -> Self {
+    pub(super) fn of(headers: &HeaderMap) -> Self {
         let mut asked = Self::default();
         for value in headers.get_all(header::CACHE_CONTROL) {
             for directive in members(value.as_bytes(), Quoted::Strings) {
@@ -31,16 +31,15 @@ impl Asked {
 }
 
 /// What is on every answer that no cache may keep.
-pub(in crate::frontend) const NO_STORE: HeaderValue = HeaderValue::from_static("no-store");
+pub(super) const NO_STORE: HeaderValue = HeaderValue::from_static("no-store");
 
 /// The header by which a read names the commits that it must reflect.
-pub(in crate::frontend) const AFTER: HeaderName =
-    HeaderName::from_static(crate::rpc::after::HEADER);
+pub(super) const AFTER: HeaderName = HeaderName::from_static(crate::rpc::after::HEADER);
 
 /// Restricts how HTTP caches reuse a value of a followed group that has `max_age`.
 ///
 /// A response to a plain read must not satisfy one with `Gcache-After`. If `must_be_current`, none may be reused.
-pub(in crate::frontend) fn restrict_followed(headers: &mut HeaderMap, must_be_current: bool) {
+pub(super) fn restrict_followed(headers: &mut HeaderMap, must_be_current: bool) {
     headers.append(header::VARY, HeaderValue::from_static("Gcache-After"));
     if must_be_current {
         headers.insert(header::CACHE_CONTROL, of_value(Duration::ZERO, 0));
@@ -49,7 +48,7 @@ pub(in crate::frontend) fn restrict_followed(headers: &mut HeaderMap, must_be_cu
 
 /// What is on a value that is `age_ms` old, and may be used for `max_age` without asking here. Without such a time caches
 /// may keep it, and ask each time whether it still is the value: a delete counts at once.
-pub(in crate::frontend) fn of_value(max_age: Duration, age_ms: u64) -> HeaderValue {
+pub(super) fn of_value(max_age: Duration, age_ms: u64) -> HeaderValue {
     if max_age.is_zero() {
         return HeaderValue::from_static("no-cache");
     }
@@ -60,7 +59,7 @@ pub(in crate::frontend) fn of_value(max_age: Duration, age_ms: u64) -> HeaderVal
 }
 
 /// Keeps shared caches from storing the response to a read that needs a token. Some ignore `Authorization` by default.
-pub(in crate::frontend) fn make_private(headers: &mut HeaderMap) {
+pub(super) fn make_private(headers: &mut HeaderMap) {
     let directives = headers.get(header::CACHE_CONTROL);
     let private = match directives.map(HeaderValue::as_bytes) {
         Some(b"no-cache") => HeaderValue::from_static("private, no-cache"),

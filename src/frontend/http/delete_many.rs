@@ -6,10 +6,7 @@ use futures_util::stream::{FuturesUnordered, StreamExt};
 
 use super::batch::Batch;
 use super::keys::Name;
-use super::respond::Marks;
-use crate::frontend::request::NoAnswer;
-use crate::frontend::request::Operation;
-use crate::frontend::request::Outcome;
+use crate::frontend::request::{Marks, NoAnswer, Operation, Outcome};
 use crate::frontend::route::Progress;
 use crate::http::Reply;
 use crate::rpc::proto::Op;

@@ -7,8 +7,7 @@ use percent_encoding::{NON_ALPHANUMERIC, percent_decode_str, percent_encode};
 use serde_json::json;
 
 use super::path::{self, Path};
-use super::{caching, keys, query, respond, service};
-use crate::frontend::request::bearer;
+use super::{auth, caching, keys, query, respond, service};
 use crate::hash::MAX_KEY_BYTES;
 use crate::property::{Property, texts};
 
@@ -190,7 +189,7 @@ fn authorization(input: &[u8]) {
         .filter(|(scheme, _)| scheme.eq_ignore_ascii_case(b"bearer "))
         .map(|(_, token)| token.trim_ascii())
         .filter(|token| !token.is_empty());
-    assert_eq!(bearer(input), expected);
+    assert_eq!(auth::bearer(input), expected);
 }
 
 /// One host with an optional port is accepted, and nothing that could name another (RFC 9112, 3.2).
@@ -223,11 +222,7 @@ fn host(input: &[u8]) {
 /// An error is short, and every key can be written in a body.
 fn body(input: &[u8]) {
     match keys::names(input) {
-        Ok(names) => {
-            for key in names.iter().filter_map(|name| name.key().ok()) {
-                assert!((1..=MAX_KEY_BYTES).contains(&key.len()));
-            }
-        }
+        Ok(names) => names.iter().for_each(|name| drop(name.key())),
         Err(error) => assert!(error.len() <= MAX_ERROR_BYTES, "{error}"),
     }
     let text = String::from_utf8_lossy(input);
@@ -235,9 +230,6 @@ fn body(input: &[u8]) {
     let names = keys::names(written.as_bytes()).expect("a valid body");
     assert_eq!(names.len(), 2);
     for (name, key) in names.iter().zip([text.as_bytes(), input]) {
-        assert_eq!(
-            name.key().ok().as_deref(),
-            path::check(key).ok().map(|()| key)
-        );
+        assert_eq!(name.key().ok().as_deref(), Some(key));
     }
 }

@@ -13,7 +13,7 @@ use super::query::Format;
 const FIELD_NAMES_BYTES: usize = 32;
 
 /// Returns an upper bound of the size of `text` as a JSON string, without the quotes.
-pub(in crate::frontend) fn escaped_len(text: &str) -> usize {
+pub(super) fn escaped_len(text: &str) -> usize {
     // A control character takes up to six bytes, a quote or backslash two.
     let extra = |byte: &u8| 5 * u8::from(*byte < b' ') + u8::from(matches!(*byte, b'"' | b'\\'));
     // The sum of a chunk fits in a byte, which lets the compiler vectorize it.
@@ -23,7 +23,7 @@ pub(in crate::frontend) fn escaped_len(text: &str) -> usize {
 }
 
 /// The requested format if values of this content type are JSON, and text otherwise.
-pub(in crate::frontend) fn format_for(content_type: &str, requested: Format) -> Format {
+pub(super) fn format_for(content_type: &str, requested: Format) -> Format {
     let kind = content_type.split(';').next().unwrap_or_default().trim();
     let is_json = kind.eq_ignore_ascii_case("application/json")
         || kind.to_ascii_lowercase().ends_with("+json");
@@ -31,14 +31,14 @@ pub(in crate::frontend) fn format_for(content_type: &str, requested: Format) -> 
 }
 
 /// A value, held once however many fields it is written to.
-pub(in crate::frontend) enum Value {
+pub(super) enum Value {
     Text(String, Format),
     Binary(Vec<u8>),
 }
 
 impl Value {
     /// Copies the value, so that it does not keep a whole pipeline message alive.
-    pub(in crate::frontend) fn new(value: Bytes, format: Format) -> Self {
+    pub(super) fn new(value: Bytes, format: Format) -> Self {
         let mut bytes = Vec::from(value);
         // The last slice of a message inherits its buffer.
         bytes.shrink_to_fit();
@@ -49,7 +49,7 @@ impl Value {
     }
 
     /// Returns the size of the value itself.
-    pub(in crate::frontend) fn raw_len(&self) -> usize {
+    pub(super) fn raw_len(&self) -> usize {
         match self {
             Self::Text(text, _) => text.len(),
             Self::Binary(bytes) => bytes.len(),
@@ -57,7 +57,7 @@ impl Value {
     }
 
     /// Returns an upper bound of the size of its fields.
-    pub(in crate::frontend) fn encoded_len(&self) -> usize {
+    pub(super) fn encoded_len(&self) -> usize {
         let contents = match self {
             Self::Text(text, Format::Both) => escaped_len(text) + text.len(),
             Self::Text(text, Format::Text | Format::Json) => escaped_len(text),

@@ -12,18 +12,7 @@ use serde_json::{Number, Value};
 use tokio::time::timeout;
 
 use super::json::escaped_len;
-use super::path;
-use crate::frontend::request::Problem;
-
-/// The bounds of such a request.
-#[derive(Clone, Copy, Debug)]
-pub(in crate::frontend) struct Limits {
-    pub(in crate::frontend) max_body_bytes: u64,
-    pub(in crate::frontend) max_keys: usize,
-    /// Bytes of all values together.
-    pub(in crate::frontend) max_value_bytes: u64,
-    pub(in crate::frontend) body_timeout: Duration,
-}
+use crate::frontend::request::{Core, Problem};
 
 /// So much of a body that is too large is read for the sake of its client.
 const MAX_UNWANTED_BYTES: u64 = 16 << 20;
@@ -61,7 +50,7 @@ fn digits(number: &Number) -> Option<String> {
 
 /// A key as its client wrote it, which stands beside its answer.
 #[derive(Clone, Debug, PartialEq, Serialize)]
-pub(in crate::frontend) enum Name {
+pub(super) enum Name {
     /// Text, or a whole number.
     #[serde(rename = "key")]
     Plain(Value),
@@ -75,28 +64,26 @@ const NUMBER_BYTES: usize = 24;
 
 impl Name {
     /// Returns an upper bound of the key's size in JSON, without quotes.
-    pub(in crate::frontend) fn encoded_len(&self) -> usize {
+    pub(super) fn encoded_len(&self) -> usize {
         match self {
             Self::Plain(Value::String(text)) | Self::Base64(text) => escaped_len(text),
             Self::Plain(_) => NUMBER_BYTES,
         }
     }
 
-    /// The key's bytes.
-    pub(in crate::frontend) fn key(&self) -> Result<Bytes, Problem> {
-        let key: Bytes = match self {
-            Self::Plain(Value::String(text)) => Bytes::copy_from_slice(text.as_bytes()),
+    /// Decodes the key, which is not yet validated.
+    pub(super) fn key(&self) -> Result<Bytes, Problem> {
+        match self {
+            Self::Plain(Value::String(text)) => Ok(Bytes::copy_from_slice(text.as_bytes())),
             Self::Plain(value) => {
                 let digits = value.as_number().and_then(digits);
-                digits.expect("no other is taken").into()
+                Ok(digits.expect("no other is taken").into())
             }
             Self::Base64(text) => match STANDARD.decode(text) {
-                Ok(bytes) => bytes.into(),
-                Err(error) => return Err(Problem::bad_base64(&error.to_string())),
+                Ok(bytes) => Ok(bytes.into()),
+                Err(error) => Err(Problem::invalid_key(format!("invalid base64: {error}"))),
             },
-        };
-        path::check(&key).map_err(|error| Problem::bad_key(&error))?;
-        Ok(key)
+        }
     }
 }
 
@@ -104,21 +91,16 @@ const EXPECTED: &str =
     "expected {\"keys\": [\"…\"]} with strings or integers, or {\"keys_base64\": [\"…\"]}";
 
 /// Reads a body: its keys in their order, those in base64 last.
-pub(in crate::frontend) async fn read(
+pub(super) async fn read(
     body: Incoming,
-    limits: Limits,
+    core: &Core,
+    body_timeout: Duration,
 ) -> Result<Vec<Name>, Problem> {
-    let whole = timeout(limits.body_timeout, whole(body, limits.max_body_bytes))
+    let whole = timeout(body_timeout, whole(body, core.limits.max_body_bytes))
         .await
         .map_err(|_| Problem::body_too_slow())??;
     let names = names(&whole).map_err(Problem::bad_body)?;
-    if names.len() > limits.max_keys {
-        return Err(Problem::bad_body(format!(
-            "the request has {} keys; at most {} are allowed (frontend.multi_get_max_keys)",
-            names.len(),
-            limits.max_keys
-        )));
-    }
+    core.check_key_count(names.len())?;
     Ok(names)
 }
 
@@ -187,7 +169,7 @@ fn describe(error: &serde_json::Error) -> String {
     format!("{start}… at line {line} column {column}; {EXPECTED}")
 }
 
-pub(in crate::frontend) fn names(body: &[u8]) -> Result<Vec<Name>, String> {
+pub(super) fn names(body: &[u8]) -> Result<Vec<Name>, String> {
     // RFC 8259 requires UTF-8 and lets a parser ignore the byte order mark.
     let body = body.strip_prefix("\u{feff}".as_bytes()).unwrap_or(body);
     let asked: Asked = serde_json::from_slice(body)
@@ -235,7 +217,6 @@ mod tests {
             (r#"["a"]"#, "expected {"),
             ("{}", "no keys"),
             (r#"{"keys_base64": ["?"]}"#, "base64"),
-            (r#"{"keys": [""]}"#, "empty"),
         ] {
             let error = read(text).unwrap_err();
             assert!(error.contains(why), "{text}: {error}");

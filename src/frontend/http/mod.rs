@@ -1,15 +1,20 @@
 //! The HTTP adapter of the request core.
 
+mod access_log;
+mod auth;
 mod batch;
-pub(super) mod caching;
+mod caching;
 mod delete_many;
 #[cfg(any(test, feature = "fuzz"))]
 pub(crate) mod fuzz;
-pub(super) mod json;
-pub(super) mod keys;
+mod json;
+mod keys;
 mod list;
 mod many;
-pub(super) mod path;
+mod path;
+mod problem;
 mod query;
-pub(super) mod respond;
-pub(super) mod service;
+mod respond;
+mod service;
+
+pub(super) use self::service::{Door, Service};

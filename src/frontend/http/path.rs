@@ -5,11 +5,12 @@ use std::borrow::Cow;
 use bytes::Bytes;
 use percent_encoding::percent_decode_str;
 
+use crate::frontend::request::{KeyError, check_key};
 use crate::hash::MAX_KEY_BYTES;
 
 /// What a path asks for.
 #[derive(Debug, PartialEq, Eq)]
-pub(in crate::frontend) enum Path<'a> {
+pub(super) enum Path<'a> {
     /// `/v1/{group}/{key}`.
     Key { group: Cow<'a, str>, key: Bytes },
     /// `/v1/{group}`.
@@ -18,17 +19,13 @@ pub(in crate::frontend) enum Path<'a> {
     Other(&'a str),
 }
 
-/// Why the rest of a path, or an item of a key list, is not a key.
+/// Why the rest of a path is not a key.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
-pub(in crate::frontend) enum BadKey {
+pub(super) enum BadKey {
     #[error("the key is empty; use /v1/{{group}}/{{key}} with a key of 1 to {MAX_KEY_BYTES} bytes")]
     Missing,
-    #[error(
-        "the key is empty; keys are 1 to {MAX_KEY_BYTES} bytes, so a row with an empty key cannot be served"
-    )]
-    Empty,
-    #[error("the key is {0} bytes long; at most {MAX_KEY_BYTES} are allowed")]
-    TooLong(usize),
+    #[error(transparent)]
+    Invalid(#[from] KeyError),
     #[error("malformed percent-encoding at byte {0} of the key; encode % as %25")]
     Malformed(usize),
 }
@@ -37,7 +34,7 @@ pub(in crate::frontend) enum BadKey {
 ///
 /// # Errors
 /// [`BadKey`].
-pub(in crate::frontend) fn parse(path: &str) -> Result<Path<'_>, BadKey> {
+pub(super) fn parse(path: &str) -> Result<Path<'_>, BadKey> {
     let Some(rest) = path.strip_prefix("/v1/") else {
         return Ok(Path::Other(path));
     };
@@ -73,20 +70,8 @@ fn decode(encoded: &str) -> Result<Bytes, BadKey> {
             at += 1;
         }
     }
-    check(&key)?;
+    check_key(&key)?;
     Ok(key.into())
-}
-
-/// Whether these bytes may be a key.
-///
-/// # Errors
-/// [`BadKey::Empty`] or [`BadKey::TooLong`].
-pub(in crate::frontend) fn check(key: &[u8]) -> Result<(), BadKey> {
-    match key.len() {
-        0 => Err(BadKey::Empty),
-        len if len > MAX_KEY_BYTES => Err(BadKey::TooLong(len)),
-        _ => Ok(()),
-    }
 }
 
 fn hex(digit: u8) -> Option<u8> {
@@ -138,7 +123,7 @@ mod tests {
         );
         assert_eq!(
             key(&format!("/v1/g/{longest}x")),
-            Err(BadKey::TooLong(MAX_KEY_BYTES + 1))
+            Err(KeyError::TooLong(MAX_KEY_BYTES + 1).into())
         );
         assert_eq!(key("/v1/g/"), Err(BadKey::Missing));
     }

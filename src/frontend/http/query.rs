@@ -2,7 +2,7 @@
 
 /// Whether `query` is the flag `known`, also as clients write it that give every parameter a value. The error shows what
 /// it is instead.
-pub(in crate::frontend) fn flag(query: Option<&str>, known: &str) -> Result<bool, String> {
+pub(super) fn flag(query: Option<&str>, known: &str) -> Result<bool, String> {
     let Some(query) = query else {
         return Ok(false);
     };
@@ -16,7 +16,7 @@ pub(in crate::frontend) fn flag(query: Option<&str>, known: &str) -> Result<bool
 
 /// Which fields of a multi-get result carry a JSON value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::frontend) enum Format {
+pub(super) enum Format {
     /// `value` and `value_json`: released clients read either one.
     Both,
     /// `value`, a string.
@@ -26,7 +26,7 @@ pub(in crate::frontend) enum Format {
 }
 
 /// Parses the query of a multi-get. The error shows the rejected query.
-pub(in crate::frontend) fn format(query: Option<&str>) -> Result<Format, String> {
+pub(super) fn format(query: Option<&str>) -> Result<Format, String> {
     match query {
         None | Some("format=both") => Ok(Format::Both),
         Some("format=text") => Ok(Format::Text),
@@ -36,7 +36,7 @@ pub(in crate::frontend) fn format(query: Option<&str>) -> Result<Format, String>
 }
 
 /// That there is no query. The error shows what there is.
-pub(in crate::frontend) fn none(query: Option<&str>) -> Result<(), String> {
+pub(super) fn none(query: Option<&str>) -> Result<(), String> {
     match query {
         None => Ok(()),
         Some(query) => Err(shown(query)),

@@ -9,11 +9,12 @@ use http_body_util::Full;
 
 use super::caching::of_value;
 use super::list::{Quoted, members};
-use crate::frontend::request::Problem;
+pub(super) use crate::frontend::request::Marks;
+use crate::frontend::request::{Problem, cache_status, tells_of_the_cache};
 use crate::frontend::route::Routed;
 use crate::http::Reply;
-use crate::rpc::proto::{Answer, Detail, Role, Status, Via};
-use crate::rpc::{behind, replica_read};
+use crate::rpc::behind;
+use crate::rpc::proto::Status;
 use crate::topology::model::group::Group;
 
 /// Room for the header values that are made for one answer. They share a buffer: an allocation for each cost more than its
@@ -28,7 +29,7 @@ fn taken(text: &mut BytesMut) -> HeaderValue {
 
 /// The response to a GET or HEAD that a node answered. `busy`: how long a load of the group takes these
 /// days.
-pub(in crate::frontend) fn respond(
+pub(super) fn respond(
     routed: &Routed,
     group: &Group,
     request: &HeaderMap,
@@ -71,48 +72,6 @@ fn max_age(routed: &Routed, configured: Duration) -> Duration {
     }
     let seconds = u64::try_from(routed.reply.answer.ttl_ms / 1000).unwrap_or(0);
     configured.min(Duration::from_secs(seconds))
-}
-
-/// What `Cache-Status` tells a client about a value that may be outdated.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(in crate::frontend) struct Marks {
-    /// The parameter `detail`.
-    pub(in crate::frontend) detail: Option<&'static str>,
-    /// Whether the parameter `ttl` is negative because an expired value was served.
-    pub(in crate::frontend) is_stale: bool,
-}
-
-impl Marks {
-    /// The marks of a node's response to a read.
-    pub(in crate::frontend) fn of(routed: &Routed) -> Self {
-        let answer = &routed.reply.answer;
-        Self {
-            detail: detail(answer, routed.role).filter(|_| tells_of_the_cache(answer.status())),
-            is_stale: matches!(answer.status(), Status::Ok | Status::Absent)
-                && ttl_seconds(answer) < 0,
-        }
-    }
-}
-
-/// Whether the cache or the origin was asked at all.
-fn tells_of_the_cache(status: Status) -> bool {
-    match status {
-        Status::Ok
-        | Status::Absent
-        | Status::OriginUnavailable
-        | Status::OriginTimeout
-        | Status::BadStatement
-        | Status::BadValue => true,
-        Status::NotOwner
-        | Status::NoSuchGroup
-        | Status::BadKey
-        | Status::TooLarge
-        | Status::Overloaded
-        | Status::Deadline
-        | Status::Isolated
-        | Status::NotCached
-        | Status::Internal => false,
-    }
 }
 
 /// Why writing to a buffer does not fail.
@@ -171,133 +130,15 @@ fn etag(value: &[u8]) -> [u8; ETAG_BYTES] {
 }
 
 /// Whether an `If-None-Match` list names `etag`. The comparison is weak, as RFC 9110 wants here.
-pub(in crate::frontend) fn matches(list: &[u8], etag: &[u8]) -> bool {
+pub(super) fn matches(list: &[u8], etag: &[u8]) -> bool {
     members(list, Quoted::EntityTags)
         .any(|tag| tag == b"*" || tag.strip_prefix(b"W/").unwrap_or(tag) == etag)
-}
-
-/// What was not as usual with an answer, as `Cache-Status` has it. What matters most to the reader comes first: how wrong the
-/// value may be.
-pub(in crate::frontend) fn detail(answer: &Answer, role: Role) -> Option<&'static str> {
-    match (answer.detail(), role, answer.via()) {
-        (Detail::None, _, Via::StaleIfError) if replica_read::is_marked(answer) => {
-            Some(replica_read::NAME)
-        }
-        (Detail::None, ..) if behind::is_marked(answer) => Some(behind::NAME),
-        (Detail::Hot, ..) => Some("hot"),
-        (Detail::Isolated, ..) => Some("isolated"),
-        (_, Role::LastResort, _) => Some("last-resort"),
-        (Detail::Standby, ..) | (_, Role::Standby, _) => Some("standby"),
-        (Detail::Peek, ..) => Some("peek"),
-        (Detail::None, Role::Owner, Via::StaleIfError) => Some("stale-if-error"),
-        (Detail::None, Role::Owner, _) => None,
-    }
-}
-
-/// The remaining freshness, rounded down. It is negative exactly if an expired value was served.
-fn ttl_seconds(answer: &Answer) -> i64 {
-    let seconds = answer.ttl_ms.div_euclid(1000);
-    match answer.via() {
-        Via::Stale | Via::StaleIfError => seconds.min(-1),
-        // A row that was loaded for this request is not stale, even if it has no lifetime.
-        Via::Miss | Via::Expired if answer.detail() != Detail::Peek => seconds.max(0),
-        Via::Hit | Via::Miss | Via::Expired => seconds,
-    }
-}
-
-/// Writes what `Cache-Status` says of an answer.
-fn cache_status(answer: &Answer, role: Role, text: &mut BytesMut) {
-    text.extend_from_slice(b"gcache; ");
-    text.extend_from_slice(match answer.via() {
-        Via::Hit | Via::Stale => &b"hit"[..],
-        Via::Miss => b"fwd=miss",
-        Via::Expired | Via::StaleIfError => b"fwd=stale",
-    });
-    if matches!(answer.status(), Status::Ok | Status::Absent) {
-        let seconds = ttl_seconds(answer);
-        write!(text, "; ttl={seconds}").expect(GROWS);
-    }
-    if answer.stored {
-        text.extend_from_slice(b"; stored");
-    }
-    if answer.collapsed {
-        text.extend_from_slice(b"; collapsed");
-    }
-    if let Some(detail) = detail(answer, role) {
-        text.extend_from_slice(b"; detail=");
-        text.extend_from_slice(detail.as_bytes());
-    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    fn status(via: Via, change: impl FnOnce(&mut Answer), role: Role) -> String {
-        let mut answer = Answer {
-            via: via.into(),
-            ttl_ms: 59_900,
-            ..Answer::default()
-        };
-        change(&mut answer);
-        let mut text = BytesMut::new();
-        cache_status(&answer, role, &mut text);
-        taken(&mut text).to_str().unwrap().to_owned()
-    }
-
-    #[test]
-    fn cache_status_says_how_the_answer_came_about() {
-        let owner = Role::Owner;
-        assert_eq!(status(Via::Hit, |_| (), owner), "gcache; hit; ttl=59");
-        assert_eq!(
-            status(Via::Miss, |a| a.stored = true, owner),
-            "gcache; fwd=miss; ttl=59; stored"
-        );
-        assert_eq!(
-            status(
-                Via::Miss,
-                |a| (a.stored, a.collapsed) = (true, true),
-                Role::Standby
-            ),
-            "gcache; fwd=miss; ttl=59; stored; collapsed; detail=standby"
-        );
-        assert_eq!(
-            status(Via::Hit, |a| a.set_detail(Detail::Hot), owner),
-            "gcache; hit; ttl=59; detail=hot"
-        );
-        assert_eq!(
-            status(Via::Stale, |a| a.ttl_ms = -1, owner),
-            "gcache; hit; ttl=-1"
-        );
-        assert_eq!(
-            status(Via::Miss, |a| a.ttl_ms = -1, Role::LastResort),
-            "gcache; fwd=miss; ttl=0; detail=last-resort"
-        );
-        assert_eq!(
-            status(Via::Expired, |a| a.ttl_ms = 0, owner),
-            "gcache; fwd=stale; ttl=0"
-        );
-        assert_eq!(
-            status(Via::Miss, |a| a.set_status(Status::OriginTimeout), owner),
-            "gcache; fwd=miss"
-        );
-    }
-
-    #[test]
-    fn a_read_from_a_replica_has_its_detail_in_every_role() {
-        for role in [Role::Owner, Role::Standby, Role::LastResort] {
-            let marked = status(Via::Miss, replica_read::mark, role);
-            assert_eq!(marked, "gcache; fwd=stale; ttl=-1; detail=replica");
-        }
-    }
-
-    #[test]
-    fn a_read_that_is_behind_has_its_detail_at_owner_and_standby() {
-        for role in [Role::Owner, Role::Standby] {
-            let marked = status(Via::Hit, behind::mark, role);
-            assert_eq!(marked, "gcache; hit; ttl=59; detail=behind");
-        }
-    }
+    use crate::rpc::proto::{Answer, Detail, Role, Via};
 
     #[test]
     fn http_caches_keep_a_degraded_value_no_longer_than_its_ttl() {

@@ -9,46 +9,34 @@ use http::{HeaderValue, Method, Request, StatusCode, Version, header};
 use hyper::body::{Body, Incoming};
 use tokio::time::Instant;
 
+use super::access_log::{self, REQUEST_ID};
 use super::caching::{self, AFTER, NO_STORE};
-use super::delete_many;
-use super::keys::{self, Limits};
-use super::many;
 use super::path::{self, Path};
-use super::query;
 use super::respond::respond;
+use super::{auth, delete_many, keys, many, query};
 use crate::admin::{DEV_PATH, Probe};
 use crate::changes::After;
 use crate::config::Scope;
-use crate::frontend::request::Guard;
-use crate::frontend::request::Operation;
-use crate::frontend::request::Problem;
-use crate::frontend::request::ReadMode;
-use crate::frontend::request::{AccessLog, REQUEST_ID, Told};
-use crate::frontend::request::{Counted, Metrics, Op as Asked, Outcome};
-use crate::frontend::route::{Asking, Router};
+use crate::frontend::request::{
+    Admitted, Core, Counted, Op as Asked, Operation, Outcome, Problem, ReadMode, finish_span,
+};
+use crate::frontend::route::Asking;
 use crate::http::{Client, Reply, empty, text, with_type};
-use crate::ids::Epoch;
-use crate::metrics::Registry;
 use crate::rpc::after;
 use crate::rpc::proto::{Op, Status};
 use crate::topology::model::follow::Consistency;
 use crate::topology::model::group::Group;
-use crate::trace::{Span, Tracer};
+use crate::trace::Span;
 
 /// What `/openapi.json` answers.
-pub(in crate::frontend) const OPENAPI: &str = include_str!("openapi.json");
+pub(super) const OPENAPI: &str = include_str!("openapi.json");
 
 /// Answers requests. Shared by all connections that one core serves.
 pub(in crate::frontend) struct Service {
-    pub(in crate::frontend) router: Router,
-    pub(in crate::frontend) deadline: Duration,
-    pub(in crate::frontend) many: Limits,
+    pub(in crate::frontend) core: Arc<Core>,
+    pub(in crate::frontend) body_timeout: Duration,
     pub(in crate::frontend) ready: Probe,
     pub(in crate::frontend) dev_manifest: Option<Bytes>,
-    pub(in crate::frontend) metrics: Metrics,
-    pub(in crate::frontend) tracer: Tracer,
-    pub(in crate::frontend) guard: Arc<Guard>,
-    pub(in crate::frontend) log: AccessLog,
 }
 
 /// The service as the HTTP server has it.
@@ -71,12 +59,12 @@ impl crate::http::Service for Door {
     fn full(&self) -> Reply {
         let reply = Problem::no_connection().reply();
         let counted = counted(Asked::Other, Outcome::Failed);
-        self.0.metrics.count(&counted, &reply, Duration::ZERO);
+        self.0.count(&counted, &reply, Duration::ZERO);
         reply
     }
 
     fn refused(&self, status: StatusCode) -> Reply {
-        self.0.metrics.unreadable();
+        self.0.core.metrics.unreadable();
         Problem::unreadable(status).reply()
     }
 }
@@ -111,47 +99,23 @@ fn op_of(method: &Method) -> Asked {
     }
 }
 
-/// Notes in the trace, and in the log if it failed, what came of a request. What is about no key has no trace.
+/// Completes a request's span, named after its route. A request without keys has no trace.
 #[cold]
-fn tell(span: &mut Span, counted: &Counted, status: StatusCode) {
-    let Some(name) = counted.op.route() else {
-        return span.discard();
+fn trace(span: &mut Span, counted: &Counted, status: StatusCode) {
+    let route = match counted.op {
+        Asked::Get => "GET /v1/{group}/{key}",
+        Asked::GetMany => "POST /v1/{group}",
+        Asked::Delete | Asked::Expire => "DELETE /v1/{group}/{key}",
+        Asked::DeleteMany => "POST /v1/{group}/delete",
+        Asked::Other => return span.discard(),
     };
-    span.rename(name);
-    span.done();
     span.set("http.response.status_code", i64::from(status.as_u16()));
-    let group = counted.group.as_ref().map(|group| group.name.to_string());
-    if let Some(group) = &group {
-        span.set("gcache.group", group.clone());
-    }
-    if let (Outcome::Failed, Some(trace_id)) = (counted.outcome, span.context()) {
-        let group = group.unwrap_or_default();
-        tracing::info!(%trace_id, group, status = status.as_u16(), "request failed");
-        span.fail("");
-    }
+    finish_span(span, route, counted, status.as_u16());
 }
 
 impl Service {
-    /// Shows how many calls wait, whenever somebody scrapes while the service is there.
-    pub(in crate::frontend) fn show_waiting(service: &Arc<Self>, registry: &Registry) {
-        let watched = Arc::downgrade(service);
-        registry.on_scrape(move || {
-            let Some(service) = watched.upgrade() else {
-                return false;
-            };
-            let waiting = service.router.waiting() as f64;
-            service.metrics.waiting.set(waiting);
-            service
-                .metrics
-                .unread
-                .set(service.router.gate().unread_bytes() as f64);
-            service.metrics.show_groups(&service.router.routing().view);
-            true
-        });
-    }
-
     /// Answers one request.
-    pub(in crate::frontend) async fn answer(
+    pub(super) async fn answer(
         self: Arc<Self>,
         request: Request<Incoming>,
         client: Client,
@@ -159,14 +123,15 @@ impl Service {
         let began = Instant::now();
         let (head, body) = request.into_parts();
         let traceparent = || head.headers.get(TRACEPARENT);
-        let mut span = match self.tracer.is_on() {
-            true => self
-                .tracer
-                .request(traceparent().map(HeaderValue::as_bytes)),
-            false => Span::default(),
+        let core = &*self.core;
+        let mut span = if core.tracer.is_on() {
+            core.tracer
+                .request(traceparent().map(HeaderValue::as_bytes))
+        } else {
+            Span::default()
         };
-        let id = self.log.id(&head.headers);
-        let asked = (began + self.deadline, &span);
+        let id = access_log::request_id(&core.log, &head.headers);
+        let asked = (began + core.limits.deadline, &span);
         let (mut reply, counted, token) = match has_host(&head) {
             true => self.dispatch(&head, body, asked).await,
             false => of_status(Asked::Other, Problem::bad_host().reply()),
@@ -181,17 +146,24 @@ impl Service {
             headers.entry(header::RETRY_AFTER).or_insert(1.into());
         }
         let took = began.elapsed();
-        self.metrics.count(&counted, &reply, took);
-        let told = Told {
-            client,
-            took,
-            token,
-        };
-        self.log.write(&head, &reply, &told);
+        self.count(&counted, &reply, took);
+        if core.log.wants(reply.status().as_u16()) {
+            let fields = access_log::Fields {
+                client,
+                took,
+                token,
+            };
+            access_log::write(&core.log, &head, &reply, &fields);
+        }
         if span.is_traced() {
-            tell(&mut span, &counted, reply.status());
+            trace(&mut span, &counted, reply.status());
         }
         reply
+    }
+
+    fn count(&self, counted: &Counted, reply: &Reply, took: Duration) {
+        let (status, bytes) = (reply.status().as_u16(), reply.body().size_hint().lower());
+        self.core.count(counted, status, bytes, took);
     }
 
     async fn dispatch(&self, head: &Parts, body: Incoming, asking: Asking<'_>) -> Came<'_> {
@@ -207,7 +179,10 @@ impl Service {
                 };
                 return (reply, counted(Asked::Other, outcome), None);
             }
-            Err(error) => return of_status(op_of(&head.method), Problem::bad_key(&error).reply()),
+            Err(error) => {
+                let problem = Problem::invalid_key(error.to_string());
+                return of_status(op_of(&head.method), problem.reply());
+            }
         };
         let is_delete_path = key.as_ref().is_some_and(|key| key == DELETE_MANY);
         let (mut op, scope) = match (&head.method, &key) {
@@ -219,18 +194,13 @@ impl Service {
             (_, Some(_)) => return self.no_method(head, &name, "GET, HEAD, DELETE"),
             (_, None) => return self.no_method(head, &name, "POST"),
         };
-        let (group, token) = match self.enter(head, scope, &name) {
+        let Admitted { group, token } = match self.enter(head, scope, &name) {
             Ok(entered) => entered,
             Err(refused) => return of_status(op, *refused),
         };
-        let operation = Operation {
-            router: &self.router,
-            metrics: &self.metrics,
-            group: &group,
-            asking,
-        };
+        let operation = self.core.operation(&group, asking);
         if let Some(key) = &mut key {
-            operation.normalize(key);
+            self.core.normalize(&group, key);
         }
         let handled = match (op, key) {
             (Asked::Get, Some(key)) => self.get(operation, key, head).await,
@@ -245,7 +215,7 @@ impl Service {
         };
         let (mut reply, outcome) = handled
             .unwrap_or_else(|problem| (problem.reply(), Outcome::of_status(problem.status())));
-        restrict_caching(&mut reply, scope, token);
+        self.restrict_caching(&mut reply, scope);
         if scope == Scope::Read && group.spec.is_followed() {
             echo_after(head, &group, &mut reply);
         }
@@ -261,36 +231,34 @@ impl Service {
         }
     }
 
-    /// Lets a request to a group in, with the name of its token if it needs one. The error is the answer.
-    fn enter(
-        &self,
-        head: &Parts,
-        scope: Scope,
-        name: &str,
-    ) -> Result<(Arc<Group>, Option<&str>), Box<Reply>> {
-        let token = self.guard.admit(&head.headers, scope, name);
-        let token = token.map_err(|refusal| Box::new(Problem::no_access(refusal)))?;
-        let Some(group) = self.group(name) else {
-            let mut reply = self.without(name);
-            restrict_caching(&mut reply, scope, token);
-            return Err(Box::new(reply));
-        };
-        Ok((group, token))
+    /// Admits a request to a group. The error is the response.
+    fn enter(&self, head: &Parts, scope: Scope, group: &str) -> Result<Admitted<'_>, Box<Reply>> {
+        let credential = auth::credential(&self.core.guard, &head.headers, scope);
+        self.core
+            .admit(&credential, scope, group)
+            .map_err(|problem| {
+                if let Some(refusal) = problem.refusal() {
+                    return Box::new(auth::challenge(refusal));
+                }
+                let mut reply = problem.reply();
+                self.restrict_caching(&mut reply, scope);
+                Box::new(reply)
+            })
     }
 
-    fn group(&self, name: &str) -> Option<Arc<Group>> {
-        self.router.routing().view.group_by_name(name).cloned()
-    }
-
-    /// The answer where no group has this name. To know that there is none takes a topology with groups: a cluster
-    /// that was founded a moment ago has none yet, and may stand in place of one that is being recovered.
-    fn without(&self, group: &str) -> Reply {
-        let routing = self.router.routing();
-        match routing.view.epoch() {
-            Epoch(0) => Problem::no_topology().reply(),
-            _ if routing.view.groups().len() == 0 => Problem::no_groups().reply(),
-            _ => Problem::no_such_group(group).reply(),
+    /// Makes the response private if it is that of a read which needed a token.
+    fn restrict_caching(&self, reply: &mut Reply, scope: Scope) {
+        if scope == Scope::Read && self.core.guard.needs(scope) {
+            caching::make_private(reply.headers_mut());
         }
+    }
+
+    fn may_delete(&self, head: &Parts, group: &Group) -> bool {
+        let guard = &self.core.guard;
+        guard.may_delete(
+            &auth::credential(guard, &head.headers, Scope::Delete),
+            &group.name,
+        )
     }
 
     /// The read mode that `Cache-Control` asks for. Only a client that may delete can force a load.
@@ -298,7 +266,7 @@ impl Service {
         let directives = caching::Asked::of(&head.headers);
         if directives.only_if_cached {
             ReadMode::CachedOnly
-        } else if directives.no_cache && self.guard.may_delete(&head.headers, &group.name) {
+        } else if directives.no_cache && self.may_delete(head, group) {
             ReadMode::Reload
         } else {
             ReadMode::Normal
@@ -314,11 +282,18 @@ impl Service {
             mode = operation.prepare_reload(key.clone()).await?;
         }
         let unanswered = |reason| operation.unanswered(reason);
-        let routed = self.router.get((mode, group), key, operation.asking).await;
+        let routed = operation
+            .router
+            .get((mode, group), key, operation.asking)
+            .await;
         let mut routed = routed.map_err(unanswered)?;
         if head.method != Method::HEAD {
             let value = std::mem::take(&mut routed.reply.value);
-            routed.reply.value = self.router.gate().hold(group, value).map_err(unanswered)?;
+            routed.reply.value = operation
+                .router
+                .gate()
+                .hold(group, value)
+                .map_err(unanswered)?;
         }
         let busy = || operation.retry_after();
         let mut reply = respond(&routed, group, &head.headers, &head.method, busy);
@@ -334,7 +309,7 @@ impl Service {
     }
 
     fn is_strict(&self, group: &Group) -> bool {
-        let routing = self.router.routing();
+        let routing = self.core.router.routing();
         let following = routing.view.following(group.id);
         following.is_some_and(|following| following.follow.consistency == Consistency::Strict)
     }
@@ -355,7 +330,9 @@ impl Service {
                 _ => Problem::key_list_in_delete(),
             });
         }
-        operation.invalidate(op, key).await?;
+        self.core
+            .invalidate(op, operation.group, key, operation.asking)
+            .await?;
         Ok((empty(StatusCode::NO_CONTENT), Outcome::Ok))
     }
 
@@ -368,7 +345,7 @@ impl Service {
             names,
             format,
             mode: self.read_mode(head, operation.group).after(after),
-            max_value_bytes: self.many.max_value_bytes,
+            max_value_bytes: self.core.limits.max_value_bytes,
         };
         let response = many::answer(operation, request).await;
         response.map_err(|reason| operation.unanswered(reason))
@@ -388,7 +365,7 @@ impl Service {
         if !codings.all(is_plain) {
             return Err(Problem::bad_coding());
         }
-        keys::read(body, self.many).await
+        keys::read(body, &self.core, self.body_timeout).await
     }
 
     fn fixed(&self, path: &str, method: &Method, query: Option<&str>) -> Reply {
@@ -423,18 +400,11 @@ const DELETE_MANY: &str = "delete";
 /// The flag that expires instead of deleting.
 const EXPIRE: &str = "expire";
 
-/// Makes the response private if it is that of a read which needed a token.
-fn restrict_caching(reply: &mut Reply, scope: Scope, token: Option<&str>) {
-    if scope == Scope::Read && token.is_some() {
-        caching::make_private(reply.headers_mut());
-    }
-}
-
 /// The commits that a read must reflect, by its `Gcache-After` header.
 fn after_of(head: &Parts, group: &Group) -> Result<Option<After>, Problem> {
     let values = head.headers.get_all(AFTER).into_iter();
     after::parse(values.map(HeaderValue::as_bytes), group.spec.is_followed())
-        .map_err(Problem::bad_after)
+        .map_err(|error| Problem::bad_after(error).with_detail(error.to_string()))
 }
 
 /// Repeats a valid `Gcache-After` header in the response, so that a client can tell that it was not ignored.
@@ -457,7 +427,7 @@ fn invalidation(head: &Parts) -> Result<Op, Problem> {
 
 /// Whether a request names one host, as HTTP/1.1 demands (RFC 9112, 3.2): else two servers may take it for different
 /// requests.
-pub(in crate::frontend) fn has_host(head: &Parts) -> bool {
+pub(super) fn has_host(head: &Parts) -> bool {
     if head.version < Version::HTTP_11 {
         return true;
     }

@@ -1,17 +1,51 @@
-//! Tokens: which client may ask for what (RFC 6750).
+//! Tokens: which client may ask for what.
 
 mod source;
 
 use std::sync::Arc;
 
 use futures_util::future::join_all;
-use http::{HeaderMap, header};
 use metrics::Counter;
 
-use self::source::{Entry, sha256};
+use self::source::{Digest, Entry, sha256};
 use crate::config::{Access as Needed, Frontend, Scope, TokenSource};
 use crate::metrics::Registry;
 use crate::shutdown::Shutdown;
+
+/// What a client presented to authenticate.
+#[derive(Clone, Copy)]
+pub(in crate::frontend) enum Credential {
+    Missing,
+    /// A credential that is not a token, such as a password in HTTP's Basic scheme.
+    WrongScheme,
+    /// The SHA-256 digest of a token, which may or may not be known.
+    Token(Digest),
+}
+
+impl Credential {
+    /// Hashes a token.
+    pub(in crate::frontend) fn token(token: &[u8]) -> Self {
+        Self::Token(sha256(token))
+    }
+
+    fn digest(&self) -> Result<&Digest, Refusal> {
+        match self {
+            Self::Missing => Err(Refusal::Missing),
+            Self::WrongScheme => Err(Refusal::Scheme),
+            Self::Token(digest) => Ok(digest),
+        }
+    }
+}
+
+impl std::fmt::Debug for Credential {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(match self {
+            Self::Missing => "Missing",
+            Self::WrongScheme => "WrongScheme",
+            Self::Token(_) => "Token",
+        })
+    }
+}
 
 /// Why a request is refused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -100,20 +134,18 @@ impl Access {
     /// A token in several entries may do what any one of them allows, and the last such entry is returned.
     fn check(
         &self,
-        headers: &HeaderMap,
+        credential: &Credential,
         scope: Scope,
         group: &str,
     ) -> Result<Option<usize>, Refusal> {
         if !self.needs.contains(&scope) {
             return Ok(None);
         }
-        let given = headers.get(header::AUTHORIZATION).ok_or(Refusal::Missing)?;
-        let given = bearer(given.as_bytes()).ok_or(Refusal::Scheme)?;
-        let given = sha256(given);
+        let given = credential.digest()?;
         let mut outcome = Err(Refusal::Unknown);
         // No early exit, so that the time taken does not depend on which entry matches.
         for (index, entry) in self.entries.iter().enumerate() {
-            if !entry.contains(&given) {
+            if !entry.contains(given) {
                 continue;
             }
             let (scopes, groups) = (&entry.config.scopes, &entry.config.groups);
@@ -130,14 +162,17 @@ impl Access {
         }
         outcome
     }
-}
 
-/// The token in an `Authorization` header.
-pub(in crate::frontend) fn bearer(value: &[u8]) -> Option<&[u8]> {
-    let at = value.iter().position(|&byte| byte == b' ')?;
-    let (scheme, token) = value.split_at(at);
-    let token = token.trim_ascii();
-    (scheme.eq_ignore_ascii_case(b"bearer") && !token.is_empty()).then_some(token)
+    /// Checks that an entry has the token. If `user` is given, it must be the entry of that name.
+    fn identify(&self, credential: &Credential, user: Option<&[u8]>) -> Result<(), Refusal> {
+        let given = credential.digest()?;
+        // No early exit, so that the time taken reveals neither the entry nor whether the user exists.
+        let is_known = self.entries.iter().fold(false, |found, entry| {
+            let is_user = user.is_none_or(|user| user == entry.config.name.as_bytes());
+            found | (entry.contains(given) & is_user)
+        });
+        is_known.then_some(()).ok_or(Refusal::Unknown)
+    }
 }
 
 impl Guard {
@@ -172,37 +207,84 @@ impl Guard {
         Self { access, counts }
     }
 
-    /// Lets a request in, with the name of its token if it needs one.
-    pub(in crate::frontend) fn admit(
+    /// Whether requests of this scope need a token.
+    #[inline]
+    pub(in crate::frontend) fn needs(&self, scope: Scope) -> bool {
+        self.access.needs.contains(&scope)
+    }
+
+    /// Whether `frontend.tokens` has an entry.
+    pub(in crate::frontend) fn has_tokens(&self) -> bool {
+        !self.access.entries.is_empty()
+    }
+
+    /// Checks a login, and counts a refusal. `user` is the name of an entry that has the token, or `None` for any.
+    pub(in crate::frontend) fn authenticate(
         &self,
-        headers: &HeaderMap,
+        credential: &Credential,
+        user: Option<&[u8]>,
+    ) -> Result<(), Refusal> {
+        let identified = self.access.identify(credential, user);
+        identified.inspect_err(|refusal| self.count_refusal(*refusal))
+    }
+
+    /// Whether the credential is one of the current tokens. Counts nothing.
+    pub(in crate::frontend) fn is_known(&self, credential: &Credential) -> bool {
+        self.access.identify(credential, None).is_ok()
+    }
+
+    /// Whether the credential may invalidate keys of `group`. Counts nothing.
+    pub(in crate::frontend) fn may_delete(&self, credential: &Credential, group: &str) -> bool {
+        self.access.check(credential, Scope::Delete, group).is_ok()
+    }
+
+    /// Authorizes and counts a request. Returns the name of its token if it needs one.
+    #[inline]
+    pub(super) fn admit(
+        &self,
+        credential: &Credential,
         scope: Scope,
         group: &str,
     ) -> Result<Option<&str>, Refusal> {
-        match self.access.check(headers, scope, group) {
-            Ok(None) => Ok(None),
-            Ok(Some(place)) => {
-                self.counts.accepted[place].increment(1);
-                Ok(Some(&self.access.entries[place].config.name))
-            }
-            Err(refusal) => {
-                // The discriminants are the places in ALL, which a test holds.
-                self.counts.refused[refusal as usize].increment(1);
-                Err(refusal)
-            }
-        }
+        let entry = self.authorize(credential, scope, group)?;
+        let entry = entry.inspect(|index| self.counts.accepted[*index].increment(1));
+        Ok(entry.map(|index| self.name(index)))
     }
 
-    /// Whether the sender of these headers may take back what is cached. It is not counted.
-    pub(in crate::frontend) fn may_delete(&self, headers: &HeaderMap, group: &str) -> bool {
-        self.access.check(headers, Scope::Delete, group).is_ok()
+    /// As [`admit`](Self::admit), but counts only a refusal.
+    pub(super) fn check(
+        &self,
+        credential: &Credential,
+        scope: Scope,
+        group: &str,
+    ) -> Result<Option<&str>, Refusal> {
+        let entry = self.authorize(credential, scope, group)?;
+        Ok(entry.map(|index| self.name(index)))
+    }
+
+    fn name(&self, entry: usize) -> &str {
+        &self.access.entries[entry].config.name
+    }
+
+    #[inline]
+    fn authorize(
+        &self,
+        credential: &Credential,
+        scope: Scope,
+        group: &str,
+    ) -> Result<Option<usize>, Refusal> {
+        let checked = self.access.check(credential, scope, group);
+        checked.inspect_err(|refusal| self.count_refusal(*refusal))
+    }
+
+    fn count_refusal(&self, refusal: Refusal) {
+        // The discriminants are the indexes in ALL, which a test checks.
+        self.counts.refused[refusal as usize].increment(1);
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use http::HeaderValue;
-
     use super::*;
     use crate::config::Token;
 
@@ -236,38 +318,38 @@ mod tests {
     fn a_request_needs_a_token_that_allows_it() {
         let all = access(&[Scope::Read, Scope::Delete]);
         let deletes = access(&[Scope::Delete]);
-        let bearer = |token: &str| Some(format!("Bearer {token}"));
+        let bearer = |token: &str| Credential::token(token.as_bytes());
         for (access, given, scope, group, outcome) in [
             (&all, bearer(APP), Scope::Read, "a", Ok(Some(0))),
             (&all, bearer(OPS), Scope::Delete, "b", Ok(Some(1))),
-            (
-                &all,
-                Some(format!("bearer  {OPS} ")),
-                Scope::Read,
-                "a",
-                Ok(Some(1)),
-            ),
             (&all, bearer(APP), Scope::Read, "b", Err(Refusal::Group)),
             (&all, bearer(APP), Scope::Delete, "a", Err(Refusal::Scope)),
             (&all, bearer("ops"), Scope::Read, "a", Err(Refusal::Unknown)),
             (
                 &all,
-                Some(format!("Basic {APP}")),
+                Credential::WrongScheme,
                 Scope::Read,
                 "a",
                 Err(Refusal::Scheme),
             ),
-            (&all, None, Scope::Read, "a", Err(Refusal::Missing)),
-            (&deletes, None, Scope::Read, "a", Ok(None)),
-            (&deletes, None, Scope::Delete, "a", Err(Refusal::Missing)),
+            (
+                &all,
+                Credential::Missing,
+                Scope::Read,
+                "a",
+                Err(Refusal::Missing),
+            ),
+            (&deletes, Credential::Missing, Scope::Read, "a", Ok(None)),
+            (
+                &deletes,
+                Credential::Missing,
+                Scope::Delete,
+                "a",
+                Err(Refusal::Missing),
+            ),
         ] {
-            let mut headers = HeaderMap::new();
-            if let Some(given) = &given {
-                let value = HeaderValue::from_str(given).unwrap();
-                headers.insert(header::AUTHORIZATION, value);
-            }
             assert_eq!(
-                access.check(&headers, scope, group),
+                access.check(&given, scope, group),
                 outcome,
                 "{given:?} {group}"
             );
@@ -275,6 +357,31 @@ mod tests {
         for (place, (refusal, _)) in Refusal::ALL.iter().enumerate() {
             assert_eq!(*refusal as usize, place);
         }
+    }
+
+    #[test]
+    fn a_login_needs_a_known_token_and_the_name_of_its_entry_or_none() {
+        // Logins are checked even if no request needs a token.
+        let access = access(&[]);
+        for (token, user, outcome) in [
+            (APP, None, Ok(())),
+            (OPS, Some("ops"), Ok(())),
+            (APP, Some("ops"), Err(Refusal::Unknown)),
+            (APP, Some(""), Err(Refusal::Unknown)),
+            ("ops", None, Err(Refusal::Unknown)),
+            ("", Some("app"), Err(Refusal::Unknown)),
+        ] {
+            let given = Credential::token(token.as_bytes());
+            assert_eq!(
+                access.identify(&given, user.map(str::as_bytes)),
+                outcome,
+                "{token} {user:?}"
+            );
+        }
+        assert_eq!(
+            access.identify(&Credential::Missing, None),
+            Err(Refusal::Missing)
+        );
     }
 
     #[test]
@@ -288,9 +395,7 @@ mod tests {
             needs: vec![Scope::Read, Scope::Delete],
             entries: tokens.map(|it| Entry::open(it).unwrap()).into(),
         };
-        let mut headers = HeaderMap::new();
-        let value = HeaderValue::from_str(&format!("Bearer {APP}")).unwrap();
-        headers.insert(header::AUTHORIZATION, value);
+        let given = Credential::token(APP.as_bytes());
         for (scope, group, outcome) in [
             (Scope::Read, "a", Ok(Some(0))),
             (Scope::Read, "b", Ok(Some(1))),
@@ -299,7 +404,7 @@ mod tests {
             (Scope::Read, "d", Err(Refusal::Group)),
         ] {
             assert_eq!(
-                access.check(&headers, scope, group),
+                access.check(&given, scope, group),
                 outcome,
                 "{scope:?} {group}"
             );

@@ -4,14 +4,35 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use http::StatusCode;
-use hyper::body::Body;
 use metrics::{Counter, Gauge};
 
-use crate::http::Reply;
 use crate::metrics::{ByGroup, Histogram, Registry};
 use crate::rpc::proto::{Answer, Status, Via};
 use crate::topology::model::group::Group;
 use crate::topology::view::View;
+
+/// The protocol in which a request arrived.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::frontend) enum Protocol {
+    Http,
+    Resp,
+}
+
+impl Protocol {
+    /// Appends the protocol's label. HTTP has none, because the labels of released series cannot change.
+    fn labels<'a>(self, labels: &[(&'static str, &'a str)]) -> Vec<(&'static str, &'a str)> {
+        let mut labels = labels.to_vec();
+        if self == Self::Resp {
+            labels.push(("protocol", "resp"));
+        }
+        labels
+    }
+
+    /// Registers the gauge of the protocol's open connections.
+    pub(in crate::frontend) fn connections(self, registry: &Registry) -> Gauge {
+        registry.gauge("gcache_frontend_connections", &self.labels(&[]))
+    }
+}
 
 /// What was asked for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -64,17 +85,6 @@ impl Op {
         (Self::DeleteMany, "delete_many"),
         (Self::Other, "other"),
     ];
-
-    /// The method and the path that ask for it, without names; none for what is about no key.
-    pub(in crate::frontend) fn route(self) -> Option<&'static str> {
-        match self {
-            Self::Get => Some("GET /v1/{group}/{key}"),
-            Self::GetMany => Some("POST /v1/{group}"),
-            Self::Delete | Self::Expire => Some("DELETE /v1/{group}/{key}"),
-            Self::DeleteMany => Some("POST /v1/{group}/delete"),
-            Self::Other => None,
-        }
-    }
 }
 
 impl Outcome {
@@ -146,51 +156,48 @@ type ByOutcome = [Option<Histogram>; Outcome::ALL.len()];
 /// Counts requests by what was asked, by outcome and status class, and how long they took.
 pub(in crate::frontend) struct Metrics {
     registry: Registry,
+    protocol: Protocol,
     by_class: [Counter; CLASSES.len()],
     seconds: [ByOutcome; Op::ALL.len()],
     of_groups: ByGroup<Histogram>,
     degraded: [Counter; DETAILS.len()],
     sent_bytes: Counter,
-    /// Look-ups under way.
-    pub(in crate::frontend) waiting: Gauge,
-    /// Bytes reserved for responses.
-    pub(in crate::frontend) unread: Gauge,
 }
 
 impl Metrics {
-    pub(in crate::frontend) fn register(registry: &Registry) -> Self {
+    pub(in crate::frontend) fn register(registry: &Registry, protocol: Protocol) -> Self {
+        let counter = |name, labels: &[(&'static str, &str)]| {
+            registry.counter(name, &protocol.labels(labels))
+        };
         let of_op = |(op, label): (Op, &'static str)| {
             Outcome::ALL.map(|(outcome, word)| {
-                let labels = [("op", label), ("outcome", word)];
+                let labels = protocol.labels(&[("op", label), ("outcome", word)]);
                 let seconds = || registry.histogram("gcache_frontend_request_seconds", &labels);
                 outcome.is_of(op).then(seconds)
             })
         };
         Self {
             registry: registry.clone(),
-            by_class: CLASSES.map(|class| {
-                registry.counter("gcache_frontend_requests_total", &[("class", class)])
-            }),
+            protocol,
+            by_class: CLASSES
+                .map(|class| counter("gcache_frontend_requests_total", &[("class", class)])),
             seconds: Op::ALL.map(of_op),
             of_groups: ByGroup::default(),
             degraded: DETAILS.map(|detail| {
                 let labels = [("detail", detail)];
-                registry.counter("gcache_frontend_degraded_answers_total", &labels)
+                counter("gcache_frontend_degraded_answers_total", &labels)
             }),
-            sent_bytes: registry.counter("gcache_frontend_sent_bytes_total", &[]),
-            waiting: registry.gauge("gcache_frontend_waiting_keys", &[]),
-            unread: registry.gauge("gcache_frontend_unread_bytes", &[]),
+            sent_bytes: counter("gcache_frontend_sent_bytes_total", &[]),
         }
     }
 
     /// Shows the groups in `view` and no others.
-    pub(in crate::frontend) fn show_groups(&self, view: &View) {
+    pub(super) fn show_groups(&self, view: &View) {
         self.registry.show_groups(view);
     }
 
-    pub(in crate::frontend) fn count(&self, counted: &Counted, reply: &Reply, took: Duration) {
-        // hyper lets only 1xx to 9xx exist, and this frontend sends none above 5xx.
-        let class = usize::from(reply.status().as_u16() / 100).clamp(1, CLASSES.len()) - 1;
+    pub(super) fn count(&self, counted: &Counted, status: u16, sent_bytes: u64, took: Duration) {
+        let class = usize::from(status / 100).clamp(1, CLASSES.len()) - 1;
         self.by_class[class].increment(1);
         // The discriminants are the places in ALL, which a test holds.
         if let Some(seconds) = &self.seconds[counted.op as usize][counted.outcome as usize] {
@@ -198,24 +205,23 @@ impl Metrics {
         }
         if let Some(group) = &counted.group {
             let make = |name: &str| {
-                let labels = [("group", name)];
+                let labels = self.protocol.labels(&[("group", name)]);
                 let name = "gcache_frontend_group_request_seconds";
                 self.registry.histogram(name, &labels)
             };
             self.of_groups
                 .with(group, make, |seconds| seconds.record(took));
         }
-        let bytes = reply.body().size_hint().lower();
-        self.sent_bytes.increment(bytes);
+        self.sent_bytes.increment(sent_bytes);
     }
 
-    /// Counts a request that could not be read: the HTTP library has refused it.
+    /// Counts a request that could not be parsed, as a 4xx without an operation or a latency.
     pub(in crate::frontend) fn unreadable(&self) {
         self.by_class[CLASSES.len() - 2].increment(1);
     }
 
     /// Counts an answer whose `Cache-Status` has this detail.
-    pub(in crate::frontend) fn degraded(&self, detail: &str) {
+    pub(super) fn degraded(&self, detail: &str) {
         let counter = DETAILS.iter().zip(&self.degraded);
         let mut counter = counter.filter(|(known, _)| **known == detail);
         if let Some((_, counter)) = counter.next() {
@@ -227,6 +233,7 @@ impl Metrics {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::metrics::sample::{self, Sample};
 
     #[test]
     fn every_word_finds_its_own_place() {
@@ -235,6 +242,47 @@ mod tests {
         }
         for (place, (outcome, _)) in Outcome::ALL.iter().enumerate() {
             assert_eq!(*outcome as usize, place);
+        }
+    }
+
+    fn series(registry: &Registry) -> Vec<Sample> {
+        sample::parse(&registry.render()).collect()
+    }
+
+    fn count_a_hit(registry: &Registry, protocol: Protocol) {
+        let counted = Counted {
+            op: Op::Get,
+            outcome: Outcome::Hit,
+            group: None,
+        };
+        let metrics = Metrics::register(registry, protocol);
+        metrics.count(&counted, 200, 7, Duration::from_millis(1));
+        metrics.degraded("standby");
+        protocol.connections(registry).set(1.0);
+    }
+
+    #[test]
+    fn resp_has_the_series_of_http_with_one_more_label_and_leaves_them_unchanged() {
+        let registry = Registry::new();
+        count_a_hit(&registry, Protocol::Http);
+        let http = series(&registry);
+        assert!(http.iter().any(|sample| sample.value == 7.0));
+        assert!(
+            http.iter()
+                .all(|sample| sample.label("protocol").is_empty())
+        );
+
+        count_a_hit(&registry, Protocol::Resp);
+        let mut both = series(&registry);
+        assert_eq!(both.len(), 2 * http.len());
+        for sample in &mut both {
+            sample
+                .labels
+                .retain(|(name, value)| name != "protocol" || value != "resp");
+        }
+        for sample in &http {
+            let copies = both.iter().filter(|other| *other == sample);
+            assert_eq!(copies.count(), 2, "{sample:?}");
         }
     }
 

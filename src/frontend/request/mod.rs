@@ -1,20 +1,280 @@
 //! The protocol-neutral request core: authorization, validation, limits, routing and accounting.
+//!
+//! An adapter parses a request, passes it through [`Core`], and encodes the value or [`Problem`] that results.
 
 mod access;
 mod access_log;
+mod key;
+mod marks;
 mod metrics;
-pub(super) mod no_answer;
+mod no_answer;
+// Imports `Core`, which creates operations and provides their steps.
 mod operation;
 mod problem;
-pub(super) mod read_mode;
+mod read_mode;
 
-pub(super) use self::access::Guard;
-#[cfg(any(test, feature = "fuzz"))]
-pub(super) use self::access::bearer;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+
 pub use self::access::{Access, TokenError};
-pub(super) use self::access_log::{AccessLog, REQUEST_ID, Told};
-pub(super) use self::metrics::{Counted, Metrics, Op, Outcome};
+pub(super) use self::access::{Credential, Guard, Refusal};
+pub(super) use self::access_log::{AccessLog, LogLine, MAX_LOGGED_CHARS, MAX_LOGGED_KEY_CHARS};
+pub(super) use self::key::{KeyError, check_key};
+pub(super) use self::marks::{Marks, cache_status, tells_of_the_cache, ttl_seconds};
+pub(super) use self::metrics::{Counted, Metrics, Op, Outcome, Protocol};
 pub(super) use self::no_answer::NoAnswer;
 pub(super) use self::operation::Operation;
 pub(super) use self::problem::Problem;
 pub(super) use self::read_mode::ReadMode;
+use super::route::{Asking, Routed, Router};
+use crate::changes::After;
+use crate::config::{self, Scope};
+use crate::ids::Epoch;
+use crate::metrics::Registry;
+use crate::rpc::proto::{Answer, Status};
+use crate::rpc::{after, proto};
+use crate::topology::model::group::Group;
+use crate::topology::model::keys::uuid_case::lowercase_uuids;
+use crate::trace::{Span, Tracer};
+
+/// The limits of one request.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Limits {
+    pub(super) deadline: Duration,
+    pub(super) max_body_bytes: u64,
+    pub(super) max_keys: usize,
+    /// The limit of all values in one response together.
+    pub(super) max_value_bytes: u64,
+}
+
+impl From<&config::Frontend> for Limits {
+    fn from(frontend: &config::Frontend) -> Self {
+        Self {
+            deadline: frontend.deadline,
+            max_body_bytes: frontend.max_body_bytes.0,
+            max_keys: frontend.multi_get_max_keys,
+            max_value_bytes: frontend.multi_get_max_bytes.0,
+        }
+    }
+}
+
+/// Serves the requests of one protocol on one CPU core. Tokens and load limits are shared by the whole frontend.
+pub(super) struct Core {
+    pub(super) router: Router,
+    pub(super) guard: Arc<Guard>,
+    pub(super) metrics: Metrics,
+    pub(super) log: AccessLog,
+    pub(super) tracer: Tracer,
+    pub(super) limits: Limits,
+}
+
+/// An authorized request to an existing group.
+pub(super) struct Admitted<'a> {
+    pub(super) group: Arc<Group>,
+    /// The name of the token, if the request needed one.
+    pub(super) token: Option<&'a str>,
+}
+
+impl Core {
+    /// Authorizes a request, finds its group, and counts the token's request or the refusal.
+    ///
+    /// Authorization comes first, so that an error does not reveal which groups exist.
+    #[inline]
+    pub(super) fn admit(
+        &self,
+        credential: &Credential,
+        scope: Scope,
+        group: &str,
+    ) -> Result<Admitted<'_>, Problem> {
+        let token = self
+            .guard
+            .admit(credential, scope, group)
+            .map_err(Problem::no_access)?;
+        let group = self.group(group)?;
+        Ok(Admitted { group, token })
+    }
+
+    /// As [`admit`](Self::admit), but counts only a refusal: for a request that is counted separately.
+    pub(super) fn check(
+        &self,
+        credential: &Credential,
+        scope: Scope,
+        group: &str,
+    ) -> Result<Admitted<'_>, Problem> {
+        let token = self
+            .guard
+            .check(credential, scope, group)
+            .map_err(Problem::no_access)?;
+        let group = self.group(group)?;
+        Ok(Admitted { group, token })
+    }
+
+    /// Only a topology with groups proves that a group does not exist: a new cluster has none yet, and may be standing
+    /// in for one that is being recovered.
+    #[inline]
+    fn group(&self, name: &str) -> Result<Arc<Group>, Problem> {
+        let routing = self.router.routing();
+        match routing.view.group_by_name(name) {
+            Some(group) => Ok(Arc::clone(group)),
+            None if routing.view.epoch() == Epoch(0) => Err(Problem::no_topology()),
+            None if routing.view.groups().len() == 0 => Err(Problem::no_groups()),
+            None => Err(Problem::no_such_group(name)),
+        }
+    }
+
+    /// Enforces `frontend.multi_get_max_keys`.
+    pub(super) fn check_key_count(&self, count: usize) -> Result<(), Problem> {
+        let max = self.limits.max_keys;
+        if count <= max {
+            return Ok(());
+        }
+        Err(Problem::bad_body(format!(
+            "the request has {count} keys; at most {max} are allowed (frontend.multi_get_max_keys)"
+        )))
+    }
+
+    /// Validates a client's key, and returns that of its cache entry.
+    #[inline]
+    pub(super) fn key(&self, group: &Group, mut key: Bytes) -> Result<Bytes, Problem> {
+        check_key(&key).map_err(|error| Problem::invalid_key(error.to_string()))?;
+        self.normalize(group, &mut key);
+        Ok(key)
+    }
+
+    /// Replaces a valid key with that of its cache entry. Must precede routing, which hashes the key.
+    #[inline]
+    pub(super) fn normalize(&self, group: &Group, key: &mut Bytes) {
+        if let Some(lowercase) = lowercase_uuids(key, || group.spec.uuid_parts())
+            && self.router.routing().view.normalizes_uuids()
+        {
+            *key = lowercase.into();
+        }
+    }
+
+    /// Parses the commits that a read of `group` must reflect: a token or `now`.
+    #[expect(
+        clippy::unused_self,
+        reason = "adapters validate all input through the core"
+    )]
+    pub(super) fn parse_after(&self, group: &Group, token: &[u8]) -> Result<After, Problem> {
+        let parsed = after::parse(std::iter::once(token), group.spec.is_followed());
+        Ok(parsed
+            .map_err(Problem::bad_after)?
+            .expect("one value was given"))
+    }
+
+    /// Binds an admitted request's group, deadline and span, for the steps that all its keys take.
+    #[inline]
+    pub(super) fn operation<'a>(
+        &'a self,
+        group: &'a Arc<Group>,
+        asking: Asking<'a>,
+    ) -> Operation<'a> {
+        Operation {
+            core: self,
+            router: &self.router,
+            group,
+            asking,
+        }
+    }
+
+    /// Classifies the result of a read, and counts it if it is degraded.
+    ///
+    /// An absent row is not an error: a response that is returned has the status `Ok` or `Absent`.
+    #[inline]
+    pub(super) fn settle(
+        &self,
+        group: &Group,
+        read: Result<Routed, NoAnswer>,
+    ) -> (Outcome, Result<Routed, Problem>) {
+        let routed = match read {
+            Ok(routed) => routed,
+            Err(reason) => {
+                let problem = self.unanswered(group, reason);
+                return (Outcome::of_status(problem.status()), Err(problem));
+            }
+        };
+        let (outcome, answer) = (self.record(&routed), &routed.reply.answer);
+        if !matches!(answer.status(), Status::Ok | Status::Absent)
+            && let Some(problem) = self.problem(group, answer)
+        {
+            return (outcome, Err(problem));
+        }
+        (outcome, Ok(routed))
+    }
+
+    /// Deletes or expires a key at its owner. A node's refusal, such as that of an invalid key, is final.
+    ///
+    /// If the future is dropped, the invalidation may or may not be applied.
+    pub(super) async fn invalidate(
+        &self,
+        op: proto::Op,
+        group: &Arc<Group>,
+        key: Bytes,
+        asking: Asking<'_>,
+    ) -> Result<(), Problem> {
+        let outcome = self.router.invalidate(op, group, key, asking).await;
+        self.operation(group, asking).acknowledged(outcome)
+    }
+
+    /// Counts one request. `status` is the HTTP status of its result.
+    #[inline]
+    pub(super) fn count(&self, counted: &Counted, status: u16, sent_bytes: u64, took: Duration) {
+        self.metrics.count(counted, status, sent_bytes, took);
+    }
+
+    /// Updates the gauges of the whole frontend at every scrape, while this core exists. Call it for one core only.
+    pub(super) fn export_gauges(self: &Arc<Self>, registry: &Registry) {
+        let waiting = registry.gauge("gcache_frontend_waiting_keys", &[]);
+        let unread = registry.gauge("gcache_frontend_unread_bytes", &[]);
+        let core = Arc::downgrade(self);
+        registry.on_scrape(move || {
+            let Some(core) = core.upgrade() else {
+                return false;
+            };
+            waiting.set(core.router.waiting() as f64);
+            unread.set(core.router.gate().unread_bytes() as f64);
+            core.metrics.show_groups(&core.router.routing().view);
+            true
+        });
+    }
+
+    #[inline]
+    fn record(&self, routed: &Routed) -> Outcome {
+        if let Some(detail) = marks::detail(&routed.reply.answer, routed.role) {
+            self.metrics.degraded(detail);
+        }
+        Outcome::of(&routed.reply.answer)
+    }
+
+    fn problem(&self, group: &Group, answer: &Answer) -> Option<Problem> {
+        Problem::of_answer(answer, &group.name, || self.retry_after(group))
+    }
+
+    /// The problem of a key or request that got no response from a node.
+    pub(super) fn unanswered(&self, group: &Group, reason: NoAnswer) -> Problem {
+        Problem::no_answer(reason, || self.retry_after(group))
+    }
+
+    fn retry_after(&self, group: &Group) -> Duration {
+        self.router.gate().retry_after(group.id)
+    }
+}
+
+/// Records the result of a traced request in its span, and logs a failure with its trace ID.
+#[cold]
+pub(super) fn finish_span(span: &mut Span, name: &'static str, counted: &Counted, status: u16) {
+    span.rename(name);
+    span.done();
+    let group = counted.group.as_ref().map(|group| group.name.to_string());
+    if let Some(group) = &group {
+        span.set("gcache.group", group.clone());
+    }
+    if let (Outcome::Failed, Some(trace_id)) = (counted.outcome, span.context()) {
+        let group = group.unwrap_or_default();
+        tracing::info!(%trace_id, group, status, "request failed");
+        span.fail("");
+    }
+}

@@ -1,16 +1,14 @@
-//! Errors as `application/problem+json` (RFC 9457): one constructor per situation.
+//! The errors that clients see in every protocol: one constructor per situation.
+//!
+//! A problem has the fields of RFC 9457. Its HTTP status also classifies it for metrics, logs and other protocols.
 
 use std::time::Duration;
 
-use http::{HeaderValue, StatusCode, header};
+use http::StatusCode;
 use serde::Serialize;
 
 use super::access::Refusal;
 use super::no_answer::NoAnswer;
-use crate::frontend::http::caching::NO_STORE;
-use crate::frontend::http::json::escaped_len;
-use crate::frontend::http::path::BadKey;
-use crate::http::{Reply, why_refused, with_type};
 use crate::rpc::after::AfterError;
 use crate::rpc::proto::{Answer, Status};
 
@@ -21,8 +19,8 @@ const SOON: Duration = Duration::from_secs(1);
 /// After this time a lost or isolated owner's keys are its standby's.
 const TAKEN_OVER: Duration = Duration::from_secs(3);
 
-/// Upper bound of a problem's JSON apart from its type, title and detail.
-const FIELD_NAMES_BYTES: usize = 100;
+/// The start of every problem type; the slug follows.
+const TYPE_PREFIX: &str = "urn:gcache:problem:";
 
 /// What went wrong, as a client reads it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
@@ -36,20 +34,29 @@ pub(in crate::frontend) struct Problem {
     /// Seconds after which asking again may help: also the header of that name.
     #[serde(skip_serializing_if = "Option::is_none")]
     retry_after: Option<u64>,
-    /// The request's body was not read to its end.
+    /// The request was not read to its end, so its connection cannot be reused.
     #[serde(skip)]
-    leaves_body: bool,
+    closes_connection: bool,
+    /// The reason, if authorization failed.
+    #[serde(skip)]
+    refusal: Option<Refusal>,
 }
 
 impl Problem {
-    fn new(status: StatusCode, slug: &str, title: &'static str, detail: impl Into<String>) -> Self {
+    pub(in crate::frontend) fn new(
+        status: StatusCode,
+        slug: &str,
+        title: &'static str,
+        detail: impl Into<String>,
+    ) -> Self {
         Self {
-            kind: format!("urn:gcache:problem:{slug}"),
+            kind: format!("{TYPE_PREFIX}{slug}"),
             title,
             status: status.as_u16(),
             detail: detail.into(),
             retry_after: (status == StatusCode::SERVICE_UNAVAILABLE).then(|| seconds(SOON)),
-            leaves_body: false,
+            closes_connection: false,
+            refusal: None,
         }
     }
 
@@ -68,41 +75,55 @@ impl Problem {
         }
     }
 
-    fn leaving_body(self) -> Self {
+    /// Marks the problem as one after which the connection must be closed.
+    pub(in crate::frontend) fn closing_connection(self) -> Self {
         Self {
-            leaves_body: true,
+            closes_connection: true,
             ..self
         }
     }
 
+    /// Replaces the detail, for a remedy in the terms of one protocol.
+    pub(in crate::frontend) fn with_detail(self, detail: impl Into<String>) -> Self {
+        Self {
+            detail: detail.into(),
+            ..self
+        }
+    }
+
+    /// The problem type, a URN.
+    pub(in crate::frontend) fn kind(&self) -> &str {
+        &self.kind
+    }
+
+    /// The last part of the problem type, such as `no-such-group`.
+    pub(in crate::frontend) fn slug(&self) -> &str {
+        &self.kind[TYPE_PREFIX.len()..]
+    }
+
+    pub(in crate::frontend) fn title(&self) -> &str {
+        self.title
+    }
+
+    /// May be empty, and may contain any character of a client's key or an origin's message.
+    pub(in crate::frontend) fn detail(&self) -> &str {
+        &self.detail
+    }
+
+    pub(in crate::frontend) fn retry_after_seconds(&self) -> Option<u64> {
+        self.retry_after
+    }
+
+    pub(in crate::frontend) fn closes_connection(&self) -> bool {
+        self.closes_connection
+    }
+
+    pub(in crate::frontend) fn refusal(&self) -> Option<Refusal> {
+        self.refusal
+    }
+
     pub(in crate::frontend) fn status(&self) -> StatusCode {
         StatusCode::from_u16(self.status).expect("made from a status code")
-    }
-
-    /// Returns an upper bound of its size as a JSON field.
-    pub(in crate::frontend) fn encoded_len(&self) -> usize {
-        FIELD_NAMES_BYTES + self.kind.len() + self.title.len() + escaped_len(&self.detail)
-    }
-
-    /// As an answer of its own.
-    pub(in crate::frontend) fn reply(&self) -> Reply {
-        let mut body = serde_json::to_vec(self).expect("strings and numbers always serialize");
-        // A person with curl gets the prompt on a line of its own.
-        body.push(b'\n');
-        let mut reply = with_type(self.status(), "application/problem+json", body);
-        reply.headers_mut().insert(header::CACHE_CONTROL, NO_STORE);
-        if let Some(seconds) = self.retry_after {
-            reply
-                .headers_mut()
-                .insert(header::RETRY_AFTER, seconds.into());
-        }
-        if self.leaves_body {
-            // The connection cannot be used again: what follows on it is the rest of the body.
-            reply
-                .headers_mut()
-                .insert(header::CONNECTION, HeaderValue::from_static("close"));
-        }
-        reply
     }
 
     pub(in crate::frontend) fn no_such_group(group: &str) -> Self {
@@ -144,118 +165,62 @@ impl Problem {
         )
     }
 
-    pub(in crate::frontend) fn no_such_path() -> Self {
-        Self::new(
-            StatusCode::NOT_FOUND,
-            "no-such-path",
-            "no such path",
-            "available paths: /v1/{group}/{key}, /v1/{group}, /v1/{group}/delete, /livez, /readyz, /health, \
-             /openapi.json",
-        )
-    }
-
-    pub(in crate::frontend) fn method(allow: &'static str) -> Reply {
-        let problem = Self::new(
-            StatusCode::METHOD_NOT_ALLOWED,
-            "method-not-allowed",
-            "method not allowed",
-            format!("allowed methods: {allow}"),
-        );
-        let mut reply = problem.reply();
-        reply
-            .headers_mut()
-            .insert(header::ALLOW, HeaderValue::from_static(allow));
-        reply
-    }
-
-    pub(in crate::frontend) fn bad_key(error: &BadKey) -> Self {
-        Self::new(
-            StatusCode::BAD_REQUEST,
-            "bad-key",
-            "invalid key",
-            error.to_string(),
-        )
-    }
-
-    /// A multi-delete was sent with the method DELETE.
-    pub(in crate::frontend) fn key_list_in_delete() -> Self {
-        let detail = "DELETE would invalidate the key \"delete\" and ignore the body; send a key list with \
-                      POST /v1/{group}/delete";
+    pub(in crate::frontend) fn invalid_key(detail: String) -> Self {
         Self::new(StatusCode::BAD_REQUEST, "bad-key", "invalid key", detail)
     }
 
-    /// A request without the token that it needs, with what is wrong in the words of RFC 6750.
-    pub(in crate::frontend) fn no_access(refusal: Refusal) -> Reply {
-        let unauthorized = StatusCode::UNAUTHORIZED;
-        let (status, slug, title, detail, challenge) = match refusal {
-            Refusal::Missing => (
-                unauthorized,
+    /// A request lacks the token that it needs.
+    pub(in crate::frontend) fn no_access(refusal: Refusal) -> Self {
+        let no_token = |detail| {
+            Self::new(
+                StatusCode::UNAUTHORIZED,
                 "no-token",
                 "token required",
-                "send the header Authorization: Bearer TOKEN",
-                "Bearer realm=\"gcache\"",
-            ),
-            Refusal::Scheme => (
-                unauthorized,
-                "no-token",
-                "token required",
-                "the Authorization header must use the Bearer scheme",
-                "Bearer realm=\"gcache\"",
-            ),
-            Refusal::Unknown => (
-                unauthorized,
+                detail,
+            )
+        };
+        let not_allowed =
+            |detail| Self::new(StatusCode::FORBIDDEN, "not-allowed", "not allowed", detail);
+        let problem = match refusal {
+            Refusal::Missing | Refusal::Scheme => {
+                no_token("authentication required; the password is the token")
+            }
+            Refusal::Unknown => Self::new(
+                StatusCode::UNAUTHORIZED,
                 "bad-token",
                 "unknown token",
                 "the token is not configured on this frontend, or has been removed",
-                "Bearer realm=\"gcache\", error=\"invalid_token\"",
             ),
-            Refusal::Scope => (
-                StatusCode::FORBIDDEN,
-                "not-allowed",
-                "not allowed",
-                "the token lacks the scope for this operation",
-                "Bearer realm=\"gcache\", error=\"insufficient_scope\"",
-            ),
-            Refusal::Group => (
-                StatusCode::FORBIDDEN,
-                "not-allowed",
-                "not allowed",
-                "the token is not valid for this group",
-                "Bearer realm=\"gcache\", error=\"insufficient_scope\"",
-            ),
+            Refusal::Scope => not_allowed("the token lacks the scope for this operation"),
+            Refusal::Group => not_allowed("the token is not valid for this group"),
         };
-        let mut reply = Self::new(status, slug, title, detail).reply();
-        let challenge = HeaderValue::from_static(challenge);
-        reply
-            .headers_mut()
-            .insert(header::WWW_AUTHENTICATE, challenge);
-        reply
+        Self {
+            refusal: Some(refusal),
+            ..problem
+        }
     }
 
-    /// The HTTP library could not read the request.
-    pub(in crate::frontend) fn unreadable(status: StatusCode) -> Self {
-        let why = why_refused(status);
-        Self::new(status, "unreadable", "invalid request", why)
-    }
-
-    pub(in crate::frontend) fn bad_host() -> Self {
-        let detail = "the request must have exactly one Host header with a single host";
-        Self::new(
-            StatusCode::BAD_REQUEST,
-            "bad-host",
-            "invalid Host header",
-            detail,
-        )
-    }
-
+    /// The commits that a read must reflect are invalid, or its group is not followed.
     pub(in crate::frontend) fn bad_after(error: AfterError) -> Self {
-        let (slug, title) = match error {
-            AfterError::Malformed(_) | AfterError::Repeated => {
-                ("bad-after", "invalid Gcache-After header")
-            }
-            AfterError::NotFollowed => ("not-followed", "group does not follow the database"),
+        let (slug, title, detail) = match error {
+            AfterError::Malformed(reason) => (
+                "bad-after",
+                "invalid Gcache-After header",
+                format!("invalid AFTER token: {reason}"),
+            ),
+            AfterError::Repeated => (
+                "bad-after",
+                "invalid Gcache-After header",
+                "AFTER is repeated; send only the newest token".into(),
+            ),
+            AfterError::NotFollowed => (
+                "not-followed",
+                "group does not follow the database",
+                "AFTER requires a group that follows the database; set follow in its definition"
+                    .into(),
+            ),
         };
-        Self::new(StatusCode::BAD_REQUEST, slug, title, error.to_string())
+        Self::new(StatusCode::BAD_REQUEST, slug, title, detail)
     }
 
     /// No place for the connection has become free in time.
@@ -263,58 +228,6 @@ impl Problem {
         Self::overloaded(
             "too many open connections: frontend.max_connections reached",
             SOON,
-        )
-    }
-
-    pub(in crate::frontend) fn bad_coding() -> Self {
-        Self::new(
-            StatusCode::NOT_IMPLEMENTED,
-            "bad-coding",
-            "unsupported transfer coding",
-            "only the chunked transfer coding is supported",
-        )
-        .leaving_body()
-    }
-
-    pub(in crate::frontend) fn bad_base64(why: &str) -> Self {
-        let status = StatusCode::BAD_REQUEST;
-        Self::new(
-            status,
-            "bad-key",
-            "invalid key",
-            format!("invalid base64: {why}"),
-        )
-    }
-
-    /// A query that may belong to the key.
-    pub(in crate::frontend) fn no_query(shown: &str) -> Self {
-        Self::bad_query(format!(
-            "unexpected query {shown:?}; encode a ? in a key as %3F"
-        ))
-    }
-
-    /// Another query than a delete may have.
-    pub(in crate::frontend) fn not_expire(shown: &str) -> Self {
-        Self::bad_query(format!(
-            "unexpected query {shown:?}; a delete accepts only ?expire, which allows stale values to be \
-             served; encode a ? in a key as %3F"
-        ))
-    }
-
-    /// A query that multi-get does not accept.
-    pub(in crate::frontend) fn bad_format(shown: &str) -> Self {
-        Self::bad_query(format!(
-            "unexpected query {shown:?}; multi-get accepts only ?format=json, ?format=text or ?format=both; \
-             encode a ? in a path as %3F"
-        ))
-    }
-
-    pub(in crate::frontend) fn bad_query(detail: String) -> Self {
-        Self::new(
-            StatusCode::BAD_REQUEST,
-            "bad-query",
-            "invalid query",
-            detail,
         )
     }
 
@@ -334,7 +247,7 @@ impl Problem {
             "request body too large",
             format!("at most {max} bytes are allowed (frontend.max_body_bytes)"),
         )
-        .leaving_body()
+        .closing_connection()
     }
 
     pub(in crate::frontend) fn values_too_large() -> Self {
@@ -344,16 +257,6 @@ impl Problem {
             "combined values too large",
             "the response would exceed frontend.multi_get_max_bytes; request fewer keys at once",
         )
-    }
-
-    pub(in crate::frontend) fn body_too_slow() -> Self {
-        Self::new(
-            StatusCode::REQUEST_TIMEOUT,
-            "body-too-slow",
-            "request body timeout",
-            "",
-        )
-        .leaving_body()
     }
 
     /// No node answered. `busy`: how long a load of the key's group takes these days.
@@ -420,7 +323,7 @@ impl Problem {
             Status::Ok => return None,
             Status::Absent => Self::no_such_key(),
             Status::NoSuchGroup => Self::no_such_group(group),
-            Status::BadKey => Self::new(StatusCode::BAD_REQUEST, "bad-key", "invalid key", detail),
+            Status::BadKey => Self::invalid_key(detail.into()),
             Status::TooLarge => Self::new(
                 StatusCode::PAYLOAD_TOO_LARGE,
                 "value-too-large",
@@ -479,47 +382,4 @@ impl Problem {
 fn seconds(wait: Duration) -> u64 {
     let up = wait.as_secs() + u64::from(wait.subsec_nanos() > 0);
     up.max(1)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn header_of(problem: &Problem) -> Option<String> {
-        let reply = problem.reply();
-        let value = reply.headers().get(header::RETRY_AFTER)?;
-        Some(value.to_str().unwrap().to_owned())
-    }
-
-    #[test]
-    fn a_client_that_is_refused_for_now_hears_when_to_come_back() {
-        let busy = || Duration::from_millis(2_100);
-        let of = |status: Status, ttl_ms| {
-            let mut answer = Answer {
-                ttl_ms,
-                ..Answer::default()
-            };
-            answer.set_status(status);
-            Problem::of_answer(&answer, "g", busy).unwrap()
-        };
-        for (problem, seconds) in [
-            (of(Status::Overloaded, 0), "3"),
-            (of(Status::OriginUnavailable, 1_001), "2"),
-            (of(Status::OriginUnavailable, -5), "1"),
-            (of(Status::Isolated, 0), "3"),
-            (of(Status::NotOwner, 0), "1"),
-            (Problem::no_answer(NoAnswer::Overloaded("x.y"), busy), "3"),
-            (Problem::no_answer(NoAnswer::Unreachable, busy), "1"),
-            (
-                Problem::no_answer(NoAnswer::Unreachable, busy).until_taken_over(),
-                "3",
-            ),
-        ] {
-            assert_eq!(problem.status(), StatusCode::SERVICE_UNAVAILABLE);
-            assert_eq!(header_of(&problem).as_deref(), Some(seconds), "{problem:?}");
-        }
-        for problem in [of(Status::Deadline, 0), Problem::no_such_key()] {
-            assert_eq!(header_of(&problem.until_taken_over()), None);
-        }
-    }
 }

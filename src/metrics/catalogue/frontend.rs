@@ -1,22 +1,28 @@
 //! The metrics of frontends, and of their pipelines to nodes.
 
-use super::{GROUP, Kind, Label, Part, ZONE, any, batch, counter, gauge, latency, metric, these};
+use super::{
+    GROUP, Kind, Label, PROTOCOL, Part, ZONE, any, batch, counter, gauge, latency, metric, these,
+};
 
 const PEER: Label = any("peer", "node name");
 
 pub(super) const PART: Part = Part {
     title: "Frontend",
-    about: "A pipeline is the long-lived gRPC stream on which a frontend sends calls to a node. `peer` is the name of that node.",
+    about: "Series of the Redis protocol have the label `protocol=\"resp\"` and exist only if `resp.port` is set. HTTP series \
+            have no such label, so select them with `protocol=\"\"`. A pipeline is the long-lived gRPC stream on which a frontend sends calls to a node. `peer` is the name of that node.",
     metrics: &[
         gauge(
             "gcache_frontend_connections",
-            &[],
-            "Open client HTTP connections",
+            &[PROTOCOL],
+            "Open client connections",
         ),
         counter(
             "gcache_frontend_requests_total",
-            &[these("class", &["1xx", "2xx", "3xx", "4xx", "5xx"])],
-            "HTTP requests, by response status class",
+            &[
+                these("class", &["1xx", "2xx", "3xx", "4xx", "5xx"]),
+                PROTOCOL,
+            ],
+            "Client requests, by response status class. A RESP command has the class of the equivalent HTTP response",
         ),
         latency(
             "gcache_frontend_request_seconds",
@@ -36,32 +42,36 @@ pub(super) const PART: Part = Part {
                     "outcome",
                     &["hit", "stale", "miss", "ok", "failed", "refused"],
                 ),
+                PROTOCOL,
             ],
-            "HTTP request latency, from request headers to response. Outcomes `hit`, `stale` and `miss` apply to \
+            "Request latency, from request headers or command to response. Outcomes `hit`, `stale` and `miss` apply to \
              `get` and include missing keys; `ok` is any other success, `failed` is 5xx, and `refused` is an invalid \
              request (4xx) or an only-if-cached miss. A multi-key request has the outcome of its worst key. \
-             Operation `other` covers health checks and similar endpoints",
+             Operation `other` covers health checks, similar endpoints and RESP commands without keys",
         ),
         metric(
             Kind::Coarse,
             "gcache_frontend_group_request_seconds",
-            &[GROUP],
-            "Latency of single-key HTTP reads per group, in coarse buckets",
+            &[GROUP, PROTOCOL],
+            "Latency of single-key reads per group, in coarse buckets",
         ),
         counter(
             "gcache_frontend_degraded_answers_total",
-            &[these(
-                "detail",
-                &[
-                    "isolated",
-                    "last-resort",
-                    "standby",
-                    "peek",
-                    "stale-if-error",
-                    "replica",
-                    "behind",
-                ],
-            )],
+            &[
+                these(
+                    "detail",
+                    &[
+                        "isolated",
+                        "last-resort",
+                        "standby",
+                        "peek",
+                        "stale-if-error",
+                        "replica",
+                        "behind",
+                    ],
+                ),
+                PROTOCOL,
+            ],
             "Keys read with a degraded result, by `Cache-Status` detail: served by a node without a lease \
              (`isolated`), by the standby, by another node because owner and standby were unreachable \
              or uncached because a `no-cache` read could not invalidate (`last-resort`), \
@@ -87,8 +97,8 @@ pub(super) const PART: Part = Part {
         gauge(
             "gcache_frontend_unread_bytes",
             &[],
-            "Bytes reserved for multi-key responses in progress and for large responses that clients have not yet read, \
-             limited by `frontend.max_unread`",
+            "Bytes reserved for multi-key responses in progress, and for large HTTP responses and all RESP replies that \
+             clients have not yet read, limited by `frontend.max_unread`",
         ),
         counter(
             "gcache_frontend_token_requests_total",
@@ -106,8 +116,8 @@ pub(super) const PART: Part = Part {
         ),
         counter(
             "gcache_frontend_sent_bytes_total",
-            &[],
-            "Bytes of HTTP response bodies",
+            &[PROTOCOL],
+            "Bytes of HTTP response bodies and RESP replies",
         ),
         counter(
             "gcache_frontend_failovers_total",

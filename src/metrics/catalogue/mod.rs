@@ -116,6 +116,9 @@ const GROUP: Label = any("group", "cache group name");
 /// The label of what crosses zones, or does not.
 const ZONE: Label = these("zone", &["same", "other"]);
 
+/// The last label of metrics that count both client protocols. HTTP series omit it.
+const PROTOCOL: Label = these("protocol", &["resp"]);
+
 /// The label of loads.
 const LOAD_KIND: Label = these("kind", &["miss", "refresh"]);
 
@@ -217,7 +220,7 @@ impl Metric {
         format!("{first}{}.", letters.as_str())
     }
 
-    /// Checks the labels of a series.
+    /// Checks the labels of a series. Only `protocol` is optional.
     ///
     /// # Errors
     /// Which label is missing or too many, or has a value that it never has.
@@ -226,12 +229,16 @@ impl Metric {
             let labels: Vec<&str> = labels.collect();
             labels.join(", ")
         };
-        let wanted = names(&mut self.labels.iter().map(|label| label.name));
+        let required = self.labels.strip_suffix(&[PROTOCOL]);
+        let labels = required
+            .filter(|labels| labels.len() == given.len())
+            .unwrap_or(self.labels);
+        let wanted = names(&mut labels.iter().map(|label| label.name));
         let found = names(&mut given.iter().map(|(name, _)| *name));
         if wanted != found {
             return Err(format!("its labels are ({wanted}), not ({found})"));
         }
-        for (label, (name, value)) in self.labels.iter().zip(given) {
+        for (label, (name, value)) in labels.iter().zip(given) {
             if let Values::These(values) = label.values
                 && !values.contains(value)
             {
@@ -277,6 +284,17 @@ mod tests {
         ] {
             let why = metric.takes(given).unwrap_err();
             assert!(why.contains(words), "{why}");
+        }
+    }
+
+    #[test]
+    fn the_protocol_label_is_optional() {
+        let metric = find("gcache_frontend_requests_total").unwrap();
+        let (class, resp) = (("class", "2xx"), ("protocol", "resp"));
+        assert_eq!(metric.takes(&[class]), Ok(()));
+        assert_eq!(metric.takes(&[class, resp]), Ok(()));
+        for given in [&[][..], &[resp], &[class, ("protocol", "http")]] {
+            assert!(metric.takes(given).is_err(), "{given:?}");
         }
     }
 

@@ -28,7 +28,7 @@ const RELOAD_GRACE: Duration = Duration::from_secs(60);
 const MAX_WARNINGS: usize = 100;
 
 /// The SHA-256 digest of a token.
-pub(super) type Digest = [u8; 32];
+pub(in crate::frontend) type Digest = [u8; 32];
 
 pub(super) fn sha256(token: &[u8]) -> Digest {
     let digest = digest(&SHA256, token);

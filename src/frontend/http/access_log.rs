@@ -1,0 +1,112 @@
+//! Request IDs, and the access log's line for an HTTP request.
+
+use std::time::Duration;
+
+use http::request::Parts;
+use http::{HeaderMap, HeaderName, HeaderValue};
+use hyper::body::Body;
+
+use super::caching::AFTER;
+use super::path::{self, Path};
+use crate::frontend::request::{AccessLog, MAX_LOGGED_CHARS, MAX_LOGGED_KEY_CHARS};
+use crate::http::{Client, Reply};
+use crate::topology::model::rules::is_group_name;
+
+/// By which a request is found again in other logs.
+pub(super) const REQUEST_ID: HeaderName = HeaderName::from_static("x-request-id");
+
+/// The same where an ALB has made it.
+const AMZN_TRACE_ID: HeaderName = HeaderName::from_static("x-amzn-trace-id");
+
+/// Whom a load balancer speaks for.
+const FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
+
+/// What else says it, if the answer came from the cache.
+const CACHE_STATUS: HeaderName = HeaderName::from_static("cache-status");
+
+/// The fields of a line that are in neither the request nor the response.
+pub(super) struct Fields<'a> {
+    pub(super) client: Client,
+    pub(super) took: Duration,
+    pub(super) token: Option<&'a str>,
+}
+
+/// The ID of a request: its own, or a new one if it may be logged. The response repeats it.
+pub(super) fn request_id(log: &AccessLog, headers: &HeaderMap) -> Option<HeaderValue> {
+    match headers.get(REQUEST_ID) {
+        Some(own) if own.len() <= MAX_LOGGED_CHARS => Some(own.clone()),
+        _ if !log.is_on() => None,
+        _ => {
+            let id = format!("{:032x}", fastrand::u128(..));
+            HeaderValue::from_str(&id).ok()
+        }
+    }
+}
+
+/// Logs a request for which [`AccessLog::wants`] was true.
+#[cold]
+pub(super) fn write(log: &AccessLog, head: &Parts, reply: &Reply, fields: &Fields<'_>) {
+    let text = |headers: &HeaderMap, name: HeaderName| {
+        let value = headers.get(name).and_then(|value| value.to_str().ok());
+        value
+            .unwrap_or_default()
+            .chars()
+            .take(MAX_LOGGED_CHARS)
+            .collect::<String>()
+    };
+    let address = fields
+        .client
+        .address
+        .map(|address| address.ip().to_string());
+    tracing::info!(
+        target: "gcache::access",
+        method = %head.method,
+        path = logged_path(head.uri.path(), log.has_keys()),
+        status = reply.status().as_u16(),
+        bytes = reply.body().size_hint().lower(),
+        ms = fields.took.as_secs_f64() * 1000.0,
+        cache = text(reply.headers(), CACHE_STATUS),
+        after = head.headers.contains_key(AFTER).then(|| text(&head.headers, AFTER)),
+        client = address.unwrap_or_default(),
+        forwarded_for = text(&head.headers, FORWARDED_FOR),
+        token = fields.token.unwrap_or_default(),
+        request_id = text(reply.headers(), REQUEST_ID),
+        amzn_trace_id = text(&head.headers, AMZN_TRACE_ID),
+        "request"
+    );
+}
+
+/// The path, with a key only if keys are wanted. What is no path of ours may have a key in it.
+fn logged_path(path: &str, has_keys: bool) -> String {
+    if has_keys {
+        return path.chars().take(MAX_LOGGED_KEY_CHARS).collect();
+    }
+    match path::parse(path) {
+        Ok(Path::Other(known @ ("/livez" | "/readyz" | "/health" | "/openapi.json"))) => {
+            known.to_owned()
+        }
+        Ok(Path::Group(group)) if is_group_name(&group) => format!("/v1/{group}"),
+        Ok(Path::Key { group, .. }) if is_group_name(&group) => format!("/v1/{group}/{{key}}"),
+        _ => "other".to_owned(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_path_has_its_key_only_on_demand() {
+        for (path, shown) in [
+            ("/v1/users/ann@x.org", "/v1/users/{key}"),
+            ("/v1/users/%zz", "other"),
+            ("/v1/users%2Fann@x.org", "other"),
+            ("/V1/users/ann@x.org", "other"),
+            ("/v1/users", "/v1/users"),
+            ("/livez", "/livez"),
+        ] {
+            assert_eq!(logged_path(path, false), shown);
+            assert_eq!(logged_path(path, true), path);
+        }
+    }
+}

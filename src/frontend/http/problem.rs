@@ -1,0 +1,181 @@
+//! Problems as `application/problem+json` responses (RFC 9457), and those that only HTTP has.
+
+use http::{HeaderValue, StatusCode, header};
+
+use super::caching::NO_STORE;
+use super::json::escaped_len;
+use crate::frontend::request::Problem;
+use crate::http::{Reply, why_refused, with_type};
+
+/// Upper bound of a problem's JSON apart from its type, title and detail.
+const FIELD_NAMES_BYTES: usize = 100;
+
+impl Problem {
+    /// Returns an upper bound of its size as a JSON field.
+    pub(super) fn encoded_len(&self) -> usize {
+        FIELD_NAMES_BYTES + self.kind().len() + self.title().len() + escaped_len(self.detail())
+    }
+
+    /// Encodes the problem as a complete response.
+    pub(super) fn reply(&self) -> Reply {
+        let mut body = serde_json::to_vec(self).expect("strings and numbers always serialize");
+        // A person with curl gets the prompt on a line of its own.
+        body.push(b'\n');
+        let mut reply = with_type(self.status(), "application/problem+json", body);
+        let headers = reply.headers_mut();
+        headers.insert(header::CACHE_CONTROL, NO_STORE);
+        if let Some(seconds) = self.retry_after_seconds() {
+            headers.insert(header::RETRY_AFTER, seconds.into());
+        }
+        if self.closes_connection() {
+            headers.insert(header::CONNECTION, HeaderValue::from_static("close"));
+        }
+        reply
+    }
+
+    pub(super) fn no_such_path() -> Self {
+        Self::new(
+            StatusCode::NOT_FOUND,
+            "no-such-path",
+            "no such path",
+            "available paths: /v1/{group}/{key}, /v1/{group}, /v1/{group}/delete, /livez, /readyz, /health, \
+             /openapi.json",
+        )
+    }
+
+    pub(super) fn method(allow: &'static str) -> Reply {
+        let problem = Self::new(
+            StatusCode::METHOD_NOT_ALLOWED,
+            "method-not-allowed",
+            "method not allowed",
+            format!("allowed methods: {allow}"),
+        );
+        let mut reply = problem.reply();
+        reply
+            .headers_mut()
+            .insert(header::ALLOW, HeaderValue::from_static(allow));
+        reply
+    }
+
+    /// A multi-delete was sent with the method DELETE.
+    pub(super) fn key_list_in_delete() -> Self {
+        let detail = "DELETE would invalidate the key \"delete\" and ignore the body; send a key list with \
+                      POST /v1/{group}/delete";
+        Self::invalid_key(detail.into())
+    }
+
+    /// The HTTP library could not read the request.
+    pub(super) fn unreadable(status: StatusCode) -> Self {
+        let why = why_refused(status);
+        Self::new(status, "unreadable", "invalid request", why)
+    }
+
+    pub(super) fn bad_host() -> Self {
+        let detail = "the request must have exactly one Host header with a single host";
+        Self::new(
+            StatusCode::BAD_REQUEST,
+            "bad-host",
+            "invalid Host header",
+            detail,
+        )
+    }
+
+    pub(super) fn bad_coding() -> Self {
+        Self::new(
+            StatusCode::NOT_IMPLEMENTED,
+            "bad-coding",
+            "unsupported transfer coding",
+            "only the chunked transfer coding is supported",
+        )
+        .closing_connection()
+    }
+
+    /// A query that may belong to the key.
+    pub(super) fn no_query(shown: &str) -> Self {
+        Self::bad_query(format!(
+            "unexpected query {shown:?}; encode a ? in a key as %3F"
+        ))
+    }
+
+    /// Another query than a delete may have.
+    pub(super) fn not_expire(shown: &str) -> Self {
+        Self::bad_query(format!(
+            "unexpected query {shown:?}; a delete accepts only ?expire, which allows stale values to be \
+             served; encode a ? in a key as %3F"
+        ))
+    }
+
+    /// A query that multi-get does not accept.
+    pub(super) fn bad_format(shown: &str) -> Self {
+        Self::bad_query(format!(
+            "unexpected query {shown:?}; multi-get accepts only ?format=json, ?format=text or ?format=both; \
+             encode a ? in a path as %3F"
+        ))
+    }
+
+    pub(super) fn bad_query(detail: String) -> Self {
+        Self::new(
+            StatusCode::BAD_REQUEST,
+            "bad-query",
+            "invalid query",
+            detail,
+        )
+    }
+
+    pub(super) fn body_too_slow() -> Self {
+        Self::new(
+            StatusCode::REQUEST_TIMEOUT,
+            "body-too-slow",
+            "request body timeout",
+            "",
+        )
+        .closing_connection()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+    use crate::frontend::request::NoAnswer;
+    use crate::rpc::proto::{Answer, Status};
+
+    fn header_of(problem: &Problem) -> Option<String> {
+        let reply = problem.reply();
+        let value = reply.headers().get(header::RETRY_AFTER)?;
+        Some(value.to_str().unwrap().to_owned())
+    }
+
+    #[test]
+    fn a_client_that_is_refused_for_now_hears_when_to_come_back() {
+        let busy = || Duration::from_millis(2_100);
+        let of = |status: Status, ttl_ms| {
+            let mut answer = Answer {
+                ttl_ms,
+                ..Answer::default()
+            };
+            answer.set_status(status);
+            Problem::of_answer(&answer, "g", busy).unwrap()
+        };
+        for (problem, seconds) in [
+            (of(Status::Overloaded, 0), "3"),
+            (of(Status::OriginUnavailable, 1_001), "2"),
+            (of(Status::OriginUnavailable, -5), "1"),
+            (of(Status::Isolated, 0), "3"),
+            (of(Status::NotOwner, 0), "1"),
+            (Problem::no_answer(NoAnswer::Overloaded("x.y"), busy), "3"),
+            (Problem::no_answer(NoAnswer::Unreachable, busy), "1"),
+            (
+                Problem::no_answer(NoAnswer::Unreachable, busy).until_taken_over(),
+                "3",
+            ),
+        ] {
+            assert_eq!(problem.status(), StatusCode::SERVICE_UNAVAILABLE);
+            assert_eq!(header_of(&problem).as_deref(), Some(seconds), "{problem:?}");
+        }
+        for problem in [of(Status::Deadline, 0), Problem::no_such_key()] {
+            assert_eq!(header_of(&problem.until_taken_over()), None);
+        }
+    }
+}
