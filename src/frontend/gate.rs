@@ -8,11 +8,11 @@ use bytes::Bytes;
 use metrics::Counter;
 use parking_lot::Mutex;
 
-use super::no_answer::NoAnswer;
+use super::request::NoAnswer;
 use super::unread::{Reservation, Unread};
 use crate::ids::GroupId;
 use crate::metrics::{ByGroup, Registry};
-use crate::overload::shares::{self, Bounds, Full, Place};
+use crate::overload::shares::{self, Bounds, Full, Place, Places};
 use crate::topology::model::group::Group;
 
 /// The longest that a caller is asked to stay away.
@@ -59,10 +59,20 @@ impl Gate {
     /// Takes a place for a look-up of `group`, or counts it, and says which setting left it none.
     pub(super) fn enter(&self, group: &Group) -> Result<Place, NoAnswer> {
         let entered = self.places.enter(group.id);
-        entered.map_err(|full| match full {
+        entered.map_err(|full| self.refuse_place(group, full))
+    }
+
+    /// Takes between one and `wanted` places, or refuses one lookup as [`enter`](Self::enter) does.
+    pub(super) fn enter_up_to(&self, group: &Group, wanted: usize) -> Result<Places<'_>, NoAnswer> {
+        let entered = self.places.enter_up_to(group.id, wanted);
+        entered.map_err(|full| self.refuse_place(group, full))
+    }
+
+    fn refuse_place(&self, group: &Group, full: Full) -> NoAnswer {
+        match full {
             Full::InAll => self.refuse(group, "frontend.max_waiting"),
             Full::PerGroup => self.refuse(group, "frontend.max_waiting_per_group"),
-        })
+        }
     }
 
     /// Bytes reserved for responses that are being assembled or have not been read.
@@ -85,14 +95,19 @@ impl Gate {
         if reservation.grow(bytes) {
             Ok(())
         } else {
-            Err(self.refuse(group, "frontend.max_unread"))
+            Err(self.refuse_unread(group))
         }
     }
 
     /// Counts a response body until its client has read it, or counts the refusal.
     pub(super) fn hold(&self, group: &Group, body: Bytes) -> Result<Bytes, NoAnswer> {
         let held = self.unread.hold(body);
-        held.ok_or_else(|| self.refuse(group, "frontend.max_unread"))
+        held.ok_or_else(|| self.refuse_unread(group))
+    }
+
+    /// Counts a value that does not fit in `frontend.max_unread`.
+    pub(super) fn refuse_unread(&self, group: &Group) -> NoAnswer {
+        self.refuse(group, "frontend.max_unread")
     }
 
     /// Counts a call that the bounds of a pipeline left no place for, and says which setting did.

@@ -14,8 +14,9 @@
 //!
 //! An isolated frontend repeats all of this until the deadline: see `hold`.
 
+mod failover;
 mod hold;
-mod together;
+mod lookups;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -26,14 +27,14 @@ use tokio::sync::watch;
 use tokio::time::error::Elapsed;
 use tokio::time::{Instant, timeout_at};
 
+use self::failover::Failover;
 pub(super) use self::hold::{Hold, Progress};
-pub(super) use self::together::TOGETHER_MAX;
+pub(super) use self::lookups::Lookups;
 use super::budget::RetryBudget;
 use super::gate::Gate;
 use super::isolation::Isolation;
-use super::no_answer::NoAnswer;
 use super::nodes::Routing;
-use super::read_mode::ReadMode;
+use super::request::{NoAnswer, ReadMode};
 use crate::clock::Clock;
 use crate::hash::KeyHash;
 use crate::ids::{Epoch, Millis, SpanContext};
@@ -48,9 +49,6 @@ use crate::trace::{Span, SpanKind};
 
 /// How long a request waits for the view that a node says it lacks.
 const REFRESH_WAIT: Duration = Duration::from_millis(200);
-
-/// Last resorts that a request may find to be lost one after the other.
-const LAST_RESORTS_MAX: usize = 4;
 
 /// An answer, and in what role it was given.
 #[derive(Debug)]
@@ -214,16 +212,25 @@ impl Router {
     /// Asks one member after the other. One that says that it is not the owner is asked again once this
     /// frontend has the view that the answer names. One that still says so, or that is behind itself, because its Raft has ended or it has
     /// only just started, is passed over as if it were unreachable. The owner of a key that is hot is asked for a loan.
-    async fn find(
+    fn find(
         &self,
+        target: (ReadMode, &Group),
+        key: (&Bytes, KeyHash, bool),
+        asking: Asking<'_>,
+    ) -> impl Future<Output = Result<Routed, NoAnswer>> {
+        self.resume_find(Failover::new(self.routing()), target, key, asking)
+    }
+
+    /// As [`find`](Self::find), after the attempts in `failover`.
+    async fn resume_find(
+        &self,
+        mut failover: Failover,
         (mut mode, group): (ReadMode, &Group),
         (key, hash, is_hot): (&Bytes, KeyHash, bool),
         (until, span): Asking<'_>,
     ) -> Result<Routed, NoAnswer> {
-        let mut routing = self.routing();
-        let (mut tried, mut lost) = (Vec::new(), Vec::new());
-        let (mut refreshed, mut disagreed) = (false, false);
-        while let Some((member, role)) = next(&routing, hash, &tried, &lost) {
+        while let Some((member, role)) = failover.next(hash) {
+            let (routing, tried) = (&*failover.routing, &mut failover.tried);
             if tried.iter().any(|(_, role)| *role != Role::Owner) && !self.spend() {
                 break;
             }
@@ -232,11 +239,11 @@ impl Router {
                 continue;
             };
             self.count(role);
-            let mut attempt = attempt(span, &routing, (member, role));
+            let mut attempt = attempt(span, routing, (member, role));
             let wish = (is_hot && role == Role::Owner)
                 .then(|| pipeline.borrowing().wish(self.clock.now()));
             let (op, asked_as) = mode.call(role);
-            let mut call = call((op, asked_as), group, &routing);
+            let mut call = call((op, asked_as), group, routing);
             call.borrow_ms = wish.map_or(0, |wish| wish.borrow_ms);
             let sent_key = mode.attach(&mut call, key.clone());
             let asked = pipeline.call(call, sent_key, (until, attempt.context()));
@@ -244,10 +251,7 @@ impl Router {
             attempt.ends(&answer);
             match answer {
                 Err(_) => return Err(NoAnswer::Deadline),
-                Ok(Err(CallError::Unreachable | CallError::Lost)) => {
-                    tried.push((member, role));
-                    lost.push(member);
-                }
+                Ok(Err(CallError::Unreachable | CallError::Lost)) => failover.lose((member, role)),
                 Ok(Err(CallError::Overloaded(full))) => return Err(self.gate.refused(group, full)),
                 Ok(Ok(mut reply)) if reply.answer.status() != Status::NotOwner => {
                     if !mode.allows_cached()
@@ -265,29 +269,12 @@ impl Router {
                     return Ok(Routed { reply, role });
                 }
                 Ok(Ok(reply)) => {
-                    tried.push((member, role));
-                    disagreed = true;
-                    let theirs = Epoch(reply.answer.epoch);
-                    if theirs < routing.view.epoch() {
-                        // It answers no caller that knows more than it does.
-                        lost.push(member);
-                    }
-                    let is_newer = theirs > routing.view.epoch();
-                    if !is_newer || std::mem::replace(&mut refreshed, true) {
-                        continue;
-                    }
-                    self.metrics.refreshes.increment(1);
-                    routing = self.refresh(&routing, theirs, until).await;
-                    // Members have other places in another view.
-                    tried.clear();
-                    lost.clear();
+                    let epoch = Epoch(reply.answer.epoch);
+                    failover.reject(self, (member, role), epoch, until).await;
                 }
             }
         }
-        if disagreed {
-            return Err(NoAnswer::Unsettled);
-        }
-        Err(NoAnswer::Unreachable)
+        Err(failover.failure())
     }
 
     /// Deletes or expires a key at its owner, by `until` at the latest. No other member stands in.
@@ -396,41 +383,6 @@ fn waited_for_a_load(answer: &Answer) -> bool {
         // An overloaded node may have refused at once: that is no time that a load takes.
         _ => false,
     }
-}
-
-/// The next member to ask: the first in order that is reachable and was not asked yet. One that was asked
-/// as something that it is not may be the last resort, but none that was `lost` or is behind.
-fn next(
-    routing: &Routing,
-    hash: KeyHash,
-    tried: &[Candidate],
-    lost: &[MemberIndex],
-) -> Option<Candidate> {
-    let route = routing.view.route(hash);
-    let is_there = |member: MemberIndex| routing.reachable(member).is_some();
-    let is_free =
-        |member: MemberIndex| is_there(member) && !tried.iter().any(|(asked, _)| *asked == member);
-    if let Some(owner) = route.owner.filter(|member| is_free(*member)) {
-        return Some((owner, Role::Owner));
-    }
-    if cfg!(feature = "naive") {
-        return None;
-    }
-    if let Some(standby) = route.standby.filter(|member| is_free(*member)) {
-        return Some((standby, Role::Standby));
-    }
-    let is_last = |(_, role): &&Candidate| *role == Role::LastResort;
-    let has_answered = |(member, _): &Candidate| !lost.contains(member);
-    let mut last = tried.iter().filter(is_last);
-    if last.clone().count() >= LAST_RESORTS_MAX || last.any(has_answered) {
-        return None;
-    }
-    let index = |id| routing.view.index_of(id);
-    let may_be_last = |member| is_there(member) && !lost.contains(&member);
-    let last = routing
-        .view
-        .last_resort(hash, |id| index(id).is_some_and(may_be_last))?;
-    Some((index(last.id)?, Role::LastResort))
 }
 
 /// The span of asking one member.

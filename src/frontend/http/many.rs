@@ -1,6 +1,8 @@
 //! `POST /v1/{group}`: reads many keys in one request, with a result for each.
 
 use std::collections::VecDeque;
+use std::future::poll_fn;
+use std::task::Poll;
 
 use bytes::Bytes;
 use futures_util::stream::{FuturesUnordered, StreamExt};
@@ -15,7 +17,7 @@ use crate::frontend::request::Operation;
 use crate::frontend::request::Outcome;
 use crate::frontend::request::Problem;
 use crate::frontend::request::ReadMode;
-use crate::frontend::route::{Hold, Progress, Routed, TOGETHER_MAX};
+use crate::frontend::route::{Hold, Lookups, Progress, Routed};
 use crate::http::Reply;
 
 /// A parsed multi-get request.
@@ -85,8 +87,9 @@ impl MultiGet<'_> {
     /// Gives every key its result.
     async fn all(&mut self, mode: ReadMode) -> Result<(), NoAnswer> {
         let mut keys = self.batch.pending_keys()?;
-        if mode.allows_cached() && keys.len() <= TOGETHER_MAX && keys.len() <= self.window() {
-            self.together(mode, keys).await?;
+        let (_, span) = self.operation.asking;
+        if mode.allows_cached() && !span.is_traced() && keys.len() <= self.window() {
+            self.batched(mode, keys).await?;
             keys = self.batch.pending_keys()?;
         }
         let lookups = if mode == ReadMode::Reload {
@@ -121,28 +124,37 @@ impl MultiGet<'_> {
         usize::try_from(keys).unwrap_or(usize::MAX).max(1)
     }
 
-    /// The fast path. It leaves a key pending if its owner does not respond.
-    async fn together(
-        &mut self,
-        mode: ReadMode,
-        keys: Vec<(usize, Bytes)>,
-    ) -> Result<(), NoAnswer> {
-        let operation = self.operation;
-        let mut accepted = Ok(());
-        let on_reply = |index: usize, reply: Result<Routed, NoAnswer>| {
-            if accepted.is_ok() {
-                accepted = self.accept(index, reply);
+    /// Reads all keys at once. It leaves keys pending only if the size limit is reached.
+    async fn batched(&mut self, mode: ReadMode, keys: Vec<(usize, Bytes)>) -> Result<(), NoAnswer> {
+        let Operation {
+            router,
+            group,
+            asking: (deadline, _),
+            ..
+        } = self.operation;
+        let (mut lookups, mut remaining) = (Lookups::new(router), keys.len());
+        lookups.reserve(remaining);
+        for (index, key) in keys {
+            lookups.push(index as u64, group, key, mode);
+        }
+        lookups.flush(deadline);
+        poll_fn(|cx| {
+            let mut accepted = Ok(());
+            remaining -= lookups.poll(cx, |index, reply| {
+                if accepted.is_ok() {
+                    accepted = self.accept(index as usize, reply);
+                }
+                if accepted.is_ok() {
+                    self.reserve_ahead();
+                }
+            });
+            if remaining == 0 || accepted.is_err() || self.limit.is_reached {
+                Poll::Ready(accepted)
+            } else {
+                Poll::Pending
             }
-            if accepted.is_ok() {
-                self.reserve_ahead();
-            }
-            accepted.is_ok() && !self.limit.is_reached
-        };
-        let (router, target) = (operation.router, (mode, operation.group));
-        router
-            .get_together(target, keys, operation.asking, on_reply)
-            .await;
-        accepted
+        })
+        .await
     }
 
     /// Invalidates all keys at once, so that the request waits for the invalidation timeout at most once.

@@ -7,8 +7,7 @@ use bytes::Bytes;
 use tokio::time::{Instant, timeout_at};
 
 use super::{Asking, Routed, Router};
-use crate::frontend::no_answer::NoAnswer;
-use crate::frontend::read_mode::ReadMode;
+use crate::frontend::request::{NoAnswer, ReadMode};
 use crate::hash::KeyHash;
 use crate::net::jittered;
 use crate::rpc::proto::{Op, Status};
@@ -119,7 +118,7 @@ fn is_network_failure(outcome: &Outcome) -> bool {
 }
 
 #[inline]
-pub(super) fn is_network_status(status: Status) -> bool {
+fn is_network_status(status: Status) -> bool {
     matches!(
         status,
         Status::OriginUnavailable | Status::OriginTimeout | Status::Isolated

@@ -1,0 +1,119 @@
+//! The members that one read has tried, and which it asks next.
+
+use std::sync::Arc;
+
+use tokio::time::Instant;
+
+use super::{Candidate, Router};
+use crate::frontend::nodes::Routing;
+use crate::frontend::request::NoAnswer;
+use crate::hash::KeyHash;
+use crate::ids::Epoch;
+use crate::rpc::proto::Role;
+use crate::topology::view::MemberIndex;
+
+/// Last resorts that a request may find to be lost one after the other.
+const LAST_RESORTS_MAX: usize = 4;
+
+/// The attempts of one read. Member indexes are those of `routing`.
+pub(super) struct Failover {
+    pub(super) routing: Arc<Routing>,
+    pub(super) tried: Vec<Candidate>,
+    /// Members that became unreachable or are behind.
+    lost: Vec<MemberIndex>,
+    has_refreshed: bool,
+    was_rejected: bool,
+}
+
+impl Failover {
+    pub(super) fn new(routing: Arc<Routing>) -> Self {
+        Self {
+            routing,
+            tried: Vec::new(),
+            lost: Vec::new(),
+            has_refreshed: false,
+            was_rejected: false,
+        }
+    }
+
+    /// The next member to ask for a key, if there is one.
+    #[inline]
+    pub(super) fn next(&self, hash: KeyHash) -> Option<Candidate> {
+        next(&self.routing, hash, &self.tried, &self.lost)
+    }
+
+    /// Records that a member became unreachable.
+    pub(super) fn lose(&mut self, candidate: Candidate) {
+        self.tried.push(candidate);
+        self.lost.push(candidate.0);
+    }
+
+    /// Records that a member at `epoch` rejected its role. The first time that the epoch is newer than the routing's, waits
+    /// briefly for that view and starts over with it.
+    pub(super) async fn reject(
+        &mut self,
+        router: &Router,
+        candidate: Candidate,
+        epoch: Epoch,
+        deadline: Instant,
+    ) {
+        self.tried.push(candidate);
+        self.was_rejected = true;
+        let known = self.routing.view.epoch();
+        if epoch < known {
+            // It answers no caller that knows more than it does.
+            self.lost.push(candidate.0);
+        }
+        if epoch > known && !std::mem::replace(&mut self.has_refreshed, true) {
+            router.metrics.refreshes.increment(1);
+            self.routing = router.refresh(&self.routing, epoch, deadline).await;
+            // Members have other indexes in another view.
+            self.tried.clear();
+            self.lost.clear();
+        }
+    }
+
+    /// The error of a read that has no member left to ask.
+    pub(super) fn failure(&self) -> NoAnswer {
+        if self.was_rejected {
+            NoAnswer::Unsettled
+        } else {
+            NoAnswer::Unreachable
+        }
+    }
+}
+
+/// The next member to ask: the first in order that is reachable and was not asked yet. One that was asked
+/// as something that it is not may be the last resort, but none that was `lost` or is behind.
+fn next(
+    routing: &Routing,
+    hash: KeyHash,
+    tried: &[Candidate],
+    lost: &[MemberIndex],
+) -> Option<Candidate> {
+    let route = routing.view.route(hash);
+    let is_there = |member: MemberIndex| routing.reachable(member).is_some();
+    let is_free =
+        |member: MemberIndex| is_there(member) && !tried.iter().any(|(asked, _)| *asked == member);
+    if let Some(owner) = route.owner.filter(|member| is_free(*member)) {
+        return Some((owner, Role::Owner));
+    }
+    if cfg!(feature = "naive") {
+        return None;
+    }
+    if let Some(standby) = route.standby.filter(|member| is_free(*member)) {
+        return Some((standby, Role::Standby));
+    }
+    let is_last = |(_, role): &&Candidate| *role == Role::LastResort;
+    let has_answered = |(member, _): &Candidate| !lost.contains(member);
+    let mut last = tried.iter().filter(is_last);
+    if last.clone().count() >= LAST_RESORTS_MAX || last.any(has_answered) {
+        return None;
+    }
+    let index = |id| routing.view.index_of(id);
+    let may_be_last = |member| is_there(member) && !lost.contains(&member);
+    let last = routing
+        .view
+        .last_resort(hash, |id| index(id).is_some_and(may_be_last))?;
+    Some((index(last.id)?, Role::LastResort))
+}

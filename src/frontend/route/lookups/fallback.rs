@@ -1,0 +1,83 @@
+//! Continues a batched read in a future of its own, from the point that [`Router::get`] would have reached.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use tokio::time::Instant;
+
+use super::Outcome;
+use crate::frontend::nodes::Routing;
+use crate::frontend::request::ReadMode;
+use crate::frontend::route::Router;
+use crate::frontend::route::failover::Failover;
+use crate::hash::KeyHash;
+use crate::ids::{Epoch, Millis};
+use crate::overload::shares::Places;
+use crate::rpc::proto::Role;
+use crate::topology::model::group::Group;
+use crate::topology::view::MemberIndex;
+use crate::trace::Span;
+
+/// What consecutive reads of one flush have in common.
+pub(super) struct Run {
+    pub(super) group: Arc<Group>,
+    pub(super) mode: ReadMode,
+    pub(super) routing: Arc<Routing>,
+    pub(super) began: Millis,
+    pub(super) deadline: Instant,
+}
+
+/// A read that has its place at the gate and is counted as a first attempt.
+pub(super) struct Read<'a> {
+    pub(super) tag: u64,
+    pub(super) key: Bytes,
+    pub(super) hash: KeyHash,
+    pub(super) run: Arc<Run>,
+    pub(super) place: Places<'a>,
+}
+
+/// Why a read left its batch.
+pub(super) enum Cause {
+    /// The key has no reachable owner, or it is hot and is to be requested for the near cache.
+    Unsent { is_hot: bool },
+    /// The owner became unreachable.
+    Lost { owner: MemberIndex },
+    /// The owner rejected its role, at this epoch.
+    NotOwner { owner: MemberIndex, epoch: Epoch },
+    /// The frontend is isolated, and holds this failure.
+    Held(Box<Outcome>),
+}
+
+/// Returns the read's tag and result, by its deadline. Cancel-safe.
+pub(super) async fn finish(router: &Router, read: Read<'_>, cause: Cause) -> (u64, Outcome) {
+    let (run, span) = (&*read.run, Span::default());
+    let (target, asking) = ((run.mode, &*run.group), (run.deadline, &span));
+    let key = (
+        &read.key,
+        read.hash,
+        matches!(cause, Cause::Unsent { is_hot: true }),
+    );
+    let find = || router.find(target, key, asking);
+    let mut failover = Failover::new(Arc::clone(&run.routing));
+    match cause {
+        Cause::Unsent { .. } => {}
+        Cause::Lost { owner } => failover.lose((owner, Role::Owner)),
+        Cause::NotOwner { owner, epoch } => {
+            let candidate = (owner, Role::Owner);
+            failover
+                .reject(router, candidate, epoch, run.deadline)
+                .await;
+        }
+        Cause::Held(failure) => {
+            return (read.tag, router.hold(*failure, run.deadline, find).await);
+        }
+    }
+    let outcome = router.resume_find(failover, target, key, asking).await;
+    if router.holds(&outcome) {
+        return (read.tag, router.hold(outcome, run.deadline, find).await);
+    }
+    if let Ok(routed) = &outcome {
+        router.note_load_time(&run.group, &routed.reply.answer, run.began);
+    }
+    (read.tag, outcome)
+}

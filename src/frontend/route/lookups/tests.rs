@@ -1,0 +1,1 @@
+//! Tests of the batch call against scripted nodes.
