@@ -4,6 +4,7 @@ use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 
 /// The standard ports.
 pub(crate) const HTTP: u16 = 9999;
+pub(crate) const RESP: u16 = 9379;
 pub(crate) const GRPC: u16 = 8001;
 pub(crate) const RAFT: u16 = 7000;
 pub(crate) const ADMIN: u16 = 2112;

@@ -16,4 +16,5 @@ mod privilege;
 pub(crate) mod proc;
 pub(crate) mod process;
 pub(crate) mod processes;
+pub(crate) mod resp;
 pub(crate) mod wait;

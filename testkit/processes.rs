@@ -8,7 +8,7 @@ use std::process::{Command, Output};
 
 use tempfile::TempDir;
 
-use super::address::{ADMIN, GRPC, HTTP, RAFT};
+use super::address::{ADMIN, GRPC, HTTP, RAFT, RESP};
 use super::place::Place;
 use super::process::{Bond, Ended, GCACHE, Process, Start};
 use super::wait::until;
@@ -315,6 +315,11 @@ impl Processes {
     /// HTTP of a frontend.
     pub(crate) fn http(&self, frontend: usize) -> SocketAddr {
         (self.place.frontend(frontend), HTTP).into()
+    }
+
+    /// The RESP address of a frontend that was started with [`ENABLE`](super::resp::ENABLE).
+    pub(crate) fn resp(&self, frontend: usize) -> SocketAddr {
+        (self.place.frontend(frontend), RESP).into()
     }
 
     /// HTTP of all frontends.
