@@ -1,4 +1,4 @@
-"""Extracts the examples from docs/applications.md, unchanged, and runs each under the driver for its language.
+"""Runs each HTTP client of examples/http/, unchanged, under the driver for its language.
 
 A driver reads one JSON command per line, `{"op": …, "group": …, "keys": […]}`, and prints one JSON reply per line:
 
@@ -14,7 +14,6 @@ a function, so its driver asks the DNS server at `TEST_DNS` instead.
 
 import json
 import os
-import re
 import select
 import shutil
 import subprocess
@@ -26,7 +25,7 @@ REPLY_TIMEOUT_SECONDS = 60
 # For tests that count requests or connections: on a busy machine, any request can be slow enough to be hedged.
 NO_HEDGING = {"GCACHE_HEDGE_MS": "60000"}
 
-# By the language of the code block: the example's file name and its driver.
+# By language: the example's path in the build folder, and its driver.
 FILES = {
     "python": ("gcache.py", "python_driver.py"),
     "js": ("gcache.mjs", "node_driver.mjs"),
@@ -39,12 +38,9 @@ def build(folder):
     for program in "node", "go":
         if not shutil.which(program):
             sys.exit(f"{program} is missing: ./justw foreign installs it")
-    blocks = re.findall(r"^```(\w*)\n(.*?)^```", (ROOT / "docs/applications.md").read_text(), re.S | re.M)
-    assert [language for language, _ in blocks] == list(FILES), "every code block of the page needs a driver"
-    for language, code in blocks:
-        example, driver = FILES[language]
+    for example, driver in FILES.values():
         (folder / example).parent.mkdir(parents=True, exist_ok=True)
-        (folder / example).write_text(code)
+        shutil.copy(ROOT / "examples/http" / os.path.basename(example), folder / example)
         shutil.copy(ROOT / "tests/foreign" / driver, folder)
     env = {**os.environ, "GO111MODULE": "off", "GOPATH": f"{folder}:/usr/share/gocode", "GOFLAGS": ""}
     subprocess.run(["go", "build", "go_driver.go"], cwd=folder, env=env, check=True)

@@ -1,4 +1,4 @@
-"""Checks that the examples of docs/applications.md follow the page's client rules."""
+"""Checks that the clients in examples/http/ follow the client rules of docs/applications.md."""
 
 import contextlib
 import re

@@ -1,4 +1,4 @@
-"""Checks that the examples of docs/applications.md follow the page's failover policy, against mock load balancers."""
+"""Checks that the clients in examples/http/ follow the documented failover policy, against mock load balancers."""
 
 import contextlib
 import socketserver
