@@ -22,7 +22,7 @@ groups:
         for: 30s
         labels: { severity: page }
         annotations:
-          summary: "No frontend of {{ $labels.cluster }} is up: all HTTP requests fail"
+          summary: "No frontend of {{ $labels.cluster }} is up: all requests fail"
           runbook_url: '{{ or $externalLabels.runbook_base_url "https://gcache.example/docs/runbooks.md" }}#gcachenofrontends'
           dashboard_url: '{{ or $externalLabels.grafana_base_url "http://localhost:3000" }}/d/gcache-overview?var-cluster={{ urlquery $labels.cluster }}'
       - alert: GcacheMajorityDown

@@ -50,9 +50,10 @@ groups:
       - record: gcache:cost:usd_per_hour
         labels: { kind: between zones }
         expr: sum by (cluster) (gcache:cross_zone:bytes_rate5m) * 3600 / 1e9 * on () group_left () gcache_price_usd{item="cross_zone_gb"}
+      # Without RESP, whose load balancer is always internal.
       - record: gcache:cost:usd_per_hour
         labels: { kind: to the internet }
-        expr: sum by (cluster) (rate(gcache_frontend_sent_bytes_total[5m])) * 3600 / 1e9 * on () group_left () gcache_price_usd{item="internet_gb"}
+        expr: sum by (cluster) (rate(gcache_frontend_sent_bytes_total{protocol!="resp"}[5m])) * 3600 / 1e9 * on () group_left () gcache_price_usd{item="internet_gb"}
       - record: gcache:cost:usd_per_hour
         labels: { kind: database }
         expr: |

@@ -41,7 +41,7 @@ tests:
         exp_alerts:
           - exp_labels: { severity: page, cluster: c }
             exp_annotations:
-              summary: "No frontend of c is up: all HTTP requests fail"
+              summary: "No frontend of c is up: all requests fail"
               runbook_url: https://gcache.example/docs/runbooks.md#gcachenofrontends
               dashboard_url: http://localhost:3000/d/gcache-overview?var-cluster=c
       - eval_time: 2m
@@ -346,6 +346,6 @@ tests:
         exp_alerts:
           - exp_labels: { severity: page, cluster: c }
             exp_annotations:
-              summary: "No frontend of c is up: all HTTP requests fail"
+              summary: "No frontend of c is up: all requests fail"
               runbook_url: https://wiki.test/gcache#gcachenofrontends
               dashboard_url: https://ops.test/grafana/d/gcache-overview?var-cluster=c

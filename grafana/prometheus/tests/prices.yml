@@ -17,6 +17,8 @@ tests:
         values: 8589934592x20
       - series: 'gcache_frontend_sent_bytes_total{cluster="c",node="f1"}'
         values: 0+60000000x20
+      - series: 'gcache_frontend_sent_bytes_total{cluster="c",node="f1",protocol="resp"}'
+        values: 0+90000000x20
       - series: 'gcache_pipeline_received_bytes_total{cluster="c",node="f1",zone="other"}'
         values: 0+60000000x20
       - series: 'gcache_pipeline_sent_bytes_total{cluster="c",node="f1",zone="other"}'
