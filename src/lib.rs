@@ -10,9 +10,10 @@
 //!
 //! Eight walks:
 //!
-//! - **a GET**: `frontend/service` → `frontend/route` (view → owner) → `rpc/pipeline` → `node/service` →
+//! - **a GET**: `frontend/http` or `frontend/resp` → `frontend/request` → `frontend/route` (view → owner) →
+//!   `rpc/pipeline` → `node/service` →
 //!   `node/read` (may I answer? [`ownership`]) → `cache` (a hit ends here) → flight → `node/loader` → `origin` →
-//!   and back, with `Cache-Status` made in `frontend/respond`.
+//!   and back, with `Cache-Status` made in `frontend/request/marks`.
 //! - **a delete**: the same way to `node/read/delete`: dropped from `cache`, acknowledged once every member that may
 //!   hold the entry has dropped it too (`cache/feed`, [`ownership::settle`], [`topology::lease`]).
 //! - **an agreed change**: `node/leader` (the shell of what a leader decides, [`topology::leader`]), another node's `Enter`
