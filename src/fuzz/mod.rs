@@ -10,7 +10,7 @@ mod state;
 use crate::property::Property;
 pub use crate::property::allocation_limit;
 use crate::raft;
-use crate::{changes, frontend, http, origin, rpc, security, trace};
+use crate::{changes, frontend, http, loadgen, origin, rpc, security, trace};
 
 /// Each target's name and properties.
 const TARGETS: [(&str, &[&[Property]]); 7] = [
@@ -31,6 +31,7 @@ const TARGETS: [(&str, &[&[Property]]); 7] = [
             rpc::fuzz::PROPERTIES,
             raft::transport::fuzz::PROPERTIES,
             security::fuzz::NAMES,
+            loadgen::fuzz::PROPERTIES,
         ],
     ),
     (

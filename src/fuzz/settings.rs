@@ -92,7 +92,13 @@ pub(super) const PROPERTIES: &[Property] = &[
     Property {
         name: "plan",
         check: plan,
-        seeds: || texts(&["http://127.0.0.1:9999\nkey-{}", "https://[::1]/base/\n{}"]),
+        seeds: || {
+            texts(&[
+                "http://127.0.0.1:9999\nkey-{}",
+                "https://[::1]/base/\n{}",
+                "rediss://h:9379/0\n{}",
+            ])
+        },
         tokens: "{} : / @ ? [ ] \n",
     },
     Property {

@@ -1,4 +1,4 @@
-//! The closed loop: each connection sends its next request when the answer is in.
+//! The closed loop: each connection sends its next request, or its next pipeline, when the previous one is answered.
 //!
 //! A stall of the server stops the requests that would have met it: what is measured is service time.
 
@@ -27,19 +27,30 @@ async fn converse(share: Rc<Share>, number: usize) {
     let work = &share.work;
     let route = work.routes[number % work.routes.len()].clone();
     let mut connection = Connection::new(route);
+    let depth = work.workload.pipeline.unwrap_or(1);
+    let mut requests = Vec::with_capacity(depth);
     // Each connection has its own sequence of keys, whichever worker it belongs to.
-    for request in 0.. {
+    let mut sequence = (0..).map(|request| work.request(number as u64, request));
+    loop {
         let at = work.start.elapsed();
         if at >= work.plan.end() || work.shutdown.has_begun() {
             return;
         }
-        let index = work.keys.index(number as u64, request);
-        share.began();
-        let asked = connection.get(&work.keys, index).await;
-        share.ended(&asked, index, at, false);
+        requests.clear();
+        for request in sequence.by_ref().take(depth) {
+            share.began();
+            requests.push(request);
+        }
+        let mut is_unreachable = false;
+        connection
+            .pipeline(&work.keys, &requests, |request, asked| {
+                is_unreachable = matches!(asked.result, Err(Cause::Connect));
+                share.ended(&asked, request, at, false);
+            })
+            .await;
         let connects = std::mem::take(&mut connection.connects);
         share.record(|record| record.connects += connects);
-        if matches!(asked.result, Err(Cause::Connect)) {
+        if is_unreachable {
             sleep(RECONNECT_PAUSE).await;
         }
     }

@@ -74,6 +74,12 @@ impl Keys {
         }
     }
 
+    /// A number in `0..1` for this request, independent of its key.
+    pub(super) fn fraction(&self, stream: u64, request: u64) -> f64 {
+        let bits = mix(mix(!self.seed ^ mix(stream)).wrapping_add(request));
+        (bits >> 11) as f64 / (1_u64 << 53) as f64
+    }
+
     /// The key with this index, as the origin knows it.
     pub(super) fn key(&self, index: u64) -> Bytes {
         format!("{}{index}{}", self.before, self.after).into()

@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use http::StatusCode;
 
 use super::connection::Reply;
+use super::workload::Request;
 
 /// The key was not asked for.
 const UNSEEN: u64 = 0;
@@ -57,6 +58,22 @@ impl Ledger {
         }
     }
 
+    /// Notes the values that a request has read.
+    pub(super) fn note_request(&self, request: &Request, reply: &Reply) {
+        match request {
+            Request::Read(index) | Request::Get(index) => self.note(*index, reply),
+            Request::Mget(indexes) => {
+                for (index, seen) in indexes.iter().zip(&reply.values) {
+                    match *seen {
+                        Seen::Absent => self.store(*index, ABSENT, 0),
+                        Seen::Body { hash, length } => self.store(*index, hash, length),
+                    }
+                }
+            }
+            Request::Delete(_) => {}
+        }
+    }
+
     /// Notes a reply for the key with this index. Of errors there is nothing to note.
     pub(super) fn note(&self, index: u64, reply: &Reply) {
         let (mark, length) = if reply.status == StatusCode::OK.as_u16() {
@@ -66,8 +83,11 @@ impl Ledger {
         } else {
             return;
         };
+        self.store(index, mark, u32::try_from(length).unwrap_or(u32::MAX));
+    }
+
+    fn store(&self, index: u64, mark: u64, length: u32) {
         let place = place(index);
-        let length = u32::try_from(length).unwrap_or(u32::MAX);
         let before = self.hashes[place].swap(mark, Ordering::Relaxed);
         if before == mark {
             return;
@@ -114,9 +134,9 @@ mod tests {
     fn reply(status: u16, body: &[u8]) -> Reply {
         Reply {
             status,
-            cache_status: None,
             body_bytes: body.len() as u64,
             body_hash: xxhash_rust::xxh3::xxh3_64(body),
+            ..Reply::default()
         }
     }
 

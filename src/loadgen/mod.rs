@@ -5,7 +5,7 @@
 //!                      (in workers)                              (once a second)   verify, timeline
 //! ```
 //!
-//! Called by `cli`. It is an HTTP client like any other: of the cluster it knows the URLs only. With
+//! Called by `cli`. It is an HTTP or RESP client like any other: of the cluster it knows the URLs only. With
 //! [`Truth`] it also compares what was served with the origin.
 
 mod alarm;
@@ -28,6 +28,7 @@ mod table;
 mod timeline;
 mod verify;
 mod worker;
+mod workload;
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;
@@ -48,10 +49,13 @@ pub use report::{Latency, Planned, Report};
 pub use timeline::{Second, Timeline};
 pub use verify::{Difference, Truth, Verification};
 
+#[cfg(any(test, feature = "fuzz"))]
+pub(crate) use connection::resp::fuzz;
 pub(crate) use failures::Client;
 pub(crate) use report::Outcome;
+pub(crate) use workload::{ReadCommand, Workload};
 
-use connection::Route;
+use connection::{Protocol, Route, resp};
 use keys::Keys;
 use ledger::Ledger;
 use pace::Pace;
@@ -82,11 +86,16 @@ const ADDRESSES_MAX: usize = 64;
 /// How long the first connection may take.
 const FIRST_CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// How long a RESP port may take to respond to the first `PING`. A silent one does not prevent the run.
+const PING_TIMEOUT: Duration = Duration::from_secs(1);
+
 /// The inputs of a run.
 pub(crate) struct Run {
     pub(crate) plan: Plan,
     pub(crate) visitor: Visitor,
     pub(crate) client: Client,
+    /// Must have passed [`Workload::check`].
+    pub(crate) workload: Workload,
     /// The origin to compare responses with afterwards.
     pub(crate) truth: Option<Truth>,
     pub(crate) timeline: Option<Timeline>,
@@ -129,6 +138,7 @@ async fn run_part(
         plan,
         visitor,
         client: Client::NoRetries,
+        workload: Workload::default(),
         truth,
         timeline,
         shutdown,
@@ -142,6 +152,7 @@ async fn execute(run: Run, progress: Progress) -> anyhow::Result<Outcome> {
         plan,
         visitor,
         client,
+        workload,
         truth,
         mut timeline,
         shutdown,
@@ -155,6 +166,7 @@ async fn execute(run: Run, progress: Progress) -> anyhow::Result<Outcome> {
     let work = Work {
         plan: Arc::clone(&plan),
         client,
+        workload,
         keys: Arc::clone(&keys),
         routes: routes.into(),
         ledger: ledger.clone(),
@@ -193,6 +205,8 @@ async fn execute(run: Run, progress: Progress) -> anyhow::Result<Outcome> {
         failures: total.tally.report(client, start_unix_ms),
         start_unix_ms,
         replica_reads: total.replica_reads,
+        workload,
+        resp_errors: total.resp_errors,
     })
 }
 
@@ -337,27 +351,47 @@ async fn routes_for(
         if client == Client::Failover {
             reached = addresses;
         }
-        let port = target.port;
-        let host = match target.host.contains(':') {
-            true => format!("[{}]:{port}", target.host),
-            false => format!("{}:{port}", target.host),
-        };
-        let host = HeaderValue::from_str(&host)
-            .context("the --url host is not a valid Host header value")?;
+        let protocol = protocol(target, &plan.group, keys)?;
+        let first = routes.len();
         routes.extend(reached.into_iter().map(|address| Route {
             address,
             visitor: visitor.clone(),
             tls_name: target.is_tls.then(|| target.host.clone()),
-            host: host.clone(),
-            path_start: keys.path_start(target, &plan.group),
+            protocol: protocol.clone(),
             timeout: plan.timeout,
             hashes,
         }));
+        if target.is_resp() {
+            let is_other = timeout(PING_TIMEOUT, resp::is_other_protocol(&routes[first])).await;
+            ensure!(
+                is_other != Ok(true),
+                "{} does not speak the Redis protocol: use the frontend's resp.port",
+                target.url
+            );
+        }
     }
     if refusals.len() == plan.targets.len() {
         bail!("failed to connect to any frontend: {}", refusals.join("; "));
     }
     Ok(routes)
+}
+
+fn protocol(target: &Target, group: &str, keys: &Keys) -> anyhow::Result<Protocol> {
+    if target.is_resp() {
+        let group = group.to_owned();
+        return Ok(Protocol::Resp { group });
+    }
+    let Target { host, port, .. } = target;
+    let host = if host.contains(':') {
+        format!("[{host}]:{port}")
+    } else {
+        format!("{host}:{port}")
+    };
+    Ok(Protocol::Http {
+        host: HeaderValue::from_str(&host)
+            .context("the --url host is not a valid Host header value")?,
+        path_start: keys.path_start(target, group),
+    })
 }
 
 async fn resolve(target: &Target) -> anyhow::Result<Vec<SocketAddr>> {

@@ -178,28 +178,29 @@ where
     let work = &share.work;
     let mut connection = Connection::new(work.routes[target].clone());
     let seat = Rc::new(Seat::default());
-    let index = |due: Due| work.keys.index(STREAM, due.number);
     let mut due = first;
+    let mut request = work.request(STREAM, due.number);
     share.began();
     let is_open = connection.open().await;
     pool.opening.set(pool.opening.get() - 1);
     // Requests may wait for their turn to open one.
     work.bell.notify_one();
     let mut asked = if is_open {
-        connection.get(&work.keys, index(due)).await
+        connection.send(&work.keys, &request).await
     } else {
         Asked::unconnected()
     };
     loop {
-        share.ended(&asked, index(due), due.at, true);
+        share.ended(&asked, &request, due.at, true);
         let connects = std::mem::take(&mut connection.connects);
         share.record(|record| record.connects += connects);
         let Some(next) = pool.next(&share, &seat, target).await else {
             return;
         };
         due = next;
+        request = work.request(STREAM, due.number);
         share.began();
-        asked = connection.get(&work.keys, index(due)).await;
+        asked = connection.send(&work.keys, &request).await;
     }
 }
 

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use http::Uri;
 
-use crate::config::show_duration;
+use crate::config::{redact, show_duration};
 use crate::hash::MAX_KEY_BYTES;
 
 /// What an open loop sends per second if neither a rate nor connections are given.
@@ -38,6 +38,9 @@ const MIN_DURATION: Duration = Duration::from_millis(100);
 const MAX_DURATION: Duration = Duration::from_hours(24);
 const MIN_TIMEOUT: Duration = Duration::from_millis(1);
 const MAX_TIMEOUT: Duration = Duration::from_mins(10);
+
+/// The default port of `redis://` and `rediss://` URLs, as in every Redis client.
+const REDIS_PORT: u16 = 6379;
 
 /// Where the index of a key stands in a key's format.
 const PLACE: &str = "{}";
@@ -144,10 +147,22 @@ pub struct Target {
     pub host: String,
     /// Whether it speaks TLS.
     pub is_tls: bool,
-    /// 80 if the URL names none, or 443.
+    /// The URL's port, or the default of its scheme: 80, 443 or 6379.
     pub port: u16,
     /// What stands before `/v1/`, usually nothing.
     pub base: String,
+}
+
+impl Target {
+    pub(super) fn is_resp(&self) -> bool {
+        is_resp_url(&self.url)
+    }
+}
+
+/// Whether the scheme is `redis` or `rediss`.
+pub(crate) fn is_resp_url(url: &str) -> bool {
+    let scheme = url.split_once("://").map_or("", |(scheme, _)| scheme);
+    scheme.eq_ignore_ascii_case("redis") || scheme.eq_ignore_ascii_case("rediss")
 }
 
 /// What was asked for, before it is checked.
@@ -267,8 +282,13 @@ fn targets(urls: &[String], mistakes: &mut Vec<String>) -> Vec<Target> {
     for url in urls.iter().take(MAX_URLS) {
         match target(url) {
             Some(target) => targets.push(target),
+            None if is_resp_url(url) && url.contains('@') => mistakes.push(
+                "--url must not contain credentials; use --token-file or GCACHE_TOKEN".into(),
+            ),
             None => mistakes.push(format!(
-                "--url: {url:?} is not a usable URL; expected a URL such as http://127.0.0.1:9999"
+                "--url: {:?} is not a usable URL; expected a URL such as http://127.0.0.1:9999 or \
+                 redis://127.0.0.1:9379",
+                redact(url)
             )),
         }
     }
@@ -277,8 +297,16 @@ fn targets(urls: &[String], mistakes: &mut Vec<String>) -> Vec<Target> {
 
 fn target(url: &str) -> Option<Target> {
     let uri: Uri = url.parse().ok()?;
-    let is_tls = uri.scheme_str() == Some("https");
-    if !is_tls && uri.scheme_str() != Some("http") || uri.query().is_some() {
+    let (is_tls, default_port) = match uri.scheme_str()?.to_ascii_lowercase().as_str() {
+        "http" => (false, 80),
+        "https" => (true, 443),
+        "redis" => (false, REDIS_PORT),
+        "rediss" => (true, REDIS_PORT),
+        _ => return None,
+    };
+    // Reports show the URL, so it must hold no password. Its path selects the database, and gcache has only 0.
+    let is_plain = !url.contains('@') && matches!(uri.path(), "" | "/" | "/0");
+    if uri.query().is_some() || is_resp_url(url) && !is_plain {
         return None;
     }
     let host = uri.host().filter(|host| !host.is_empty())?;
@@ -297,7 +325,7 @@ fn target(url: &str) -> Option<Target> {
         url: url.to_owned(),
         host: host.trim_matches(['[', ']']).to_owned(),
         is_tls,
-        port: port.unwrap_or(if is_tls { 443 } else { 80 }),
+        port: port.unwrap_or(default_port),
         base: uri.path().trim_end_matches('/').to_owned(),
     })
 }

@@ -80,8 +80,11 @@ impl Progress {
     fn text(&self, second: u64, last: &Record, total: &Record) -> String {
         let rate = last.answered() as f64 / SNAPSHOT_INTERVAL.as_secs_f64();
         let percent = total.replies.hit_ratio().map(|ratio| ratio * 100.0);
-        let hits =
-            percent.map_or_else(|| "no responses".into(), |hits| format!("{hits:.1} % hits"));
+        let hits = match percent {
+            Some(hits) => format!("{hits:.1} % hits"),
+            None if total.answered() > 0 => "hit ratio unknown".into(),
+            None => "no responses".into(),
+        };
         let latency = |quantile| Micros(last.latency.value_at_quantile(quantile));
         let warmup = match last.warmup {
             0 => String::new(),

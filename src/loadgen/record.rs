@@ -20,6 +20,9 @@ const DIGITS: u8 = 3;
 /// A request that is sent this long after its time is late. Timers and a busy machine make it less.
 pub(super) const LATE: Duration = Duration::from_millis(1);
 
+/// The number of distinct RESP errors that are counted by name. The statuses count all of them.
+const MAX_ERROR_NAMES: usize = 32;
+
 /// Counts and latencies of requests, those of the warm-up aside.
 #[derive(Clone, Debug)]
 pub(super) struct Record {
@@ -27,6 +30,8 @@ pub(super) struct Record {
     pub(super) latency: Histogram<u64>,
     pub(super) statuses: BTreeMap<u16, u64>,
     pub(super) failures: BTreeMap<Cause, u64>,
+    /// RESP errors by prefix and problem type.
+    pub(super) resp_errors: BTreeMap<Box<str>, u64>,
     pub(super) tally: Tally,
     pub(super) replies: Replies,
     /// Responses marked `detail=replica`.
@@ -52,6 +57,7 @@ impl Record {
             latency: latency.expect("the bounds are valid"),
             statuses: BTreeMap::new(),
             failures: BTreeMap::new(),
+            resp_errors: BTreeMap::new(),
             tally: Tally::default(),
             replies: Replies::default(),
             replica_reads: 0,
@@ -82,11 +88,24 @@ impl Record {
                 let latency_us = u64::try_from(latency.as_micros()).unwrap_or(u64::MAX);
                 self.latency.saturating_record(latency_us);
                 *self.statuses.entry(reply.status).or_default() += 1;
-                let cache_status = reply.cache_status.as_ref().map(AsRef::as_ref);
-                self.replica_reads += u64::from(self.replies.count(cache_status));
+                if !reply.omits_cache_status {
+                    let cache_status = reply.cache_status.as_ref().map(AsRef::as_ref);
+                    self.replica_reads += u64::from(self.replies.count(cache_status));
+                }
+                if let Some(name) = &reply.error {
+                    self.count_resp_errors(name, 1);
+                }
                 self.body_bytes += reply.body_bytes;
             }
             Err(cause) => *self.failures.entry(*cause).or_default() += 1,
+        }
+    }
+
+    fn count_resp_errors(&mut self, name: &str, count: u64) {
+        if let Some(total) = self.resp_errors.get_mut(name) {
+            *total += count;
+        } else if self.resp_errors.len() < MAX_ERROR_NAMES {
+            self.resp_errors.insert(name.into(), count);
         }
     }
 
@@ -100,6 +119,9 @@ impl Record {
         }
         for (cause, count) in &other.failures {
             *self.failures.entry(*cause).or_default() += count;
+        }
+        for (name, count) in &other.resp_errors {
+            self.count_resp_errors(name, *count);
         }
         self.tally.add(&other.tally);
         self.replies.add(&other.replies);
@@ -142,9 +164,8 @@ mod tests {
             ended: sent + took,
             result: result.map(|status| Reply {
                 status,
-                cache_status: None,
                 body_bytes: 10,
-                body_hash: 0,
+                ..Reply::default()
             }),
         }
     }

@@ -1,6 +1,6 @@
 //! How a reply came about, as its `Cache-Status` says. Pure.
 //!
-//! Reads what `frontend/respond` writes: `gcache; hit; ttl=59`, `gcache; fwd=miss; ttl=59; stored;
+//! Reads what `frontend/request/marks` writes: `gcache; hit; ttl=59`, `gcache; fwd=miss; ttl=59; stored;
 //! collapsed; detail=standby`. What it does not know it passes over.
 
 use serde::Serialize;

@@ -11,6 +11,7 @@ use super::plan::{Pacing, Plan};
 use super::record::Record;
 use super::replies::Replies;
 use super::verify::Verification;
+use super::workload::Workload;
 
 /// What a run came to. Its JSON has these names.
 #[derive(Clone, Debug, PartialEq, Serialize)]
@@ -72,6 +73,10 @@ pub(crate) struct Outcome {
     pub(crate) start_unix_ms: u64,
     /// Responses marked `detail=replica`.
     pub(crate) replica_reads: u64,
+    /// `--command` and `--pipeline`, each null unless given, and `--delete-ratio`.
+    pub(crate) workload: Workload,
+    /// RESP errors by prefix and problem type, such as `TRYAGAIN deadline`. `statuses` includes them.
+    pub(crate) resp_errors: BTreeMap<Box<str>, u64>,
 }
 
 /// What was planned.

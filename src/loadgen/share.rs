@@ -17,6 +17,7 @@ use super::ledger::Ledger;
 use super::pace::Due;
 use super::plan::Plan;
 use super::record::Record;
+use super::workload::{Request, Workload};
 use crate::shutdown::Shutdown;
 
 /// How long requests may still take after an interrupt.
@@ -27,6 +28,7 @@ const INTERRUPT_GRACE: Duration = Duration::from_secs(1);
 pub(super) struct Work {
     pub(super) plan: Arc<Plan>,
     pub(super) client: Client,
+    pub(super) workload: Workload,
     pub(super) keys: Arc<Keys>,
     /// One per target.
     pub(super) routes: Arc<[Route]>,
@@ -39,6 +41,13 @@ pub(super) struct Work {
     pub(super) workers: usize,
     /// Rung when a request of this worker is due; an open loop's only.
     pub(super) bell: Arc<Notify>,
+}
+
+impl Work {
+    /// The request with this number in a stream.
+    pub(super) fn request(&self, stream: u64, number: u64) -> Request {
+        self.workload.request(&self.keys, stream, number)
+    }
 }
 
 /// What a worker has counted since its last snapshot.
@@ -76,12 +85,12 @@ impl Share {
         self.in_flight.set(self.in_flight.get() + 1);
     }
 
-    /// Counts a request for the key with this index, which began or was due `at`. In a closed loop
+    /// Counts a request that began or was due `at`. In a closed loop
     /// `is_paced` is false: nobody said when it was due.
-    pub(super) fn ended(&self, asked: &Asked, index: u64, at: Duration, is_paced: bool) {
+    pub(super) fn ended(&self, asked: &Asked, request: &Request, at: Duration, is_paced: bool) {
         self.in_flight.set(self.in_flight.get() - 1);
         if let (Some(ledger), Ok(reply)) = (&self.work.ledger, &asked.result) {
-            ledger.note(index, reply);
+            ledger.note_request(request, reply);
         }
         self.record(|record| {
             if at < self.work.plan.warmup {

@@ -7,6 +7,7 @@ use bytesize::ByteSize;
 use super::failures::FailureCount;
 use super::report::{Latency, Outcome, Planned, Report};
 use super::verify::Verification;
+use super::workload::Workload;
 
 impl Display for Report {
     fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
@@ -81,10 +82,17 @@ impl Display for Report {
     }
 }
 
-/// The report, followed by any replica reads, and by the failure counts if the run used failover.
+/// The report, followed by any RESP errors, workload options and replica reads, and by the failure counts if the run
+/// used failover.
 impl Display for Outcome {
     fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
         self.report.fmt(f)?;
+        if !self.resp_errors.is_empty() {
+            line(f, "errors", counts(self.resp_errors.iter()))?;
+        }
+        if self.workload != Workload::default() {
+            line(f, "workload", self.workload)?;
+        }
         if self.replica_reads > 0 {
             line(
                 f,
@@ -124,6 +132,20 @@ impl Outcome {
             "{} ({percent:.3} %), the last started at {seconds:.2} s",
             failed.requests
         )
+    }
+}
+
+/// The options that were given.
+impl Display for Workload {
+    fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
+        let ratio = self.delete_ratio;
+        let parts = [
+            self.command.map(|command| command.to_string()),
+            self.pipeline.map(|depth| format!("pipeline {depth}")),
+            (ratio > 0.0).then(|| format!("delete ratio {ratio}")),
+        ];
+        let parts: Vec<_> = parts.into_iter().flatten().collect();
+        f.write_str(&parts.join(" · "))
     }
 }
 
@@ -233,6 +255,7 @@ impl Display for Micros {
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeMap;
     use std::time::Duration;
 
     use super::super::failures::{Client, Tally};
@@ -280,6 +303,8 @@ open loop: 1000 requests/s, even; zipf:0.99 over 1000 keys of scores at http://1
                 failures: tally.report(client, 7000),
                 start_unix_ms: 7000,
                 replica_reads: 0,
+                workload: Workload::default(),
+                resp_errors: BTreeMap::new(),
             };
             outcome.to_string().replace(&eventful().to_string(), "")
         };

@@ -192,9 +192,9 @@ mod tests {
     fn note(ledger: &Ledger, index: u64, body: Option<&[u8]>) {
         let reply = Reply {
             status: if body.is_some() { 200 } else { 404 },
-            cache_status: None,
             body_bytes: body.map_or(0, |body| body.len() as u64),
             body_hash: body.map_or(0, xxhash_rust::xxh3::xxh3_64),
+            ..Reply::default()
         };
         ledger.note(index, &reply);
     }

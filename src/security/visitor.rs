@@ -74,6 +74,12 @@ impl Visitor {
         }
     }
 
+    /// The bearer token, for the Redis protocol's `AUTH`.
+    pub(crate) fn token(&self) -> Option<&[u8]> {
+        let authorization = self.authorization.as_ref()?;
+        authorization.as_bytes().strip_prefix(b"Bearer ")
+    }
+
     /// A stream over `stream`, which is connected to `host`: encrypted if `is_tls`.
     ///
     /// # Errors

@@ -9,6 +9,7 @@ use super::experiment::args::{Experiment, Reports};
 use crate::cli::args::help::{FRONTEND, LOAD, OUTPUT, VERIFICATION};
 use crate::cli::args::{Visitor, duration};
 use crate::config::OriginUrl;
+use crate::loadgen::ReadCommand;
 use crate::loadgen::plan::{Arrivals, Distribution};
 
 #[derive(Debug, ClapArgs)]
@@ -50,7 +51,19 @@ pub(in crate::cli) struct Loadgen {
     /// Closed loop: number of connections, each with one request in flight
     #[arg(long, value_name = "N", help_heading = LOAD)]
     pub(in crate::cli) connections: Option<usize>,
-    /// Frontend base URL; repeat it to spread connections over several frontends [default: port 9999 on 127.0.0.1]
+    /// Closed loop over the Redis protocol: commands that each connection sends at once [default: 1]
+    #[arg(long, value_name = "N", conflicts_with_all = ["experiment", "scenario"], help_heading = LOAD)]
+    pub(in crate::cli) pipeline: Option<usize>,
+    /// Redis protocol read command: gcache.get, get, or mget:N (N keys). Only gcache.get reports the hit ratio
+    /// [default: gcache.get]
+    #[arg(long, value_name = "COMMAND", conflicts_with_all = ["experiment", "scenario"], help_heading = LOAD)]
+    pub(in crate::cli) command: Option<ReadCommand>,
+    /// Share of requests that delete their key instead of reading it, 0 to 1 [default: 0]
+    #[arg(long, value_name = "RATIO", allow_negative_numbers = true, help_heading = LOAD)]
+    #[arg(conflicts_with_all = ["experiment", "scenario"])]
+    pub(in crate::cli) delete_ratio: Option<f64>,
+    /// Frontend URL (http, https, redis or rediss); repeat it to spread connections over several frontends
+    /// [default: HTTP port 9999 on 127.0.0.1]
     #[arg(long = "url", value_name = "URL", help_heading = FRONTEND)]
     pub(in crate::cli) urls: Vec<String>,
     #[command(flatten)]

@@ -15,7 +15,7 @@ use crate::config::{self, Layers};
 use crate::dev::manifest::DEFAULT_URL;
 use crate::ids::{Epoch, Generation, GroupId};
 use crate::loadgen::plan::{Options, Plan};
-use crate::loadgen::{self, Client, Outcome, Run, Timeline, Truth};
+use crate::loadgen::{self, Client, Outcome, Run, Timeline, Truth, Workload};
 use crate::net::raise_open_files;
 use crate::shutdown::{Shutdown, Signals};
 use crate::topology::model::group::Group;
@@ -42,7 +42,13 @@ pub(super) async fn loadgen(mut args: Loadgen) -> Result<(), Failure> {
     } else {
         Client::NoRetries
     };
+    let workload = Workload {
+        command: args.command,
+        pipeline: args.pipeline,
+        delete_ratio: args.delete_ratio.unwrap_or(0.0),
+    };
     let plan = plan(args, truth.is_some())?;
+    workload.check(&plan, client).map_err(Failure::Usage)?;
     if let Some(Truth { origin, group }) = &truth {
         let checked = origin.check(group).await;
         checked.map_err(|error| Failure::Failed(format!("--verify-with: {error}")))?;
@@ -53,6 +59,7 @@ pub(super) async fn loadgen(mut args: Loadgen) -> Result<(), Failure> {
         plan,
         visitor,
         client,
+        workload,
         truth,
         timeline,
         shutdown: Shutdown::new(),

@@ -14,6 +14,7 @@ use super::policy::{Policy, Reason, Start, Step, is_retryable};
 use crate::loadgen::connection::{Asked, Cause, Connection};
 use crate::loadgen::failures::FailoverCounts;
 use crate::loadgen::share::Share;
+use crate::loadgen::workload::Request;
 
 /// The failover client of one worker.
 #[derive(Debug)]
@@ -72,8 +73,8 @@ impl FailoverClient {
         }
     }
 
-    /// Reads the key with this index, within the plan's timeout. Attempts that are still open at the end are closed.
-    pub(super) async fn get(&self, index: u64) -> Completion {
+    /// Sends a request, within the plan's timeout. Attempts that are still open at the end are closed.
+    pub(super) async fn send(&self, operation: &Request) -> Completion {
         let work = &self.share.work;
         let sent = Instant::now();
         let deadline = self.now() + work.plan.timeout;
@@ -89,7 +90,7 @@ impl FailoverClient {
                     counts.retries += u64::from(start.reason == Reason::Retry);
                     open.push(OpenAttempt {
                         number: start.number,
-                        response: self.attempt(start, index).boxed_local(),
+                        response: self.attempt(start, operation).boxed_local(),
                     });
                     continue;
                 }
@@ -125,7 +126,7 @@ impl FailoverClient {
         self.share.work.start.elapsed()
     }
 
-    async fn attempt(&self, start: Start, index: u64) -> Asked {
+    async fn attempt(&self, start: Start, request: &Request) -> Asked {
         let work = &self.share.work;
         if start.is_probe {
             self.idle.borrow_mut()[start.address].clear();
@@ -136,7 +137,7 @@ impl FailoverClient {
         };
         let connect = || Connection::new(work.routes[start.address].clone());
         let connection = lease.connection.get_or_insert_with(connect);
-        let asked = connection.get(&work.keys, index).await;
+        let asked = connection.send(&work.keys, request).await;
         let idle = &mut self.idle.borrow_mut()[start.address];
         if asked.result.is_ok() && idle.len() < self.max_idle_per_address {
             idle.extend(lease.release());

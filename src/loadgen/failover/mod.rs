@@ -19,6 +19,7 @@ use super::open::{DRAIN, STREAM, share_of};
 use super::pace::{Due, Pace};
 use super::plan::Pacing;
 use super::share::Share;
+use super::workload::Request;
 use client::{Completion, FailoverClient};
 
 /// Runs this worker's share of the requests until the end of the plan or an interrupt.
@@ -57,9 +58,9 @@ async fn open_loop(share: &Rc<Share>, times: impl Iterator<Item = Due>, limit: u
         while tasks.len() < limit
             && let Some(due) = times.next_if(|due| due.at <= now)
         {
-            let (client, index) = (Rc::clone(&client), work.keys.index(STREAM, due.number));
+            let (client, request) = (Rc::clone(&client), work.request(STREAM, due.number));
             tasks.spawn_local(async move {
-                request(&client, index, due.at).await;
+                send(&client, &request, due.at).await;
             });
         }
         if times.peek().is_none() || work.shutdown.has_begun() {
@@ -83,14 +84,14 @@ async fn closed_loop(client: Rc<FailoverClient>, caller: u64) {
         if at >= work.plan.end() || work.shutdown.has_begun() {
             return;
         }
-        if request(&client, work.keys.index(caller, number), at).await == Some(Cause::Connect) {
+        if send(&client, &work.request(caller, number), at).await == Some(Cause::Connect) {
             sleep(RECONNECT_PAUSE).await;
         }
     }
 }
 
 /// Sends and counts a request that started or was due `at`. Returns the cause if it got no response.
-async fn request(client: &FailoverClient, index: u64, at: Duration) -> Option<Cause> {
+async fn send(client: &FailoverClient, request: &Request, at: Duration) -> Option<Cause> {
     let share = &client.share;
     let plan = &share.work.plan;
     share.began();
@@ -98,9 +99,9 @@ async fn request(client: &FailoverClient, index: u64, at: Duration) -> Option<Ca
         asked,
         is_first_attempt,
         counts,
-    } = client.get(index).await;
+    } = client.send(request).await;
     let is_paced = matches!(plan.pacing, Pacing::Open { .. });
-    share.ended(&asked, index, at, is_paced);
+    share.ended(&asked, request, at, is_paced);
     if at >= plan.warmup {
         share.record(|record| {
             record.tally.failover.add(&counts);

@@ -128,6 +128,36 @@ fn a_target_may_have_a_port_a_path_and_an_ipv6_address() {
 }
 
 #[test]
+fn a_redis_url_has_the_standard_default_port_and_only_database_0() {
+    for (url, is_tls, port) in [
+        ("redis://h", false, 6379),
+        ("REDIS://h:9379/", false, 9379),
+        ("rediss://[::1]:9379/0", true, 9379),
+    ] {
+        let target = target(url).unwrap();
+        assert!(target.is_resp(), "{url}");
+        assert_eq!((target.is_tls, target.port), (is_tls, port), "{url}");
+    }
+    assert!(!target("http://redis").unwrap().is_resp());
+    assert_eq!(target("redis://h/1"), None);
+}
+
+#[test]
+fn a_password_in_a_redis_url_is_refused_and_not_shown() {
+    for url in [
+        "redis://:hunter2@h",
+        "rediss://hunter2@h",
+        "redis://default:a/hunter2@h",
+        "redis://h?password=hunter2",
+        "valkey://default:hunter2@h",
+    ] {
+        let urls = vec![url.into()];
+        let error = Plan::new(Options { urls, ..options() }).unwrap_err();
+        assert!(!error.to_string().contains("hunter2"), "{error}");
+    }
+}
+
+#[test]
 fn an_invalid_port_is_refused() {
     for url in ["http://host:99999", "http://host:http", "https://[::1]:-1"] {
         assert_eq!(target(url), None, "{url}");

@@ -6,6 +6,7 @@ use crate::cli::cluster_client::{Cluster, START_HINT};
 use crate::cli::failure::Failure;
 use crate::cli::loadgen::args::Loadgen;
 use crate::dev::manifest::{DEFAULT_URL, Manifest};
+use crate::loadgen::plan::is_resp_url;
 
 /// Returns the cluster, and whether it is known to run a debug build. Fills in `args.urls` if none was given.
 ///
@@ -15,6 +16,10 @@ pub(super) async fn locate(args: &mut Loadgen) -> Result<(Cluster, bool), Failur
     let has_seeds = reach.given_seeds().is_some();
     let dev = match args.urls.first() {
         _ if has_seeds => None,
+        Some(url) if is_resp_url(url) => {
+            let reason = "an experiment with a redis:// or rediss:// --url requires --seeds";
+            return Err(Failure::Usage(reason.into()));
+        }
         Some(url) => Manifest::fetch(url).await,
         None => Manifest::find().await,
     };

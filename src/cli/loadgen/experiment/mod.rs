@@ -33,6 +33,7 @@ use crate::ids::Epoch;
 use crate::loadgen::experiments::driver::{Driver, Kind};
 use crate::loadgen::experiments::scenario::spec::Spec;
 use crate::loadgen::experiments::{self, Place, Record, Results, Setting};
+use crate::loadgen::plan::is_resp_url;
 use crate::net::raise_open_files;
 use crate::shutdown::{Shutdown, Signals};
 use crate::topology::commands::{Command, SetGroups};
@@ -56,6 +57,7 @@ type Groups = Vec<(Arc<str>, GroupSpec)>;
 /// Carries an experiment out, and writes its report.
 pub(in crate::cli) async fn experiment(mut args: Loadgen) -> Result<(), Failure> {
     let scenario = scenario(&args.experiment)?;
+    check_protocol(&scenario, &args.urls)?;
     let driver = driver(&args.experiment)?;
     let folder = folder(&mut args.experiment, &scenario.name);
     let frontend = args.experiment.frontend_tls_bundle.take();
@@ -226,6 +228,17 @@ fn scenario(args: &Experiment) -> Result<Spec, Failure> {
         true => scenario.quick(),
         false => scenario,
     })
+}
+
+/// Waves wait for loads that take longer than `resp.deadline`, so over RESP they would measure only that limit.
+fn check_protocol(scenario: &Spec, urls: &[String]) -> Result<(), Failure> {
+    if scenario.waves.is_empty() || !urls.iter().any(|url| is_resp_url(url)) {
+        return Ok(());
+    }
+    Err(Failure::Usage(format!(
+        "the experiment {:?} has request waves, which require an http:// or https:// --url",
+        scenario.name
+    )))
 }
 
 fn driver(args: &Experiment) -> Result<Option<Driver>, Failure> {

@@ -240,6 +240,7 @@ impl<'a, C: Cluster> Run<'a, C> {
                     ClientSpec::NoRetries => Client::NoRetries,
                     ClientSpec::Failover => Client::Failover,
                 },
+                workload: loadgen::Workload::default(),
                 truth: None,
                 timeline: Some(timeline),
                 shutdown: stop.clone(),

@@ -1,201 +1,119 @@
-//! One HTTP/1.1 connection to a frontend, opened when it is first used and again when it broke.
-//!
-//! A request that was sent is never sent again: it is answered, or it failed for a [`Cause`].
+//! The HTTP/1.1 transport: one request at a time.
 
-use std::net::SocketAddr;
 use std::pin::pin;
-use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::{Either, select};
 use http::uri::PathAndQuery;
-use http::{HeaderValue, Request, Response, Uri, header};
+use http::{HeaderValue, Method, Response, Uri, header};
 use http_body_util::{BodyExt, Empty};
 use hyper::body::Incoming;
 use hyper::client::conn::http1::{self, SendRequest};
 use hyper_util::rt::TokioIo;
-use tokio::net::TcpStream;
-use tokio::time::{Instant, timeout_at};
+use tokio::time::Instant;
 use xxhash_rust::xxh3::Xxh3Default;
 
-use super::keys::{Keys, Paths};
-use crate::security::{Stream, Visitor};
+use super::{Cause, Exchange, Reply, Route};
+use crate::loadgen::keys::Paths;
+use crate::loadgen::workload::Request;
+use crate::security::Stream;
 
 /// The largest head of an answer.
 const MAX_HEAD_BYTES: usize = 64 << 10;
 
-type Ask = Request<Empty<Bytes>>;
+type Ask = http::Request<Empty<Bytes>>;
 
-/// Why a request has no answer.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub(super) enum Cause {
-    /// There was no connection: refused, or not within the timeout.
-    Connect,
-    /// It was sent, and the answer was not complete within the timeout.
-    Timeout,
-    /// The connection broke before the answer was complete.
-    Closed,
-    /// What came was no HTTP.
-    Protocol,
-}
-
-impl Cause {
-    /// Every cause.
-    pub(super) const ALL: [Self; 4] = [Self::Connect, Self::Timeout, Self::Closed, Self::Protocol];
-
-    /// Its name in reports.
-    pub(super) fn name(self) -> &'static str {
-        match self {
-            Self::Connect => "connect",
-            Self::Timeout => "timeout",
-            Self::Closed => "closed",
-            Self::Protocol => "protocol",
-        }
-    }
-}
-
-/// What is kept of an answer.
+/// A connection that is opened on demand.
 #[derive(Debug)]
-pub(super) struct Reply {
-    pub(super) status: u16,
-    pub(super) cache_status: Option<HeaderValue>,
-    pub(super) body_bytes: u64,
-    /// 0 unless bodies are verified.
-    pub(super) body_hash: u64,
-}
-
-/// What became of a request, and when.
-#[derive(Debug)]
-pub(super) struct Asked {
-    /// None if there was no connection to send it on.
-    pub(super) sent: Option<Instant>,
-    pub(super) ended: Instant,
-    pub(super) result: Result<Reply, Cause>,
-}
-
-/// Where a connection goes and how it behaves.
-#[derive(Clone, Debug)]
-pub(super) struct Route {
-    pub(super) address: SocketAddr,
-    /// Whose token it has.
-    pub(super) visitor: Visitor,
-    /// Whom the frontend must prove to be, if it speaks TLS.
-    pub(super) tls_name: Option<String>,
-    /// The value of `Host`.
-    pub(super) host: HeaderValue,
-    /// What paths begin with.
-    pub(super) path_start: String,
-    pub(super) timeout: Duration,
-    /// Whether bodies are hashed.
-    pub(super) hashes: bool,
-}
-
-/// A connection that asks for one key at a time.
-#[derive(Debug)]
-pub(super) struct Connection {
-    route: Route,
+pub(super) struct Transport {
+    host: HeaderValue,
     paths: Paths,
     link: Option<Link>,
-    /// How often it was opened.
-    pub(super) connects: u64,
 }
 
-impl Asked {
-    /// Whether it got no response or a 5xx status.
-    pub(super) fn is_failure(&self) -> bool {
-        !matches!(&self.result, Ok(reply) if reply.status < 500)
-    }
-
-    /// One that was not sent, for want of a connection.
-    pub(super) fn unconnected() -> Self {
+impl Transport {
+    pub(super) fn new(host: HeaderValue, path_start: String) -> Self {
         Self {
-            sent: None,
-            ended: Instant::now(),
-            result: Err(Cause::Connect),
-        }
-    }
-}
-
-impl Connection {
-    /// One that is not open yet.
-    pub(super) fn new(route: Route) -> Self {
-        Self {
-            paths: Paths::new(route.path_start.clone()),
-            route,
+            host,
+            paths: Paths::new(path_start),
             link: None,
-            connects: 0,
         }
     }
 
-    /// Opens it before the first request. True if that went well.
-    pub(super) async fn open(&mut self) -> bool {
-        let deadline = Instant::now() + self.route.timeout;
-        self.connects += 1;
-        let link = timeout_at(deadline, Link::open(&self.route)).await;
-        self.link = link.ok().and_then(Result::ok);
-        self.link.is_some()
+    pub(super) async fn open(&mut self, route: &Route) -> Result<(), Cause> {
+        self.link = Some(Link::open(route).await?);
+        Ok(())
     }
 
-    /// Asks for the key with this index.
+    pub(super) fn close(&mut self) {
+        self.link = None;
+    }
+
+    /// Sends the requests one by one, and passes each response with the time of its request to `on_reply`.
     ///
-    /// Not cancel-safe: dropped midway, the connection is of no more use.
-    pub(super) async fn get(&mut self, keys: &Keys, index: u64) -> Asked {
-        let request = self.request(keys, index);
-        let deadline = Instant::now() + self.route.timeout;
-        let mut sent = None;
-        let exchange = timeout_at(deadline, self.exchange(request, &mut sent)).await;
-        let result = exchange.unwrap_or_else(|_| {
-            Err(if sent.is_some() {
-                Cause::Timeout
-            } else {
-                Cause::Connect
-            })
-        });
-        if result.is_err() {
-            self.link = None;
+    /// After an error or a cancellation, the caller must [`close`](Self::close) the connection.
+    pub(super) async fn exchange(
+        &mut self,
+        exchange: &mut Exchange<'_>,
+        requests: &[Request],
+        mut on_reply: impl FnMut(Instant, Reply),
+    ) -> Result<(), Cause> {
+        for request in requests {
+            let encoded = self.encode(exchange, request);
+            let (sent, mut reply) = self.send(exchange, encoded).await?;
+            reply.omits_cache_status = matches!(request, Request::Delete(_));
+            on_reply(sent, reply);
         }
-        Asked {
-            sent,
-            ended: Instant::now(),
-            result,
-        }
+        Ok(())
     }
 
-    fn request(&mut self, keys: &Keys, index: u64) -> Ask {
-        let path = self.paths.path(keys, index);
+    fn encode(&mut self, exchange: &Exchange<'_>, request: &Request) -> Ask {
+        let (method, index) = match request {
+            Request::Read(index) => (Method::GET, index),
+            Request::Delete(index) => (Method::DELETE, index),
+            Request::Get(_) | Request::Mget(_) => {
+                unreachable!("a checked workload sends RESP commands only to RESP targets")
+            }
+        };
+        let path = self.paths.path(exchange.keys, *index);
         let path = PathAndQuery::from_maybe_shared(path).expect("escaped parts are a path");
-        let mut request = Request::new(Empty::new());
+        let mut request = Ask::new(Empty::new());
+        *request.method_mut() = method;
         *request.uri_mut() = Uri::from(path);
-        let host = self.route.host.clone();
-        request.headers_mut().insert(header::HOST, host);
-        self.route.visitor.sign(request.headers_mut());
+        request
+            .headers_mut()
+            .insert(header::HOST, self.host.clone());
+        exchange.route.visitor.sign(request.headers_mut());
         request
     }
 
-    async fn exchange(&mut self, request: Ask, sent: &mut Option<Instant>) -> Result<Reply, Cause> {
-        let mut request = request;
+    async fn send(
+        &mut self,
+        exchange: &mut Exchange<'_>,
+        mut request: Ask,
+    ) -> Result<(Instant, Reply), Cause> {
         let mut is_fresh = false;
         loop {
+            exchange.sent = None;
             let link = match self.link.as_mut() {
                 Some(link) => link,
                 None => {
                     is_fresh = true;
-                    self.connects += 1;
-                    self.link.insert(Link::open(&self.route).await?)
+                    *exchange.connects += 1;
+                    self.link.insert(Link::open(exchange.route).await?)
                 }
             };
-            *sent = Some(Instant::now());
-            match link.ask(request, self.route.hashes).await {
+            let sent = *exchange.sent.insert(Instant::now());
+            match link.ask(request, exchange.route.hashes).await {
                 Ok(reply) => {
                     if link.connection.is_none() {
                         self.link = None;
                     }
-                    return Ok(reply);
+                    return Ok((sent, reply));
                 }
                 // The server had closed it while it was idle: nothing was sent, so this is no retry.
                 Err(NoReply::Unsent(back)) if !is_fresh => {
                     self.link = None;
-                    *sent = None;
                     request = *back;
                 }
                 Err(NoReply::Unsent(_)) => return Err(Cause::Closed),
@@ -221,15 +139,7 @@ enum NoReply {
 
 impl Link {
     async fn open(route: &Route) -> Result<Self, Cause> {
-        let stream = TcpStream::connect(route.address)
-            .await
-            .and_then(|stream| stream.set_nodelay(true).map(|()| stream))
-            .map_err(|_| Cause::Connect)?;
-        let (name, is_tls) = (route.tls_name.as_deref(), route.tls_name.is_some());
-        let stream = route
-            .visitor
-            .connect(stream, name.unwrap_or_default(), is_tls);
-        let stream = stream.await.map_err(|_| Cause::Connect)?;
+        let stream = route.connect().await?;
         let (sender, connection) = http1::Builder::new()
             .max_buf_size(MAX_HEAD_BYTES)
             .handshake(TokioIo::new(stream))
@@ -289,6 +199,7 @@ async fn read(response: Response<Incoming>, hashes: bool) -> hyper::Result<Reply
         cache_status: head.headers.remove("cache-status"),
         body_bytes,
         body_hash: hash.map_or(0, |hash| hash.digest()),
+        ..Reply::default()
     })
 }
 
@@ -302,12 +213,17 @@ fn cause(error: &hyper::Error) -> Cause {
 
 #[cfg(test)]
 mod tests {
-    use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
-    use tokio::net::TcpListener;
+    use std::time::Duration;
 
-    use super::super::plan::Plan;
-    use super::super::plan::tests::options;
+    use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
+    use tokio::net::{TcpListener, TcpStream};
+
+    use super::super::{Connection, Protocol};
     use super::*;
+    use crate::loadgen::keys::Keys;
+    use crate::loadgen::plan::Plan;
+    use crate::loadgen::plan::tests::options;
+    use crate::security::Visitor;
 
     /// Answers one request per connection, then closes it, then takes the next.
     async fn one_request_each(listener: TcpListener, reply: &'static [u8]) {
@@ -327,8 +243,10 @@ mod tests {
             address: listener.local_addr().unwrap(),
             visitor: Visitor::default(),
             tls_name: None,
-            host: HeaderValue::from_static("test"),
-            path_start: "/v1/g/".into(),
+            protocol: Protocol::Http {
+                host: HeaderValue::from_static("test"),
+                path_start: "/v1/g/".into(),
+            },
             timeout: Duration::from_secs(30),
             hashes: true,
         };

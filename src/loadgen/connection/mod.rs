@@ -1,0 +1,254 @@
+//! One HTTP/1.1 or RESP connection to a frontend, opened when it is first used and again when it broke.
+//!
+//! A request that was sent is never sent again: it is answered, or it failed for a [`Cause`].
+
+mod http1;
+pub(super) mod resp;
+
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use http::HeaderValue;
+use tokio::net::TcpStream;
+use tokio::time::{Instant, timeout, timeout_at};
+
+use super::keys::Keys;
+use super::ledger::Seen;
+use super::workload::Request;
+use crate::security::{Stream, Visitor};
+
+/// Why a request has no answer.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub(super) enum Cause {
+    /// There was no connection: refused, or not within the timeout.
+    Connect,
+    /// It was sent, and the answer was not complete within the timeout.
+    Timeout,
+    /// The connection broke before the answer was complete.
+    Closed,
+    /// The response was not valid in the route's protocol.
+    Protocol,
+}
+
+impl Cause {
+    /// Every cause.
+    pub(super) const ALL: [Self; 4] = [Self::Connect, Self::Timeout, Self::Closed, Self::Protocol];
+
+    /// Its name in reports.
+    pub(super) fn name(self) -> &'static str {
+        match self {
+            Self::Connect => "connect",
+            Self::Timeout => "timeout",
+            Self::Closed => "closed",
+            Self::Protocol => "protocol",
+        }
+    }
+}
+
+/// What is kept of an answer.
+#[derive(Debug, Default, PartialEq)]
+pub(super) struct Reply {
+    /// For RESP, the equivalent HTTP status.
+    pub(super) status: u16,
+    pub(super) cache_status: Option<HeaderValue>,
+    /// Whether the request is of a kind that never returns a `Cache-Status`.
+    pub(super) omits_cache_status: bool,
+    pub(super) body_bytes: u64,
+    /// 0 unless bodies are verified.
+    pub(super) body_hash: u64,
+    /// The elements of an `MGET` reply. Empty unless bodies are verified.
+    pub(super) values: Vec<Seen>,
+    /// The prefix and problem type of a RESP error.
+    pub(super) error: Option<Box<str>>,
+}
+
+/// What became of a request, and when.
+#[derive(Debug)]
+pub(super) struct Asked {
+    /// None if there was no connection to send it on.
+    pub(super) sent: Option<Instant>,
+    pub(super) ended: Instant,
+    pub(super) result: Result<Reply, Cause>,
+}
+
+#[derive(Clone, Debug)]
+pub(super) enum Protocol {
+    Http {
+        /// The value of `Host`.
+        host: HeaderValue,
+        /// What paths begin with.
+        path_start: String,
+    },
+    Resp {
+        group: String,
+    },
+}
+
+/// Where a connection goes and how it behaves.
+#[derive(Clone, Debug)]
+pub(super) struct Route {
+    pub(super) address: SocketAddr,
+    /// Whose token it has.
+    pub(super) visitor: Visitor,
+    /// Whom the frontend must prove to be, if it speaks TLS.
+    pub(super) tls_name: Option<String>,
+    pub(super) protocol: Protocol,
+    pub(super) timeout: Duration,
+    /// Whether bodies are hashed.
+    pub(super) hashes: bool,
+}
+
+impl Route {
+    async fn connect(&self) -> Result<Stream, Cause> {
+        let stream = TcpStream::connect(self.address)
+            .await
+            .and_then(|stream| stream.set_nodelay(true).map(|()| stream))
+            .map_err(|_| Cause::Connect)?;
+        let (name, is_tls) = (self.tls_name.as_deref(), self.tls_name.is_some());
+        let handshake = self
+            .visitor
+            .connect(stream, name.unwrap_or_default(), is_tls);
+        // Boxed, because the state of a TLS handshake would be part of every request's future.
+        Box::pin(handshake).await.map_err(|_| Cause::Connect)
+    }
+}
+
+/// A connection with one request or one pipeline in flight.
+#[derive(Debug)]
+pub(super) struct Connection {
+    route: Route,
+    transport: Transport,
+    /// How often it was opened.
+    pub(super) connects: u64,
+}
+
+#[derive(Debug)]
+enum Transport {
+    Http(Box<http1::Transport>),
+    Resp(Box<resp::Transport>),
+}
+
+/// The inputs of a transport's exchange, and the progress that must survive its timeout.
+struct Exchange<'a> {
+    route: &'a Route,
+    keys: &'a Keys,
+    connects: &'a mut u64,
+    /// When the unanswered requests were sent.
+    sent: Option<Instant>,
+}
+
+impl Asked {
+    /// Whether it got no response or a 5xx status.
+    pub(super) fn is_failure(&self) -> bool {
+        !matches!(&self.result, Ok(reply) if reply.status < 500)
+    }
+
+    /// One that was not sent, for want of a connection.
+    pub(super) fn unconnected() -> Self {
+        Self {
+            sent: None,
+            ended: Instant::now(),
+            result: Err(Cause::Connect),
+        }
+    }
+}
+
+impl Connection {
+    /// One that is not open yet.
+    pub(super) fn new(route: Route) -> Self {
+        let transport = match route.protocol.clone() {
+            Protocol::Http { host, path_start } => {
+                Transport::Http(Box::new(http1::Transport::new(host, path_start)))
+            }
+            Protocol::Resp { group } => Transport::Resp(Box::new(resp::Transport::new(group))),
+        };
+        Self {
+            route,
+            transport,
+            connects: 0,
+        }
+    }
+
+    /// Opens it before the first request. True if that went well.
+    pub(super) async fn open(&mut self) -> bool {
+        self.connects += 1;
+        let open = async {
+            match &mut self.transport {
+                Transport::Http(http) => http.open(&self.route).await,
+                Transport::Resp(resp) => resp.open(&self.route).await,
+            }
+        };
+        timeout(self.route.timeout, open).await == Ok(Ok(()))
+    }
+
+    /// Reads the key with this index, as [`send`](Self::send) does.
+    pub(super) async fn get(&mut self, keys: &Keys, index: u64) -> Asked {
+        self.send(keys, &Request::Read(index)).await
+    }
+
+    /// Sends one request.
+    ///
+    /// Not cancel-safe: dropped midway, the connection is of no more use.
+    pub(super) async fn send(&mut self, keys: &Keys, request: &Request) -> Asked {
+        let mut result = None;
+        let requests = std::slice::from_ref(request);
+        self.pipeline(keys, requests, |_, asked| result = Some(asked))
+            .await;
+        result.expect("every request has a result")
+    }
+
+    /// Sends the requests, over RESP all at once, and passes each result to `on_result`, in order. They share one
+    /// timeout, and a failure of the connection fails all that are unanswered. Not cancel-safe.
+    pub(super) async fn pipeline(
+        &mut self,
+        keys: &Keys,
+        requests: &[Request],
+        mut on_result: impl FnMut(&Request, Asked),
+    ) {
+        let deadline = Instant::now() + self.route.timeout;
+        let mut exchange = Exchange {
+            route: &self.route,
+            keys,
+            connects: &mut self.connects,
+            sent: None,
+        };
+        let mut answered = 0;
+        let mut on_reply = |sent: Instant, reply: Reply| {
+            let asked = Asked {
+                sent: Some(sent),
+                ended: Instant::now(),
+                result: Ok(reply),
+            };
+            on_result(&requests[answered], asked);
+            answered += 1;
+        };
+        let run = async {
+            match &mut self.transport {
+                Transport::Http(http) => {
+                    http.exchange(&mut exchange, requests, &mut on_reply).await
+                }
+                Transport::Resp(resp) => {
+                    resp.exchange(&mut exchange, requests, &mut on_reply).await
+                }
+            }
+        };
+        let result = timeout_at(deadline, run).await;
+        let cause = match result {
+            Ok(Ok(())) => return,
+            Ok(Err(cause)) => cause,
+            Err(_) if exchange.sent.is_some() => Cause::Timeout,
+            Err(_) => Cause::Connect,
+        };
+        if let Transport::Http(http) = &mut self.transport {
+            http.close();
+        }
+        for request in &requests[answered..] {
+            let asked = Asked {
+                sent: exchange.sent,
+                ended: Instant::now(),
+                result: Err(cause),
+            };
+            on_result(request, asked);
+        }
+    }
+}
