@@ -29,7 +29,7 @@ use crate::security::{Front, Stream};
 use crate::shutdown::Shutdown;
 
 /// How long accepting pauses after it failed, as it does when no file descriptor is left.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
+pub(crate) const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
 /// What the kernel may hold for a client; it doubles it. A client's progress shows in steps of a third.
 const SEND_BUFFER_BYTES: usize = 256 << 10;
@@ -133,15 +133,25 @@ struct Common<S> {
 ///
 /// Resolves when accepting has stopped; the connections' tasks belong to `shutdown`.
 pub async fn serve<S: Service>(port: Port, shutdown: Shutdown, service: impl Fn(usize) -> S) {
+    let places = Places::of(&port);
+    serve_within(port, places, shutdown, service).await;
+}
+
+/// As [`serve`], with `places` that another listener may share.
+pub(crate) async fn serve_within<S: Service>(
+    port: Port,
+    places: Places,
+    shutdown: Shutdown,
+    service: impl Fn(usize) -> S,
+) {
     let Port {
         listener,
         cores,
         limits,
         front,
-        connections,
         is_draining,
+        ..
     } = port;
-    let places = Places::new(limits.max_connections, open_file_limit(), connections);
     let common = |number| {
         Arc::new(Common {
             limits: limits.clone(),
@@ -177,7 +187,7 @@ pub async fn serve<S: Service>(port: Port, shutdown: Shutdown, service: impl Fn(
 }
 
 /// The places for connections.
-struct Places {
+pub(crate) struct Places {
     usual: Arc<Semaphore>,
     parked: Arc<Semaphore>,
     /// Limits the parked connections that wait for a usual place, so that others stay free for health checks.
@@ -200,6 +210,17 @@ struct Place {
 const OPEN: &str = "the places are there as long as the port";
 
 impl Places {
+    /// The places that the limits of `port` allow.
+    pub(crate) fn of(port: &Port) -> Self {
+        let taken = port.connections.clone();
+        Self::new(port.limits.max_connections, open_file_limit(), taken)
+    }
+
+    /// The permits of `max_connections`, for another listener under the same limit.
+    pub(crate) fn permits(&self) -> Arc<Semaphore> {
+        Arc::clone(&self.usual)
+    }
+
     /// Places for `max_connections`, or fewer if that many would exhaust `open_files` file descriptors.
     fn new(max_connections: usize, open_files: usize, taken: Gauge) -> Self {
         let usual = max_connections.min(open_files - OTHER_FILES.min(open_files / 2));
@@ -276,7 +297,10 @@ async fn accept(listener: &TcpListener, places: &Places) -> std::io::Result<(Tcp
 }
 
 /// Sets a connection up, and shakes hands if clients are to speak TLS.
-async fn begin(passed: Passed, front: Option<&Front>) -> std::io::Result<(Stream, Seat)> {
+pub(crate) async fn set_up(
+    passed: Passed,
+    front: Option<&Front>,
+) -> std::io::Result<(Stream, Seat)> {
     let (stream, seat) = passed.arrive()?;
     // Without it a small answer may wait 40 ms for the client's delayed ACK.
     stream.set_nodelay(true)?;
@@ -308,7 +332,7 @@ async fn converse<S: Service>(
     common: Arc<Common<S>>,
     shutdown: Shutdown,
 ) {
-    let (stream, _seat) = match begin(passed, common.front.as_ref()).await {
+    let (stream, _seat) = match set_up(passed, common.front.as_ref()).await {
         Ok(begun) => begun,
         Err(error) => return tracing::debug!(%error, "failed to set up the connection"),
     };
