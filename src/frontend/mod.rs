@@ -1,4 +1,4 @@
-//! The frontend: a stateless HTTP server that knows which node owns a key and asks it.
+//! The frontend: a stateless HTTP and RESP server that routes each key to the node that owns it.
 
 mod budget;
 mod follow;
@@ -6,7 +6,9 @@ mod gate;
 mod http;
 mod isolation;
 mod nodes;
+mod ports;
 mod request;
+mod resp;
 mod route;
 mod unread;
 
@@ -14,20 +16,22 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use bytes::Bytes;
 use tokio::net::TcpListener;
 use tokio::sync::watch;
+use tokio::time::Instant;
 
 #[cfg(any(test, feature = "fuzz"))]
 pub(crate) use self::http::fuzz;
 use self::isolation::Isolation;
+use self::ports::Ports;
+pub(crate) use self::ports::{Extras, RespPort};
 pub use self::request::{Access, TokenError};
-use self::request::{Core, Protocol};
+#[cfg(any(test, feature = "fuzz"))]
+pub(crate) use self::resp::fuzz as resp_fuzz;
 use crate::admin::{Probe, Readiness};
 use crate::clock::Clock;
 use crate::config::{Config, Seed};
 use crate::discovery::Discovery;
-use crate::http::{Limits, Port, serve};
 use crate::ids::{Epoch, as_millis};
 use crate::metrics::Registry;
 use crate::net::{Caller, Cores};
@@ -80,7 +84,11 @@ pub struct Frontend {
 
 /// Takes leave of a frontend's clients.
 #[derive(Clone, Debug, Default)]
-pub struct Drainer(Arc<AtomicBool>);
+pub struct Drainer {
+    is_draining: Arc<AtomicBool>,
+    /// The end of the drain, once it has begun.
+    end: watch::Sender<Option<Instant>>,
+}
 
 impl Drainer {
     /// Is unready from now on, and asks clients to leave, for as long as `delay`. Cancel-safe.
@@ -88,7 +96,8 @@ impl Drainer {
         if delay.is_zero() {
             return;
         }
-        self.0.store(true, Ordering::Relaxed);
+        self.is_draining.store(true, Ordering::Relaxed);
+        self.end.send_replace(Instant::now().checked_add(delay));
         tracing::info!(
             ?delay,
             "draining: reporting not ready and serving until load balancers notice"
@@ -143,11 +152,25 @@ fn caller(config: &Config, security: Security) -> Caller {
 /// It is ready while it holds a view and reaches nodes that can serve, and until shutdown begins.
 #[must_use]
 pub fn start(config: &Config, parts: Parts) -> Frontend {
-    start_with(config, parts, None)
+    start_with(config, parts, Extras::default())
 }
 
-/// As [`start`], and serves `dev_manifest` at [`DEV_PATH`](crate::admin::DEV_PATH).
-pub(crate) fn start_with(config: &Config, parts: Parts, dev_manifest: Option<Bytes>) -> Frontend {
+/// As [`start`], and serves RESP on `listener` with the default settings. For benchmarks; not a stable API.
+#[cfg(feature = "simulation")]
+#[doc(hidden)]
+#[must_use]
+pub fn start_with_resp(config: &Config, parts: Parts, listener: TcpListener) -> Frontend {
+    let defaults = crate::config::load_all(&crate::config::Layers::default());
+    let settings = defaults.expect("the defaults are valid").resp;
+    let extras = Extras {
+        dev_manifest: None,
+        resp: Some(RespPort { listener, settings }),
+    };
+    start_with(config, parts, extras)
+}
+
+/// As [`start`], with `extras`.
+pub(crate) fn start_with(config: &Config, parts: Parts, extras: Extras) -> Frontend {
     let Parts {
         listener,
         cores,
@@ -191,84 +214,24 @@ pub(crate) fn start_with(config: &Config, parts: Parts, dev_manifest: Option<Byt
     };
     // Clients are not told where nodes are looked for.
     let (ready, ready_for_clients) = (probe(discovery), probe(None));
-    let shared = Shared {
+    let ports = Ports {
+        config,
+        registry: &registry,
+        routings: &routings,
+        isolations: isolation.onsets(),
         router: router(config, routings.last(), isolation, clock, &registry),
-        ready: ready_for_clients,
-        dev_manifest,
-        tracer: tracer.clone(),
         guard: Arc::new(request::Guard::new(entrance.access, &registry, &shutdown)),
-    };
-    if let Some(front) = &entrance.front {
-        front.keep(&shutdown);
-    }
-    let services = shared.services(config, &routings, &registry);
-    let port = Port {
-        listener,
+        tracer: &tracer,
+        ready: ready_for_clients,
+        drainer: &drainer,
+        front: entrance.front.inspect(|front| front.keep(&shutdown)),
         cores,
-        limits: limits(config),
-        front: entrance.front,
-        connections: Protocol::Http.connections(&registry),
-        is_draining: Arc::clone(&drainer.0),
+        shutdown: &stages.connections,
     };
-    let service = move |core: usize| services[core].clone();
-    let serving = serve(port, stages.connections.clone(), service);
-    stages.connections.spawn_critical("HTTP port", serving);
+    ports.serve(listener, extras);
     let ending = stages.end(tracer, shutdown.clone(), config.process.shutdown_grace);
     shutdown.spawn_critical("frontend shutdown", ending);
     Frontend { ready, drainer }
-}
-
-/// What the services of all cores share.
-struct Shared {
-    router: route::Router,
-    ready: Probe,
-    dev_manifest: Option<Bytes>,
-    tracer: Tracer,
-    guard: Arc<request::Guard>,
-}
-
-impl Shared {
-    /// The request core of each CPU core for one protocol, in the order of the CPU cores. Registers its metrics.
-    fn cores(
-        &self,
-        protocol: Protocol,
-        config: &Config,
-        routings: &nodes::Routings,
-        registry: &Registry,
-    ) -> Vec<Arc<Core>> {
-        let core = |routing| Core {
-            router: self.router.on(routing),
-            guard: Arc::clone(&self.guard),
-            metrics: request::Metrics::register(registry, protocol),
-            log: request::AccessLog::new(&config.frontend),
-            tracer: self.tracer.clone(),
-            limits: (&config.frontend).into(),
-        };
-        routings.all().map(core).map(Arc::new).collect()
-    }
-
-    /// The HTTP service of each core, in their order.
-    fn services(
-        &self,
-        config: &Config,
-        routings: &nodes::Routings,
-        registry: &Registry,
-    ) -> Vec<http::Door> {
-        let cores = self.cores(Protocol::Http, config, routings, registry);
-        cores[0].export_gauges(registry);
-        let service = |core| http::Service {
-            core,
-            body_timeout: config.frontend.body_timeout,
-            ready: Arc::clone(&self.ready),
-            dev_manifest: self.dev_manifest.clone(),
-        };
-        cores
-            .into_iter()
-            .map(service)
-            .map(Arc::new)
-            .map(http::Door)
-            .collect()
-    }
 }
 
 /// The bounds of pipelines, and what they may borrow of their nodes together. What that takes is shown whenever somebody
@@ -310,18 +273,6 @@ fn router(
     route::Router::new(routing, isolation, budget, gate, clock, borrows, registry)
 }
 
-/// The bounds of what clients hold open.
-fn limits(config: &Config) -> Limits {
-    let frontend = &config.frontend;
-    Limits {
-        max_connections: frontend.max_connections,
-        header_timeout: frontend.header_timeout,
-        idle_timeout: frontend.idle_timeout,
-        write_timeout: frontend.write_timeout,
-        max_header_bytes: usize::try_from(frontend.max_header_bytes.0).unwrap_or(usize::MAX),
-    }
-}
-
 /// How long the collector may take to accept the last traces.
 const TRACES_PATIENCE: Duration = Duration::from_secs(1);
 
@@ -356,7 +307,7 @@ fn probe(
 ) -> Probe {
     Arc::new(move || {
         let mut readiness = Readiness::default();
-        let stopping = shutdown.has_begun() || drainer.0.load(Ordering::Relaxed);
+        let stopping = shutdown.has_begun() || drainer.is_draining.load(Ordering::Relaxed);
         readiness.check(
             "process",
             if stopping {

@@ -1,7 +1,8 @@
 //! The memory budget for responses that are being assembled or wait for their clients (`frontend.max_unread`).
 //!
 //! Small reservations have a spare pool in addition to the limit, so that large responses cannot starve them. A finished
-//! response of up to 64 KiB is not counted: a connection holds at most one, even if its client pipelines requests.
+//! HTTP response of up to 64 KiB is not counted: a connection holds at most one, even if its client pipelines requests. A
+//! RESP connection counts all its replies in one reservation.
 
 use std::sync::Arc;
 
@@ -156,6 +157,44 @@ impl Reservation {
         };
         *used = others.plus(self.held);
         true
+    }
+
+    /// Returns the reserved bytes.
+    pub(super) fn bytes(&self) -> u64 {
+        self.held.total()
+    }
+
+    /// Returns the part of the limit that other reservations leave.
+    pub(super) fn available(&self) -> u64 {
+        let others = self.budget.used.lock().minus(self.held);
+        self.budget.max.saturating_sub(others.total())
+    }
+
+    /// Changes the reservation to `bytes`, or returns false and changes nothing. Only a single response
+    /// (`is_indivisible`) may exceed the limit, as with [`grow`](Self::grow).
+    pub(super) fn try_resize(&mut self, bytes: u64, is_indivisible: bool) -> bool {
+        if bytes > self.budget.max && !is_indivisible {
+            return false;
+        }
+        let mut used = self.budget.used.lock();
+        let others = used.minus(self.held);
+        let granted = allocate(bytes, others, self.budget.max);
+        self.held = granted.unwrap_or(self.held);
+        *used = others.plus(self.held);
+        granted.is_some()
+    }
+
+    /// Changes the reservation to `bytes` that are already in memory, and returns whether they fit.
+    pub(super) fn force_resize(&mut self, bytes: u64) -> bool {
+        let mut used = self.budget.used.lock();
+        let others = used.minus(self.held);
+        let granted = allocate(bytes, others, self.budget.max);
+        self.held = granted.unwrap_or(Usage {
+            main: bytes,
+            spare: 0,
+        });
+        *used = others.plus(self.held);
+        bytes == 0 || granted.is_some()
     }
 
     /// Shrinks the reservation to the finished `body`, which holds it from then on.

@@ -13,7 +13,7 @@ use crate::raft;
 use crate::{changes, frontend, http, loadgen, origin, rpc, security, trace};
 
 /// Each target's name and properties.
-const TARGETS: [(&str, &[&[Property]]); 7] = [
+const TARGETS: [(&str, &[&[Property]]); 8] = [
     (
         "http",
         &[
@@ -54,6 +54,7 @@ const TARGETS: [(&str, &[&[Property]]); 7] = [
         ],
     ),
     ("pgoutput", &[changes::pgoutput::fuzz::PROPERTIES]),
+    ("resp", &[frontend::resp_fuzz::PROPERTIES]),
 ];
 
 /// A fuzz target. The first byte of an input selects one of its properties, which gets the other bytes.
@@ -147,6 +148,11 @@ mod tests {
     #[test]
     fn pgoutput_properties_hold() {
         check("pgoutput", 2_000);
+    }
+
+    #[test]
+    fn resp_properties_hold() {
+        check("resp", 3_000);
     }
 
     #[test]

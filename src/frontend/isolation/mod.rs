@@ -35,6 +35,7 @@ const PROBING_NODES_MAX: usize = 3;
 #[derive(Clone)]
 pub(super) struct Isolation {
     detector: Arc<Mutex<Detector>>,
+    onsets: watch::Sender<()>,
     started: Instant,
     shutdown: Shutdown,
 }
@@ -48,6 +49,7 @@ impl Isolation {
     ) -> Self {
         let isolation = Self {
             detector: Arc::default(),
+            onsets: watch::Sender::new(()),
             started: Instant::now(),
             shutdown: shutdown.clone(),
         };
@@ -64,6 +66,11 @@ impl Isolation {
     /// Whether most nodes and the origin are unreachable.
     pub(super) fn is_isolated(&self) -> bool {
         self.detector.lock().is_isolated()
+    }
+
+    /// Returns a receiver that changes whenever the frontend becomes isolated.
+    pub(super) fn onsets(&self) -> watch::Receiver<()> {
+        self.onsets.subscribe()
     }
 
     /// Whether a request that has just failed should be held.
@@ -105,11 +112,14 @@ impl Isolation {
             reachable, members, ..
         } = reach;
         match (was_isolated, detector.is_isolated()) {
-            (false, true) => tracing::warn!(
-                reachable,
-                members,
-                "frontend is isolated: most nodes and the origin are unreachable"
-            ),
+            (false, true) => {
+                tracing::warn!(
+                    reachable,
+                    members,
+                    "frontend is isolated: most nodes and the origin are unreachable"
+                );
+                self.onsets.send_replace(());
+            }
             (true, false) => tracing::info!(reachable, members, "frontend is no longer isolated"),
             _ => {}
         }

@@ -1,0 +1,128 @@
+//! Starts the HTTP and RESP ports, each as an adapter over the same router, tokens and limits.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use tokio::net::TcpListener;
+use tokio::sync::{Semaphore, watch};
+
+use super::nodes::Routings;
+use super::request::{AccessLog, Core, Guard, Metrics, Protocol};
+use super::route::Router;
+use super::{Drainer, http, resp};
+use crate::admin::Probe;
+use crate::config::{self, Config};
+use crate::http::{Limits, Places, Port, serve_within};
+use crate::metrics::Registry;
+use crate::net::Cores;
+use crate::security::Front;
+use crate::shutdown::Shutdown;
+use crate::trace::Tracer;
+
+/// The optional parts of a frontend.
+#[derive(Default)]
+pub(crate) struct Extras {
+    /// Served at [`DEV_PATH`](crate::admin::DEV_PATH).
+    pub(crate) dev_manifest: Option<Bytes>,
+    pub(crate) resp: Option<RespPort>,
+}
+
+/// The port for Redis clients.
+pub(crate) struct RespPort {
+    /// Bound by the caller.
+    pub(crate) listener: TcpListener,
+    pub(crate) settings: config::Resp,
+}
+
+/// What both ports are made of.
+pub(super) struct Ports<'a> {
+    pub(super) config: &'a Config,
+    pub(super) registry: &'a Registry,
+    pub(super) routings: &'a Routings,
+    pub(super) isolations: watch::Receiver<()>,
+    pub(super) router: Router,
+    pub(super) guard: Arc<Guard>,
+    pub(super) tracer: &'a Tracer,
+    pub(super) ready: Probe,
+    pub(super) drainer: &'a Drainer,
+    pub(super) front: Option<Front>,
+    pub(super) cores: Cores,
+    /// Owns the tasks of the ports and their connections.
+    pub(super) shutdown: &'a Shutdown,
+}
+
+impl Ports<'_> {
+    /// Serves HTTP on `listener`, and RESP if `extras` has a port for it.
+    pub(super) fn serve(self, listener: TcpListener, extras: Extras) {
+        let port = Port {
+            listener,
+            cores: self.cores.clone(),
+            limits: self.limits(),
+            front: self.front.clone(),
+            connections: Protocol::Http.connections(self.registry),
+            is_draining: Arc::clone(&self.drainer.is_draining),
+        };
+        let places = Places::of(&port);
+        if let Some(resp) = extras.resp {
+            self.serve_resp(resp, places.permits());
+        }
+        let request_cores = self.request_cores(Protocol::Http);
+        request_cores[0].export_gauges(self.registry);
+        let service = |core| {
+            http::Door(Arc::new(http::Service {
+                core,
+                body_timeout: self.config.frontend.body_timeout,
+                ready: Arc::clone(&self.ready),
+                dev_manifest: extras.dev_manifest.clone(),
+            }))
+        };
+        let services: Vec<_> = request_cores.into_iter().map(service).collect();
+        let service = move |core: usize| services[core].clone();
+        let serving = serve_within(port, places, self.shutdown.clone(), service);
+        self.shutdown.spawn_critical("HTTP port", serving);
+    }
+
+    fn serve_resp(&self, port: RespPort, places: Arc<Semaphore>) {
+        let server = resp::Server {
+            request_cores: self.request_cores(Protocol::Resp),
+            limits: self.limits(),
+            read_timeout: port.settings.deadline,
+            front: self.front.clone(),
+            places,
+            connections: Protocol::Resp.connections(self.registry),
+            closing: resp::Closing {
+                drain: self.drainer.end.subscribe(),
+                isolations: self.isolations.clone(),
+                max_age: port.settings.max_connection_age,
+            },
+            shutdown: self.shutdown.clone(),
+        };
+        let serving = server.serve(port.listener, self.cores.clone());
+        self.shutdown.spawn_critical("RESP port", serving);
+    }
+
+    /// Returns a request core for each CPU core, in their order, and registers the protocol's metrics.
+    fn request_cores(&self, protocol: Protocol) -> Vec<Arc<Core>> {
+        let frontend = &self.config.frontend;
+        let core = |routing| Core {
+            router: self.router.on(routing),
+            guard: Arc::clone(&self.guard),
+            metrics: Metrics::register(self.registry, protocol),
+            log: AccessLog::new(frontend),
+            tracer: self.tracer.clone(),
+            limits: frontend.into(),
+        };
+        self.routings.all().map(core).map(Arc::new).collect()
+    }
+
+    fn limits(&self) -> Limits {
+        let frontend = &self.config.frontend;
+        Limits {
+            max_connections: frontend.max_connections,
+            header_timeout: frontend.header_timeout,
+            idle_timeout: frontend.idle_timeout,
+            write_timeout: frontend.write_timeout,
+            max_header_bytes: usize::try_from(frontend.max_header_bytes.0).unwrap_or(usize::MAX),
+        }
+    }
+}

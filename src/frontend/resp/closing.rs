@@ -1,0 +1,91 @@
+//! Decides when the frontend closes a connection: in a drain, on isolation, at its maximum age and at shutdown.
+//!
+//! RESP cannot ask a client to leave. So each connection is closed at a random time, once it owes no reply, and clients
+//! do not all reconnect together.
+
+use std::time::Duration;
+
+use futures_util::future::BoxFuture;
+use futures_util::stream::FuturesUnordered;
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep};
+
+use crate::shutdown::Shutdown;
+
+/// The part of a drain over which connections are closed. The rest is for busy ones to become idle.
+const DRAIN_SHARE: f64 = 0.8;
+
+/// The time over which an isolated frontend closes its connections, and that a busy one gets in addition.
+const ISOLATION_SPREAD: Duration = Duration::from_millis(500);
+
+/// The maximum age is shortened by up to this part.
+const AGE_JITTER: f64 = 0.1;
+
+/// How long a connection past its maximum age may stay busy.
+const AGE_GRACE: Duration = Duration::from_secs(10);
+
+/// Tells a connection to close once it is idle.
+pub(super) struct Close {
+    /// The time after which it stops reading even if it is busy.
+    pub(super) grace: Option<Duration>,
+}
+
+/// A connection's pending signals. Each is polled only when it is woken, because they take process-wide locks.
+pub(super) type Signals<'a> = FuturesUnordered<BoxFuture<'a, Close>>;
+
+/// The sources of the signals.
+#[derive(Clone)]
+pub(in crate::frontend) struct Closing {
+    /// The end of the drain, once it has begun.
+    pub(in crate::frontend) drain: watch::Receiver<Option<Instant>>,
+    /// Changes whenever the frontend becomes isolated.
+    pub(in crate::frontend) isolations: watch::Receiver<()>,
+    /// Zero for no limit.
+    pub(in crate::frontend) max_age: Duration,
+}
+
+impl Closing {
+    /// Returns the signals of a new connection. It ignores a drain or isolation that has already begun: its client has
+    /// just been sent here again, and may have no other frontend.
+    pub(super) fn signals<'a>(&self, shutdown: &'a Shutdown) -> Signals<'a> {
+        let Self {
+            mut drain,
+            mut isolations,
+            max_age,
+        } = self.clone();
+        drain.mark_unchanged();
+        isolations.mark_unchanged();
+        let close = |grace| Close { grace };
+        let signals = Signals::new();
+        signals.push(Box::pin(async move {
+            shutdown.begun().await;
+            close(Some(Duration::ZERO))
+        }));
+        signals.push(Box::pin(async move {
+            changed(&mut drain).await;
+            let now = Instant::now();
+            let remaining = drain.borrow().unwrap_or(now).saturating_duration_since(now);
+            sleep(remaining.mul_f64(DRAIN_SHARE * fastrand::f64())).await;
+            close(None)
+        }));
+        signals.push(Box::pin(async move {
+            changed(&mut isolations).await;
+            sleep(ISOLATION_SPREAD.mul_f64(fastrand::f64())).await;
+            close(Some(ISOLATION_SPREAD))
+        }));
+        if !max_age.is_zero() {
+            signals.push(Box::pin(async move {
+                sleep(max_age.mul_f64(1.0 - AGE_JITTER * fastrand::f64())).await;
+                close(Some(AGE_GRACE))
+            }));
+        }
+        signals
+    }
+}
+
+/// Waits for a change; forever if the sender is gone.
+async fn changed<T>(receiver: &mut watch::Receiver<T>) {
+    if receiver.changed().await.is_err() {
+        std::future::pending::<()>().await;
+    }
+}

@@ -1,0 +1,135 @@
+//! Error replies, and the prefix that tells a client whether to retry. Pure.
+
+use http::StatusCode;
+
+use crate::frontend::request::{Outcome, Problem};
+
+/// The most bytes of a client's text that an error repeats.
+const SHOWN_MAX_BYTES: usize = 64;
+
+/// The most characters of an error's message.
+const MESSAGE_MAX_CHARS: usize = 512;
+
+/// A simple error. Its text has no control characters, so it cannot break the framing.
+#[derive(Debug)]
+pub(super) struct ErrorReply {
+    /// With the leading `-` and the CRLF.
+    line: String,
+    /// What HTTP would respond, for metrics and logs.
+    pub(super) status: StatusCode,
+}
+
+impl ErrorReply {
+    /// A client error with this prefix.
+    pub(super) fn new(prefix: &str, message: &str) -> Self {
+        let printable = |char: char| if char.is_control() { ' ' } else { char };
+        let mut line = format!("-{prefix} ");
+        line.extend(message.chars().take(MESSAGE_MAX_CHARS).map(printable));
+        line.push_str("\r\n");
+        let status = StatusCode::BAD_REQUEST;
+        Self { line, status }
+    }
+
+    /// A client error with the prefix `ERR`.
+    pub(super) fn generic(message: &str) -> Self {
+        Self::new("ERR", message)
+    }
+
+    /// The reply for a problem. `key` says which of several keys has it.
+    pub(super) fn of(problem: &Problem, key: Option<&[u8]>) -> Self {
+        let detail = Some(problem.detail()).filter(|detail| !detail.is_empty());
+        let mut message = format!("{}: {}", problem.slug(), detail.unwrap_or(problem.title()));
+        if let Some(key) = key {
+            message = format!("{message} (key \"{}\")", shown(key));
+        }
+        Self {
+            status: problem.status(),
+            ..Self::new(prefix(problem), &message)
+        }
+    }
+
+    /// The same error as the cause of a discarded transaction.
+    pub(super) fn aborting(self) -> Self {
+        let cause = self.line[1..].trim_end();
+        let cause = cause.strip_prefix("ERR ").unwrap_or(cause);
+        let message = format!("Transaction discarded because of: {cause}");
+        Self {
+            status: self.status,
+            ..Self::new("EXECABORT", &message)
+        }
+    }
+
+    pub(super) fn as_bytes(&self) -> &[u8] {
+        self.line.as_bytes()
+    }
+
+    pub(super) fn outcome(&self) -> Outcome {
+        Outcome::of_status(self.status)
+    }
+}
+
+impl From<Problem> for ErrorReply {
+    fn from(problem: Problem) -> Self {
+        Self::of(&problem, None)
+    }
+}
+
+/// Never `READONLY`, on which go-redis drops the connection.
+fn prefix(problem: &Problem) -> &'static str {
+    match (problem.slug(), problem.status()) {
+        ("no-token", _) => "NOAUTH",
+        ("bad-token", _) => "WRONGPASS",
+        ("not-allowed", _) => "NOPERM",
+        ("no-topology" | "no-groups", _) => "LOADING",
+        // Some libraries retry TRYAGAIN, which would add to the overload.
+        ("overloaded", _) => "ERR",
+        (_, StatusCode::SERVICE_UNAVAILABLE | StatusCode::GATEWAY_TIMEOUT) => "TRYAGAIN",
+        _ => "ERR",
+    }
+}
+
+/// Returns the start of a client's text as printable ASCII.
+pub(super) fn shown(text: &[u8]) -> String {
+    let start = &text[..text.len().min(SHOWN_MAX_BYTES)];
+    let ellipsis = if start.len() < text.len() { "..." } else { "" };
+    format!("{}{ellipsis}", start.escape_ascii())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+    use crate::frontend::request::{NoAnswer, Refusal};
+
+    #[test]
+    fn only_transient_failures_invite_a_retry() {
+        let unanswered = |reason| Problem::no_answer(reason, || Duration::ZERO);
+        for (problem, start) in [
+            (Problem::no_such_group("a"), "-ERR no-such-group: "),
+            (Problem::values_too_large(), "-ERR values-too-large: "),
+            (Problem::no_access(Refusal::Missing), "-NOAUTH no-token: "),
+            (Problem::no_access(Refusal::Unknown), "-WRONGPASS bad-"),
+            (Problem::no_access(Refusal::Group), "-NOPERM not-allowed: "),
+            (Problem::no_topology(), "-LOADING no-topology: "),
+            (Problem::no_groups(), "-LOADING no-groups: "),
+            (unanswered(NoAnswer::Overloaded("a")), "-ERR overloaded: "),
+            (unanswered(NoAnswer::Deadline), "-TRYAGAIN deadline: "),
+            (unanswered(NoAnswer::Unreachable), "-TRYAGAIN owner-"),
+        ] {
+            let line = ErrorReply::from(problem).line;
+            assert!(line.starts_with(start), "{line}");
+        }
+    }
+
+    #[test]
+    fn a_message_is_one_short_printable_line() {
+        let text = "\r\n+OK\x1b\u{9b}".repeat(1_000);
+        let problem = Problem::invalid_key(text.clone());
+        for key in [None, Some(text.as_bytes())] {
+            let line = ErrorReply::of(&problem, key).line;
+            let message = line.strip_suffix("\r\n").unwrap();
+            assert!(!message.contains(char::is_control) && message.len() < 1_024);
+        }
+    }
+}

@@ -1,0 +1,100 @@
+//! Runs the keys that a connection's [`Schedule`] starts: reads through the batch call, and invalidations and traced
+//! reads as a future each.
+
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use futures_util::StreamExt;
+use futures_util::future::BoxFuture;
+use futures_util::stream::FuturesUnordered;
+use tokio::time::Instant;
+
+use super::command::Verb;
+use super::record::Recorder;
+use super::schedule::Schedule;
+use crate::frontend::request::{Core, NoAnswer, Problem};
+use crate::frontend::route::{Lookups, Routed};
+use crate::rpc::proto::Op;
+use crate::trace::Span;
+
+/// The result of a key that has a future of its own.
+enum Completion {
+    Read(Result<Routed, NoAnswer>),
+    Invalidation(Result<(), Problem>),
+}
+
+/// The commands of one connection. Dropping it cancels them.
+pub(super) struct Executor<'a> {
+    pub(super) schedule: Schedule<'a>,
+    core: &'a Core,
+    lookups: Lookups<'a>,
+    futures: FuturesUnordered<BoxFuture<'a, (u64, Completion)>>,
+    read_timeout: Duration,
+}
+
+impl<'a> Executor<'a> {
+    pub(super) fn new(recorder: Recorder<'a>, read_timeout: Duration) -> Self {
+        Self {
+            schedule: Schedule::new(recorder),
+            core: recorder.core,
+            lookups: Lookups::new(&recorder.core.router),
+            futures: FuturesUnordered::new(),
+            read_timeout,
+        }
+    }
+
+    /// Starts the keys that may start, takes results, and encodes the replies that are next. Returns whether anything
+    /// finished; call it again then, because more keys may be able to start.
+    pub(super) fn poll(&mut self, cx: &mut Context<'_>, now: Instant) -> bool {
+        self.schedule.admit();
+        let mut has_started = false;
+        while let Some(tag) = self.schedule.next_ready() {
+            self.start(tag, now);
+            has_started = true;
+        }
+        if has_started {
+            self.lookups.flush(now + self.read_timeout);
+        }
+        let schedule = &mut self.schedule;
+        let mut results = self
+            .lookups
+            .poll(cx, |tag, result| schedule.on_read(tag, result));
+        while !self.futures.is_empty()
+            && let Poll::Ready(Some((tag, completion))) = self.futures.poll_next_unpin(cx)
+        {
+            match completion {
+                Completion::Read(result) => schedule.on_read(tag, result),
+                Completion::Invalidation(result) => schedule.on_invalidation(tag, result),
+            }
+            results += 1;
+        }
+        schedule.encode_finished(now) || results > 0
+    }
+
+    fn start(&mut self, tag: u64, now: Instant) {
+        let core = self.core;
+        let (slot, progress, started) = self.schedule.find(tag);
+        let (verb, mode, key) = (progress.verb, progress.mode, slot.key.clone());
+        if !verb.is_invalidation() && started.span.is_none() {
+            return self.lookups.push(tag, &slot.group, key, mode);
+        }
+        let (group, span) = (Arc::clone(&slot.group), started.span.clone());
+        let read_deadline = now + self.read_timeout;
+        self.futures.push(Box::pin(async move {
+            let untraced = Span::default();
+            let span = span.as_deref().unwrap_or(&untraced);
+            if !verb.is_invalidation() {
+                let read = core.router.get((mode, &group), key, (read_deadline, span));
+                return (tag, Completion::Read(read.await));
+            }
+            let op = if verb == Verb::Expire {
+                Op::Expire
+            } else {
+                Op::Delete
+            };
+            let sent = core.invalidate(op, &group, key, (now + core.limits.deadline, span));
+            (tag, Completion::Invalidation(sent.await))
+        }));
+    }
+}

@@ -1,0 +1,98 @@
+//! Resolves a command's `group:key` names: the request core authorizes and validates all of them before any starts.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+use super::command::{KeyCommand, split_key};
+use super::errors::{ErrorReply, shown};
+use crate::config::Scope;
+use crate::frontend::request::{Admitted, Core, Credential, Problem, ReadMode};
+use crate::topology::model::group::Group;
+
+/// What applies to all keys of a command.
+pub(super) struct Resolved<'a> {
+    pub(super) mode: ReadMode,
+    /// The name of the token, if one was needed.
+    pub(super) token: Option<&'a str>,
+}
+
+/// Passes each key of `command` to `on_key`, with its group, and counts the use of the token.
+///
+/// # Errors
+/// The command is rejected. The caller must discard the keys that it was given.
+pub(super) fn resolve<'a>(
+    core: &'a Core,
+    credential: &Credential,
+    command: KeyCommand<'_>,
+    on_key: impl FnMut(&Arc<Group>, Bytes),
+) -> Result<Resolved<'a>, ErrorReply> {
+    visit(core, credential, command, true, on_key)
+}
+
+/// Checks a command that will be resolved later.
+///
+/// # Errors
+/// As [`resolve`].
+pub(super) fn check(
+    core: &Core,
+    credential: &Credential,
+    command: KeyCommand<'_>,
+) -> Result<(), ErrorReply> {
+    visit(core, credential, command, false, |_, _| ()).map(drop)
+}
+
+fn visit<'a>(
+    core: &'a Core,
+    credential: &Credential,
+    command: KeyCommand<'_>,
+    counts_token: bool,
+    mut on_key: impl FnMut(&Arc<Group>, Bytes),
+) -> Result<Resolved<'a>, ErrorReply> {
+    let scope = if command.verb.is_invalidation() {
+        Scope::Delete
+    } else {
+        Scope::Read
+    };
+    // A client without a valid token learns nothing else about its command.
+    let invalid = |error: ErrorReply| {
+        if core.guard.needs(scope)
+            && let Err(refusal) = core.guard.authenticate(credential, None)
+        {
+            return Problem::no_access(refusal).into();
+        }
+        error
+    };
+    let counted = core.check_key_count(command.keys.len());
+    counted.map_err(|problem| invalid(problem.into()))?;
+    let mut mode = if command.verb.is_ttl() {
+        ReadMode::CachedOnly
+    } else {
+        ReadMode::Normal
+    };
+    let text = String::from_utf8_lossy;
+    let mut last: Option<Admitted<'a>> = None;
+    for name in command.keys.iter() {
+        let (group, key) = split_key(name).ok_or_else(|| invalid(without_group(name)))?;
+        let admitted = match last {
+            Some(ref last) if last.group.name.as_bytes() == group => last,
+            None if counts_token => last.insert(core.admit(credential, scope, &text(group))?),
+            _ => last.insert(core.check(credential, scope, &text(group))?),
+        };
+        let group = &admitted.group;
+        if let Some(after) = command.after {
+            mode = mode.after(Some(core.parse_after(group, after)?));
+        }
+        // A slice of the input would keep its whole buffer in memory.
+        let key = core.key(group, Bytes::copy_from_slice(key));
+        let named = (command.keys.len() > 1).then_some(name);
+        on_key(group, key.map_err(|why| ErrorReply::of(&why, named))?);
+    }
+    let token = last.and_then(|admitted| admitted.token);
+    Ok(Resolved { mode, token })
+}
+
+fn without_group(name: &[u8]) -> ErrorReply {
+    let detail = format!("expected group:key, but got \"{}\"", shown(name));
+    Problem::invalid_key(detail).into()
+}

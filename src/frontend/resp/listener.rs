@@ -1,0 +1,143 @@
+//! Accepts connections within the frontend's limit, sets them up, and closes them without losing the last replies.
+
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use metrics::Gauge;
+use socket2::{SockRef, TcpKeepalive};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpListener;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::time::{sleep, timeout};
+
+use super::closing::Closing;
+use super::connection::Connection;
+use super::errors::ErrorReply;
+use super::executor::Executor;
+use super::record::Recorder;
+use super::session::Session;
+use crate::frontend::request::Core;
+use crate::http::{ACCEPT_PAUSE, Limits, set_up};
+use crate::net::{Cores, Passed, Seat};
+use crate::security::{Front, Stream};
+use crate::shutdown::Shutdown;
+
+/// Connections have no idle timeout. Keepalive finds dead clients, and keeps a load balancer's flow open.
+const KEEPALIVE: TcpKeepalive = TcpKeepalive::new()
+    .with_time(Duration::from_secs(60))
+    .with_interval(Duration::from_secs(20));
+
+/// The most connections beyond the limit that are being told so. Further ones are closed without a reply.
+const REFUSALS_MAX: usize = 128;
+
+/// How long closing or refusing a connection may take, and how long its client must be silent before the close.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
+const CLOSE_SILENCE: Duration = Duration::from_millis(50);
+
+/// What the connections of the port share.
+pub(in crate::frontend) struct Server {
+    /// One for each CPU core, in their order.
+    pub(in crate::frontend) request_cores: Vec<Arc<Core>>,
+    pub(in crate::frontend) limits: Limits,
+    /// `resp.deadline`.
+    pub(in crate::frontend) read_timeout: Duration,
+    pub(in crate::frontend) front: Option<Front>,
+    /// The places of `frontend.max_connections`, shared with HTTP.
+    pub(in crate::frontend) places: Arc<Semaphore>,
+    pub(in crate::frontend) connections: Gauge,
+    pub(in crate::frontend) closing: Closing,
+    pub(in crate::frontend) shutdown: Shutdown,
+}
+
+impl Server {
+    /// Accepts connections until shutdown begins. Their tasks belong to that shutdown.
+    pub(in crate::frontend) async fn serve(self, listener: TcpListener, cores: Cores) {
+        let server = Arc::new(self);
+        let refusals = Arc::new(Semaphore::new(REFUSALS_MAX));
+        for id in 1.. {
+            let accepted = tokio::select! {
+                accepted = listener.accept() => accepted,
+                () = server.shutdown.begun() => return,
+            };
+            let core = cores.freest();
+            let passed = accepted.and_then(|(stream, _)| {
+                // A client that has already left is noticed by the first read.
+                let _ignored = SockRef::from(&stream).set_tcp_keepalive(&KEEPALIVE);
+                core.take(stream)
+            });
+            let passed = match passed {
+                Ok(passed) => passed,
+                Err(error) => {
+                    tracing::warn!(%error, "failed to accept a connection");
+                    sleep(ACCEPT_PAUSE).await;
+                    continue;
+                }
+            };
+            let (server, tasks) = (Arc::clone(&server), core.of(&server.shutdown));
+            if let Ok(place) = Arc::clone(&server.places).try_acquire_owned() {
+                tasks.spawn(server.converse(passed, core.number(), id, place));
+            } else if let Ok(place) = Arc::clone(&refusals).try_acquire_owned() {
+                tasks.spawn(timeout(
+                    CLOSE_TIMEOUT,
+                    server.refuse(passed, core.number(), place),
+                ));
+            }
+        }
+    }
+
+    async fn open(&self, passed: Passed) -> io::Result<(Stream, Seat)> {
+        tokio::select! {
+            opened = set_up(passed, self.front.as_ref()) => opened,
+            () = self.shutdown.begun() => Err(io::ErrorKind::Interrupted.into()),
+        }
+    }
+
+    async fn converse(
+        self: Arc<Self>,
+        passed: Passed,
+        core: usize,
+        id: u64,
+        place: OwnedSemaphorePermit,
+    ) {
+        let signals = self.closing.signals(&self.shutdown);
+        let (stream, _seat) = match Box::pin(self.open(passed)).await {
+            Ok(opened) => opened,
+            Err(error) => return tracing::debug!(%error, "failed to set up the connection"),
+        };
+        self.connections.increment(1.0);
+        let (core, client) = (&*self.request_cores[core], stream.peer().address);
+        let executor = Executor::new(Recorder { core, client }, self.read_timeout);
+        let session = Session::new(core, id);
+        let connection = Connection::new(stream, &self.limits, session, executor, signals);
+        let mut stream = Box::pin(connection.run()).await;
+        let _late = timeout(CLOSE_TIMEOUT, close(&mut stream)).await;
+        drop(place);
+        self.connections.decrement(1.0);
+    }
+
+    async fn refuse(
+        self: Arc<Self>,
+        passed: Passed,
+        core: usize,
+        _place: OwnedSemaphorePermit,
+    ) -> io::Result<()> {
+        let (mut stream, _seat) = self.open(passed).await?;
+        let (core, client) = (&*self.request_cores[core], stream.peer().address);
+        // Clients recognize Redis's exact wording.
+        let mut error = ErrorReply::generic("max number of clients reached");
+        error.status = http::StatusCode::SERVICE_UNAVAILABLE;
+        Recorder { core, client }.rejected(None, &error);
+        stream.write_all(error.as_bytes()).await?;
+        close(&mut stream).await
+    }
+}
+
+/// Ends the output, and discards input until the client is silent. Closing with unread input would reset the connection,
+/// and the client could lose replies that it has yet to read.
+async fn close(stream: &mut Stream) -> io::Result<()> {
+    stream.shutdown().await?;
+    let mut discarded = vec![0; 16 << 10];
+    while timeout(CLOSE_SILENCE, stream.read(&mut discarded)).await?? > 0 {}
+    Ok(())
+}

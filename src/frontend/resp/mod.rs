@@ -1,0 +1,25 @@
+//! The RESP2 and RESP3 adapter: serves Redis clients through the request core.
+
+mod backlog;
+mod closing;
+mod command;
+mod connection;
+mod errors;
+mod executor;
+#[cfg(any(test, feature = "fuzz"))]
+pub(crate) mod fuzz;
+mod inline;
+mod input;
+mod keys;
+mod listener;
+mod order;
+mod output;
+mod parser;
+mod record;
+mod reply;
+mod schedule;
+mod session;
+mod window;
+
+pub(super) use self::closing::Closing;
+pub(super) use self::listener::Server;

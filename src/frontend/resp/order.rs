@@ -1,0 +1,183 @@
+//! Orders a connection's concurrent operations on one key. Pure.
+//!
+//! The pipeline to a node does not: it sends the newest calls first under a backlog, an invalidation may wait for an
+//! epoch, and the near cache responds locally. So operations on one key start in order, a read waits for the results of
+//! earlier invalidations, and a TTL query also waits for earlier reads. An invalidation never waits for a running read.
+//!
+//! Keys are compared by hash. A collision only delays an operation.
+
+use std::collections::{HashMap, VecDeque};
+
+use crate::hash::KeyHash;
+
+/// What an operation does with its key.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Access {
+    Read,
+    Ttl,
+    Invalidate,
+}
+
+/// Identifies an admitted operation to [`Order::finish`].
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Ticket {
+    access: Access,
+    /// `None` for a read that is not tracked by key.
+    hash: Option<KeyHash>,
+}
+
+/// The unfinished operations on one key.
+#[derive(Debug, Default)]
+struct Key {
+    reads: usize,
+    invalidations: usize,
+    blocked: VecDeque<(u64, Access)>,
+}
+
+impl Key {
+    /// Moves the operations that may start now to `ready`. Returns whether the key still needs tracking.
+    fn release(&mut self, untracked_reads: usize, ready: &mut VecDeque<u64>) -> bool {
+        while let Some(&(tag, access)) = self.blocked.front() {
+            match access {
+                Access::Invalidate => self.invalidations += 1,
+                _ if self.invalidations > 0 => break,
+                Access::Read => self.reads += 1,
+                Access::Ttl if self.reads + untracked_reads > 0 => break,
+                Access::Ttl => {}
+            }
+            self.blocked.pop_front();
+            ready.push_back(tag);
+        }
+        self.reads + self.invalidations + self.blocked.len() > 0
+    }
+}
+
+/// The unfinished operations of one connection. The caller limits their number.
+#[derive(Debug, Default)]
+pub(super) struct Order {
+    keys: HashMap<KeyHash, Key>,
+    /// Reads that were admitted while no key was tracked, as nearly all are. They precede every tracked operation.
+    untracked_reads: usize,
+    ready: VecDeque<u64>,
+}
+
+impl Order {
+    /// Admits the next operation. [`next_ready`](Self::next_ready) returns its `tag` once it may start.
+    pub(super) fn admit(
+        &mut self,
+        tag: u64,
+        access: Access,
+        hash: impl FnOnce() -> KeyHash,
+    ) -> Ticket {
+        if access == Access::Read && self.keys.is_empty() {
+            self.untracked_reads += 1;
+            self.ready.push_back(tag);
+            return Ticket { access, hash: None };
+        }
+        let hash = hash();
+        self.update(hash, |key| key.blocked.push_back((tag, access)));
+        let hash = Some(hash);
+        Ticket { access, hash }
+    }
+
+    /// Notes that an operation has its result, whether it succeeded or not.
+    pub(super) fn finish(&mut self, ticket: Ticket) {
+        match (ticket.hash, ticket.access) {
+            (None, _) => {
+                self.untracked_reads -= 1;
+                if self.untracked_reads == 0 && !self.keys.is_empty() {
+                    self.keys.retain(|_, key| key.release(0, &mut self.ready));
+                }
+            }
+            (Some(hash), Access::Read) => self.update(hash, |key| key.reads -= 1),
+            (Some(hash), Access::Invalidate) => self.update(hash, |key| key.invalidations -= 1),
+            (Some(_), Access::Ttl) => {}
+        }
+    }
+
+    /// Returns an operation that must be started now.
+    pub(super) fn next_ready(&mut self) -> Option<u64> {
+        self.ready.pop_front()
+    }
+
+    fn update(&mut self, hash: KeyHash, change: impl FnOnce(&mut Key)) {
+        let key = self.keys.entry(hash).or_default();
+        change(key);
+        if !key.release(self.untracked_reads, &mut self.ready) {
+            self.keys.remove(&hash);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+    enum State {
+        Blocked,
+        Running,
+        Finished,
+    }
+
+    struct Operation {
+        key: u64,
+        access: Access,
+        ticket: Ticket,
+        state: State,
+    }
+
+    /// Whether the rules make the operation at `index` wait.
+    fn must_wait(all: &[Operation], index: usize) -> bool {
+        let later = &all[index];
+        let mut same_key = all[..index].iter().filter(|other| other.key == later.key);
+        same_key.any(|earlier| match (earlier.state, earlier.access) {
+            (State::Blocked, _) => true,
+            (State::Running, Access::Invalidate) => later.access != Access::Invalidate,
+            (State::Running, Access::Read) => later.access == Access::Ttl,
+            _ => false,
+        })
+    }
+
+    #[test]
+    fn operations_wait_exactly_as_the_rules_demand_and_all_finish() {
+        let accesses = [Access::Read, Access::Read, Access::Ttl, Access::Invalidate];
+        for seed in 0..500 {
+            let mut random = fastrand::Rng::with_seed(seed);
+            let (mut order, mut all) = (Order::default(), Vec::<Operation>::new());
+            loop {
+                let is_running = |index: &usize| all[*index].state == State::Running;
+                let running: Vec<_> = (0..all.len()).filter(is_running).collect();
+                if all.len() < 40 && (running.is_empty() || random.bool()) {
+                    let (key, access) = (random.u64(..3), random.choice(accesses).unwrap());
+                    all.push(Operation {
+                        key,
+                        access,
+                        ticket: order.admit(all.len() as u64, access, || KeyHash(key)),
+                        state: State::Blocked,
+                    });
+                } else if let Some(index) = random.choice(running) {
+                    all[index].state = State::Finished;
+                    order.finish(all[index].ticket);
+                } else {
+                    break;
+                }
+                while let Some(tag) = order.next_ready() {
+                    let index = tag as usize;
+                    assert!(!must_wait(&all, index), "seed {seed}");
+                    assert_eq!(all[index].state, State::Blocked, "seed {seed}");
+                    all[index].state = State::Running;
+                }
+                // Only a TTL query may wait for more than it must: for untracked reads of other keys.
+                for (index, operation) in all.iter().enumerate() {
+                    let waits = operation.state == State::Blocked;
+                    let may_wait = operation.access == Access::Ttl || must_wait(&all, index);
+                    assert!(!waits || may_wait, "seed {seed}");
+                }
+            }
+            let is_finished = |operation: &Operation| operation.state == State::Finished;
+            assert!(all.iter().all(is_finished), "seed {seed}");
+            assert!(order.keys.is_empty(), "seed {seed}");
+        }
+    }
+}

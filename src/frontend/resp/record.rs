@@ -1,0 +1,119 @@
+//! Records a connection's commands in the metrics, the access log and traces.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use http::StatusCode;
+use tokio::time::Instant;
+
+use super::command::{KeyCommand, split_key};
+use super::errors::ErrorReply;
+use super::reply::{Progress, Slot, op};
+use crate::frontend::request::{Core, Counted, LogLine, Op, Outcome, finish_span};
+use crate::trace::Span;
+
+/// The logged name of a command without keys. Its real name is the client's text, and may be anything.
+const OTHER: &str = "other";
+
+/// What is known about a command when it starts.
+pub(super) struct Started<'a> {
+    pub(super) at: Instant,
+    /// The name of its token, if it needed one.
+    pub(super) token: Option<&'a str>,
+    /// Shared with the futures of its keys, if it is traced.
+    pub(super) span: Option<Arc<Span>>,
+}
+
+#[derive(Clone, Copy)]
+pub(super) struct Recorder<'a> {
+    pub(super) core: &'a Core,
+    pub(super) client: Option<SocketAddr>,
+}
+
+impl<'a> Recorder<'a> {
+    pub(super) fn start(self, token: Option<&'a str>, at: Instant) -> Started<'a> {
+        let tracer = &self.core.tracer;
+        let span = tracer.is_on().then(|| tracer.request(None));
+        let span = span.filter(Span::is_traced).map(Arc::new);
+        Started { at, token, span }
+    }
+
+    /// Records a command without keys that succeeded.
+    pub(super) fn other(self, bytes: usize) {
+        let line = self.line(OTHER, StatusCode::OK, bytes);
+        self.immediate(Op::Other, Outcome::Ok, &line);
+    }
+
+    /// Records a command that was rejected before any key started.
+    pub(super) fn rejected(self, command: Option<KeyCommand<'_>>, error: &ErrorReply) {
+        let method = command.map_or(OTHER, |command| command.verb.name());
+        let mut line = self.line(method, error.status, error.as_bytes().len());
+        if let Some((group, key)) = command.and_then(|command| split_key(command.keys.at(0))) {
+            (line.group, line.key) = (str::from_utf8(group).ok(), Some(key));
+        }
+        let op = command.map_or(Op::Other, |command| op(command.verb, command.keys.len()));
+        self.immediate(op, error.outcome(), &line);
+    }
+
+    fn immediate(self, op: Op, outcome: Outcome, line: &LogLine<'_>) {
+        let group = None;
+        let counted = Counted { op, outcome, group };
+        self.core
+            .count(&counted, line.status, line.bytes, line.took);
+        if self.core.log.wants(line.status) {
+            self.core.log.write_resp(line);
+        }
+    }
+
+    /// Records a command whose reply of `bytes` has been encoded. The log names only its `first` key.
+    pub(super) fn finished(
+        self,
+        progress: &Progress,
+        started: Started<'_>,
+        first: Slot,
+        bytes: usize,
+        now: Instant,
+    ) {
+        let op = op(progress.verb, progress.keys);
+        let status = match &progress.failure {
+            Some(failure) => failure.status,
+            None if op == Op::Get && first.row().is_none() => StatusCode::NOT_FOUND,
+            None => StatusCode::OK,
+        };
+        let took = now.saturating_duration_since(started.at);
+        if self.core.log.wants(status.as_u16()) {
+            let is_single = progress.keys == 1;
+            let cache = is_single.then(|| first.cache_status()).unwrap_or_default();
+            self.core.log.write_resp(&LogLine {
+                group: Some(&first.group.name),
+                key: is_single.then_some(&first.key[..]),
+                took,
+                cache: str::from_utf8(&cache).unwrap_or_default(),
+                token: started.token,
+                ..self.line(progress.verb.name(), status, bytes)
+            });
+        }
+        let (outcome, group) = (progress.outcome, (op == Op::Get).then_some(first.group));
+        let counted = Counted { op, outcome, group };
+        self.core
+            .count(&counted, status.as_u16(), bytes as u64, took);
+        if let Some(mut span) = started.span.and_then(Arc::into_inner) {
+            finish_span(&mut span, progress.verb.name(), &counted, status.as_u16());
+        }
+    }
+
+    fn line<'l>(self, method: &'l str, status: StatusCode, bytes: usize) -> LogLine<'l> {
+        LogLine {
+            method,
+            group: None,
+            key: None,
+            status: status.as_u16(),
+            bytes: bytes as u64,
+            took: Duration::ZERO,
+            cache: "",
+            client: self.client,
+            token: None,
+        }
+    }
+}

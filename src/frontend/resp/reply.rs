@@ -1,0 +1,179 @@
+//! A command with keys while it is in flight: the results of its keys, and the reply that they make. Pure.
+
+use std::sync::Arc;
+
+use bytes::{Bytes, BytesMut};
+use http::StatusCode;
+
+use super::command::Verb;
+use super::errors::ErrorReply;
+use super::order::Ticket;
+use super::output::{self, Output, Version};
+use crate::frontend::request::{Op, Outcome, ReadMode, cache_status};
+use crate::frontend::route::Routed;
+use crate::rpc::proto::{Status, Via};
+use crate::topology::model::group::Group;
+
+/// One key of a command.
+pub(super) struct Slot {
+    /// The sequence number of its command.
+    pub(super) command: u64,
+    pub(super) group: Arc<Group>,
+    pub(super) key: Bytes,
+    /// Set from its admission until its result.
+    pub(super) ticket: Option<Ticket>,
+    pub(super) expected_bytes: usize,
+    /// Its value was dropped because it was larger than expected, and is being read again.
+    pub(super) is_repeated: bool,
+    /// The node's response to a successful read: a value, or that there is no row.
+    pub(super) response: Option<Routed>,
+}
+
+impl Slot {
+    pub(super) fn new(command: u64, group: Arc<Group>, key: Bytes) -> Self {
+        Self {
+            command,
+            group,
+            key,
+            ticket: None,
+            expected_bytes: 0,
+            is_repeated: false,
+            response: None,
+        }
+    }
+
+    /// The key as a client writes it.
+    pub(super) fn name(&self) -> Vec<u8> {
+        [self.group.name.as_bytes(), b":", &self.key].concat()
+    }
+
+    /// The `Cache-Status` of its response, if it has one.
+    pub(super) fn cache_status(&self) -> BytesMut {
+        let mut text = BytesMut::new();
+        if let Some(routed) = &self.response {
+            cache_status(&routed.reply.answer, routed.role, &mut text);
+        }
+        text
+    }
+
+    /// The response, if the row exists.
+    pub(super) fn row(&self) -> Option<&Routed> {
+        let response = self.response.as_ref();
+        response.filter(|routed| routed.reply.answer.status() == Status::Ok)
+    }
+
+    /// The remaining freshness in milliseconds, if a row is cached.
+    fn ttl_ms(&self) -> Option<i64> {
+        let answer = &self.row()?.reply.answer;
+        Some(match answer.via() {
+            Via::Stale | Via::StaleIfError => 0,
+            Via::Hit | Via::Miss | Via::Expired => answer.ttl_ms.max(0),
+        })
+    }
+
+    /// Encodes the value or null, and drops the value.
+    fn take_value(&mut self, version: Version, output: &mut Output) {
+        let is_row = self.row().is_some();
+        match &mut self.response {
+            Some(routed) if is_row => output.value(std::mem::take(&mut routed.reply.value)),
+            _ => output::null(output.tail(), version),
+        }
+    }
+}
+
+/// The progress of a command with keys.
+pub(super) struct Progress {
+    pub(super) verb: Verb,
+    pub(super) mode: ReadMode,
+    /// The connection's version when the command arrived.
+    pub(super) version: Version,
+    pub(super) keys: usize,
+    /// The keys without a result.
+    pub(super) pending: usize,
+    /// The size of the values that its slots hold.
+    pub(super) value_bytes: usize,
+    pub(super) outcome: Outcome,
+    /// One key's failure. It fails the whole command, because clients take an error in an array for a value.
+    pub(super) failure: Option<ErrorReply>,
+}
+
+impl Progress {
+    pub(super) fn new(verb: Verb, mode: ReadMode, version: Version, keys: usize) -> Self {
+        Self {
+            verb,
+            mode,
+            version,
+            keys,
+            pending: keys,
+            value_bytes: 0,
+            outcome: Outcome::Ok,
+            failure: None,
+        }
+    }
+
+    /// Notes that a key has its result.
+    pub(super) fn complete(&mut self, outcome: Outcome) {
+        self.pending -= 1;
+        self.outcome = match op(self.verb, self.keys) {
+            Op::Get => outcome,
+            _ => self.outcome.with_key(outcome),
+        };
+    }
+
+    /// Whether a key's failure with `status` becomes the command's. An invalidation that is worth repeating must not be
+    /// hidden by another key's final error.
+    pub(super) fn reports(&self, status: StatusCode) -> bool {
+        self.failure.as_ref().is_none_or(|failure| {
+            self.verb.is_invalidation()
+                && failure.status.is_client_error()
+                && status.is_server_error()
+        })
+    }
+
+    /// Encodes the reply. Every key must have its result.
+    pub(super) fn encode<'a>(
+        &self,
+        slots: impl Iterator<Item = &'a mut Slot>,
+        output: &mut Output,
+    ) {
+        if let Some(failure) = &self.failure {
+            return output.tail().extend_from_slice(failure.as_bytes());
+        }
+        match self.verb {
+            Verb::Get => slots.for_each(|slot| slot.take_value(self.version, output)),
+            Verb::MultiGet => {
+                output::array(output.tail(), self.keys);
+                slots.for_each(|slot| slot.take_value(self.version, output));
+            }
+            Verb::GetWithStatus => slots.for_each(|slot| {
+                let response = slot.response.as_ref();
+                let age_ms = response.map_or(0, |routed| routed.reply.answer.age_ms);
+                output::array(output.tail(), 3);
+                slot.take_value(self.version, output);
+                output::bulk(output.tail(), &slot.cache_status());
+                output::integer(output.tail(), age_ms / 1000);
+            }),
+            Verb::Exists => {
+                let rows = slots.filter(|slot| slot.row().is_some());
+                output::integer(output.tail(), rows.count());
+            }
+            Verb::Ttl | Verb::PreciseTtl => slots.for_each(|slot| {
+                let unit_ms = if self.verb == Verb::Ttl { 1000 } else { 1 };
+                let ttl = slot.ttl_ms().map_or(-2, |ttl_ms| ttl_ms / unit_ms);
+                output::integer(output.tail(), ttl);
+            }),
+            Verb::Delete | Verb::Unlink | Verb::Expire => output::integer(output.tail(), self.keys),
+        }
+    }
+}
+
+/// What a command with so many keys counts as.
+pub(super) fn op(verb: Verb, keys: usize) -> Op {
+    match verb {
+        Verb::Get | Verb::GetWithStatus | Verb::Ttl | Verb::PreciseTtl => Op::Get,
+        Verb::MultiGet | Verb::Exists => Op::GetMany,
+        _ if keys > 1 => Op::DeleteMany,
+        Verb::Delete | Verb::Unlink => Op::Delete,
+        Verb::Expire => Op::Expire,
+    }
+}

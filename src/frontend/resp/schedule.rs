@@ -1,0 +1,370 @@
+//! A connection's commands in flight: decides when each key starts, collects the results, and encodes the replies in
+//! order.
+//!
+//! A key waits for room in the [`Window`], then for its turn in the [`Order`]. The window trusts an estimate of value
+//! sizes. A much larger value that exceeds the connection's limit is dropped and read again once it fits.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use tokio::time::Instant;
+
+use super::backlog::Backlog;
+use super::command::{KeyCommand, Verb};
+use super::errors::ErrorReply;
+use super::keys;
+use super::order::{Access, Order};
+use super::output::{Output, Version};
+use super::record::{Recorder, Started};
+use super::reply::{Progress, Slot};
+use super::window::{BACKLOG_MIN_BYTES, IN_FLIGHT_MAX, Sizes, Window};
+use crate::frontend::request::{Core, Credential, NoAnswer, Outcome, Problem};
+use crate::frontend::route::Routed;
+use crate::hash::KeyHash;
+use crate::rpc::proto::Status;
+
+/// The capacity that the queues of an idle connection keep.
+const RETAINED_MAX: usize = 128;
+
+/// A command whose reply is not encoded into the output yet.
+enum Entry<'a> {
+    Ready(Vec<u8>),
+    Keys(Progress, Started<'a>),
+}
+
+/// A key's tag is its sequence number on the connection.
+pub(super) struct Schedule<'a> {
+    core: &'a Core,
+    recorder: Recorder<'a>,
+    entries: VecDeque<Entry<'a>>,
+    /// The sequence number of the first entry.
+    first_entry: u64,
+    /// The keys of the entries, in order.
+    slots: VecDeque<Slot>,
+    first_tag: u64,
+    /// The number of slots that have passed the window.
+    admitted: usize,
+    order: Order,
+    window: Window,
+    sizes: Sizes,
+    /// The sizes of the dropped values that wait to be read again, by tag. Their keys stay in the window and the order.
+    deferred: BTreeMap<u64, usize>,
+    /// How many of those reads are in flight.
+    repeating: usize,
+    backlog: Backlog,
+    is_abandoned: bool,
+}
+
+impl<'a> Schedule<'a> {
+    pub(super) fn new(recorder: Recorder<'a>) -> Self {
+        Self {
+            core: recorder.core,
+            recorder,
+            entries: VecDeque::new(),
+            first_entry: 0,
+            slots: VecDeque::new(),
+            first_tag: 0,
+            admitted: 0,
+            order: Order::default(),
+            window: Window::default(),
+            sizes: Sizes::default(),
+            deferred: BTreeMap::new(),
+            repeating: 0,
+            backlog: Backlog::new(recorder.core.router.gate().reserve()),
+            is_abandoned: false,
+        }
+    }
+
+    /// Whether every reply has been encoded and taken from the output.
+    pub(super) fn is_idle(&self) -> bool {
+        self.entries.is_empty() && self.backlog.output.is_empty()
+    }
+
+    /// Whether another command may be added.
+    pub(super) fn has_room(&mut self) -> bool {
+        self.admitted == self.slots.len()
+            && self.slots.len().max(self.entries.len()) < IN_FLIGHT_MAX
+            && self.backlog.has_room(0)
+    }
+
+    pub(super) fn has_small_backlog(&self) -> bool {
+        self.backlog.len() < BACKLOG_MIN_BYTES
+    }
+
+    pub(super) fn output(&mut self) -> &mut Output {
+        &mut self.backlog.output
+    }
+
+    /// Adds the encoded reply of a command without keys.
+    pub(super) fn push_reply(&mut self, reply: Vec<u8>) {
+        if reply.len() < BACKLOG_MIN_BYTES {
+            self.backlog.hold(reply.len());
+        } else if !self.backlog.try_hold(reply.len(), self.is_idle()) {
+            let reason = NoAnswer::Overloaded("frontend.max_unread");
+            return self.push_error(None, &Problem::no_answer(reason, Duration::default).into());
+        }
+        self.recorder.other(reply.len());
+        self.entries.push_back(Entry::Ready(reply));
+    }
+
+    /// Adds the reply of a rejected command.
+    pub(super) fn push_error(&mut self, command: Option<KeyCommand<'_>>, error: &ErrorReply) {
+        let reply = error.as_bytes();
+        self.recorder.rejected(command, error);
+        self.backlog.hold(reply.len());
+        self.entries.push_back(Entry::Ready(reply.into()));
+    }
+
+    /// Authorizes a command with keys, and adds it or its rejection. The executor starts it.
+    pub(super) fn push_keys(
+        &mut self,
+        command: KeyCommand<'_>,
+        credential: &Credential,
+        version: Version,
+        now: Instant,
+    ) {
+        if self.is_abandoned && !command.verb.is_invalidation() {
+            return;
+        }
+        let (number, before) = (
+            self.first_entry + self.entries.len() as u64,
+            self.slots.len(),
+        );
+        let resolved = keys::resolve(self.core, credential, command, |group, key| {
+            let slot = Slot::new(number, Arc::clone(group), key);
+            self.slots.push_back(slot);
+        });
+        match resolved {
+            Ok(resolved) => {
+                let progress =
+                    Progress::new(command.verb, resolved.mode, version, command.keys.len());
+                let started = self.recorder.start(resolved.token, now);
+                self.entries.push_back(Entry::Keys(progress, started));
+                self.admit();
+            }
+            Err(error) => {
+                self.slots.truncate(before);
+                self.push_error(Some(command), &error);
+            }
+        }
+    }
+
+    /// Discards all replies from now on, and starts no more reads. Invalidations are still carried out.
+    pub(super) fn abandon(&mut self) {
+        self.is_abandoned = true;
+        self.backlog.output = Output::default();
+        while let Some((tag, _)) = self.deferred.pop_first() {
+            self.finish(tag, Outcome::Ok, None);
+        }
+    }
+
+    /// Updates the memory accounting. Call it before the connection waits.
+    pub(super) fn settle(&mut self) {
+        self.backlog.settle();
+        if self.entries.is_empty() {
+            self.entries.shrink_to(RETAINED_MAX);
+            self.slots.shrink_to(RETAINED_MAX);
+        }
+    }
+
+    /// Returns an unfinished key and its command.
+    pub(super) fn find(&mut self, tag: u64) -> (&mut Slot, &mut Progress, &Started<'a>) {
+        let slot = &mut self.slots[(tag - self.first_tag) as usize];
+        match &mut self.entries[(slot.command - self.first_entry) as usize] {
+            Entry::Keys(progress, started) => (slot, progress, started),
+            Entry::Ready(_) => unreachable!("a slot belongs to a command with keys"),
+        }
+    }
+
+    /// Passes keys to the order, for as long as the window has room.
+    pub(super) fn admit(&mut self) {
+        while self.admitted < self.slots.len() && !self.window.is_full() {
+            let (tag, is_abandoned) = (self.first_tag + self.admitted as u64, self.is_abandoned);
+            let (slot, progress, _) = self.find(tag);
+            let (group, command) = (slot.group.id, slot.command);
+            let (access, expected_bytes) = match progress.verb {
+                verb if verb.is_invalidation() => (Access::Invalidate, 0),
+                _ if is_abandoned || progress.failure.is_some() => {
+                    progress.complete(Outcome::Ok);
+                    self.admitted += 1;
+                    continue;
+                }
+                verb if verb.is_ttl() => (Access::Ttl, self.sizes.expected(group)),
+                _ => (Access::Read, self.sizes.expected(group)),
+            };
+            if access != Access::Invalidate && !self.fits(command, expected_bytes) {
+                return;
+            }
+            let slot = &mut self.slots[self.admitted];
+            let ticket = self
+                .order
+                .admit(tag, access, || KeyHash::of(group, &slot.key));
+            (slot.ticket, slot.expected_bytes) = (Some(ticket), expected_bytes);
+            self.window.enter(expected_bytes);
+            self.admitted += 1;
+        }
+    }
+
+    /// Whether a new read of `command` may start. The first command of a client that keeps up always makes progress.
+    fn fits(&mut self, command: u64, bytes: usize) -> bool {
+        self.is_next(command) && self.window.is_empty()
+            || self.deferred.is_empty() && self.has_room_for(bytes)
+    }
+
+    /// Whether the client is waiting for the reply of `command`, and for nothing before it.
+    fn is_next(&self, command: u64) -> bool {
+        command == self.first_entry && self.backlog.output.is_empty()
+    }
+
+    fn has_room_for(&mut self, bytes: usize) -> bool {
+        self.backlog.has_room(self.window.expected_bytes() + bytes)
+    }
+
+    /// Returns the tag of a key that must be started now.
+    pub(super) fn next_ready(&mut self) -> Option<u64> {
+        self.order.next_ready().or_else(|| self.next_deferred())
+    }
+
+    fn next_deferred(&mut self) -> Option<u64> {
+        let (&tag, &bytes) = self.deferred.first_key_value()?;
+        let command = self.find(tag).0.command;
+        if !(self.is_next(command) && self.repeating == 0 || self.has_room_for(bytes)) {
+            return None;
+        }
+        self.deferred.remove(&tag);
+        self.repeating += 1;
+        self.expect(tag, bytes);
+        self.find(tag).0.is_repeated = true;
+        Some(tag)
+    }
+
+    /// Changes the expected size of an admitted key's value.
+    fn expect(&mut self, tag: u64, bytes: usize) {
+        let previous = std::mem::replace(&mut self.find(tag).0.expected_bytes, bytes);
+        self.window.leave(previous);
+        self.window.enter(bytes);
+    }
+
+    /// Takes the result of a read.
+    pub(super) fn on_read(&mut self, tag: u64, result: Result<Routed, NoAnswer>) {
+        let core = self.core;
+        let (slot, progress, _) = self.find(tag);
+        let is_uncached = |routed: &Routed| routed.reply.answer.status() == Status::NotCached;
+        if progress.verb.is_ttl() && result.as_ref().is_ok_and(is_uncached) {
+            return self.finish(tag, Outcome::Miss, None);
+        }
+        let (group, command) = (slot.group.id, slot.command);
+        let (outcome, mut routed) = match core.settle(&slot.group, result) {
+            (outcome, Ok(routed)) => (outcome, routed),
+            (outcome, Err(problem)) => return self.finish(tag, outcome, Some(&problem)),
+        };
+        let size = routed.reply.value.len();
+        let is_unexpected =
+            !slot.is_repeated && size > slot.expected_bytes + slot.expected_bytes / 4;
+        let is_needed =
+            progress.verb.returns_values() && progress.failure.is_none() && !self.is_abandoned;
+        let is_row = routed.reply.answer.status() == Status::Ok;
+        self.sizes.observe(group, size, is_row);
+        if !is_needed {
+            routed.reply.value = Bytes::new();
+        } else if is_unexpected && !self.is_next(command) && !self.backlog.has_room(size) {
+            self.deferred.insert(tag, size);
+            return self.expect(tag, 0);
+        }
+        match self.keep(tag, routed) {
+            Ok(()) => self.finish(tag, outcome, None),
+            Err(problem) => self.fail(tag, &problem),
+        }
+    }
+
+    /// Stores a response in its slot, if the limits allow its value.
+    fn keep(&mut self, tag: u64, routed: Routed) -> Result<(), Problem> {
+        let (core, bytes) = (self.core, routed.reply.value.len());
+        let (slot, progress, _) = self.find(tag);
+        let total = (progress.value_bytes + bytes) as u64;
+        if progress.verb == Verb::MultiGet && total > core.limits.max_value_bytes {
+            return Err(Problem::values_too_large());
+        }
+        let command = slot.command;
+        let fits = bytes == 0 || self.backlog.try_hold(bytes, self.is_next(command));
+        let (slot, progress, _) = self.find(tag);
+        if !fits {
+            let reason = core.router.gate().refuse_unread(&slot.group);
+            return Err(core.unanswered(&slot.group, reason));
+        }
+        progress.value_bytes += bytes;
+        slot.response = Some(routed);
+        Ok(())
+    }
+
+    /// Takes the result of an invalidation.
+    pub(super) fn on_invalidation(&mut self, tag: u64, result: Result<(), Problem>) {
+        match result {
+            Ok(()) => self.finish(tag, Outcome::Ok, None),
+            Err(problem) => self.fail(tag, &problem),
+        }
+    }
+
+    fn fail(&mut self, tag: u64, problem: &Problem) {
+        self.finish(tag, Outcome::of_status(problem.status()), Some(problem));
+    }
+
+    fn finish(&mut self, tag: u64, outcome: Outcome, problem: Option<&Problem>) {
+        let (slot, progress, _) = self.find(tag);
+        progress.complete(outcome);
+        if let Some(problem) = problem.filter(|problem| progress.reports(problem.status())) {
+            let name = (progress.keys > 1).then(|| slot.name());
+            progress.failure = Some(ErrorReply::of(problem, name.as_deref()));
+        }
+        let ticket = slot
+            .ticket
+            .take()
+            .expect("a key with a result was admitted");
+        let (expected_bytes, is_repeated) = (slot.expected_bytes, slot.is_repeated);
+        self.repeating -= usize::from(is_repeated);
+        self.window.leave(expected_bytes);
+        self.order.finish(ticket);
+    }
+
+    /// Encodes the replies of the finished commands at the front, and returns whether there were any.
+    pub(super) fn encode_finished(&mut self, now: Instant) -> bool {
+        let before = self.first_entry;
+        let is_finished = |entry: &mut Entry<'_>| match entry {
+            Entry::Ready(_) => true,
+            Entry::Keys(progress, _) => progress.pending == 0,
+        };
+        while let Some(entry) = self.entries.pop_front_if(is_finished) {
+            self.first_entry += 1;
+            match entry {
+                Entry::Ready(reply) => {
+                    self.backlog.release(reply.len());
+                    self.backlog.output.tail().extend_from_slice(&reply);
+                }
+                Entry::Keys(progress, started) => self.encode(&progress, started, now),
+            }
+        }
+        if self.is_abandoned {
+            self.backlog.output = Output::default();
+        }
+        self.first_entry > before
+    }
+
+    fn encode(&mut self, progress: &Progress, started: Started<'_>, now: Instant) {
+        self.backlog.release(progress.value_bytes);
+        let output = &mut self.backlog.output;
+        let before = output.len();
+        progress.encode(self.slots.range_mut(..progress.keys), output);
+        let bytes = output.len() - before;
+        self.first_tag += progress.keys as u64;
+        self.admitted -= progress.keys;
+        let first = self.slots.drain(..progress.keys).next();
+        // The reads of an abandoned connection may have been skipped.
+        if let Some(first) = first
+            && (!self.is_abandoned || progress.verb.is_invalidation())
+        {
+            self.recorder.finished(progress, started, first, bytes, now);
+        }
+    }
+}

@@ -1,0 +1,246 @@
+//! A connection's state: protocol version, credential, name and transaction. It responds to every command that has no
+//! keys.
+
+use super::command::{self, Command, Hello, KeyCommand, Login};
+use super::errors::ErrorReply;
+use super::keys;
+use super::output::{self, Version};
+use super::parser::Args;
+use crate::config::Scope;
+use crate::frontend::request::{Core, Credential, Problem};
+
+/// The Redis version that is reported. Clients choose commands by it, and from 7.4 some expect `CLIENT TRACKING`.
+const REDIS_VERSION: &str = "7.2.4";
+
+/// The largest command of a client that has yet to authenticate.
+const UNAUTHENTICATED_MAX_BYTES: usize = 16 << 10;
+
+const OK: &[u8] = b"+OK\r\n";
+
+/// What the connection must do for a request.
+pub(super) enum Action<'a> {
+    Reply(Vec<u8>),
+    Keys(KeyCommand<'a>),
+    /// Send the header, then handle these encoded commands as if they had just arrived.
+    Execute {
+        header: Vec<u8>,
+        commands: Vec<u8>,
+    },
+    /// Send the reply and close.
+    Quit(Vec<u8>),
+}
+
+/// The commands between `MULTI` and `EXEC`. They stay encoded, so that their limit in bytes also limits their memory.
+#[derive(Default)]
+struct Transaction {
+    commands: Vec<u8>,
+    count: usize,
+    is_aborted: bool,
+}
+
+pub(super) struct Session<'a> {
+    core: &'a Core,
+    id: u64,
+    pub(super) version: Version,
+    pub(super) credential: Credential,
+    /// Reads need a token, and no valid one has been sent.
+    needs_login: bool,
+    name: Vec<u8>,
+    transaction: Option<Transaction>,
+}
+
+impl<'a> Session<'a> {
+    pub(super) fn new(core: &'a Core, id: u64) -> Self {
+        Self {
+            core,
+            id,
+            version: Version::Resp2,
+            credential: Credential::Missing,
+            needs_login: core.guard.needs(Scope::Read),
+            name: Vec::new(),
+            transaction: None,
+        }
+    }
+
+    pub(super) fn needs_login(&self) -> bool {
+        self.needs_login
+    }
+
+    pub(super) fn is_in_transaction(&self) -> bool {
+        self.transaction.is_some()
+    }
+
+    /// The size limit of the next command.
+    pub(super) fn max_command_bytes(&self) -> usize {
+        let configured = usize::try_from(self.core.limits.max_body_bytes).unwrap_or(usize::MAX);
+        if self.needs_login {
+            configured.min(UNAUTHENTICATED_MAX_BYTES)
+        } else {
+            configured
+        }
+    }
+
+    /// Handles a request that has at least a name. The caller must authorize an [`Action::Keys`].
+    ///
+    /// # Errors
+    /// The reply to a rejected command. A command that cannot be queued also aborts its transaction.
+    pub(super) fn handle<'r>(&mut self, request: Args<'r>) -> Result<Action<'r>, ErrorReply> {
+        let action = match self.validate(request) {
+            Ok(command @ (Command::Multi | Command::Exec | Command::Discard | Command::Quit)) => {
+                return self.run(command);
+            }
+            Ok(command) if self.is_in_transaction() => self.enqueue(command, request),
+            Ok(command) => return self.run(command),
+            // Clients take the transaction for ended, and would take each later QUEUED for a value.
+            Err(error) if self.is_in_transaction() && command::ends_transaction(request.at(0)) => {
+                self.transaction = None;
+                return Err(error.aborting());
+            }
+            Err(error) => Err(error),
+        };
+        if let (Err(_), Some(transaction)) = (&action, &mut self.transaction) {
+            transaction.commands = Vec::new();
+            transaction.is_aborted = true;
+        }
+        action
+    }
+
+    fn validate<'r>(&self, request: Args<'r>) -> Result<Command<'r>, ErrorReply> {
+        let command = command::parse(request);
+        // The token of a command with keys is checked for each of its groups.
+        if !matches!(command, Ok(Command::Keys(_))) && !command::precedes_login(request.at(0)) {
+            self.require_login()?;
+        }
+        command
+    }
+
+    /// Fails if reads need a token, and the connection's is missing or has been revoked.
+    fn require_login(&self) -> Result<(), ErrorReply> {
+        if !self.core.guard.needs(Scope::Read) {
+            return Ok(());
+        }
+        let checked = self.core.guard.authenticate(&self.credential, None);
+        checked.map_err(|refusal| Problem::no_access(refusal).into())
+    }
+
+    fn run<'r>(&mut self, command: Command<'r>) -> Result<Action<'r>, ErrorReply> {
+        let mut reply = Vec::new();
+        match command {
+            Command::Keys(command) => return Ok(Action::Keys(command)),
+            Command::Quit => return Ok(Action::Quit(OK.into())),
+            Command::Exec => return self.execute(),
+            Command::Hello(hello) => self.hello(hello, &mut reply)?,
+            Command::Ping => reply.extend_from_slice(b"+PONG\r\n"),
+            Command::Echo(message) => output::bulk(&mut reply, message),
+            Command::Info => output::text(&mut reply, self.version, &info()),
+            Command::ClientId => output::integer(&mut reply, self.id),
+            Command::GetName if self.name.is_empty() => output::null(&mut reply, self.version),
+            Command::GetName => output::bulk(&mut reply, &self.name),
+            Command::SetName(name) => self.name = name.into(),
+            Command::Auth(login) => self.log_in(login)?,
+            Command::Ignored => {}
+            Command::Multi if self.is_in_transaction() => {
+                return Err(ErrorReply::generic("MULTI calls can not be nested"));
+            }
+            Command::Multi => self.transaction = Some(Transaction::default()),
+            Command::Discard => drop(self.end_transaction("DISCARD")?),
+        }
+        if reply.is_empty() {
+            reply.extend_from_slice(OK);
+        }
+        Ok(Action::Reply(reply))
+    }
+
+    /// A failed attempt leaves the previous credential in place.
+    fn log_in(&mut self, login: Login<'_>) -> Result<(), ErrorReply> {
+        let guard = &self.core.guard;
+        let user = login.user.filter(|user| *user != b"default");
+        if !guard.has_tokens() && !guard.needs(Scope::Read) && user.is_none() {
+            let message = "AUTH <password> called without any password configured for the default user; \
+                           this frontend has no tokens";
+            return login.user.map(drop).ok_or(ErrorReply::generic(message));
+        }
+        let credential = Credential::token(login.password);
+        let checked = guard.authenticate(&credential, user);
+        checked.map_err(Problem::no_access)?;
+        (self.credential, self.needs_login) = (credential, false);
+        Ok(())
+    }
+
+    fn hello(&mut self, hello: Hello<'_>, reply: &mut Vec<u8>) -> Result<(), ErrorReply> {
+        match hello.login {
+            Some(login) => self.log_in(login)?,
+            None => self.require_login()?,
+        }
+        self.version = hello.version.unwrap_or(self.version);
+        if let Some(name) = hello.name {
+            self.name = name.into();
+        }
+        let strings = |reply: &mut Vec<u8>, strings: &[&str]| {
+            for string in strings {
+                output::bulk(reply, string.as_bytes());
+            }
+        };
+        output::map(reply, self.version, 7);
+        strings(reply, &["server", "gcache", "version", REDIS_VERSION]);
+        strings(reply, &["proto"]);
+        output::integer(reply, self.version as u8);
+        strings(reply, &["id"]);
+        output::integer(reply, self.id);
+        strings(reply, &["mode", "standalone", "role", "master", "modules"]);
+        output::array(reply, 0);
+        Ok(())
+    }
+
+    /// Adds a command to the open transaction, unless it would be rejected.
+    fn enqueue(
+        &mut self,
+        command: Command<'_>,
+        request: Args<'_>,
+    ) -> Result<Action<'static>, ErrorReply> {
+        if let Command::Keys(command) = command {
+            keys::check(self.core, &self.credential, command)?;
+        }
+        let max_bytes = self.core.limits.max_body_bytes;
+        if let Some(transaction) = &mut self.transaction
+            && !transaction.is_aborted
+        {
+            output::array(&mut transaction.commands, request.len());
+            for arg in request.iter() {
+                output::bulk(&mut transaction.commands, arg);
+            }
+            transaction.count += 1;
+            if transaction.commands.len() as u64 > max_bytes {
+                return Err(Problem::body_too_large(max_bytes).into());
+            }
+        }
+        Ok(Action::Reply(b"+QUEUED\r\n".into()))
+    }
+
+    fn end_transaction(&mut self, command: &str) -> Result<Transaction, ErrorReply> {
+        let transaction = self.transaction.take();
+        transaction.ok_or_else(|| ErrorReply::generic(&format!("{command} without MULTI")))
+    }
+
+    fn execute(&mut self) -> Result<Action<'static>, ErrorReply> {
+        let transaction = self.end_transaction("EXEC")?;
+        if transaction.is_aborted {
+            let message = "Transaction discarded because of previous errors.";
+            return Err(ErrorReply::new("EXECABORT", message));
+        }
+        let (mut header, commands) = (Vec::new(), transaction.commands);
+        output::array(&mut header, transaction.count);
+        Ok(Action::Execute { header, commands })
+    }
+}
+
+/// The reply to `INFO`, whatever sections it names: clients refuse to connect without some of these fields.
+fn info() -> String {
+    let version = env!("CARGO_PKG_VERSION");
+    format!(
+        "# Server\r\nredis_version:{REDIS_VERSION}\r\ngcache_version:{version}\r\nredis_mode:standalone\r\n\r\n\
+         # Persistence\r\nloading:0\r\n\r\n\
+         # Replication\r\nrole:master\r\nconnected_slaves:0\r\n\r\n\
+         # Cluster\r\ncluster_enabled:0\r\n"
+    )
+}

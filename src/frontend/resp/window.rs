@@ -1,0 +1,106 @@
+//! Limits the keys and bytes that one connection has in flight. Pure.
+
+use std::collections::HashMap;
+use std::hash::BuildHasherDefault;
+
+use crate::ids::GroupId;
+use crate::overload::shares::NumberHasher;
+
+/// The most keys in flight, and the most commands that wait for their turn to reply.
+pub(super) const IN_FLIGHT_MAX: usize = 1_024;
+
+/// The bounds of the unsent bytes at which a connection stops reading.
+pub(super) const BACKLOG_MIN_BYTES: usize = 64 << 10;
+const BACKLOG_MAX_BYTES: usize = 16 << 20;
+
+/// A connection may fill the free part of `frontend.max_unread` divided by this, which leaves room for the others.
+const FREE_DIVISOR: u64 = 4;
+
+/// The size assumed for the values of a group until one has been read.
+const UNKNOWN_VALUE_BYTES: usize = 128 << 10;
+
+/// The estimate of a group's values falls by this part of the difference with each smaller value.
+const DECAY_DIVISOR: usize = 8;
+
+/// The backlog limit of a connection, given the bytes of `frontend.max_unread` that other clients leave.
+pub(super) fn backlog_limit(free_bytes: u64) -> usize {
+    let share = usize::try_from(free_bytes / FREE_DIVISOR).unwrap_or(usize::MAX);
+    share.clamp(BACKLOG_MIN_BYTES, BACKLOG_MAX_BYTES)
+}
+
+/// The keys that have started and have no result.
+#[derive(Debug, Default)]
+pub(super) struct Window {
+    keys: usize,
+    expected_bytes: usize,
+}
+
+impl Window {
+    pub(super) fn is_empty(&self) -> bool {
+        self.keys == 0
+    }
+
+    pub(super) fn is_full(&self) -> bool {
+        self.keys >= IN_FLIGHT_MAX
+    }
+
+    /// The expected size of their values.
+    pub(super) fn expected_bytes(&self) -> usize {
+        self.expected_bytes
+    }
+
+    pub(super) fn enter(&mut self, expected_bytes: usize) {
+        self.keys += 1;
+        self.expected_bytes += expected_bytes;
+    }
+
+    pub(super) fn leave(&mut self, expected_bytes: usize) {
+        self.keys -= 1;
+        self.expected_bytes -= expected_bytes;
+    }
+}
+
+/// The sizes of the values that a connection has read, by group.
+#[derive(Debug, Default)]
+pub(super) struct Sizes(HashMap<u64, usize, BuildHasherDefault<NumberHasher>>);
+
+impl Sizes {
+    /// Returns the expected size of the group's next value.
+    pub(super) fn expected(&self, group: GroupId) -> usize {
+        let known = self.0.get(&group.0.into());
+        known.copied().unwrap_or(UNKNOWN_VALUE_BYTES)
+    }
+
+    /// Notes the size of a response. The estimate rises at once and falls slowly; only a row replaces the assumed size.
+    pub(super) fn observe(&mut self, group: GroupId, bytes: usize, is_row: bool) {
+        let initial = if is_row { bytes } else { UNKNOWN_VALUE_BYTES };
+        let estimate = self.0.entry(group.0.into()).or_insert(initial);
+        *estimate = bytes.max(*estimate - estimate.saturating_sub(bytes) / DECAY_DIVISOR);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn clients_that_never_read_leave_part_of_the_budget() {
+        let mut free = 128 << 20;
+        assert_eq!(backlog_limit(free), BACKLOG_MAX_BYTES);
+        for _ in 0..20 {
+            free -= backlog_limit(free) as u64;
+        }
+        assert!(free > BACKLOG_MIN_BYTES as u64);
+        assert_eq!(backlog_limit(0), BACKLOG_MIN_BYTES);
+    }
+
+    #[test]
+    fn one_small_value_does_not_hide_large_ones() {
+        let (mut sizes, group) = (Sizes::default(), GroupId(1));
+        assert_eq!(sizes.expected(group), UNKNOWN_VALUE_BYTES);
+        for (bytes, expected) in [(100, 100), (800_000, 800_000), (0, 700_000)] {
+            sizes.observe(group, bytes, bytes > 0);
+            assert_eq!(sizes.expected(group), expected);
+        }
+    }
+}
