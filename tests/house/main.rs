@@ -6,6 +6,7 @@
 //! defect.
 
 mod experiments;
+mod frontend;
 mod image;
 mod layers;
 mod names;
@@ -29,11 +30,12 @@ fn the_tree_keeps_the_rules() {
         files.iter().any(|file| file.path == "src/lib.rs"),
         "the tree was not found"
     );
-    let rules: [Rule; 13] = [
+    let rules: [Rule; 14] = [
         layers::imports_go_downwards,
         layers::pure_code_is_pure,
         layers::crates_stay_where_they_belong,
         layers::nodes_look_nothing_up_at_nodes,
+        frontend::the_request_core_is_protocol_neutral,
         experiments::imports_have_no_cycles,
         shape::files_say_what_they_are,
         shape::files_are_short,
