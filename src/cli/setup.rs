@@ -8,8 +8,8 @@ use super::failure::Failure;
 use super::print::write;
 use super::warnings;
 use crate::config::{
-    self, Config, ConfigError, Flag, Layers, Loaded, LogFormat, OriginUrl, ProcessId, SourceFile,
-    load, read_groups,
+    self, AllSections, Config, ConfigError, Flag, Layers, Loaded, LogFormat, OriginUrl, ProcessId,
+    Resp, SourceFile, load_all, read_groups,
 };
 use crate::machine::cache_bytes;
 use crate::net::listen;
@@ -32,6 +32,7 @@ impl From<ConfigError> for Failure {
 /// What a long-running command is started with.
 pub(super) struct Configured {
     pub(super) config: Config,
+    pub(super) resp: Resp,
     /// The lines of the log that are lost, from the start of logging on.
     pub(super) lost: LostLines,
 }
@@ -61,7 +62,9 @@ pub(super) fn configure(
         flags,
     };
     let mut warnings = warnings::ignored_variables(&layers);
-    let Loaded { config, printed } = load(&layers).inspect_err(|_| warnings::print(&warnings))?;
+    let AllSections { loaded, resp } =
+        load_all(&layers).inspect_err(|_| warnings::print(&warnings))?;
+    let Loaded { config, printed } = loaded;
     warnings.extend(config::warnings(&config));
     if common.print_config {
         write(escape::serialized(&printed).as_bytes(), false)?;
@@ -78,7 +81,7 @@ pub(super) fn configure(
     for warning in warnings {
         tracing::warn!(%warning, "probable configuration error");
     }
-    Ok(Some(Configured { config, lost }))
+    Ok(Some(Configured { config, resp, lost }))
 }
 
 /// Reads an environment variable that holds a name or a path, as settings are read. None if it is unset or empty.

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use http::Method;
 use serde::{Deserialize, Serialize};
 
-use super::{Addresses, SEEDS_SHOWN, inside};
+use super::{Endpoints, SEEDS_SHOWN, inside};
 use crate::admin::DEV_PATH;
 use crate::client::{Bounds, ask_within};
 
@@ -32,6 +32,9 @@ pub(crate) struct Manifest {
     pub(crate) cluster: String,
     /// The frontend's HTTP address.
     pub(crate) http: SocketAddr,
+    /// The frontend's Redis protocol address, unless that port is off.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) resp: Option<SocketAddr>,
     /// Whether the executable is a debug build.
     pub(crate) is_debug: bool,
     /// The gRPC addresses of some nodes.
@@ -40,10 +43,13 @@ pub(crate) struct Manifest {
 
 impl Manifest {
     /// The JSON document that a cluster publishes.
-    pub(super) fn encode(cluster: &str, addresses: &Addresses) -> Bytes {
+    pub(super) fn encode(cluster: &str, endpoints: &Endpoints) -> Bytes {
+        let Endpoints { addresses, resp } = endpoints;
+        let reachable = |bound: SocketAddr| SocketAddr::new(inside(bound.ip()), bound.port());
         let manifest = Self {
             cluster: cluster.to_owned(),
-            http: SocketAddr::new(inside(addresses.http.ip()), addresses.http.port()),
+            http: reachable(addresses.http),
+            resp: resp.map(reachable),
             is_debug: cfg!(debug_assertions),
             seeds: addresses.nodes.iter().take(SEEDS_SHOWN).copied().collect(),
         };

@@ -4,8 +4,10 @@
 //! with each other over them, and an operator's commands work on them. What they share is the process: an
 //! origin, a data directory, one admin port.
 
+mod banner;
 mod form;
 pub(crate) mod manifest;
+mod resp;
 #[cfg(test)]
 mod tests;
 
@@ -21,11 +23,13 @@ use parking_lot::Mutex;
 use tokio::net::TcpListener;
 use tokio::time::{Instant, sleep, timeout_at};
 
+pub use self::banner::banner;
+pub(crate) use self::banner::banner_with_examples;
 use self::form::{Forming, POLL, name};
 use self::manifest::Manifest;
 use crate::admin::{self, Asked, Probe, Targets};
 use crate::clock::Clock;
-use crate::config::{Config, NodeAddress, Seed};
+use crate::config::{Config, NodeAddress, PortChoice, Resp, Seed};
 use crate::ids::Incarnation;
 use crate::metrics::Registry;
 use crate::net::{BACKLOG, Caller, Cores, listen};
@@ -90,6 +94,49 @@ pub struct Addresses {
     pub nodes: Vec<SocketAddr>,
 }
 
+/// [`Addresses`], and those that it has no field for: adding one would break its struct literals.
+pub(crate) struct Endpoints {
+    addresses: Addresses,
+    /// The frontend's Redis protocol port, unless it is off.
+    resp: Option<SocketAddr>,
+}
+
+/// Every port of the process, bound before anything starts.
+struct Listeners {
+    http: TcpListener,
+    admin: TcpListener,
+    resp: Option<TcpListener>,
+    nodes: Vec<Ports>,
+}
+
+impl Listeners {
+    fn bind(config: &Config, resp_port: PortChoice, nodes: u16) -> anyhow::Result<Self> {
+        let host = config.process.address();
+        let http = (host, config.frontend.port).into();
+        let admin = (host, config.process.admin_port).into();
+        let nodes = (0..nodes).map(|_| Ports::bind(inside(host)));
+        Ok(Self {
+            http: listen(http, "HTTP (--port)", config.frontend.backlog)?,
+            admin: listen(admin, "metrics (--admin-port)", BACKLOG)?,
+            resp: resp::bind(config, resp_port)?,
+            nodes: nodes.collect::<anyhow::Result<_>>()?,
+        })
+    }
+
+    fn endpoints(&self) -> std::io::Result<Endpoints> {
+        let nodes = self.nodes.iter().map(|ports| ports.grpc.local_addr());
+        let resp = self.resp.as_ref().map(TcpListener::local_addr);
+        Ok(Endpoints {
+            addresses: Addresses {
+                http: self.http.local_addr()?,
+                admin: self.admin.local_addr()?,
+                nodes: nodes.collect::<Result<_, _>>()?,
+            },
+            resp: resp.transpose()?,
+        })
+    }
+}
+
 /// The ports of one node.
 struct Ports {
     grpc: TcpListener,
@@ -112,36 +159,30 @@ impl Ports {
 /// A taken port; a data directory of a larger cluster, or one that another process holds; tokens that cannot be
 /// loaded; or a cluster that does not come about within 30 s, with what it lacked.
 pub async fn start(config: &Config, parts: Parts) -> anyhow::Result<Addresses> {
+    let endpoints = Box::pin(start_with(config, parts, None)).await?;
+    Ok(endpoints.addresses)
+}
+
+/// As [`start`], and serves the Redis protocol if `resp` enables it.
+pub(crate) async fn start_with(
+    config: &Config,
+    parts: Parts,
+    resp: Option<Resp>,
+) -> anyhow::Result<Endpoints> {
     let access = frontend::Access::open(&config.frontend)?;
-    let host = config.process.address();
-    let http = listen(
-        (host, config.frontend.port).into(),
-        "HTTP (--port)",
-        config.frontend.backlog,
-    )?;
-    let admin = listen(
-        (host, config.process.admin_port).into(),
-        "metrics (--admin-port)",
-        BACKLOG,
-    )?;
-    let inside = inside(host);
-    let ports = (0..parts.nodes).map(|_| Ports::bind(inside));
-    let ports: Vec<Ports> = ports.collect::<anyhow::Result<_>>()?;
-    let nodes = ports.iter().map(|ports| ports.grpc.local_addr());
-    let addresses = Addresses {
-        http: http.local_addr()?,
-        admin: admin.local_addr()?,
-        nodes: nodes.collect::<Result<_, _>>()?,
-    };
+    let resp_port = resp.as_ref().map_or(PortChoice::Off, |resp| resp.port);
+    let listeners = Listeners::bind(config, resp_port, parts.nodes)?;
+    let endpoints = listeners.endpoints()?;
     let world = World {
         config,
-        inside,
+        inside: inside(config.process.address()),
         data_dir: &parts.data_dir,
         origin: Arc::clone(&parts.origin),
         registry: Registry::new(),
         clock: Clock::start(),
         shutdown: parts.shutdown.clone(),
-        addresses: &addresses,
+        addresses: &endpoints.addresses,
+        manifest: Manifest::encode(config.cluster.name.as_str(), &endpoints),
         node_probes: Mutex::default(),
     };
     world.origin.register(&world.registry);
@@ -152,7 +193,7 @@ pub async fn start(config: &Config, parts: Parts) -> anyhow::Result<Addresses> {
         data_dir: &parts.data_dir,
     };
     let deadline = Instant::now() + START_DEADLINE;
-    let mut ports = ports.into_iter();
+    let mut ports = listeners.nodes.into_iter();
     // The founder is a cluster before the others ask for one, so that they need not ask twice. The nodes
     // of a cluster that is there already can do nothing before most of them are.
     let is_founded = Root::peek(&parts.data_dir)?.is_some();
@@ -168,13 +209,15 @@ pub async fn start(config: &Config, parts: Parts) -> anyhow::Result<Addresses> {
     for (number, ports) in (next..).zip(ports) {
         targets = world.node(number, ports, world.seeds())?;
     }
-    let ready = world.frontend(http, access);
+    let resp = listeners.resp.zip(resp);
+    let resp = resp.map(|(listener, settings)| frontend::RespPort { listener, settings });
+    let ready = world.frontend(listeners.http, resp, access);
     let has_groups = Arc::new(AtomicBool::new(false));
     let nodes = world.node_probes.lock().clone();
     // All nodes share the origin, so the first one speaks for them about groups.
     let node = nodes.first().cloned();
     let whole = with_groups(Arc::clone(&ready), node, Arc::clone(&has_groups));
-    world.admin(admin, whole, targets);
+    world.admin(listeners.admin, whole, targets);
     let rest = Box::pin(async {
         forming.formed().await?;
         forming.apply(&parts.groups, parts.at_unix_ms).await?;
@@ -183,7 +226,7 @@ pub async fn start(config: &Config, parts: Parts) -> anyhow::Result<Addresses> {
     by(deadline, &forming, rest).await?;
     wait_until_current(&nodes).await;
     has_groups.store(true, Ordering::Relaxed);
-    Ok(addresses)
+    Ok(endpoints)
 }
 
 /// Waits until no node reports a followed group as behind, or warns after [`FOLLOW_WAIT`].
@@ -253,6 +296,8 @@ struct World<'a> {
     clock: Clock,
     shutdown: Shutdown,
     addresses: &'a Addresses,
+    /// The document that the HTTP and admin ports publish.
+    manifest: Bytes,
     /// The readiness of each node that has been started.
     node_probes: Mutex<Vec<Probe>>,
 }
@@ -356,10 +401,6 @@ impl World<'_> {
         }
     }
 
-    fn manifest(&self) -> Bytes {
-        Manifest::encode(self.config.cluster.name.as_str(), self.addresses)
-    }
-
     fn admin(&self, listener: TcpListener, ready: Probe, targets: Option<Targets>) {
         let who = "dev".into();
         let asked = Asked {
@@ -368,12 +409,17 @@ impl World<'_> {
             targets,
         };
         let shutdown = self.shutdown.clone();
-        let manifest = Some(self.manifest());
+        let manifest = Some(self.manifest.clone());
         let serving = admin::run_with(listener, self.registry.clone(), asked, manifest, shutdown);
         self.shutdown.spawn_critical("admin port", serving);
     }
 
-    fn frontend(&self, listener: TcpListener, access: frontend::Access) -> Probe {
+    fn frontend(
+        &self,
+        listener: TcpListener,
+        resp: Option<frontend::RespPort>,
+        access: frontend::Access,
+    ) -> Probe {
         let registry = self.registry.labelled("node", FRONTEND);
         let capacity = self.config.process.capacity.word();
         registry.describe_process("frontend", self.config.process.zone(), (capacity, "off"));
@@ -399,54 +445,7 @@ impl World<'_> {
             clock: self.clock,
             shutdown: self.shutdown.clone(),
         };
-        frontend::start_with(self.config, parts, Some(self.manifest())).ready
+        let dev_manifest = Some(self.manifest.clone());
+        frontend::start_with(self.config, parts, frontend::Extras { dev_manifest, resp }).ready
     }
-}
-
-/// Returns what a person who started it wants to know. `sample` is a path that has a value, `data` says where
-/// the nodes' logs are.
-#[must_use]
-pub fn banner(origin: &str, addresses: &Addresses, sample: Option<&str>, data: &str) -> String {
-    banner_with_examples(origin, addresses, sample.as_slice(), data)
-}
-
-/// As [`banner`], with a command for each of several `GROUP/KEY` paths.
-pub(crate) fn banner_with_examples(
-    origin: &str,
-    addresses: &Addresses,
-    paths: &[&str],
-    data: &str,
-) -> String {
-    let Addresses { http, admin, nodes } = addresses;
-    let path = paths.first().copied().unwrap_or("{group}/{key}");
-    let mut others = String::new();
-    if paths.len() > 1 {
-        others.push_str("Other groups (`gcache group list` shows all):\n");
-        let commands = paths[1..].iter();
-        others.extend(
-            commands.map(|path| ["  curl http://", &http.to_string(), "/v1/", path, "\n"].concat()),
-        );
-        others.push('\n');
-    }
-    let plural = if nodes.len() == 1 { "" } else { "s" };
-    let seeds = nodes.iter().take(SEEDS_SHOWN).map(SocketAddr::to_string);
-    let seeds = seeds.collect::<Vec<_>>().join(",");
-    format!(
-        "gcache dev: {count} node{plural} and a frontend, origin {origin}
-
-  HTTP     http://{http}/v1/{path}
-  API      http://{http}/openapi.json
-  metrics  http://{admin}/metrics
-  data     {data}
-
-Try:
-  curl -i http://{http}/v1/{path}              # a miss: loaded from the origin
-  curl -i http://{http}/v1/{path}              # a hit: see Cache-Status
-  curl -i -X DELETE http://{http}/v1/{path}    # invalidate the key
-  gcache cluster status --seeds {seeds}    # show the members and the Raft leader
-
-{others}Ctrl-C stops the cluster.
-",
-        count = nodes.len(),
-    )
 }

@@ -48,7 +48,8 @@ pub(super) enum Command {
     ///
     /// Starts a frontend and several nodes, spread over three simulated zones. The nodes run the same code as
     /// `gcache node`, each with its own gRPC and Raft ports on loopback. Three of them are voters, or one if there
-    /// are fewer than three. The cluster serves sample rows unless --origin is set.
+    /// are fewer than three. The cluster serves sample rows unless --origin is set, over HTTP and the Redis
+    /// protocol.
     ///
     /// With --tables or --all-tables, it serves the groups that `gcache group init` generates, and prints curl
     /// commands with keys from the database.
@@ -71,12 +72,13 @@ pub(super) enum Command {
         "gcache node --id from-task-metadata --seeds cloudmap:gcache.internal/nodes --data-dir /data --origin postgres://db/app",
     ]))]
     Node(Node),
-    /// Run an HTTP frontend
+    /// Run a frontend for HTTP and Redis clients
     ///
-    /// A frontend serves the HTTP API and routes each key to the node that owns it. Without seeds, it looks for a
-    /// node at its own address.
+    /// A frontend serves the HTTP API and, with --resp-port, the Redis protocol. It routes each key to the node that
+    /// owns it. Without seeds, it looks for a node at its own address.
     #[command(after_help = examples(&[
         "gcache frontend --host 127.0.2.1 --seeds 127.0.1.1,127.0.1.2 --port 9999",
+        "gcache frontend --seeds nodes.internal --resp-port 9379",
     ]))]
     Frontend(Frontend),
     /// Print the value of a key

@@ -53,6 +53,9 @@ pub(in crate::cli) struct Dev {
     /// HTTP port [default: 9999]
     #[arg(long, value_name = "PORT", help_heading = NETWORK)]
     port: Option<String>,
+    /// Port for Redis clients, or off [default: 9379, or a free port if that is in use]
+    #[arg(long, value_name = "PORT", help_heading = NETWORK)]
+    resp_port: Option<String>,
     #[command(flatten)]
     pub(in crate::cli) common: Common,
 }
@@ -132,6 +135,7 @@ impl Dev {
             flag("--data-dir", "cluster.data_dir", &self.data_dir),
             flag("--origin", "origin.url", &self.origin),
             flag("--port", "frontend.port", &self.port),
+            flag("--resp-port", "resp.port", &self.resp_port),
         ];
         self.common
             .flags()
@@ -145,7 +149,7 @@ pub(in crate::cli) async fn dev(
     groups: GroupSource,
     configured: Configured,
 ) -> Result<(), Failure> {
-    let Configured { config, lost } = configured;
+    let Configured { config, resp, lost } = configured;
     security::check_dev(&config)?;
     let own = Box::pin(groups.load(&config)).await?;
     let own_origin = origin(&config)?;
@@ -184,11 +188,11 @@ pub(in crate::cli) async fn dev(
         shutdown: shutdown.clone(),
     };
     let started = tokio::select! {
-        started = dev::start(&config, parts) => started.map(Some),
+        started = dev::start_with(&config, parts, Some(resp)) => started.map(Some),
         _ = signals.next() => Ok(None),
         () = shutdown.begun() => Ok(None),
     };
-    let Ok(Some(addresses)) = started else {
+    let Ok(Some(endpoints)) = started else {
         // The logs are closed before their directory goes.
         shutdown.finish(config.process.shutdown_grace).await;
         return match shutdown.failure() {
@@ -204,7 +208,7 @@ pub(in crate::cli) async fn dev(
     };
     let paths = own.examples.iter().map(String::as_str);
     let paths: Vec<_> = paths.chain(is_sample.then_some(DEV_SAMPLE)).collect();
-    let banner = dev::banner_with_examples(&origin_name, &addresses, &paths, &folder.to_string());
+    let banner = dev::banner_with_examples(&origin_name, &endpoints, &paths, &folder.to_string());
     // After the startup log, which would scroll the notices away.
     if let Some(draft) = own.draft {
         draft.print_summary();

@@ -1,4 +1,4 @@
-//! `gcache frontend`: runs an HTTP frontend.
+//! `gcache frontend`: runs a frontend.
 
 use std::net::Ipv4Addr;
 
@@ -12,7 +12,7 @@ use crate::cli::failure::Failure;
 use crate::cli::security;
 use crate::cli::setup::{Configured, bind, name, require};
 use crate::clock::Clock;
-use crate::config::{Config, Flag, NodeAddress, SEED_PORT, Seed};
+use crate::config::{Config, Flag, NodeAddress, PortChoice, Resp, SEED_PORT, Seed};
 use crate::frontend;
 use crate::net::Cores;
 use crate::rpc::control_proto;
@@ -25,6 +25,9 @@ pub(in crate::cli) struct Frontend {
     /// HTTP port [default: 9999]
     #[arg(long, value_name = "PORT", help_heading = NETWORK)]
     port: Option<String>,
+    /// Port for Redis clients, such as 9379 [default: off]
+    #[arg(long, value_name = "PORT", help_heading = NETWORK)]
+    resp_port: Option<String>,
     #[command(flatten)]
     pub(in crate::cli) common: Common,
 }
@@ -37,6 +40,7 @@ impl Frontend {
             .flags()
             .chain(self.cluster.flags())
             .chain(own)
+            .chain(flag("--resp-port", "resp.port", &self.resp_port))
             .collect()
     }
 }
@@ -57,8 +61,17 @@ fn seeds_of_frontend(config: &Config) -> Vec<Seed> {
     vec![Seed::At(beside)]
 }
 
+/// Binds the Redis protocol port, which is off unless a number is given.
+fn bind_resp(config: &Config, settings: Resp) -> Result<Option<frontend::RespPort>, Failure> {
+    let PortChoice::Number(port) = settings.port else {
+        return Ok(None);
+    };
+    let listener = bind(config, port, "RESP (--resp-port)", config.frontend.backlog)?;
+    Ok(Some(frontend::RespPort { listener, settings }))
+}
+
 pub(in crate::cli) async fn frontend(configured: Configured, cores: Cores) -> Result<(), Failure> {
-    let Configured { config, lost } = configured;
+    let Configured { config, resp, lost } = configured;
     require(&config, false)?;
     let security = security::of_process(&config, Role::Frontend)?;
     let entrance = security::entrance(&config)?;
@@ -68,17 +81,20 @@ pub(in crate::cli) async fn frontend(configured: Configured, cores: Cores) -> Re
         "HTTP (--port)",
         config.frontend.backlog,
     )?;
+    let resp = bind_resp(&config, resp)?;
     let process = Process::begin(&config, &lost, &cores)?;
     security.keep(&process.registry, &process.shutdown);
     let address = listener.local_addr().map_err(anyhow::Error::from)?;
-    tracing::info!(%address, "frontend started");
+    let resp_address = resp.as_ref().map(|port| port.listener.local_addr());
+    let resp_address = resp_address.transpose().map_err(anyhow::Error::from)?;
+    tracing::info!(%address, resp = resp_address.map(tracing::field::display), "frontend started");
     let capacity = config.process.capacity.word();
     process.registry.describe_process(
         "frontend",
         config.process.zone(),
         (capacity, security.mode()),
     );
-    let frontend = frontend::start(
+    let frontend = frontend::start_with(
         &config,
         frontend::Parts {
             listener,
@@ -92,6 +108,10 @@ pub(in crate::cli) async fn frontend(configured: Configured, cores: Cores) -> Re
             registry: process.registry.clone(),
             clock: Clock::start(),
             shutdown: process.shutdown.clone(),
+        },
+        frontend::Extras {
+            dev_manifest: None,
+            resp,
         },
     );
     let asked = Asked {

@@ -70,7 +70,7 @@ pub(in crate::cli) async fn node(
     is_founder: bool,
     cores: Cores,
 ) -> Result<(), Failure> {
-    let Configured { config, lost } = configured;
+    let Configured { config, lost, .. } = configured;
     require(&config, true)?;
     control::check(&config)?;
     let security = security::of_process(&config, Role::Node)?;

@@ -5,14 +5,15 @@ use std::collections::BTreeSet;
 use futures_util::stream::{self, StreamExt};
 
 use super::*;
-use crate::config::{Flag, Layers, load};
+use crate::config::{AllSections, Flag, Layers, load_all};
 use crate::origin::embedded;
 use crate::origin::memory::Faults;
 use crate::shutdown::drill::End;
 
 /// Those of two nodes and a frontend in one process. Discovery has one only for seeds that are names.
-const CRITICAL: [&str; 28] = [
+const CRITICAL: [&str; 29] = [
     "HTTP port",
+    "RESP port",
     "Raft port",
     "admin port",
     "group checker",
@@ -45,7 +46,7 @@ const CRITICAL: [&str; 28] = [
 /// How many processes are run at once.
 const AT_ONCE: usize = 4;
 
-fn config() -> Config {
+fn config() -> AllSections {
     let layers = Layers {
         sets: vec![
             "frontend.port=0".to_owned(),
@@ -54,12 +55,13 @@ fn config() -> Config {
         flags: Vec::<Flag>::new(),
         ..Layers::default()
     };
-    load(&layers).unwrap().config
+    load_all(&layers).unwrap()
 }
 
 /// Starts all roles, until all are ready or the process stops itself; true if they got ready.
 async fn start_all(shutdown: &Shutdown) -> bool {
-    let (config, folder) = (config(), tempfile::tempdir().unwrap());
+    let AllSections { loaded, resp } = config();
+    let folder = tempfile::tempdir().unwrap();
     let parts = Parts {
         nodes: 2,
         origin: embedded("t", "k,v\na,1\n", Faults::default()).unwrap(),
@@ -70,7 +72,7 @@ async fn start_all(shutdown: &Shutdown) -> bool {
         shutdown: shutdown.clone(),
     };
     let is_ready = tokio::select! {
-        started = Box::pin(super::super::start(&config, parts)) => started.map(drop).is_ok(),
+        started = Box::pin(start_with(&loaded.config, parts, Some(resp))) => started.map(drop).is_ok(),
         () = shutdown.begun() => false,
     };
     // What begins only after the start is looked at too.

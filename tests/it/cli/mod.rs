@@ -10,4 +10,5 @@ mod find_dev;
 mod input;
 mod limits;
 mod loadgen;
+mod resp_port;
 mod shutdown;

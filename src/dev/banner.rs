@@ -1,0 +1,135 @@
+//! The text that `gcache dev` prints once it serves: its addresses, and commands that work as typed.
+
+use std::fmt::Write as _;
+use std::net::{Ipv4Addr, SocketAddr};
+
+use percent_encoding::percent_decode_str;
+
+use super::{Addresses, Endpoints, SEEDS_SHOWN, inside};
+
+/// Returns what a person who started it wants to know. `sample` is a path that has a value, `data` says where
+/// the nodes' logs are.
+#[must_use]
+pub fn banner(origin: &str, addresses: &Addresses, sample: Option<&str>, data: &str) -> String {
+    let endpoints = Endpoints {
+        addresses: addresses.clone(),
+        resp: None,
+    };
+    banner_with_examples(origin, &endpoints, sample.as_slice(), data)
+}
+
+/// As [`banner`], with a command for each of several `GROUP/KEY` paths.
+pub(crate) fn banner_with_examples(
+    origin: &str,
+    endpoints: &Endpoints,
+    paths: &[&str],
+    data: &str,
+) -> String {
+    let Addresses { http, admin, nodes } = &endpoints.addresses;
+    let path = paths.first().copied().unwrap_or("{group}/{key}");
+    let mut others = String::new();
+    if paths.len() > 1 {
+        others.push_str("Other groups (`gcache group list` shows all):\n");
+        let commands = paths[1..].iter();
+        others.extend(
+            commands.map(|path| ["  curl http://", &http.to_string(), "/v1/", path, "\n"].concat()),
+        );
+        others.push('\n');
+    }
+    let (mut resp_address, mut resp_example) = (String::new(), String::new());
+    if let Some(resp) = endpoints.resp {
+        resp_address = format!("  RESP     redis://{resp}\n");
+        let command = redis_cli(resp, path);
+        resp_example = format!("  {command}    # the same key, from any Redis client\n");
+    }
+    let plural = if nodes.len() == 1 { "" } else { "s" };
+    let seeds = nodes.iter().take(SEEDS_SHOWN).map(SocketAddr::to_string);
+    let seeds = seeds.collect::<Vec<_>>().join(",");
+    format!(
+        "gcache dev: {count} node{plural} and a frontend, origin {origin}
+
+  HTTP     http://{http}/v1/{path}
+{resp_address}  API      http://{http}/openapi.json
+  metrics  http://{admin}/metrics
+  data     {data}
+
+Try:
+  curl -i http://{http}/v1/{path}              # a miss: loaded from the origin
+  curl -i http://{http}/v1/{path}              # a hit: see Cache-Status
+  curl -i -X DELETE http://{http}/v1/{path}    # invalidate the key
+{resp_example}  gcache cluster status --seeds {seeds}    # show the members and the Raft leader
+
+{others}Ctrl-C stops the cluster.
+",
+        count = nodes.len(),
+    )
+}
+
+/// The `redis-cli` command that reads the key at `path`, a percent-encoded `GROUP/KEY`.
+fn redis_cli(address: SocketAddr, path: &str) -> String {
+    let mut command = "redis-cli".to_owned();
+    let host = inside(address.ip());
+    if host != Ipv4Addr::LOCALHOST {
+        let _ = write!(command, " -h {host}");
+    }
+    let key: Vec<u8> = percent_decode_str(&path.replacen('/', ":", 1)).collect();
+    format!("{command} -p {} {}", address.port(), get_arguments(&key))
+}
+
+/// `GET key` for a shell. The key comes from the database, so the result contains only printable ASCII.
+fn get_arguments(key: &[u8]) -> String {
+    let is_plain = |byte: &u8| byte.is_ascii_alphanumeric() || b":/._-@".contains(byte);
+    // These characters end or escape a single-quoted string in some shells.
+    let is_quotable = |byte: &u8| matches!(byte, b' '..=b'~') && !b"'\\!".contains(byte);
+    let text = String::from_utf8_lossy(key);
+    if key.iter().all(is_plain) {
+        return format!("GET {text}");
+    }
+    if key.iter().all(is_quotable) {
+        return format!("GET '{text}'");
+    }
+    let mut escaped = String::new();
+    for byte in key {
+        if is_plain(byte) {
+            escaped.push(char::from(*byte));
+        } else {
+            let _ = write!(escaped, "\\x{byte:02x}");
+        }
+    }
+    format!("--quoted-input GET '\"{escaped}\"'")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_key_from_the_database_is_safe_in_a_shell_and_a_terminal() {
+        let address = SocketAddr::from((Ipv4Addr::LOCALHOST, 9379));
+        for (path, expected) in [
+            ("orders/acme/7", "GET orders:acme/7"),
+            ("{group}/{key}", "GET '{group}:{key}'"),
+            ("g/%24%28x%29%20y", "GET 'g:$(x) y'"),
+            ("g/a%2F..%2Fb", "GET g:a/../b"),
+            ("g/it%27s", r#"--quoted-input GET '"g:it\x27s"'"#),
+            (
+                "g/%1B%5B2J%0A%C3%A9",
+                r#"--quoted-input GET '"g:\x1b\x5b2J\x0a\xc3\xa9"'"#,
+            ),
+        ] {
+            let expected = format!("redis-cli -p 9379 {expected}");
+            assert_eq!(redis_cli(address, path), expected);
+        }
+    }
+
+    #[test]
+    fn the_host_is_named_unless_it_is_the_default_of_redis_cli() {
+        for (address, expected) in [
+            ("0.0.0.0:1", "redis-cli -p 1 GET g:k"),
+            ("127.0.0.2:1", "redis-cli -h 127.0.0.2 -p 1 GET g:k"),
+            ("[::]:1", "redis-cli -h ::1 -p 1 GET g:k"),
+        ] {
+            assert_eq!(redis_cli(address.parse().unwrap(), "g/k"), expected);
+        }
+    }
+}

@@ -1,0 +1,31 @@
+//! Selects the Redis protocol port of `gcache dev`.
+
+use tokio::net::TcpListener;
+
+use crate::config::{Config, PortChoice};
+use crate::net::{BindError, listen};
+
+/// Not 6379, which a local Redis may use.
+const DEFAULT_PORT: u16 = 9379;
+
+/// Binds the port, or returns `None` if it is off.
+///
+/// A port that the user chose must be free. The default gives way to any free port, so that several clusters fit on one
+/// machine. Call this after binding the other ports, which may have been given the default's number.
+pub(super) fn bind(config: &Config, choice: PortChoice) -> Result<Option<TcpListener>, BindError> {
+    let bind = |port: u16| {
+        let address = (config.process.address(), port).into();
+        listen(address, "RESP (--resp-port)", config.frontend.backlog)
+    };
+    let listener = match choice {
+        PortChoice::Off => return Ok(None),
+        PortChoice::Number(port) => bind(port),
+        // A cluster on a free HTTP port, such as a test's, leaves the default to the developer's own.
+        PortChoice::Auto if config.frontend.port == 0 => bind(0),
+        PortChoice::Auto => bind(DEFAULT_PORT).or_else(|error| {
+            tracing::warn!(address = %error.address, "the default RESP port is unavailable, using a free port");
+            bind(0)
+        }),
+    };
+    listener.map(Some)
+}
