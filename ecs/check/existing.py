@@ -1,5 +1,6 @@
 """Deploys gcache in front of a VPC and a database that already exist, and proves that it leaves them as they were."""
 
+import functools
 import hashlib
 import json
 import os
@@ -110,14 +111,25 @@ def get(ca: Path, key: int, *options: str) -> tuple[str, str]:
     return body, status
 
 
-def require_redis_reads(ca: Path) -> None:
-    """Each zone serves through its own name of the NLB, with TLS and only with the token."""
-    endpoints = stacks.output(ENV, "frontends", "RespEndpoints").split(",")
-    require(len(set(endpoints)) == 3, f"expected three zonal endpoints, found {endpoints}")
+def redis_replies(ca: Path, endpoint: str) -> list[str]:
+    """The reply lines to a GET before and after AUTH, over TLS. Empty while the endpoint has no frontend."""
     commands = f"GET accounts:42\r\nAUTH {ask('token')}\r\nGET accounts:42\r\nQUIT\r\n"
     tls = ["-CAfile", str(ca), "-verify_return_error", "-verify_hostname", URL.removeprefix("https://")]
+    command = [*IN_VPC, "openssl", "s_client", "-quiet", *tls, endpoint]
+    done = subprocess.run(
+        command, cwd=ECS, input=commands, capture_output=True, text=True, timeout=TIMEOUT, check=False
+    )
+    return done.stdout.splitlines()
+
+
+def require_redis_reads(ca: Path) -> None:
+    """Each zone serves through its own name of the NLB, and only with the token."""
+    endpoints = stacks.output(ENV, "frontends", "RespEndpoints").split(",")
+    require(len(set(endpoints)) == 3, f"expected three zonal endpoints, found {endpoints}")
     for endpoint in endpoints:
-        refusal, *replies = in_vpc("openssl", "s_client", "-quiet", *tls, endpoint, stdin=commands).splitlines()
+        # Autoscaling starts the third frontend after the deployment.
+        until(f"{endpoint} replies", functools.partial(redis_replies, ca, endpoint))
+        refusal, *replies = redis_replies(ca, endpoint)
         is_expected = refusal.startswith("-NOAUTH") and replies == ["+OK", "$2", "42", "+OK"]
         require(is_expected, f"{endpoint} replied {[refusal, *replies]}")
     report("ok: all zones of the NLB serve the Redis protocol")
@@ -190,7 +202,8 @@ def scenario(gcache: str, folder: Path) -> None:
         rotate_twice()
         before |= credentials()
         replaced = tasks("nodes", "frontends", env=ENV)
-        tool(gcache, "deploy", ENV, f"Image={image(gcache, 'second')}", "Resp=tls", says=["redis-cli --tls"])
+        nlb = ["Resp=tls", "FrontendsMin=3"]
+        tool(gcache, "deploy", ENV, f"Image={image(gcache, 'second')}", *nlb, says=["redis-cli --tls"])
         require(not replaced.keys() & tasks("nodes", "frontends", env=ENV), "the upgrade kept old tasks")
         judged = load.judge(began)
     finally:
