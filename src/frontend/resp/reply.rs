@@ -25,7 +25,7 @@ pub(super) struct Slot {
     pub(super) expected_bytes: usize,
     /// Its value was dropped because it was larger than expected, and is being read again.
     pub(super) is_repeated: bool,
-    /// The node's response to a successful read: a value, or that there is no row.
+    /// The node's response to a successful read: a value, that there is no row or, for a TTL, that none is fresh.
     pub(super) response: Option<Routed>,
 }
 
@@ -64,11 +64,12 @@ impl Slot {
 
     /// The remaining freshness in milliseconds, if a row is cached.
     fn ttl_ms(&self) -> Option<i64> {
-        let answer = &self.row()?.reply.answer;
-        Some(match answer.via() {
-            Via::Stale | Via::StaleIfError => 0,
-            Via::Hit | Via::Miss | Via::Expired => answer.ttl_ms.max(0),
-        })
+        let answer = &self.response.as_ref()?.reply.answer;
+        match (answer.status(), answer.via()) {
+            (Status::Ok, _) => Some(answer.ttl_ms.max(0)),
+            (Status::NotCached, Via::Stale) => Some(0),
+            _ => None,
+        }
     }
 
     /// Encodes the value or null, and drops the value.

@@ -253,7 +253,8 @@ impl<'a> Schedule<'a> {
         let (slot, progress, _) = self.find(tag);
         let is_uncached = |routed: &Routed| routed.reply.answer.status() == Status::NotCached;
         if progress.verb.is_ttl() && result.as_ref().is_ok_and(is_uncached) {
-            return self.finish(tag, Outcome::Miss, None);
+            slot.response = result.ok();
+            return self.finish(tag, Outcome::Refused, None);
         }
         let (group, command) = (slot.group.id, slot.command);
         let (outcome, mut routed) = match core.settle(&slot.group, result) {

@@ -5,7 +5,7 @@ use bytes::Bytes;
 // A cycle with the parent module: this file holds more methods of its types.
 use super::parts::ISOLATED;
 use super::{Begun, Load, ReadPath, WaitsFor};
-use crate::cache::{Entry, Found, Phase, Refused, Request, Retention, Role};
+use crate::cache::{Entry, Found, Kind, Phase, Refused, Request, Retention, Role, Worth};
 use crate::node::diagnostics::metrics::{CallOutcome, FollowedOutcome};
 use crate::node::request::answers::Provenance;
 use crate::overload::queues::Class;
@@ -193,8 +193,24 @@ impl ReadPath {
             .get_with(&lookup.request, lookup.policy.retention)
         {
             Some(entry) => self.hit(lookup, entry, detail),
-            None => parts.refuse(lookup.call, lookup.group, Status::NotCached, ""),
+            None => {
+                let mut refusal = parts.refuse(lookup.call, lookup.group, Status::NotCached, "");
+                if self.has_stale_row(&lookup.request) {
+                    refusal.answer.set_via(Via::Stale);
+                }
+                refusal
+            }
         }
+    }
+
+    /// Whether the cache has a row that is past its TTL, but may still be served within a stale window.
+    fn has_stale_row(&self, request: &Request<'_>) -> bool {
+        let entry = (self.parts().cache).peek(request.group, request.key, request.hash);
+        entry.is_some_and(|entry| {
+            entry.kind() == Kind::Value
+                && entry.worth(&request.stamps, Some(request.role)) == Worth::Valid
+                && matches!(entry.phase(request.now), Phase::Stale | Phase::StaleOnError)
+        })
     }
 }
 
