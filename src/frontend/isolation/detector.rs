@@ -38,6 +38,8 @@ impl Reach {
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Detector {
     is_isolated: bool,
+    /// No node is reachable, and most time out.
+    is_cut_off: bool,
     failed_probes: u32,
     healthy_since: Option<Duration>,
     unready_since: Option<Duration>,
@@ -60,6 +62,7 @@ impl Detector {
         if reach.is_mostly_silent() {
             self.last_mostly_silent = Some(now);
         }
+        self.is_cut_off = reach.reachable == 0 && (self.is_cut_off || reach.is_mostly_silent());
         let is_unready = self.is_isolated || reach.reachable == 0;
         self.unready_since = is_unready.then(|| self.unready_since.unwrap_or(now));
     }
@@ -67,6 +70,11 @@ impl Detector {
     /// Whether most nodes and the origin are unreachable, so that the frontend must report unready.
     pub(super) fn is_isolated(&self) -> bool {
         self.is_isolated
+    }
+
+    /// Whether clients are better served by another frontend: this one is isolated, or hears from no node at all.
+    pub(super) fn is_partitioned(&self) -> bool {
+        self.is_isolated || self.is_cut_off
     }
 
     /// Whether the last probe failed and the next one decides.
@@ -99,6 +107,17 @@ mod tests {
             reachable,
             silent,
         }
+    }
+
+    #[test]
+    fn a_frontend_that_hears_from_no_node_is_partitioned_unless_they_refuse_connections() {
+        assert!(after(&[(of_three(0, 3), None)]).0.is_partitioned());
+        assert!(!after(&[(of_three(0, 0), None)]).0.is_partitioned());
+        assert!(
+            !after(&[(of_three(0, 3), None), (ALL, None)])
+                .0
+                .is_partitioned()
+        );
     }
 
     /// Observes once per second, and returns the detector and the time of the last observation.

@@ -68,7 +68,7 @@ impl Isolation {
         self.detector.lock().is_isolated()
     }
 
-    /// Returns a receiver that changes whenever the frontend becomes isolated.
+    /// Returns a receiver that changes whenever the frontend becomes isolated, or all nodes fall silent.
     pub(super) fn onsets(&self) -> watch::Receiver<()> {
         self.onsets.subscribe()
     }
@@ -106,20 +106,20 @@ impl Isolation {
 
     fn observe(&self, reach: Reach, reaches_origin: Option<bool>) -> Detector {
         let mut detector = self.detector.lock();
-        let was_isolated = detector.is_isolated();
+        let (was_isolated, was_partitioned) = (detector.is_isolated(), detector.is_partitioned());
         detector.observe(self.started.elapsed(), reach, reaches_origin);
+        if detector.is_partitioned() && !was_partitioned {
+            self.onsets.send_replace(());
+        }
         let Reach {
             reachable, members, ..
         } = reach;
         match (was_isolated, detector.is_isolated()) {
-            (false, true) => {
-                tracing::warn!(
-                    reachable,
-                    members,
-                    "frontend is isolated: most nodes and the origin are unreachable"
-                );
-                self.onsets.send_replace(());
-            }
+            (false, true) => tracing::warn!(
+                reachable,
+                members,
+                "frontend is isolated: most nodes and the origin are unreachable"
+            ),
             (true, false) => tracing::info!(reachable, members, "frontend is no longer isolated"),
             _ => {}
         }
