@@ -104,15 +104,10 @@ pub(super) enum Command<'a> {
     Quit,
 }
 
-/// Whether a command with this name is accepted before authentication.
-pub(super) fn precedes_login(name: &[u8]) -> bool {
+/// Whether a command with this name is accepted without a valid token.
+pub(super) fn needs_no_login(name: &[u8]) -> bool {
     let names: [&[u8]; 3] = [b"auth", b"hello", b"quit"];
     names.iter().any(|known| name.eq_ignore_ascii_case(known))
-}
-
-/// Whether a command with this name ends a transaction, even if it is rejected.
-pub(super) fn ends_transaction(name: &[u8]) -> bool {
-    name.eq_ignore_ascii_case(b"exec") || name.eq_ignore_ascii_case(b"discard")
 }
 
 /// Parses a request that has at least a name.

@@ -92,7 +92,9 @@ impl<'a> Session<'a> {
             Ok(command) if self.is_in_transaction() => self.enqueue(command, request),
             Ok(command) => return self.run(command),
             // Clients take the transaction for ended, and would take each later QUEUED for a value.
-            Err(error) if self.is_in_transaction() && command::ends_transaction(request.at(0)) => {
+            Err(error)
+                if self.is_in_transaction() && request.at(0).eq_ignore_ascii_case(b"exec") =>
+            {
                 self.transaction = None;
                 return Err(error.aborting());
             }
@@ -108,7 +110,10 @@ impl<'a> Session<'a> {
     fn validate<'r>(&self, request: Args<'r>) -> Result<Command<'r>, ErrorReply> {
         let command = command::parse(request);
         // The token of a command with keys is checked for each of its groups.
-        if !matches!(command, Ok(Command::Keys(_))) && !command::precedes_login(request.at(0)) {
+        let has_keys = matches!(command, Ok(Command::Keys(_)));
+        // A client whose token was revoked must be able to leave its transaction.
+        let is_leaving = matches!(command, Ok(Command::Discard)) && self.is_in_transaction();
+        if !has_keys && !is_leaving && !command::needs_no_login(request.at(0)) {
             self.require_login()?;
         }
         command
@@ -156,8 +161,9 @@ impl<'a> Session<'a> {
         let guard = &self.core.guard;
         let user = login.user.filter(|user| *user != b"default");
         if !guard.has_tokens() && !guard.needs(Scope::Read) && user.is_none() {
-            let message = "AUTH <password> called without any password configured for the default user; \
-                           this frontend has no tokens";
+            // redis-py recognizes this exact text.
+            let message = "AUTH <password> called without any password configured for the default user. \
+                           Are you sure your configuration is correct?";
             return login.user.map(drop).ok_or(ErrorReply::generic(message));
         }
         let credential = Credential::token(login.password);
