@@ -98,23 +98,30 @@ class Cluster:
         postgres = self.spawn(*command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
         self.database_url = postgres.stdout.readline().strip()
         self.sql(ROWS)
-        for name, host in NODES.items():
-            node = ["node", "--id", name, "--host", host, "--data-dir", "data", "--origin", self.database_url]
-            self.nodes[name] = self.spawn(self.executable, *node, "--set", "tls.bundle=certs/node.pem", stderr=self.log)
+        for name in NODES:
+            self.start_node(name)
         self.start_frontend()
         until("the groups are applied", lambda: self.cli("group", "apply", "groups.toml"))
         until("the cluster is balanced", self.is_balanced)
         until("a row is served", lambda: read(["Tom"]) == ["1"])
 
+    def start_node(self, name):
+        node = ["node", "--id", name, "--host", NODES[name], "--data-dir", "data", "--origin", self.database_url]
+        self.nodes[name] = self.spawn(self.executable, *node, "--set", "tls.bundle=certs/node.pem", stderr=self.log)
+
     def start_frontend(self):
+        self.frontend = self.spawn_frontend(FRONTEND[0])
+
+    def spawn_frontend(self, host, *extra_settings):
         settings = [
             "tls.bundle=certs/frontend.pem",
             "frontend.access=all",
             "frontend.tokens=name=foreign;env=TOKEN name=reader;env=READ_ONLY_TOKEN;scopes=read",
+            *extra_settings,
         ]
-        arguments = ["frontend", "--host", FRONTEND[0], *(f"--set={setting}" for setting in settings)]
+        arguments = ["frontend", "--host", host, *(f"--set={setting}" for setting in settings)]
         tokens = {"TOKEN": TOKEN, "READ_ONLY_TOKEN": READ_ONLY_TOKEN}
-        self.frontend = self.spawn(self.executable, *arguments, env=tokens, stderr=self.log)
+        return self.spawn(self.executable, *arguments, env=tokens, stderr=self.log)
 
     def is_balanced(self):
         status = self.status()

@@ -2,7 +2,8 @@
 """Tests gcache with third-party clients, against three nodes, one frontend and a temporary PostgreSQL.
 
 schemathesis checks /openapi.json; grpcio calls health, reflection and Get over mTLS; h2load sends many requests over
-few connections; examples.py and failover.py test the code of docs/applications.md. Run it with `./justw foreign`.
+few connections; recipes.py tests the Redis recipes in examples/; examples.py and failover.py test examples/http/; resp/
+tests stock Redis clients. Run it with `./justw foreign`, which passes gcache and the directory of Cargo's debug builds.
 """
 
 import pathlib
@@ -13,6 +14,8 @@ import tempfile
 import drivers
 import examples
 import failover
+import recipes
+import resp
 from cluster import GROUPS, HTTP, NODES, TOKEN, Cluster
 
 
@@ -85,8 +88,10 @@ def h2load(cluster):
 
 def main():
     folder = pathlib.Path(tempfile.mkdtemp(prefix="gcache-foreign-"))
-    cluster = Cluster(sys.argv[1], folder)
+    executable, rust_builds = sys.argv[1], pathlib.Path(sys.argv[2])
+    cluster = Cluster(executable, folder)
     try:
+        resp.check(executable, folder / "resp", rust_builds / "examples/conformance")
         commands = drivers.build(folder / "examples")
         with examples.calls_time_out(cluster, commands):
             failover.check(cluster, commands)
@@ -96,6 +101,7 @@ def main():
             h2load(cluster)
             print("h2load: 5000 requests", flush=True)
             schemathesis(cluster)
+            recipes.check(cluster, recipes.build(folder / "recipes", rust_builds / "gcache-example"))
             examples.check(cluster, commands)
     except BaseException:
         print((folder / "log").read_text()[-4000:], file=sys.stderr)

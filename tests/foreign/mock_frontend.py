@@ -1,0 +1,64 @@
+"""A mock of a frontend's RESP port, for replies that a real frontend cannot be made to send on demand."""
+
+import contextlib
+import socket
+import socketserver
+
+SILENT = b""
+HEALTHY = None
+VALUE = 42
+REPLIES = {
+    b"HELLO": b"%3\r\n+server\r\n+gcache\r\n+version\r\n+7.2.4\r\n+proto\r\n:3\r\n",
+    b"GET": b"$2\r\n%d\r\n" % VALUE,
+    b"DEL": b":1\r\n",
+}
+
+
+class MockFrontend(socketserver.ThreadingTCPServer):
+    """Answers GET and DEL with `reply`, which a test may change. With `at_accept`, sends it at once and closes."""
+
+    daemon_threads = True
+    request_queue_size = 128
+
+    def __init__(self, reply: bytes | None, at_accept: bool = False) -> None:
+        super().__init__(("127.0.0.1", 0), Connection)
+        self.url = "redis://{}:{}".format(*self.server_address)
+        self.reply, self.at_accept = reply, at_accept
+        self.connections: list[Connection] = []
+
+    def count(self, command: bytes) -> int:
+        return sum(connection.commands.count(command) for connection in self.connections)
+
+    def close_connections(self) -> None:
+        for connection in self.connections:
+            with contextlib.suppress(OSError):
+                connection.request.shutdown(socket.SHUT_RDWR)
+
+
+class Connection(socketserver.StreamRequestHandler):
+    server: MockFrontend
+    disable_nagle_algorithm = True
+
+    def handle(self) -> None:
+        self.commands: list[bytes] = []
+        self.is_open = True
+        self.server.connections.append(self)
+        with contextlib.suppress(ConnectionError):
+            if self.server.at_accept:
+                self.wfile.write(self.server.reply)
+            else:
+                self.serve()
+        self.is_open = False
+
+    def serve(self) -> None:
+        while header := self.rfile.readline():
+            command, *_ = [self.read_argument() for _ in range(int(header[1:]))]
+            reply = self.server.reply
+            if reply is HEALTHY or command not in (b"GET", b"DEL"):
+                reply = REPLIES.get(command, b"+OK\r\n")
+            self.commands.append(command)
+            self.wfile.write(reply)
+
+    def read_argument(self) -> bytes:
+        length = int(self.rfile.readline()[1:])
+        return self.rfile.read(length + 2)[:length]

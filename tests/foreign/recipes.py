@@ -1,0 +1,377 @@
+"""Runs the Redis recipes of examples/, unchanged and all four at once, against mock frontends and a failing cluster."""
+
+import contextlib
+import itertools
+import os
+import queue
+import re
+import shutil
+import signal
+import subprocess
+import sys
+import threading
+import time
+from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+from typing import Self
+from unittest import TestCase
+
+import psycopg
+import redis
+from balancers import refusing, serving
+from cluster import READ_ONLY_TOKEN, ROOT, TOKEN, Cluster, read, until
+from mock_frontend import HEALTHY, SILENT, VALUE, MockFrontend
+
+LOCAL_HOST, REMOTE_HOST, RESP_PORT = "127.77.0.5", "127.77.0.6", 9379
+LOCAL_URL = f"redis://:{TOKEN}@{LOCAL_HOST}:{RESP_PORT}"
+REMOTE_URL = f"rediss://:{TOKEN}@{REMOTE_HOST}:{RESP_PORT}"
+# The constants of the recipes.
+MAX_FALLBACKS, RETRY_SECONDS = 4, 10
+REPLY_TIMEOUT_SECONDS = 60
+# More than `frontend.multi_get_max_keys`.
+MANY = 1100
+
+Commands = dict[str, list[str | Path]]
+assert_equal, assert_regex, raises = TestCase().assertEqual, TestCase().assertRegex, TestCase().assertRaisesRegex
+
+
+def build(folder: Path, rust_executable: Path) -> Commands:
+    """Returns the command that runs each language's recipe."""
+    shutil.copytree(ROOT / "examples/node", folder, ignore=shutil.ignore_patterns("node_modules"))
+    (folder / "node_modules").symlink_to(Path(os.environ["NODE_MODULES"], "node_modules"))
+    env = {**os.environ, "GO111MODULE": "off", "GOPATH": "/usr/share/gocode", "GOFLAGS": ""}
+    subprocess.run(["go", "build", "-o", folder / "go"], cwd=ROOT / "examples/go", env=env, check=True)
+    return {
+        "python": [sys.executable, ROOT / "examples/python/main.py"],
+        "node": ["node", folder / "main.mjs"],
+        "go": [folder / "go"],
+        "rust": [rust_executable],
+    }
+
+
+class Recipe:
+    """Starts the programs of one language."""
+
+    def __init__(self, cluster: Cluster, language: str, command: list[str | Path]) -> None:
+        self.cluster, self.language, self.command = cluster, language, command
+
+    def start(self, *urls: str, group: str = "scores") -> "Program":
+        certificate = str(self.cluster.folder / "zone.pem")
+        env = {
+            "GCACHE_URLS": ",".join(urls),
+            "GCACHE_GROUP": group,
+            "DATABASE_URL": f"{self.cluster.database_url}?sslmode=disable&application_name={self.language}",
+            "SSL_CERT_FILE": certificate,
+            "NODE_EXTRA_CA_CERTS": certificate,
+        }
+        pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "stderr": self.cluster.log}
+        return Program(self.language, self.cluster.spawn(*self.command, env=env, text=True, **pipes))
+
+
+class Program:
+    """A running recipe. At the end of a `with` statement, it must exit cleanly."""
+
+    def __init__(self, language: str, process: subprocess.Popen[str]) -> None:
+        self.language, self.process = language, process
+        self.lines: queue.SimpleQueue[str | None] = queue.SimpleQueue()
+        threading.Thread(target=self.collect, daemon=True).start()
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, error_type: type | None, *_: object) -> None:
+        self.process.stdin.close()
+        if error_type is None:
+            assert_equal(self.process.wait(REPLY_TIMEOUT_SECONDS), 0, self.language)
+
+    def collect(self) -> None:
+        for line in self.process.stdout:
+            self.lines.put(line.rstrip("\n"))
+        self.lines.put(None)
+
+    def send(self, *words: object) -> None:
+        print(*words, file=self.process.stdin, flush=True)
+
+    def receive(self) -> str:
+        line = self.lines.get(timeout=REPLY_TIMEOUT_SECONDS)
+        assert line is not None, f"{self.language} exited"
+        return line
+
+    def get(self, *names: str) -> list[str]:
+        self.send("get", *names)
+        return [self.receive() for _ in names]
+
+    def set(self, score: int, *names: str) -> str:
+        self.send("set", score, *names)
+        return self.receive()
+
+
+def refusing_url(stack: contextlib.ExitStack) -> str:
+    return stack.enter_context(refusing()).replace("http:", "redis:")
+
+
+def requests_switch_endpoints_and_return_to_the_first(recipe: Recipe) -> None:
+    with contextlib.ExitStack() as stack:
+        mocks = [
+            MockFrontend(b"-TRYAGAIN deadline: timed out\r\n"),
+            MockFrontend(b"-LOADING no-topology: starting\r\n"),
+            MockFrontend(b"-ERR max number of clients reached\r\n", at_accept=True),
+            MockFrontend(SILENT),
+            MockFrontend(HEALTHY),
+        ]
+        first, loading, full, silent, healthy = (stack.enter_context(serving(mock)) for mock in mocks)
+        with_token = full.url.replace("//", f"//:{TOKEN}@")
+        urls = first.url, refusing_url(stack), loading.url, with_token, silent.url, healthy.url
+        program = stack.enter_context(recipe.start(*urls))
+        # A read makes two attempts, and later reads avoid the endpoints that failed.
+        assert_equal(program.get("Tom") + program.get("nobody"), ["Tom: 1 (database)", "nobody: no row (database)"])
+        assert_equal(program.get("Tom") + program.get("Tom"), [f"Tom: {VALUE} (gcache)"] * 2)
+        assert_equal([mock.count(b"GET") for mock in (first, loading, silent, healthy)], [1, 1, 1, 2])
+
+        assert_equal(program.set(1, recipe.language), "updated")
+        assert_equal([mock.count(b"DEL") for mock in (first, loading, silent, healthy)], [1, 1, 1, 1])
+        assert not any({b"GET", b"DEL"} <= set(connection.commands) for connection in healthy.connections)
+        until("the silent connections are closed", lambda: not any(it.is_open for it in silent.connections))
+
+        first.reply = HEALTHY
+        until("the first endpoint is used again", lambda: program.get("Tom") and first.count(b"GET") > 2)
+
+
+def overload_fails_reads_and_delays_invalidations(recipe: Recipe) -> None:
+    with serving(MockFrontend(b"-ERR overloaded: too many lookups\r\n")) as mock, recipe.start(mock.url) as program:
+        assert_regex(program.get("Tom")[0], "error: .*overloaded")
+        assert_equal(mock.count(b"GET"), 1)
+        program.send("set", 1, recipe.language)
+        until("the invalidation is retried", lambda: mock.count(b"DEL") >= 3)
+        mock.reply = HEALTHY
+        assert_equal(program.receive(), "updated")
+
+
+def closed_connections_are_replaced_without_a_fallback(recipe: Recipe) -> None:
+    with serving(MockFrontend(HEALTHY)) as mock, recipe.start(mock.url) as program:
+        for _ in range(3):
+            assert_equal(program.get(*["Tom"] * 8), [f"Tom: {VALUE} (gcache)"] * 8)
+            mock.close_connections()
+            assert_equal(program.get("Tom"), [f"Tom: {VALUE} (gcache)"])
+
+
+def permanent_errors_cause_no_fallback_and_no_retry(recipe: Recipe) -> None:
+    def assert_rejected(program: Program, pattern: str) -> None:
+        started = time.monotonic()
+        assert_regex(program.set(1, recipe.language), f"^error: .*({pattern})")
+        assert time.monotonic() - started < RETRY_SECONDS, f"{pattern} was retried"
+
+    for url, group, pattern in [
+        (LOCAL_URL, "scroes", "no-such-group"),
+        (LOCAL_URL.replace(TOKEN, "unknown-0123456789abcdef"), "scores", "bad-token"),
+    ]:
+        with recipe.start(url, group=group) as program:
+            assert_regex(program.get("Tom")[0], f"^Tom: error: .*({pattern})")
+            assert_rejected(program, pattern)
+    with recipe.start(LOCAL_URL.replace(TOKEN, READ_ONLY_TOKEN)) as program:
+        assert_regex(program.get("x" * 600)[0], ": error: .*bad-key")
+        assert_rejected(program, "not-allowed")
+
+
+def any_number_of_keys_is_invalidated(recipe: Recipe) -> None:
+    names = [f"{recipe.language}:Zoë/{number}" for number in range(MANY)]
+    with recipe.start(LOCAL_URL) as program:
+        for score in 1, 2:
+            assert_equal(program.set(score, *names), "updated")
+            # Every seventh key covers each batch, and the last key.
+            assert_equal(set(read(names[::7])), {str(score)})
+
+
+def the_fallback_is_bounded(cluster: Cluster, recipes: list[Recipe]) -> None:
+    reads = 4 * MAX_FALLBACKS
+    with contextlib.ExitStack() as stack:
+        programs = [stack.enter_context(recipe.start(refusing_url(stack))) for recipe in recipes]
+        observer = stack.enter_context(psycopg.connect(cluster.database_url, autocommit=True))
+        query = "SELECT count(*) FROM pg_stat_activity WHERE wait_event_type = 'Lock' AND application_name = %s"
+
+        def blocked(program: Program) -> int:
+            return observer.execute(query, [program.language]).fetchone()[0]
+
+        # The second round shows that the first one leaked no permit.
+        for _ in range(2):
+            with psycopg.connect(cluster.database_url) as locker:
+                locker.execute("LOCK TABLE scores")
+                for program in programs:
+                    program.send("get", *["Tom"] * reads)
+                for program in programs:
+                    for _ in range(reads - MAX_FALLBACKS):
+                        assert_regex(program.receive(), "^Tom: error: .*fallback is busy", program.language)
+                    until("the fallback queries wait", lambda program=program: blocked(program) >= MAX_FALLBACKS)
+                    assert_equal(blocked(program), MAX_FALLBACKS, program.language)
+            for program in programs:
+                assert_equal([program.receive() for _ in range(MAX_FALLBACKS)], ["Tom: 1 (database)"] * MAX_FALLBACKS)
+
+
+class Workload:
+    """Each recipe repeatedly updates its own rows and reads everyone's. A failed or stale operation is an error."""
+
+    def __init__(self, recipes: list[Recipe], names: dict[str, list[str]]) -> None:
+        self.recipes, self.names = recipes, names
+        self.scores = itertools.count(1)
+        # By row, the latest score whose invalidation has been acknowledged.
+        self.acknowledged: dict[str, int] = {}
+        # By language, the rounds in which gcache served every read.
+        self.cached_rounds = dict.fromkeys(names, 0)
+        self.reads = self.fallbacks = 0
+
+    def check_reads(self, program: Program) -> bool:
+        """Returns whether gcache served every read."""
+        oldest = dict(self.acknowledged)
+        lines = program.get(*oldest, "nobody")
+        for line in lines:
+            found = re.fullmatch(r"(\S+): (\d+|no row) \((gcache|database)\)", line)
+            assert found, f"{program.language}: failed read: {line}"
+            name, value, source = found.groups()
+            is_fresh = value == "no row" if name == "nobody" else value.isdigit() and int(value) >= oldest[name]
+            assert is_fresh, f"{program.language}: stale read: {line}, after {oldest.get(name)} was acknowledged"
+            self.reads += 1
+            self.fallbacks += source == "database"
+        return all(line.endswith("(gcache)") for line in lines)
+
+    def work(self, recipe: Recipe, stop: threading.Event) -> None:
+        names = self.names[recipe.language]
+        with recipe.start(LOCAL_URL, REMOTE_URL) as program:
+            while not stop.wait(0.02):
+                score = next(self.scores)
+                assert_equal(program.set(score, *names), "updated", recipe.language)
+                self.acknowledged.update(dict.fromkeys(names, score))
+                is_cached = self.check_reads(program)
+                self.cached_rounds[recipe.language] += is_cached
+
+    @contextlib.contextmanager
+    def through(self, fault: str) -> Iterator[None]:
+        """Runs from before the body of the `with` statement until gcache serves every recipe again.
+
+        The programs are new, so they use the local frontend when the body starts.
+        """
+        stop, self.reads, self.fallbacks = threading.Event(), 0, 0
+
+        def wait_for_rounds() -> None:
+            goals = {language: rounds + 5 for language, rounds in self.cached_rounds.items()}
+
+            def is_reached() -> bool:
+                for worker in filter(lambda worker: worker.done(), workers):
+                    worker.result()
+                return all(self.cached_rounds[language] >= goal for language, goal in goals.items())
+
+            until(f"gcache serves every recipe around {fault}", is_reached)
+
+        with ThreadPoolExecutor(len(self.recipes)) as threads:
+            workers = [threads.submit(self.work, recipe, stop) for recipe in self.recipes]
+            try:
+                wait_for_rounds()
+                yield
+                wait_for_rounds()
+            finally:
+                stop.set()
+        for worker in workers:
+            worker.result()
+        print(f"recipes: {fault}: {self.reads} reads, {self.fallbacks} from the database, none failed", flush=True)
+
+
+def start_frontend(cluster: Cluster, url: str) -> subprocess.Popen[bytes]:
+    host, settings = LOCAL_HOST, [f"resp.port={RESP_PORT}", "frontend.drain_delay=1s"]
+    options = {}
+    if url == REMOTE_URL:
+        host, options = REMOTE_HOST, {"ssl_ca_certs": cluster.folder / "zone.pem"}
+        settings += ["frontend.tls_certificate=zone.pem", "frontend.tls_key=zone.key"]
+    frontend = cluster.spawn_frontend(host, *settings)
+
+    def is_serving() -> bool:
+        try:
+            with redis.Redis.from_url(url, **options) as client:
+                return client.get("scores:Tom") == b"1"
+        except redis.RedisError as error:
+            raise OSError(error) from error
+
+    until(f"the frontend on {host} serves rows", is_serving)
+    return frontend
+
+
+def no_read_fails_or_is_stale_under_faults(cluster: Cluster, recipes: list[Recipe], local: subprocess.Popen) -> None:
+    # Failover is quicker if the Raft leader survives.
+    victim = next(name for name in cluster.nodes if name != cluster.status()["leader"])
+    names = {}
+    for language in (recipe.language for recipe in recipes):
+        candidates = (f"{language}-owned-{number}" for number in itertools.count())
+        names[language] = [next(name for name in candidates if cluster.owner(name) == victim), f"{language}-other"]
+    workload = Workload(recipes, names)
+
+    with workload.through("a killed node"):
+        cluster.nodes[victim].kill()
+        cluster.nodes[victim].wait()
+    cluster.start_node(victim)
+    try:
+        with workload.through("a silent frontend"):
+            local.send_signal(signal.SIGSTOP)
+    finally:
+        local.send_signal(signal.SIGCONT)
+    with workload.through("a drain"):
+        local.terminate()
+        assert_equal(local.wait(REPLY_TIMEOUT_SECONDS), 0)
+    until("the cluster is balanced", cluster.is_balanced)
+
+    # The control is a write without an invalidation.
+    with recipes[0].start(REMOTE_URL) as program:
+        until("the rows are cached", lambda: workload.check_reads(program))
+        name, score = names[program.language][0], next(workload.scores)
+        cluster.sql(f"UPDATE scores SET score = {score} WHERE name = '{name}'")
+        workload.acknowledged[name] = score
+        with raises(AssertionError, "stale read"):
+            workload.check_reads(program)
+
+
+@contextlib.contextmanager
+def invalidations_give_up(recipes: list[Recipe]) -> Iterator[None]:
+    """The invalidations are retried while the body of the `with` statement runs."""
+
+    def assert_gives_up(recipe: Recipe) -> None:
+        with contextlib.ExitStack() as stack, recipe.start(refusing_url(stack)) as program:
+            started = time.monotonic()
+            assert_regex(program.set(1, f"{recipe.language}-lost"), "^error: ", recipe.language)
+            assert time.monotonic() - started >= RETRY_SECONDS, f"{recipe.language} gave up early"
+
+    with ThreadPoolExecutor(len(recipes)) as threads:
+        results = threads.map(assert_gives_up, recipes)
+        yield
+        list(results)
+    print("recipes: invalidations_give_up", flush=True)
+
+
+def run_all(test: Callable[[Recipe], None], recipes: list[Recipe]) -> None:
+    def run(recipe: Recipe) -> None:
+        try:
+            test(recipe)
+        except BaseException as error:
+            error.add_note(f"in the {recipe.language} recipe")
+            raise
+
+    print(f"recipes: {test.__name__}", flush=True)
+    with ThreadPoolExecutor(len(recipes)) as threads:
+        list(threads.map(run, recipes))
+
+
+def check(cluster: Cluster, commands: Commands) -> None:
+    """Runs the checks, and leaves the cluster balanced."""
+    key = ["-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256", "-nodes", "-keyout", "zone.key"]
+    subject = ["-subj", "/CN=zone", "-addext", f"subjectAltName=IP:{REMOTE_HOST}"]
+    leaf = ["-addext", "basicConstraints=critical,CA:FALSE"]  # rustls rejects a CA as a server.
+    cluster.run("openssl", "req", "-x509", *key, *subject, *leaf, "-out", "zone.pem", capture_output=True)
+    recipes = [Recipe(cluster, language, command) for language, command in commands.items()]
+    print("recipes: the_fallback_is_bounded", flush=True)
+    the_fallback_is_bounded(cluster, recipes)
+    with invalidations_give_up(recipes):
+        run_all(overload_fails_reads_and_delays_invalidations, recipes)
+        run_all(closed_connections_are_replaced_without_a_fallback, recipes)
+        run_all(requests_switch_endpoints_and_return_to_the_first, recipes)
+        local, remote = start_frontend(cluster, LOCAL_URL), start_frontend(cluster, REMOTE_URL)
+        run_all(permanent_errors_cause_no_fallback_and_no_retry, recipes)
+        run_all(any_number_of_keys_is_invalidated, recipes)
+        no_read_fails_or_is_stale_under_faults(cluster, recipes, local)
+    remote.terminate()
