@@ -53,7 +53,7 @@ pub(in crate::cli) struct Dev {
     /// HTTP port [default: 9999]
     #[arg(long, value_name = "PORT", help_heading = NETWORK)]
     port: Option<String>,
-    /// Port for Redis clients, or off [default: 9379, or a free port if that is in use]
+    /// Port for Redis clients, or off; auto is 9379, or a free port if that is in use [default: auto]
     #[arg(long, value_name = "PORT", help_heading = NETWORK)]
     resp_port: Option<String>,
     #[command(flatten)]

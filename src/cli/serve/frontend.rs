@@ -25,7 +25,7 @@ pub(in crate::cli) struct Frontend {
     /// HTTP port [default: 9999]
     #[arg(long, value_name = "PORT", help_heading = NETWORK)]
     port: Option<String>,
-    /// Port for Redis clients, such as 9379 [default: off]
+    /// Port for Redis clients, such as 9379; auto is off for this command [default: auto]
     #[arg(long, value_name = "PORT", help_heading = NETWORK)]
     resp_port: Option<String>,
     #[command(flatten)]
