@@ -16,6 +16,7 @@ mod node;
 mod place;
 mod process;
 mod report;
+mod resp;
 mod results;
 mod rounds;
 mod servers;
@@ -42,7 +43,7 @@ use crate::rounds::{Scale, note};
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
-/// Compare gcache with nginx → memcached, groupcache and Redis on this machine.
+/// Compare gcache with nginx → memcached, groupcache, Redis, Valkey, twemproxy and PostgreSQL on this machine.
 #[derive(Debug, Parser)]
 struct Args {
     /// Run only this part
@@ -54,13 +55,13 @@ struct Args {
     /// Number of rounds [default: 5, with --quick 3]
     #[arg(long)]
     repeats: Option<usize>,
-    /// Seconds per server and round [default: 3, with --quick 1]
+    /// Seconds per server and round [default: 3, for resp 2, with --quick 1]
     #[arg(long)]
     seconds: Option<u64>,
     /// Number of wrk threads
     #[arg(long, default_value_t = 1)]
     wrk_threads: usize,
-    /// Output directory for rivals.json and rivals.md [default: bench/results, for a complete run only]
+    /// Output directory for the JSON and Markdown reports [default: bench/results, for a complete run only]
     #[arg(long, value_name = "DIR")]
     out: Option<PathBuf>,
     /// Be the HTTP server that answers a constant
@@ -95,6 +96,8 @@ enum Part {
     Stampede,
     /// One hot key, with and without the near cache
     Hot,
+    /// Hits over the Redis protocol; runs only when named, and has its own report
+    Resp,
 }
 
 /// After so long a run begins nothing more: it ends within 40 minutes, and a quick one within 6.
@@ -105,6 +108,8 @@ impl Args {
     fn scale(&self) -> Scale {
         let (repeats, seconds, limit) = if self.quick {
             (3, 1, QUICK)
+        } else if self.only == Some(Part::Resp) {
+            (5, 2, QUICK)
         } else {
             (5, 3, WHOLE)
         };
@@ -118,10 +123,11 @@ impl Args {
     }
 
     /// Only what was measured in full replaces what is kept in the repository.
-    fn folder(&self, report: &Report) -> Option<PathBuf> {
-        let is_whole = self.only.is_none() && !self.quick && report.failures.is_empty();
+    fn folder(&self, is_complete: bool) -> Option<PathBuf> {
         let kept = concat!(env!("CARGO_MANIFEST_DIR"), "/bench/results");
-        self.out.clone().or(is_whole.then(|| kept.into()))
+        self.out
+            .clone()
+            .or((is_complete && !self.quick).then(|| kept.into()))
     }
 
     fn wants(&self, part: Part) -> bool {
@@ -140,9 +146,18 @@ async fn main() -> anyhow::Result<()> {
     if let Some(listen) = args.serve_node {
         return node::serve(listen).await;
     }
+    if args.only == Some(Part::Resp) {
+        let report = resp::measure(args.scale()).await?;
+        print(&report.markdown());
+        if let Some(folder) = args.folder(report.is_complete()) {
+            report.write(&folder)?;
+            note(&format!("written to {}", folder.display()));
+        }
+        return Ok(());
+    }
     let report = compare(&args).await?;
     print(&report.markdown());
-    if let Some(folder) = args.folder(&report) {
+    if let Some(folder) = args.folder(args.only.is_none() && report.failures.is_empty()) {
         report.write(&folder)?;
         note(&format!("written to {}", folder.display()));
     }

@@ -33,7 +33,8 @@ pub(crate) fn find(name: &str) -> anyhow::Result<PathBuf> {
     candidates.find(|path| path.is_file()).with_context(|| {
         format!(
             "{name} is missing: ./justw bench-rivals installs all on Debian; elsewhere install nginx, memcached, \
-             redis (server and tools), wrk, Go and Debian's golang-github-golang-groupcache-dev"
+             redis (server and tools), wrk, Go and Debian's golang-github-golang-groupcache-dev, or for \
+             --only resp Valkey, twemproxy and Node.js"
         )
     })
 }
@@ -59,6 +60,10 @@ impl Process {
     /// As reports call it.
     pub(crate) fn name(&self) -> &'static str {
         self.name
+    }
+
+    pub(crate) fn id(&self) -> u32 {
+        self.process.id()
     }
 
     /// Waits until somebody listens there.

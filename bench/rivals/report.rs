@@ -370,7 +370,7 @@ pub(crate) fn table(columns: &[&str], rows: impl Iterator<Item = Vec<String>>) -
 }
 
 /// What a program says about itself, on one line.
-fn said(program: &str, args: &[&str]) -> String {
+pub(crate) fn said(program: &str, args: &[&str]) -> String {
     let output = find(program)
         .ok()
         .and_then(|path| Command::new(path).args(args).output().ok());

@@ -20,7 +20,7 @@ use crate::testkit::process::GCACHE;
 use crate::workload::{Data, path};
 
 /// The kinds of address in a block. Those of one kind differ by their number of cores.
-mod kind {
+pub(crate) mod kind {
     pub(super) const NODE: u8 = 1;
     pub(super) const FRONTEND: u8 = 2;
     pub(super) const MEMCACHED: u8 = 3;
@@ -32,6 +32,8 @@ mod kind {
     /// 9 is for clients.
     pub(super) const CLUSTER: u8 = 10;
     pub(super) const ITS_FRONTENDS: u8 = 11;
+    pub(crate) const VALKEY: u8 = 12;
+    pub(crate) const TWEMPROXY: u8 = 13;
 }
 
 /// The one group.
