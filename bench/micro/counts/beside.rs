@@ -1,6 +1,6 @@
 //! The process beside the counted one: it asks a node or a frontend, and nothing of it is counted.
 
-use std::io::{BufRead, Read, Write, stdin, stdout};
+use std::io::{BufRead, BufReader, Read, Write, stdin, stdout};
 use std::net::TcpStream;
 use std::time::Duration;
 
@@ -30,7 +30,8 @@ pub(crate) const WARM: &str = "warm";
 /// Said when everything was asked for.
 pub(crate) const DONE: &str = "done";
 
-/// Does what `words` say: `calls IN_FLIGHT OPERATIONS PORT`, `unary OPERATIONS PORT` or `gets OPERATIONS`.
+/// Does what `words` say: `calls IN_FLIGHT OPERATIONS PORT`, `unary OPERATIONS PORT`, `gets OPERATIONS` or
+/// `resp DEPTH OPERATIONS`.
 pub(crate) fn serve(words: &[String]) -> anyhow::Result<()> {
     // One thread: the calls of a batch are all made before any is sent.
     let asking = Builder::new_current_thread().enable_all().build()?;
@@ -40,11 +41,9 @@ pub(crate) fn serve(words: &[String]) -> anyhow::Result<()> {
             asking.block_on(calls)
         }
         ["unary", operations, port] => asking.block_on(unary(operations.parse()?, port.parse()?)),
-        ["gets", operations] => {
-            // The node's.
-            let runtime = Builder::new_multi_thread().enable_all().build()?;
-            let _in_runtime = runtime.enter();
-            gets(operations.parse()?)
+        ["gets", operations] => with_node(|stream| gets(stream, operations.parse()?)),
+        ["resp", depth, operations] => {
+            with_node(|stream| resp_gets(stream, depth.parse()?, operations.parse()?))
         }
         _ => bail!("not understood: {words:?}"),
     }
@@ -93,14 +92,61 @@ async fn unary(operations: usize, port: u16) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Is a node, and asks the frontend whose port comes in on one connection.
-fn gets(operations: usize) -> anyhow::Result<()> {
+/// Runs a node, and gives `client` a connection to the frontend whose port arrives on stdin.
+fn with_node(client: impl FnOnce(TcpStream) -> anyhow::Result<()>) -> anyhow::Result<()> {
+    let runtime = Builder::new_multi_thread().enable_all().build()?;
+    let _in_runtime = runtime.enter();
     let listener = gcache::net::listen(([127, 0, 0, 1], 0).into(), "counts", 16)?;
     let port = listener.local_addr()?.port();
     loopback::node(&config(&[]), listener, &Shutdown::new());
     let frontend: u16 = say(&port.to_string())?.trim().parse()?;
-    let mut stream = TcpStream::connect(("127.0.0.1", frontend))?;
+    let stream = TcpStream::connect(("127.0.0.1", frontend))?;
     stream.set_nodelay(true)?;
+    client(stream)
+}
+
+/// Sends RESP GETs in pipelines of `depth`.
+fn resp_gets(stream: TcpStream, depth: usize, operations: usize) -> anyhow::Result<()> {
+    let get = |index: usize| {
+        let key = format!("rows:{}", loopback::key(index % KEYS));
+        format!("*2\r\n$3\r\nGET\r\n${}\r\n{key}\r\n", key.len())
+    };
+    let mut lines = BufReader::new(&stream).lines();
+    // Returns the value or the error.
+    let mut reply = || -> anyhow::Result<String> {
+        let mut line = || lines.next().context("the frontend closed the connection");
+        let first = line()??;
+        if first == format!("${VALUE_BYTES}") {
+            Ok(line()??)
+        } else {
+            Ok(first)
+        }
+    };
+    // GETs fail until the frontend has reached its node.
+    loop {
+        (&stream).write_all(get(0).as_bytes())?;
+        if !reply()?.starts_with("-TRYAGAIN") {
+            break;
+        }
+        std::thread::park_timeout(Duration::from_millis(100));
+    }
+    let value = "v".repeat(VALUE_BYTES);
+    for (count, word) in [(KEYS, WARM), (operations, DONE)] {
+        for first in (0..count).step_by(depth) {
+            let pipeline: String = (first..first + depth).map(get).collect();
+            (&stream).write_all(pipeline.as_bytes())?;
+            for _ in 0..depth {
+                let reply = reply()?;
+                ensure!(reply == value, "{reply}");
+            }
+        }
+        say(word)?;
+    }
+    Ok(())
+}
+
+/// Sends HTTP GETs one after the other.
+fn gets(mut stream: TcpStream, operations: usize) -> anyhow::Result<()> {
     // Until it has found its node, which is a moment after it began to listen.
     while !ask(&mut stream, "/readyz")?.starts_with("HTTP/1.1 200 ") {
         std::thread::park_timeout(Duration::from_millis(100));

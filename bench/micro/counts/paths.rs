@@ -17,7 +17,7 @@ pub(crate) struct Path {
 }
 
 /// Every path.
-pub(crate) const PATHS: [Path; 14] = [
+pub(crate) const PATHS: [Path; 16] = [
     // A key to its owner's place among the members.
     path("view.look_up", 50_000, engine::look_up),
     // A fresh entry.
@@ -45,6 +45,13 @@ pub(crate) const PATHS: [Path; 14] = [
     path("node.unary_hit", 2_000, wire::node_unary_hit),
     // A GET of a key that its node has cached.
     path("frontend.hit", 2_000, wire::frontend_hit),
+    // The same over RESP, and one of sixteen pipelined GETs.
+    path("frontend.resp_hit", 2_000, wire::frontend_resp_hit),
+    path(
+        "frontend.resp_hit_of_16",
+        16_000,
+        wire::frontend_resp_hit_of_16,
+    ),
     // Whether a request is traced, at a frontend and at a node, where nothing is.
     path("trace.off", 50_000, trace::off),
     // The same with a collector, for a request that is not traced.

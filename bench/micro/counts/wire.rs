@@ -86,22 +86,46 @@ fn node(view: fn(u16) -> View, how: &[&str], operations: usize, meter: &Meter) {
 pub(crate) fn frontend_hit(operations: usize, meter: &Meter) {
     frozen(async {
         let mut beside = Beside::start(&["gets", &operations.to_string()]);
-        let node = beside.says().parse().expect("the port of its node");
         let (listener, port) = listener();
-        let parts = frontend::Parts {
-            listener,
-            cores: Cores::default(),
-            security: Security::default(),
-            entrance: frontend::Entrance::default(),
-            views: Views::Given(watch::channel(Arc::new(view_of(node))).1),
-            registry: Registry::new(),
-            clock: Clock::start(),
-            shutdown: Shutdown::new(),
-        };
-        let _ready = frontend::start(&config(&[]), parts);
+        let _ready = frontend::start(&config(&[]), frontend_parts(listener, &mut beside));
         beside.hears(&port.to_string());
         beside.asks(meter).await;
     });
+}
+
+pub(crate) fn frontend_resp_hit(operations: usize, meter: &Meter) {
+    resp_frontend("1", operations, meter);
+}
+
+pub(crate) fn frontend_resp_hit_of_16(operations: usize, meter: &Meter) {
+    resp_frontend("16", operations, meter);
+}
+
+/// A frontend that receives RESP GETs in pipelines of `depth`.
+fn resp_frontend(depth: &str, operations: usize, meter: &Meter) {
+    frozen(async {
+        let mut beside = Beside::start(&["resp", depth, &operations.to_string()]);
+        let parts = frontend_parts(listener().0, &mut beside);
+        let (listener, port) = listener();
+        let _ready = frontend::start_with_resp(&config(&[]), parts, listener);
+        beside.hears(&port.to_string());
+        beside.asks(meter).await;
+    });
+}
+
+/// A frontend whose node runs in `beside`.
+fn frontend_parts(listener: TcpListener, beside: &mut Beside) -> frontend::Parts {
+    let node = beside.says().parse().expect("the port of its node");
+    frontend::Parts {
+        listener,
+        cores: Cores::default(),
+        security: Security::default(),
+        entrance: frontend::Entrance::default(),
+        views: Views::Given(watch::channel(Arc::new(view_of(node))).1),
+        registry: Registry::new(),
+        clock: Clock::start(),
+        shutdown: Shutdown::new(),
+    }
 }
 
 /// Runs on this thread alone, with a clock that stands still.
