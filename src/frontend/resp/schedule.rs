@@ -266,8 +266,7 @@ impl<'a> Schedule<'a> {
             !slot.is_repeated && size > slot.expected_bytes + slot.expected_bytes / 4;
         let is_needed =
             progress.verb.returns_values() && progress.failure.is_none() && !self.is_abandoned;
-        let is_row = routed.reply.answer.status() == Status::Ok;
-        self.sizes.observe(group, size, is_row);
+        self.sizes.observe(group, size);
         if !is_needed {
             routed.reply.value = Bytes::new();
         } else if is_unexpected && !self.is_next(command) && !self.backlog.has_room(size) {

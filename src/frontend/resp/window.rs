@@ -16,7 +16,7 @@ const BACKLOG_MAX_BYTES: usize = 16 << 20;
 /// A connection may fill the free part of `frontend.max_unread` divided by this, which leaves room for the others.
 const FREE_DIVISOR: u64 = 4;
 
-/// The size assumed for the values of a group until one has been read.
+/// The size assumed for the values of a group at first.
 const UNKNOWN_VALUE_BYTES: usize = 128 << 10;
 
 /// The estimate of a group's values falls by this part of the difference with each smaller value.
@@ -71,10 +71,9 @@ impl Sizes {
         known.copied().unwrap_or(UNKNOWN_VALUE_BYTES)
     }
 
-    /// Notes the size of a response. The estimate rises at once and falls slowly; only a row replaces the assumed size.
-    pub(super) fn observe(&mut self, group: GroupId, bytes: usize, is_row: bool) {
-        let initial = if is_row { bytes } else { UNKNOWN_VALUE_BYTES };
-        let estimate = self.0.entry(group.0.into()).or_insert(initial);
+    /// Notes the size of a response. The estimate rises at once and falls slowly, also from the assumed size.
+    pub(super) fn observe(&mut self, group: GroupId, bytes: usize) {
+        let estimate = self.0.entry(group.0.into()).or_insert(UNKNOWN_VALUE_BYTES);
         *estimate = bytes.max(*estimate - estimate.saturating_sub(bytes) / DECAY_DIVISOR);
     }
 }
@@ -98,8 +97,8 @@ mod tests {
     fn one_small_value_does_not_hide_large_ones() {
         let (mut sizes, group) = (Sizes::default(), GroupId(1));
         assert_eq!(sizes.expected(group), UNKNOWN_VALUE_BYTES);
-        for (bytes, expected) in [(100, 100), (800_000, 800_000), (0, 700_000)] {
-            sizes.observe(group, bytes, bytes > 0);
+        for (bytes, expected) in [(0, 112 << 10), (800_000, 800_000), (0, 700_000)] {
+            sizes.observe(group, bytes);
             assert_eq!(sizes.expected(group), expected);
         }
     }
