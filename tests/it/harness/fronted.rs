@@ -7,6 +7,11 @@ use super::dev::Dev;
 use crate::testkit::http::{Answer, ask_raw, get, request};
 use crate::testkit::postgres::{Postgres, Tls};
 
+/// `gate()` blocks while the table `closed` has a row. The calling statement keeps its snapshot.
+pub(crate) const GATE: &str = "create table closed (); \
+    create function gate() returns text volatile language plpgsql as $$ begin \
+    while exists (select from closed) loop perform pg_sleep(0.02); end loop; return ''; end $$;";
+
 /// The two of them. The server outlives gcache.
 pub(crate) struct Fronted {
     pub(crate) dev: Dev,

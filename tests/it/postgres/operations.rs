@@ -1,26 +1,23 @@
-//! Single-key and multi-key operations agree on validation, degraded marks, `Cache-Control` and metrics.
+//! HTTP operations and RESP commands agree on validation, degraded marks, `Cache-Control` and metrics.
 
 mod cases;
 mod client;
+mod resp;
 
 use std::net::SocketAddr;
 
 use tempfile::TempDir;
 
 use self::cases::{CASES, Case, Client, Expected, Key, MAX_AGE_SECONDS, Stage};
-use self::client::Operation;
-use crate::harness::fronted::{query, server, table};
+use self::client::{KeyResult, Operation};
+use crate::harness::fronted::{GATE, query, server, table};
 use crate::harness::grown::Grown;
 use crate::harness::layout::Layout;
 use crate::testkit::http::{Answer, ask_raw, get, request};
 use crate::testkit::metrics;
 use crate::testkit::postgres::Postgres;
+use crate::testkit::resp::ENABLE;
 use crate::testkit::wait::{PATIENCE, until};
-
-/// `gate()` blocks while the table `closed` has a row. The calling statement keeps its snapshot.
-pub(super) const GATE: &str = "create table closed (); \
-    create function gate() returns text volatile language plpgsql as $$ begin \
-    while exists (select from closed) loop perform pg_sleep(0.02); end loop; return ''; end $$;";
 
 const TABLES: &str = "create table ints (k int primary key, v text); \
     insert into ints select n, 'old' from generate_series(1, 99999) n; \
@@ -44,7 +41,13 @@ impl Fixture {
         let (folder, postgres) = server(&format!("{GATE} {TABLES}"), &[], None);
         let mut grown = Grown::new(3);
         grown.origin = postgres.url().into();
-        grown.set = vec!["origin.timeout=50s".into(), "frontend.deadline=50s".into()];
+        let set = [
+            "origin.timeout=50s",
+            "frontend.deadline=50s",
+            "resp.deadline=50s",
+            ENABLE,
+        ];
+        grown.set = set.map(str::to_owned).into();
         grown.write("reader", READER);
         grown.write("writer", WRITER);
         (0..3).for_each(|node| grown.run(node));
@@ -116,14 +119,15 @@ impl Fixture {
         }
     }
 
-    /// Returns a key for each operation, in the state that the case names.
-    async fn prepare(&mut self, case: &Case) -> Result<[String; 7], String> {
-        let keys = Operation::ALL.map(|_| match case.key {
+    /// Returns `count` keys in the state that the case names.
+    async fn prepare(&mut self, case: &Case, count: usize) -> Result<Vec<String>, String> {
+        let keys = (0..count).map(|_| match case.key {
             Key::Literal(key) => key.to_owned(),
             Key::TooLong => "1".repeat(513),
             Key::Missing => self.new_key(case.group, -1),
             Key::Uncached | Key::Outdated | Key::Expired => self.new_key(case.group, 1),
         });
+        let keys: Vec<_> = keys.collect();
         if !matches!(case.key, Key::Outdated | Key::Expired) {
             return Ok(keys);
         }
@@ -142,9 +146,9 @@ impl Fixture {
         Ok(keys)
     }
 
-    /// Checks a case with every operation. An error means that it must be repeated.
+    /// Checks a case with every HTTP operation. An error means that it must be repeated.
     async fn run(&mut self, case: &Case) -> Result<(), String> {
-        let keys = self.prepare(case).await?;
+        let keys = self.prepare(case, Operation::ALL.len()).await?;
         let frontend = usize::from(case.client != Client::Open);
         let (server, admin) = (
             self.grown.http(frontend),
@@ -195,6 +199,7 @@ impl Fixture {
         for case in CASES.iter().filter(|case| case.stage == stage) {
             let claim = format!("the cluster stays in its stage for {case:?}");
             until(&claim, async || self.run(case).await).await;
+            until(&claim, async || self.run_resp(case).await).await;
         }
     }
 
@@ -236,17 +241,20 @@ impl Fixture {
 
 /// Fails if the response shows that a starved machine has cost a node its lease or a frontend its connection.
 fn check_stage(case: &Case, operation: Operation, response: &Answer) -> Result<(), String> {
-    let result = operation.result(response);
+    if is_disturbed(case, &operation.result(response)) {
+        return Err(format!("{operation:?}: {response:?}"));
+    }
+    Ok(())
+}
+
+fn is_disturbed(case: &Case, result: &KeyResult) -> bool {
     let detail = result.detail.as_deref();
-    let is_disturbed = match case.stage {
+    let is_other_stage = match case.stage {
         Stage::Healthy => detail.is_some() || result.status == 503,
         Stage::OwnerDead => detail == Some("isolated"),
         Stage::NoQuorum => result.content == "owner-unreachable",
     };
-    if is_disturbed || result.content == "outcome-unknown" {
-        return Err(format!("{operation:?}: {response:?}"));
-    }
-    Ok(())
+    is_other_stage || result.content == "outcome-unknown"
 }
 
 /// The response of one operation in one case.
@@ -385,6 +393,7 @@ async fn every_operation_treats_a_key_alike_in_every_case() {
     fixture.grown.kill(&[fixture.owner]);
     fixture.wait_for_detail(Some("standby")).await;
     fixture.run_stage(Stage::OwnerDead).await;
+    fixture.a_partial_delete_is_an_error(leader).await;
     for operation in [Operation::Get, Operation::MultiGet] {
         fixture.no_cache_ignores_an_earlier_load(operation).await;
     }

@@ -5,8 +5,7 @@ use std::net::SocketAddr;
 use futures_util::future::join_all;
 use serde_json::json;
 
-use super::operations::GATE;
-use crate::harness::fronted::{query, server};
+use crate::harness::fronted::{GATE, query, server};
 use crate::harness::grown::Grown;
 use crate::harness::metrics;
 use crate::testkit::http::{Answer, ask_raw, get, request};
