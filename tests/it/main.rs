@@ -3,6 +3,7 @@
 //! | room | what is tested there |
 //! |---|---|
 //! | [`http`] | what a client sees: values, keys, bodies, deadlines, slow and greedy clients, gRPC |
+//! | [`resp`] | the Redis protocol port: commands, ordering, tokens, limits, drain |
 //! | [`postgres`] | PostgreSQL as the origin: values, log-in, failures, changes, checks of groups |
 //! | [`control`] | the control plane: founding, seeds, moves, the log's disks, operators, upgrades |
 //! | [`faults`] | nodes, links and disks that fail under load, and histories with every fault |
@@ -32,4 +33,6 @@ mod faults;
 #[cfg(test)]
 mod http;
 mod postgres;
+#[cfg(test)]
+mod resp;
 mod security;

@@ -61,6 +61,11 @@ impl Dev {
         }
     }
 
+    /// The RESP address in its banner.
+    pub(crate) fn resp(&self) -> SocketAddr {
+        address(&self.process.stdout(), "RESP")
+    }
+
     /// Runs an operator's command that must succeed; what it prints as JSON.
     pub(crate) async fn json(&self, args: &[&str]) -> Value {
         let env = [("GCACHE_SEEDS", self.seeds.as_str())];
@@ -81,7 +86,7 @@ fn address(banner: &str, label: &str) -> SocketAddr {
         .lines()
         .find(|line| line.trim_start().starts_with(label));
     let rest = line
-        .and_then(|line| line.split_once("http://"))
+        .and_then(|line| line.split_once("://"))
         .map(|(_, rest)| rest);
     let address = rest.and_then(|rest| rest.split('/').next()?.parse().ok());
     address.unwrap_or_else(|| panic!("{label} with an address in {banner}"))
