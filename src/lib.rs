@@ -56,6 +56,13 @@ pub mod changes;
 #[expect(unreachable_pub, reason = "its items are public for the simulator")]
 mod changes;
 
+#[cfg(feature = "simulation")]
+pub mod near_cache;
+
+#[cfg(not(feature = "simulation"))]
+#[expect(unreachable_pub, reason = "its items are public for the simulator")]
+mod near_cache;
+
 pub mod config;
 
 mod escape;

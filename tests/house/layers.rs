@@ -14,6 +14,7 @@ const LAYERS: [(&str, &[&str]); 7] = [
             "topology",
             "ownership",
             "changes",
+            "near_cache",
             "membership",
             "config",
             "escape",

@@ -1,0 +1,138 @@
+//! The frontend's end of one lease stream: it fills the store, and applies recalls and grants to it. Pure.
+
+use std::collections::HashMap;
+use std::hash::BuildHasherDefault;
+use std::sync::Arc;
+
+use super::store::{Entry, Key, Lease, Store};
+use super::{Grant, Update};
+use crate::hash::KeyHash;
+use crate::ids::{GroupId, Millis};
+use crate::overload::shares::NumberHasher;
+
+/// The most fills that are registered. Reads that time out leave theirs behind, so all are cancelled at this number.
+const FILLS_MAX: usize = 16_384;
+
+type Hasher = BuildHasherDefault<NumberHasher>;
+
+/// The permission to store the response to one read. It is valid only with the holder that issued it.
+#[derive(Clone, Copy, Debug)]
+pub struct Fill {
+    number: u64,
+    sent_at: Millis,
+}
+
+/// A response that the node has lent.
+#[derive(Debug)]
+pub struct Loan<V> {
+    /// The response.
+    pub value: V,
+    /// The memory that it occupies outside itself.
+    pub bytes: usize,
+    /// For how long it stays fresh.
+    pub ttl_ms: u64,
+}
+
+/// The state of one stream. Dropping it ends its lease.
+#[derive(Debug, Default)]
+pub struct Holder {
+    /// Shared with the entries that this stream has filled since its last reset.
+    leases: HashMap<GroupId, Arc<Lease>, Hasher>,
+    grant: Option<Grant>,
+    fills: HashMap<KeyHash, u64, Hasher>,
+    last_fill: u64,
+    recalls: u64,
+    /// When the last of its entries expires.
+    needed_until: Millis,
+}
+
+impl Holder {
+    /// Registers a read that is about to be sent on the pipeline of this stream.
+    pub fn begin_fill(&mut self, hash: KeyHash, now: Millis) -> Fill {
+        if self.fills.len() >= FILLS_MAX {
+            self.fills.clear();
+        }
+        self.last_fill += 1;
+        let number = *self.fills.entry(hash).or_insert(self.last_fill);
+        Fill {
+            number,
+            sent_at: now,
+        }
+    }
+
+    /// Ends a fill, and stores the response if it is lent and its key was not recalled meanwhile. Returns whether it did.
+    pub fn finish_fill<V>(
+        &mut self,
+        fill: Fill,
+        key: &Key<'_>,
+        loan: Option<Loan<V>>,
+        store: &Store<V>,
+    ) -> bool {
+        if self.fills.get(&key.hash) != Some(&fill.number) {
+            return false;
+        }
+        self.fills.remove(&key.hash);
+        let Some(loan) = loan else {
+            return false;
+        };
+        let grant = self.grant.as_ref();
+        let lease = self
+            .leases
+            .entry(key.group)
+            .or_insert_with(|| Lease::new(grant.map_or(Millis(0), |grant| grant.until(key.group))));
+        let fresh_until = fill.sent_at.plus(loan.ttl_ms);
+        self.needed_until = self.needed_until.max(fresh_until);
+        let entry = Entry {
+            group: key.group,
+            key: key.key.into(),
+            value: loan.value,
+            bytes: loan.bytes,
+            filled_at: fill.sent_at,
+            fresh_until,
+            lease: Arc::clone(lease),
+        };
+        store.insert(key.hash, entry);
+        true
+    }
+
+    /// Applies a message of the node. Returns the number of recalls to confirm, if it has grown.
+    pub fn apply<V>(&mut self, update: Update, store: &Store<V>) -> Option<u64> {
+        let has_gap = self.recalls.checked_add(update.keys.len() as u64) != Some(update.recalls);
+        if update.is_reset || has_gap {
+            self.reset();
+        }
+        for hash in update.keys {
+            self.fills.remove(&hash);
+            store.remove(hash);
+        }
+        if let Some(grant) = update.grant {
+            for (group, lease) in &self.leases {
+                lease.set(grant.until(*group));
+            }
+            self.grant = Some(grant);
+        }
+        let previous = std::mem::replace(&mut self.recalls, update.recalls);
+        (previous != update.recalls).then_some(update.recalls)
+    }
+
+    /// Ends the lease, and with it every entry and fill of this stream, for good.
+    pub fn reset(&mut self) {
+        for (_, lease) in self.leases.drain() {
+            lease.set(Millis(0));
+        }
+        self.fills.clear();
+        (self.grant, self.needed_until) = (None, Millis(0));
+    }
+
+    /// Whether the stream has fresh entries, so that its lease is worth renewing.
+    #[must_use]
+    pub fn needs_lease(&self, now: Millis) -> bool {
+        now < self.needed_until
+    }
+}
+
+impl Drop for Holder {
+    fn drop(&mut self) {
+        self.reset();
+    }
+}

@@ -1,0 +1,67 @@
+//! The near cache's protocol: a frontend serves copies of entries under one lease per stream. Pure.
+//!
+//! A [`Tracker`] at the node records the keys that it has lent on a stream. A [`Holder`] at the frontend fills the
+//! [`Store`] and applies the node's [`Update`]s. `docs/ownership.md` has the full argument; it rests on these rules:
+//!
+//! - The node tracks a key before it looks the value up, and an invalidation recalls the key after it drops the value.
+//!   So either the lookup misses the value, or the invalidation finds the key.
+//! - The frontend registers a [`Fill`] before it sends the read, and a recall cancels it. So a value that is overtaken
+//!   by its recall is not stored.
+//! - Recalls and grants travel in one ordered stream. So a lease granted after a recall never covers the recalled entry,
+//!   and an invalidation waits only for the confirmation or for the end of the lease granted before it.
+//! - A new view recalls everything, and the node reports that view only afterwards. A grant lasts at most half of the
+//!   node's own lease, so it ends before a failover.
+
+mod holder;
+mod store;
+#[cfg(test)]
+mod tests;
+mod tracker;
+
+pub use self::holder::{Fill, Holder, Loan};
+pub use self::store::{Found, Key, Store};
+pub use self::tracker::{Revocation, Tracker, Validity};
+use crate::hash::KeyHash;
+use crate::ids::{GroupId, Millis};
+
+/// A request to renew a stream's lease.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Renewal {
+    /// When it was sent, by the frontend's clock. The lease counts from then.
+    pub sent_at: Millis,
+    /// The longest lease that the frontend wants.
+    pub term_ms: u64,
+}
+
+/// The response to a [`Renewal`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Grant {
+    /// That of the renewal.
+    pub sent_at: Millis,
+    /// For how long after `sent_at` entries may be served.
+    pub term_ms: u64,
+    /// Shorter terms of followed groups, which end before an entry could exceed `max_staleness`.
+    pub groups: Vec<(GroupId, u64)>,
+}
+
+impl Grant {
+    /// When the lease of `group` ends, by the frontend's clock.
+    fn until(&self, group: GroupId) -> Millis {
+        let own = self.groups.iter().find(|(known, _)| *known == group);
+        let term_ms = own.map_or(self.term_ms, |(_, term_ms)| self.term_ms.min(*term_ms));
+        self.sent_at.plus(term_ms)
+    }
+}
+
+/// What a node sends on a lease stream. The frontend applies the recalls first.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Update {
+    /// The number of recalls on this stream so far, including these.
+    pub recalls: u64,
+    /// Everything is recalled, and the lease ends.
+    pub is_reset: bool,
+    /// Recalled keys.
+    pub keys: Vec<KeyHash>,
+    /// A new lease.
+    pub grant: Option<Grant>,
+}

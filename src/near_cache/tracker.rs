@@ -1,0 +1,232 @@
+//! The node's record of one stream: the keys that its frontend may hold, its lease, and its recalls. Pure.
+
+use std::collections::{HashMap, HashSet, VecDeque};
+use std::hash::BuildHasherDefault;
+
+use super::{Grant, Renewal, Update};
+use crate::hash::KeyHash;
+use crate::ids::{Epoch, GroupId, Millis};
+use crate::overload::shares::NumberHasher;
+use crate::ownership::LeaseState;
+use crate::ownership::loans::{LOAN_MAX_MS, over_at};
+
+/// The most recalls that are unsent or unconfirmed. One reset replaces more.
+const OUTSTANDING_MAX: usize = 16_384;
+
+/// Recalls that nothing waits for travel with the next grant, unless there are this many.
+const UNSENT_BATCH: usize = 1_024;
+
+/// The most keys that one loan recalls to make room, so that a lower limit is reached gradually.
+const EVICTIONS_PER_LOAN_MAX: usize = 2;
+
+type Hasher = BuildHasherDefault<NumberHasher>;
+
+/// What an invalidation must wait for on one stream: either of these.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Revocation {
+    /// The frontend's confirmation of so many recalls.
+    pub recalls: u64,
+    /// This time on the node's clock, when the last lease granted before the recall has ended.
+    pub until: Millis,
+}
+
+/// What limits a grant. The caller reads all of it before it locks the tracker, so that every invalidation that these
+/// times rest on has issued its recall.
+#[derive(Clone, Debug)]
+pub struct Validity {
+    /// The epoch of the node's latest view.
+    pub epoch: Epoch,
+    /// The node's own lease.
+    pub lease: LeaseState,
+    /// The longest lease that the node grants.
+    pub max_term_ms: u64,
+    /// For each followed group that may be lent: until when all its keys at this node are within `max_staleness`.
+    pub groups: Vec<(GroupId, Millis)>,
+}
+
+/// The state of one stream. Keep it until [`leased_until`](Self::leased_until), even if the stream has ended.
+#[derive(Debug)]
+pub struct Tracker {
+    /// The view by which keys are lent and leases granted.
+    epoch: Epoch,
+    held: HashSet<KeyHash, Hasher>,
+    /// Every key of `held`, oldest first, and keys that have been recalled since.
+    order: VecDeque<KeyHash>,
+    /// Recalls that may not have taken effect: a second invalidation of such a key must wait too.
+    recalled: HashMap<KeyHash, Revocation, Hasher>,
+    outstanding: VecDeque<(KeyHash, Revocation)>,
+    last_reset: Option<Revocation>,
+    confirmed: u64,
+    leased_until: Millis,
+    /// The next message. Its `recalls` is never reset.
+    unsent: Update,
+}
+
+impl Tracker {
+    /// Upper bound of the memory for one tracked key, with unused capacity.
+    pub const BYTES_PER_KEY: usize = 36;
+
+    /// A stream without keys or a lease, at a node that has been [`reset`](Self::reset) for `epoch`.
+    #[must_use]
+    pub fn new(epoch: Epoch) -> Self {
+        Self {
+            epoch,
+            held: HashSet::default(),
+            order: VecDeque::new(),
+            recalled: HashMap::default(),
+            outstanding: VecDeque::new(),
+            last_reset: None,
+            confirmed: 0,
+            leased_until: Millis(0),
+            unsent: Update::default(),
+        }
+    }
+
+    /// Tracks a key that is about to be looked up by the view of `epoch`, as its acting owner. Returns whether it may be
+    /// lent. Beyond `max_keys`, the oldest keys are recalled.
+    pub fn lend(&mut self, hash: KeyHash, epoch: Epoch, max_keys: usize, now: Millis) -> bool {
+        if epoch != self.epoch {
+            return false;
+        }
+        if self.held.contains(&hash) {
+            return true;
+        }
+        for _ in 0..EVICTIONS_PER_LOAN_MAX {
+            if self.order.len() >= max_keys
+                && let Some(oldest) = self.order.pop_front()
+            {
+                self.recall(oldest, now);
+            }
+        }
+        if self.order.len() > max_keys || max_keys == 0 {
+            return false;
+        }
+        if self.order.capacity() > 2 * max_keys {
+            self.order.shrink_to(max_keys + 1);
+            self.held.shrink_to(max_keys + 1);
+        }
+        self.held.insert(hash);
+        self.order.push_back(hash);
+        true
+    }
+
+    /// Recalls a key whose value has been dropped. Returns what to wait for, if the frontend may still serve it; send
+    /// the [`update`](Self::take_update) then.
+    pub fn recall(&mut self, hash: KeyHash, now: Millis) -> Option<Revocation> {
+        self.forget_finished(now);
+        if !self.held.remove(&hash) {
+            let earlier = self.recalled.get(&hash).copied().or(self.last_reset);
+            return earlier.filter(|earlier| !self.is_finished(*earlier, now));
+        }
+        if self.outstanding.len().max(self.unsent.keys.len()) >= OUTSTANDING_MAX {
+            return self.reset(self.epoch, now);
+        }
+        self.unsent.keys.push(hash);
+        let revocation = self.next_revocation(now)?;
+        self.recalled.insert(hash, revocation);
+        self.outstanding.push_back((hash, revocation));
+        Some(revocation)
+    }
+
+    /// Recalls everything, and from now on lends by the view of `epoch`. The result is as for [`recall`](Self::recall).
+    pub fn reset(&mut self, epoch: Epoch, now: Millis) -> Option<Revocation> {
+        *self = Self {
+            confirmed: self.confirmed,
+            leased_until: self.leased_until,
+            unsent: Update {
+                recalls: self.unsent.recalls,
+                is_reset: true,
+                ..Update::default()
+            },
+            ..Self::new(epoch)
+        };
+        self.last_reset = self.next_revocation(now);
+        self.last_reset
+    }
+
+    fn next_revocation(&mut self, now: Millis) -> Option<Revocation> {
+        self.unsent.recalls += 1;
+        let (recalls, until) = (self.unsent.recalls, self.leased_until);
+        (now < until).then_some(Revocation { recalls, until })
+    }
+
+    /// Grants a lease with the next update, if `validity` allows one.
+    pub fn renew(&mut self, renewal: Renewal, validity: &Validity, now: Millis) {
+        // Half, so that the node can report a view in time although a frontend does not respond.
+        let of_lease = validity.lease.until.since(now) / 2;
+        let wanted = renewal.term_ms.min(validity.max_term_ms);
+        let term_ms = wanted.min(LOAN_MAX_MS).min(of_lease);
+        if validity.epoch != self.epoch || term_ms == 0 {
+            return;
+        }
+        let groups = validity.groups.iter().filter_map(|(group, until)| {
+            let remaining_ms = until.since(now);
+            let drift_ms = over_at(Millis(0), remaining_ms).0 - remaining_ms;
+            let own_ms = remaining_ms.saturating_sub(drift_ms);
+            (own_ms < term_ms).then_some((*group, own_ms))
+        });
+        self.leased_until = self.leased_until.max(over_at(now, term_ms));
+        self.unsent.grant = Some(Grant {
+            sent_at: renewal.sent_at,
+            term_ms,
+            groups: groups.collect(),
+        });
+    }
+
+    /// Notes that the frontend has applied so many recalls.
+    pub fn confirm(&mut self, recalls: u64, now: Millis) {
+        self.confirmed = self.confirmed.max(recalls.min(self.unsent.recalls));
+        self.forget_finished(now);
+    }
+
+    /// Whether the frontend can no longer serve what was recalled.
+    #[must_use]
+    pub fn is_finished(&self, revocation: Revocation, now: Millis) -> bool {
+        self.confirmed >= revocation.recalls || now >= revocation.until
+    }
+
+    fn forget_finished(&mut self, now: Millis) {
+        while let Some(&(hash, revocation)) = self.outstanding.front()
+            && self.is_finished(revocation, now)
+        {
+            self.outstanding.pop_front();
+            if self.recalled.get(&hash) == Some(&revocation) {
+                self.recalled.remove(&hash);
+            }
+        }
+    }
+
+    /// Whether an update should be sent although no invalidation waits for it.
+    #[must_use]
+    pub fn is_update_due(&self) -> bool {
+        let unsent = &self.unsent;
+        unsent.is_reset || unsent.grant.is_some() || unsent.keys.len() >= UNSENT_BATCH
+    }
+
+    /// Returns the next message, if there is anything to say. Messages must arrive in this order.
+    pub fn take_update(&mut self) -> Option<Update> {
+        let next = Update {
+            recalls: self.unsent.recalls,
+            ..Update::default()
+        };
+        (self.unsent != next).then(|| std::mem::replace(&mut self.unsent, next))
+    }
+
+    /// Whether the frontend may hold this key.
+    #[must_use]
+    pub fn holds(&self, hash: KeyHash) -> bool {
+        self.held.contains(&hash)
+    }
+
+    /// The number of keys that count against the limit.
+    #[must_use]
+    pub fn tracked_keys(&self) -> usize {
+        self.order.len()
+    }
+
+    /// When the last lease ends, by the node's clock.
+    #[must_use]
+    pub fn leased_until(&self) -> Millis {
+        self.leased_until
+    }
+}
