@@ -15,10 +15,15 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         .codec_path("crate::rpc::codec::Codec")
         .compile_protos(&["proto/cache.proto"], &["proto"])?;
     tonic_prost_build::configure().compile_protos(&["proto/state.proto"], &["proto"])?;
-    // For nodes and operators only: reflection does not show them.
+    // For gcache's own processes only: reflection does not show them.
+    let internal = [
+        "proto/raft.proto",
+        "proto/changes.proto",
+        "proto/near_cache.proto",
+    ];
     tonic_prost_build::configure()
         .bytes(".")
-        .compile_protos(&["proto/raft.proto", "proto/changes.proto"], &["proto"])?;
+        .compile_protos(&internal, &["proto"])?;
     println!("cargo:rerun-if-changed=proto");
     Ok(())
 }

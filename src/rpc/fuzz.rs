@@ -1,4 +1,4 @@
-//! Properties of the messages of pipelines and transfers.
+//! Properties of the messages of pipelines, lease streams and transfers.
 
 use std::fmt::Debug;
 
@@ -9,13 +9,17 @@ use prost::Message;
 use tonic::codec::{Codec as _, EncodeBody};
 
 use super::codec::{Codec, Encoding};
+use super::near_cache::wire::{LeaseRequest, LeaseUpdate};
 use super::parts::Gathering;
 use super::proto::{Answer, Call, HandOverBatch, PipelineReply, PipelineRequest, Trace};
 use super::transfer::{self, Came};
 use super::wire;
 use crate::cache::{Entry, EntryParts, History, Item, Kind, Usage, Verb, Void};
 use crate::hash::{KeyHash, MAX_KEY_BYTES, PARTITIONS};
-use crate::ids::{Generation, GroupId, Millis, Partition, Tenure};
+use crate::ids::{Epoch, Generation, GroupId, Millis, Partition, Tenure};
+use crate::near_cache::{Grant, Renewal, Tracker, Update, Validity};
+use crate::ownership::LeaseState;
+use crate::ownership::loans::{LOAN_MAX_MS, over_at};
 use crate::property::{Property, take};
 
 pub(crate) const PROPERTIES: &[Property] = &[
@@ -35,6 +39,24 @@ pub(crate) const PROPERTIES: &[Property] = &[
         name: "batch",
         check: batch,
         seeds: batch_seeds,
+        tokens: "",
+    },
+    Property {
+        name: "lease request",
+        check: lease_request,
+        seeds: || {
+            let renewal = Renewal {
+                sent_at: Millis(70_000),
+                term_ms: 500,
+            };
+            vec![LeaseRequest::new(Some(renewal), 3).encode_to_vec()]
+        },
+        tokens: "",
+    },
+    Property {
+        name: "lease update",
+        check: lease_update,
+        seeds: lease_update_seeds,
         tokens: "",
     },
     Property {
@@ -120,6 +142,20 @@ fn batch_seeds() -> Vec<Vec<u8>> {
         Item::Keep([Partition(17)].into(), Tenure(4)),
     ];
     vec![transfer::batch(&items, 1, true, Millis(900)).encode_to_vec()]
+}
+
+fn lease_update_seeds() -> Vec<Vec<u8>> {
+    let update = Update {
+        recalls: 3,
+        is_reset: true,
+        keys: vec![KeyHash(1), KeyHash(u64::MAX)],
+        grant: Some(Grant {
+            sent_at: Millis(70_000),
+            term_ms: 500,
+            groups: vec![(GroupId(3), 120)],
+        }),
+    };
+    vec![LeaseUpdate::from(update).encode_to_vec()]
 }
 
 fn entry(filled_at: Millis, [fresh_ms, stale_ms, stale_if_error_ms]: [u32; 3]) -> Entry {
@@ -239,6 +275,42 @@ fn batch(input: &[u8]) {
                 );
             }
         }
+    }
+}
+
+/// No request obtains more than the longest lease, or confirms a recall in advance.
+fn lease_request(input: &[u8]) {
+    let Ok(request) = LeaseRequest::decode(input) else {
+        return;
+    };
+    let (epoch, hash, now) = (Epoch(1), KeyHash(1), Millis(1_000));
+    let validity = Validity {
+        epoch,
+        lease: LeaseState {
+            until: Millis(u64::MAX),
+            settled: epoch,
+        },
+        max_term_ms: u64::MAX,
+        groups: Vec::new(),
+    };
+    let mut tracker = Tracker::new(epoch);
+    assert!(tracker.lend(hash, epoch, 1, now));
+    tracker.confirm(request.confirmed, now);
+    if let Some(renewal) = request.renewal() {
+        assert_eq!(LeaseRequest::new(Some(renewal), request.confirmed), request);
+        tracker.renew(renewal, &validity, now);
+    }
+    assert!(tracker.leased_until() <= over_at(now, LOAN_MAX_MS));
+    let must_wait = tracker
+        .recall(hash, now)
+        .is_some_and(|revocation| !tracker.is_finished(revocation, now));
+    assert_eq!(must_wait, request.term_ms != 0);
+}
+
+/// The conversions of an update lose nothing.
+fn lease_update(input: &[u8]) {
+    if let Ok(message) = LeaseUpdate::decode(input) {
+        assert_eq!(LeaseUpdate::from(Update::from(message.clone())), message);
     }
 }
 

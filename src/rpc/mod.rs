@@ -48,6 +48,7 @@ mod lane;
 pub mod leader;
 mod liveness;
 pub mod meant;
+pub(crate) mod near_cache;
 pub mod outbox;
 pub mod parts;
 mod pending;
