@@ -11,12 +11,7 @@ use super::batch::Batch;
 use super::json::{Value, format_for};
 use super::keys::Name;
 use super::query::Format;
-use super::respond::Marks;
-use crate::frontend::request::NoAnswer;
-use crate::frontend::request::Operation;
-use crate::frontend::request::Outcome;
-use crate::frontend::request::Problem;
-use crate::frontend::request::ReadMode;
+use crate::frontend::request::{Marks, NoAnswer, Operation, Outcome, Problem, ReadMode};
 use crate::frontend::route::{Hold, Lookups, Progress, Routed};
 use crate::http::Reply;
 

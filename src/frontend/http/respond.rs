@@ -9,8 +9,7 @@ use http_body_util::Full;
 
 use super::caching::of_value;
 use super::list::{Quoted, members};
-pub(super) use crate::frontend::request::Marks;
-use crate::frontend::request::{Problem, cache_status, tells_of_the_cache};
+use crate::frontend::request::{Marks, Problem, cache_status, tells_of_the_cache};
 use crate::frontend::route::Routed;
 use crate::http::Reply;
 use crate::rpc::behind;

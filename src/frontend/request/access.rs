@@ -228,11 +228,6 @@ impl Guard {
         identified.inspect_err(|refusal| self.count_refusal(*refusal))
     }
 
-    /// Whether the credential is one of the current tokens. Counts nothing.
-    pub(in crate::frontend) fn is_known(&self, credential: &Credential) -> bool {
-        self.access.identify(credential, None).is_ok()
-    }
-
     /// Whether the credential may invalidate keys of `group`. Counts nothing.
     pub(in crate::frontend) fn may_delete(&self, credential: &Credential, group: &str) -> bool {
         self.access.check(credential, Scope::Delete, group).is_ok()

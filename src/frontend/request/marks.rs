@@ -69,7 +69,7 @@ pub(super) fn detail(answer: &Answer, role: Role) -> Option<&'static str> {
 }
 
 /// The remaining freshness, rounded down. It is negative exactly if an expired value was served.
-pub(in crate::frontend) fn ttl_seconds(answer: &Answer) -> i64 {
+fn ttl_seconds(answer: &Answer) -> i64 {
     let seconds = answer.ttl_ms.div_euclid(1000);
     match answer.via() {
         Via::Stale | Via::StaleIfError => seconds.min(-1),

@@ -22,7 +22,7 @@ pub use self::access::{Access, TokenError};
 pub(super) use self::access::{Credential, Guard, Refusal};
 pub(super) use self::access_log::{AccessLog, LogLine, MAX_LOGGED_CHARS, MAX_LOGGED_KEY_CHARS};
 pub(super) use self::key::{KeyError, check_key};
-pub(super) use self::marks::{Marks, cache_status, tells_of_the_cache, ttl_seconds};
+pub(super) use self::marks::{Marks, cache_status, tells_of_the_cache};
 pub(super) use self::metrics::{Counted, Metrics, Op, Outcome, Protocol};
 pub(super) use self::no_answer::NoAnswer;
 pub(super) use self::operation::Operation;
