@@ -153,6 +153,20 @@ mod tests {
     }
 
     #[test]
+    fn both_client_protocols_are_added_up() {
+        let text = r#"n{op="get"} 20
+            n{op="get",protocol="resp"} 180
+            b{le="0.1"} 20
+            b{le="0.5"} 20
+            b{protocol="resp",le="0.1"} 0
+            b{protocol="resp",le="0.5"} 180"#;
+        let after = [scrape("f1", text)];
+        let rates = rates(&[scrape("f1", "other 1")], &after, INTERVAL);
+        let frontend = rates.values().next().unwrap();
+        assert_eq!((frontend.rate("n"), frontend.p99("b")), (100.0, Some(0.5)));
+    }
+
+    #[test]
     fn p99_is_the_first_bucket_that_holds_99_percent() {
         for ([low, middle, all], expected) in [
             ([98, 99, 100], Some(0.5)),
