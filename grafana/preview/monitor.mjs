@@ -55,6 +55,20 @@ ttl = "500ms"
 stale = "0s"
 `;
 
+/** A group for the Change Stream dashboard, and the pgbench script that changes its rows. */
+const FOLLOWED = `
+[groups.balances]
+table = "pgbench_accounts"
+key_column = "aid"
+value_column = "abalance"
+ttl = "1h"
+follow = true
+`;
+const FOLLOWED_KEYS = 1_000;
+const UPDATE = `\\set aid random(1, ${FOLLOWED_KEYS})
+update pgbench_accounts set abalance = abalance + 1 where aid = :aid;
+`;
+
 /** Rows that take long enough for others to ask for them meanwhile. */
 const SLOW_TELLERS = `create view slow_tellers as
   select tid, tbalance + length(pg_sleep(0.03)::text) as tbalance from pgbench_tellers`;
@@ -112,7 +126,7 @@ async function postgres() {
   const child = start('postgres', 'tests/postgres', ['--port', '0', '--until-eof'], { stdio: ['pipe', 'pipe', 'pipe'] });
   const url = await new Promise((found) => child.stdout.once('data', (text) => found(String(text).trim())));
   execFileSync('pgbench', ['--initialize', '--quiet', '--scale', '1', url], { stdio: 'ignore' });
-  execFileSync('psql', ['--quiet', '--command', SLOW_TELLERS, url], { stdio: 'ignore' });
+  execFileSync('psql', ['--quiet', '--command', SLOW_TELLERS, '--command', 'create publication gcache for table pgbench_accounts', url], { stdio: 'ignore' });
   return url;
 }
 
@@ -222,16 +236,16 @@ async function main() {
   const nodes = NODES.map((one) => node(one, origin));
   const seeds = NODES.map((one) => one.address).join();
   const frontends = FRONTENDS.map(({ name, address, zone }) =>
-    start(name, flags.gcache, ['frontend', '--host', address, '--zone', zone, '--seeds', seeds, '--cluster-name', 'preview', '--set', `process.id=${name}`]));
+    start(name, flags.gcache, ['frontend', '--resp-port', '9379', '--host', address, '--zone', zone, '--seeds', seeds, '--cluster-name', 'preview', '--set', `process.id=${name}`]));
   const apply = (text) => {
     const groups = path.join(folder, 'groups.toml');
     fs.writeFileSync(groups, text);
     execFileSync(flags.gcache, ['group', 'apply', groups, '--seeds', seeds, '--cluster-name', 'preview'], { stdio: ['ignore', 'ignore', 'inherit'] });
   };
-  apply(GROUPS);
+  apply(flags.calm ? GROUPS : GROUPS + FOLLOWED);
   prometheus(page);
   const urls = FRONTENDS.map(({ address }) => `http://${address}:9999`);
-  const load = (group, keys, rate, how) => start(`load-${group}-${keys}`, flags.gcache, ['loadgen', ...urls.flatMap((url) => ['--url', url]),
+  const load = (group, keys, rate, how, targets = urls) => start(`load-${group}-${keys}`, flags.gcache, ['loadgen', ...targets.flatMap((url) => ['--url', url]),
     '--group', group, '--keys', String(keys), '--rate', String(rate), '--distribution', how, '--duration', '24h']);
   load('accounts', WORKING_SET, 600, 'zipf:0.99');
   load('tellers', 10, 300, 'uniform');
@@ -240,6 +254,10 @@ async function main() {
     const fired = await calm(origin, apply);
     return await end(fired.length ? 1 : 0, fired.length ? `fired: ${fired.join('\n')}` : 'no alert fired in ten minutes');
   }
+  load('balances', FOLLOWED_KEYS, 400, 'zipf:0.99', FRONTENDS.map(({ address }) => `redis://${address}:9379`));
+  const script = path.join(folder, 'update.sql');
+  fs.writeFileSync(script, UPDATE);
+  start('writes', 'pgbench', ['--no-vacuum', '--rate', '20', '--time', '86400', '--file', script, origin]);
   console.log(`dashboards: ${page}   Prometheus: http://${PROMETHEUS}   logs: ${folder}\nCtrl-C ends it all.`);
   const disturb = (rounds) => {
     load('accounts', 110_000, 400, 'uniform');
