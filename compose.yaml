@@ -97,7 +97,7 @@ services:
       node-3: { condition: service_healthy }
 
   # Optional: 200 requests per second for the rows of primary.sh.
-  load:
+  load: &load
     <<: *gcache
     profiles: [load]
     command:
@@ -116,6 +116,18 @@ services:
     depends_on:
       frontend-1: { condition: service_healthy }
       frontend-2: { condition: service_healthy }
+  # The same over the Redis protocol.
+  load-redis:
+    <<: *load
+    command:
+      - loadgen
+      - --url=redis://frontend-1:9379
+      - --url=redis://frontend-2:9379
+      - --group=scores
+      - --keys=100000
+      - --key-format=key-{}
+      - --rate=200
+      - --duration=1h
 
   postgres:
     image: postgres:17
