@@ -1,1 +1,472 @@
-//! Tests of the batch call against scripted nodes.
+//! The batch call over real pipelines, to three nodes whose replies the test writes.
+
+use std::future::poll_fn;
+use std::net::Ipv4Addr;
+use std::task::Waker;
+use std::time::Duration;
+
+use futures_util::stream::BoxStream;
+use parking_lot::Mutex;
+use tokio::net::TcpListener;
+use tokio::sync::{mpsc, watch};
+use tokio::time::{sleep, timeout};
+use tokio_stream::wrappers::{TcpListenerStream, UnboundedReceiverStream};
+use tonic::{Request, Response, Streaming};
+
+use super::*;
+use crate::clock::Clock;
+use crate::config::{Layers, SourceFile, load, read_groups};
+use crate::frontend::isolation::Isolation;
+use crate::frontend::nodes;
+use crate::ids::NodeId;
+use crate::metrics::Registry;
+use crate::net::{Caller, Cores};
+use crate::rpc::proto::cache_server::{Cache, CacheServer};
+use crate::rpc::proto::{self, Answer, Call, PipelineReply, PipelineRequest};
+use crate::rpc::wire;
+use crate::shutdown::Shutdown;
+use crate::topology::view::fixed::fixed_view;
+use crate::topology::{Member, MemberStatus, View, Zone};
+
+const TIMEOUT: Duration = Duration::from_secs(30);
+
+const GROUPS: &str = "[groups.a]\ntable = 'a'\nkey_column = 'k'\nvalue_column = 'v'\nttl = '1h'\n\
+                      [groups.b]\ntable = 'b'\nkey_column = 'k'\nvalue_column = 'v'\nttl = '1h'\n";
+
+type Rpc<T> = Result<Response<T>, tonic::Status>;
+type Replies = mpsc::UnboundedSender<Result<PipelineReply, tonic::Status>>;
+
+/// A call that a node has received.
+struct Received {
+    node: usize,
+    call: Call,
+    key: Bytes,
+    replies: Replies,
+}
+
+impl Received {
+    /// Replies with the key as the value.
+    fn reply(&self, answer: Answer) {
+        let answer = Answer {
+            id: self.call.id,
+            value_bytes: self.key.len() as u32,
+            ..answer
+        };
+        let message = PipelineReply {
+            answers: vec![answer],
+            values: self.key.clone(),
+            ..PipelineReply::default()
+        };
+        self.replies.send(Ok(message)).unwrap();
+    }
+
+    fn serve(&self) {
+        self.reply(Answer {
+            status: Status::Ok.into(),
+            ..Answer::default()
+        });
+    }
+}
+
+/// Accepts one pipeline, so that it stays unreachable once that has failed.
+struct Node {
+    index: usize,
+    calls: Mutex<Option<mpsc::UnboundedSender<Received>>>,
+}
+
+#[tonic::async_trait]
+impl Cache for Node {
+    type PipelineStream = BoxStream<'static, Result<PipelineReply, tonic::Status>>;
+    type HandOverStream = BoxStream<'static, Result<proto::HandOverReply, tonic::Status>>;
+
+    async fn pipeline(
+        &self,
+        request: Request<Streaming<PipelineRequest>>,
+    ) -> Rpc<Self::PipelineStream> {
+        let calls = self.calls.lock().take().ok_or_else(unsupported)?;
+        let (node, mut requests) = (self.index, request.into_inner());
+        let (replies, stream) = mpsc::unbounded_channel();
+        tokio::spawn(async move {
+            while let Ok(Some(message)) = requests.message().await {
+                let _closed = replies.send(Ok(PipelineReply {
+                    pong: message.ping,
+                    ..PipelineReply::default()
+                }));
+                for (call, key, _) in wire::calls(message).unwrap() {
+                    let replies = replies.clone();
+                    let _closed = calls.send(Received {
+                        node,
+                        call,
+                        key,
+                        replies,
+                    });
+                }
+            }
+        });
+        Ok(Response::new(UnboundedReceiverStream::new(stream).boxed()))
+    }
+
+    async fn get(&self, _: Request<proto::GetRequest>) -> Rpc<proto::GetReply> {
+        Err(unsupported())
+    }
+
+    async fn explain(&self, _: Request<proto::ExplainRequest>) -> Rpc<proto::ExplainReply> {
+        Err(unsupported())
+    }
+
+    async fn demand(&self, _: Request<proto::DemandRequest>) -> Rpc<proto::DemandReply> {
+        Err(unsupported())
+    }
+
+    async fn hand_over(
+        &self,
+        _: Request<Streaming<proto::HandOverMessage>>,
+    ) -> Rpc<Self::HandOverStream> {
+        Err(unsupported())
+    }
+}
+
+fn unsupported() -> tonic::Status {
+    tonic::Status::unimplemented("not scripted")
+}
+
+struct Cluster {
+    router: Router,
+    view: Arc<View>,
+    calls: tokio::sync::Mutex<mpsc::UnboundedReceiver<Received>>,
+    _shutdown: Shutdown,
+}
+
+impl Cluster {
+    async fn start(settings: &[&str]) -> Self {
+        let sets = settings
+            .iter()
+            .chain(&["pipeline.ping_timeout=60s", "pipeline.connect_timeout=10s"]);
+        let layers = Layers {
+            sets: sets.map(|&set| set.to_owned()).collect(),
+            ..Layers::default()
+        };
+        let config = load(&layers).unwrap().config;
+        let (sender, calls) = mpsc::unbounded_channel();
+        let mut members = Vec::new();
+        for (index, name) in ["n1", "n2", "n3"].into_iter().enumerate() {
+            let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
+            members.push(Member {
+                id: NodeId(index as u64 + 1),
+                name: name.into(),
+                host: "127.0.0.1".into(),
+                grpc_port: listener.local_addr().unwrap().port(),
+                zone: Zone::new(name),
+                weight: 1,
+                status: MemberStatus::Up,
+            });
+            let node = CacheServer::new(Node {
+                index,
+                calls: Mutex::new(Some(sender.clone())),
+            });
+            let server = tonic::transport::Server::builder().add_service(node);
+            tokio::spawn(server.serve_with_incoming(TcpListenerStream::new(listener)));
+        }
+        let groups = read_groups(SourceFile {
+            name: "groups",
+            text: GROUPS,
+        })
+        .unwrap();
+        let view = Arc::new(fixed_view(members, groups).unwrap());
+        let (registry, shutdown) = (Registry::new(), Shutdown::new());
+        let caller = Caller::from(Ipv4Addr::LOCALHOST);
+        let routings = nodes::follow(
+            watch::channel(Arc::clone(&view)).1,
+            nodes::Own {
+                caller: caller.clone(),
+                zone: String::new(),
+            },
+            crate::frontend::pipelines(&config, &registry),
+            registry.clone(),
+            (Cores::default(), shutdown.clone()),
+        );
+        until(|| routings.reach().0 == (3, 3)).await;
+        let isolation = Isolation::start(routings.last(), caller, &shutdown);
+        let router = crate::frontend::router(
+            &config,
+            routings.last(),
+            isolation,
+            Clock::start(),
+            &registry,
+        );
+        Self {
+            router,
+            view,
+            calls: calls.into(),
+            _shutdown: shutdown,
+        }
+    }
+
+    fn group(&self, index: usize) -> &Arc<Group> {
+        self.view.groups().nth(index).unwrap()
+    }
+
+    /// Keys of the first group that `node` owns.
+    fn keys_of(&self, node: usize) -> impl Iterator<Item = Bytes> {
+        let keys = (0..).map(|number: u32| Bytes::from(number.to_string()));
+        keys.filter(move |key| {
+            let route = self.view.route(KeyHash::of(self.group(0).id, key));
+            route.owner.unwrap().get() == node
+        })
+    }
+
+    /// Starts reads of the first group.
+    fn read(
+        &self,
+        lookups: &mut Lookups<'_>,
+        keys: impl IntoIterator<Item = (u64, Bytes)>,
+        wait: Duration,
+    ) {
+        for (tag, key) in keys {
+            lookups.push(tag, self.group(0), key, ReadMode::Normal);
+        }
+        lookups.flush(Instant::now() + wait);
+    }
+
+    /// Waits for the next `count` calls at any nodes. No read may finish meanwhile.
+    async fn received(&self, lookups: &mut Lookups<'_>, count: usize) -> Vec<Received> {
+        let (mut calls, mut received) = (self.calls.lock().await, Vec::new());
+        let receiving = poll_fn(|cx| {
+            lookups.poll(cx, |tag, outcome| panic!("{tag} finished: {outcome:?}"));
+            while received.len() < count {
+                received.extend(std::task::ready!(calls.poll_recv(cx)));
+            }
+            Poll::Ready(())
+        });
+        timeout(TIMEOUT, receiving).await.unwrap();
+        received
+    }
+}
+
+async fn until(is_met: impl Fn() -> bool) {
+    let waiting = async {
+        while !is_met() {
+            sleep(Duration::from_millis(2)).await;
+        }
+    };
+    timeout(TIMEOUT, waiting).await.unwrap();
+}
+
+type Brief = (u64, Result<(Role, Bytes), NoAnswer>);
+
+/// Waits until at least `count` reads have finished, and returns all that have, by tag.
+async fn results(lookups: &mut Lookups<'_>, count: usize) -> Vec<Brief> {
+    let mut results = Vec::new();
+    let finishing = poll_fn(|cx| {
+        let before = results.len();
+        let reported = lookups.poll(cx, |tag, outcome| {
+            results.push((tag, outcome.map(|routed| (routed.role, routed.reply.value))));
+        });
+        assert_eq!(before + reported, results.len());
+        if results.len() < count {
+            Poll::Pending
+        } else {
+            Poll::Ready(())
+        }
+    });
+    // The timeout goes first: its wake-up must not stand in for a missing one.
+    tokio::select! {
+        biased;
+        () = sleep(TIMEOUT) => panic!("the reads did not finish"),
+        () = finishing => {}
+    }
+    results.sort_by_key(|(tag, _)| *tag);
+    results
+}
+
+fn served(tag: u64, role: Role, key: &Bytes) -> Brief {
+    (tag, Ok((role, key.clone())))
+}
+
+#[tokio::test]
+async fn replies_in_any_order_reach_their_tags_and_a_slow_key_holds_only_its_own_place() {
+    let cluster = Cluster::start(&[]).await;
+    let mut lookups = Lookups::new(&cluster.router);
+    let keys: Vec<Bytes> = (0..300)
+        .map(|number| format!("{number:03}").into())
+        .collect();
+    for (tag, key) in (0..).zip(&keys) {
+        let group = cluster.group(tag as usize / 7 % 2);
+        lookups.push(tag, group, key.clone(), ReadMode::Normal);
+        if tag % 100 == 99 {
+            lookups.flush(Instant::now() + TIMEOUT);
+        }
+    }
+    let mut calls = cluster.received(&mut lookups, 300).await;
+    assert_eq!(cluster.router.gate.taken(), 300);
+    for node in 0..3 {
+        let own = calls.iter().filter(|received| received.node == node);
+        assert!(own.map(|received| &received.key).is_sorted());
+    }
+    calls.sort_by_key(|received| received.key.clone());
+    for (number, received) in calls.iter().enumerate() {
+        assert_eq!(received.call.group, cluster.group(number / 7 % 2).id.0);
+    }
+    calls[1..].iter().rev().for_each(Received::serve);
+    let expected: Vec<_> = (0..)
+        .zip(&keys)
+        .map(|(tag, key)| served(tag, Role::Owner, key))
+        .collect();
+    assert_eq!(results(&mut lookups, 299).await, expected[1..]);
+    assert_eq!(cluster.router.gate.taken(), 1);
+    calls[0].serve();
+    assert_eq!(results(&mut lookups, 1).await, expected[..1]);
+    assert_eq!(cluster.router.gate.taken(), 0);
+    assert!(lookups.sent.capacity() <= IDLE_CAPACITY);
+}
+
+#[tokio::test]
+async fn each_flush_has_its_deadline_and_a_late_reply_reaches_no_other_read() {
+    let cluster = Cluster::start(&[]).await;
+    let mut lookups = Lookups::new(&cluster.router);
+    let keys: Vec<_> = cluster.keys_of(0).take(4).collect();
+    for (tag, minutes) in [(0, 1), (1, 2), (2, 3)] {
+        let key = keys[tag as usize].clone();
+        cluster.read(&mut lookups, [(tag, key)], Duration::from_mins(minutes));
+    }
+    let calls = cluster.received(&mut lookups, 3).await;
+    calls[0].serve();
+    assert_eq!(
+        results(&mut lookups, 1).await,
+        [served(0, Role::Owner, &keys[0])]
+    );
+
+    // The timer is still armed for the first read. One jump only: a second could time out an HTTP/2 keepalive ping.
+    tokio::time::pause();
+    tokio::time::advance(Duration::from_secs(130)).await;
+    tokio::time::resume();
+    let expired = results(&mut lookups, 1).await;
+    assert_eq!(expired, [(1, Err(NoAnswer::Deadline))]);
+    assert_eq!(cluster.router.gate.taken(), 1);
+
+    cluster.read(&mut lookups, [(1, keys[3].clone())], Duration::from_mins(5));
+    let last = cluster.received(&mut lookups, 1).await;
+    calls[1..].iter().chain(&last).for_each(Received::serve);
+    let expected = [
+        served(1, Role::Owner, &keys[3]),
+        served(2, Role::Owner, &keys[2]),
+    ];
+    assert_eq!(results(&mut lookups, 2).await, expected);
+}
+
+#[tokio::test]
+async fn only_the_keys_of_a_lost_or_rejecting_owner_go_to_standbys_without_a_retry() {
+    let cluster = Cluster::start(&[
+        "frontend.retry_ratio=0",
+        "frontend.retry_floor_per_second=0",
+    ])
+    .await;
+    let mut lookups = Lookups::new(&cluster.router);
+    let keys: Vec<_> = (0..3)
+        .map(|node| cluster.keys_of(node).next().unwrap())
+        .collect();
+    cluster.read(&mut lookups, (0..).zip(keys.clone()), TIMEOUT);
+    let mut calls = cluster.received(&mut lookups, 3).await;
+    calls.sort_by_key(|received| received.node);
+
+    calls[1].reply(Answer {
+        status: Status::NotOwner.into(),
+        epoch: 1,
+        ..Answer::default()
+    });
+    let standby = cluster.received(&mut lookups, 1).await.remove(0);
+    assert_eq!(
+        (standby.call.role(), &standby.key),
+        (Role::Standby, &keys[1])
+    );
+    standby.serve();
+    assert_eq!(
+        results(&mut lookups, 1).await,
+        [served(1, Role::Standby, &keys[1])]
+    );
+
+    calls[0].replies.send(Err(unsupported())).unwrap();
+    // The second time, the owner is known to be unreachable at the flush.
+    for tag in [0, 3] {
+        if tag == 3 {
+            cluster.read(&mut lookups, [(tag, keys[0].clone())], TIMEOUT);
+        }
+        let standby = cluster.received(&mut lookups, 1).await.remove(0);
+        assert_eq!(
+            (standby.call.role(), &standby.key),
+            (Role::Standby, &keys[0])
+        );
+        assert_eq!(cluster.router.gate.taken(), 2);
+        standby.serve();
+        assert_eq!(
+            results(&mut lookups, 1).await,
+            [served(tag, Role::Standby, &keys[0])]
+        );
+    }
+    calls[2].serve();
+    assert_eq!(
+        results(&mut lookups, 1).await,
+        [served(2, Role::Owner, &keys[2])]
+    );
+    assert_eq!(cluster.router.gate.taken(), 0);
+}
+
+#[tokio::test]
+async fn limits_refuse_only_the_excess_and_dropping_frees_every_place() {
+    let cluster = Cluster::start(&[
+        "frontend.max_waiting_per_group=3",
+        "pipeline.max_in_flight_per_group=2",
+    ])
+    .await;
+    for _ in 0..2 {
+        let mut lookups = Lookups::new(&cluster.router);
+        cluster.read(&mut lookups, (0..4).zip(cluster.keys_of(0)), TIMEOUT);
+        let refused = [
+            (
+                2,
+                Err(NoAnswer::Overloaded("pipeline.max_in_flight_per_group")),
+            ),
+            (
+                3,
+                Err(NoAnswer::Overloaded("frontend.max_waiting_per_group")),
+            ),
+        ];
+        assert_eq!(results(&mut lookups, 2).await, refused);
+        cluster.received(&mut lookups, 2).await;
+        assert_eq!(cluster.router.gate.taken(), 2);
+        drop(lookups);
+        assert_eq!(cluster.router.gate.taken(), 0);
+    }
+}
+
+#[tokio::test]
+async fn a_hot_key_enters_the_near_cache_and_is_served_at_the_flush() {
+    let cluster = Cluster::start(&["hot.max_age=500ms"]).await;
+    let mut lookups = Lookups::new(&cluster.router);
+    let key = cluster.keys_of(0).next().unwrap();
+    let began = Instant::now();
+    // A stalled machine can outlast a loan.
+    loop {
+        assert!(
+            began.elapsed() < TIMEOUT,
+            "the key was never served locally"
+        );
+        cluster.read(&mut lookups, (0..10).map(|tag| (tag, key.clone())), TIMEOUT);
+        let local = lookups.poll(&mut Context::from_waker(Waker::noop()), |_, outcome| {
+            assert_eq!(outcome.unwrap().reply.answer.detail(), proto::Detail::Hot);
+        });
+        if local > 0 {
+            assert_eq!((local, cluster.router.gate.taken()), (10, 0));
+            return;
+        }
+        for received in cluster.received(&mut lookups, 10).await {
+            let lent_ms = received.call.borrow_ms;
+            received.reply(Answer {
+                status: Status::Ok.into(),
+                lent_ms,
+                ..Answer::default()
+            });
+        }
+        assert_eq!(results(&mut lookups, 10).await.len(), 10);
+    }
+}
