@@ -2,13 +2,31 @@
 
 use std::sync::Arc;
 
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 
 use super::command::{KeyCommand, split_key};
 use super::errors::{ErrorReply, shown};
 use crate::config::Scope;
 use crate::frontend::request::{Admitted, Core, Credential, Problem, ReadMode};
 use crate::topology::model::group::Group;
+
+/// The size of the allocations that a connection's keys share.
+const KEY_BUFFER_BYTES: usize = 1_024;
+
+/// Memory for keys in flight. A slice of the input would keep its whole buffer alive, and a copy each costs an
+/// allocation.
+#[derive(Default)]
+pub(super) struct KeyBuffer(BytesMut);
+
+impl KeyBuffer {
+    fn copy(&mut self, key: &[u8]) -> Bytes {
+        if self.0.capacity() < key.len() {
+            self.0 = BytesMut::with_capacity(KEY_BUFFER_BYTES.max(key.len()));
+        }
+        self.0.extend_from_slice(key);
+        self.0.split().freeze()
+    }
+}
 
 /// What applies to all keys of a command.
 pub(super) struct Resolved<'a> {
@@ -25,9 +43,10 @@ pub(super) fn resolve<'a>(
     core: &'a Core,
     credential: &Credential,
     command: KeyCommand<'_>,
+    buffer: &mut KeyBuffer,
     on_key: impl FnMut(&Arc<Group>, Bytes),
 ) -> Result<Resolved<'a>, ErrorReply> {
-    visit(core, credential, command, true, on_key)
+    visit(core, credential, command, true, buffer, on_key)
 }
 
 /// Checks a command that will be resolved later.
@@ -39,7 +58,8 @@ pub(super) fn check(
     credential: &Credential,
     command: KeyCommand<'_>,
 ) -> Result<(), ErrorReply> {
-    visit(core, credential, command, false, |_, _| ()).map(drop)
+    let mut buffer = KeyBuffer::default();
+    visit(core, credential, command, false, &mut buffer, |_, _| ()).map(drop)
 }
 
 fn visit<'a>(
@@ -47,6 +67,7 @@ fn visit<'a>(
     credential: &Credential,
     command: KeyCommand<'_>,
     counts_token: bool,
+    buffer: &mut KeyBuffer,
     mut on_key: impl FnMut(&Arc<Group>, Bytes),
 ) -> Result<Resolved<'a>, ErrorReply> {
     let scope = if command.verb.is_invalidation() {
@@ -83,8 +104,7 @@ fn visit<'a>(
         if let Some(after) = command.after {
             mode = mode.after(Some(core.parse_after(group, after)?));
         }
-        // A slice of the input would keep its whole buffer in memory.
-        let key = core.key(group, Bytes::copy_from_slice(key));
+        let key = core.key(group, buffer.copy(key));
         let named = (command.keys.len() > 1).then_some(name);
         on_key(group, key.map_err(|why| ErrorReply::of(&why, named))?);
     }

@@ -14,7 +14,7 @@ use tokio::time::Instant;
 use super::backlog::Backlog;
 use super::command::{KeyCommand, Verb};
 use super::errors::ErrorReply;
-use super::keys;
+use super::keys::{self, KeyBuffer};
 use super::order::{Access, Order};
 use super::output::{Output, Version};
 use super::record::{Recorder, Started};
@@ -44,6 +44,7 @@ pub(super) struct Schedule<'a> {
     /// The keys of the entries, in order.
     slots: VecDeque<Slot>,
     first_tag: u64,
+    key_buffer: KeyBuffer,
     /// The number of slots that have passed the window.
     admitted: usize,
     order: Order,
@@ -66,6 +67,7 @@ impl<'a> Schedule<'a> {
             first_entry: 0,
             slots: VecDeque::new(),
             first_tag: 0,
+            key_buffer: KeyBuffer::default(),
             admitted: 0,
             order: Order::default(),
             window: Window::default(),
@@ -132,7 +134,8 @@ impl<'a> Schedule<'a> {
             self.first_entry + self.entries.len() as u64,
             self.slots.len(),
         );
-        let resolved = keys::resolve(self.core, credential, command, |group, key| {
+        let buffer = &mut self.key_buffer;
+        let resolved = keys::resolve(self.core, credential, command, buffer, |group, key| {
             let slot = Slot::new(number, Arc::clone(group), key);
             self.slots.push_back(slot);
         });
