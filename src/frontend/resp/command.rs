@@ -185,9 +185,11 @@ fn arity(name: &str) -> ErrorReply {
 }
 
 fn get_with_status(args: Args<'_>) -> Result<Command<'_>, ErrorReply> {
+    let is = |index, word: &[u8]| args.at(index).eq_ignore_ascii_case(word);
     let after = match args.len() {
         1 => None,
-        3 if args.at(1).eq_ignore_ascii_case(b"after") => Some(args.at(2)),
+        3 if is(1, b"after") && is(2, b"now") => Some(&b"now"[..]),
+        3 if is(1, b"after") => Some(args.at(2)),
         _ => {
             let usage = "syntax error; expected GCACHE.GET key [AFTER token|now]";
             return Err(ErrorReply::generic(usage));

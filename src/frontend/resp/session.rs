@@ -15,6 +15,9 @@ const REDIS_VERSION: &str = "7.2.4";
 /// The largest command of a client that has yet to authenticate.
 const UNAUTHENTICATED_MAX_BYTES: usize = 16 << 10;
 
+const WRONG_USER_OR_TOKEN: &str =
+    "unknown token or wrong user name; the user must be \"default\" or the token's name";
+
 const OK: &[u8] = b"+OK\r\n";
 
 /// What the connection must do for a request.
@@ -159,7 +162,8 @@ impl<'a> Session<'a> {
     /// A failed attempt leaves the previous credential in place.
     fn log_in(&mut self, login: Login<'_>) -> Result<(), ErrorReply> {
         let guard = &self.core.guard;
-        let user = login.user.filter(|user| *user != b"default");
+        // redis-cli sends an empty name for a URL that has only a password.
+        let user = login.user.filter(|user| !matches!(*user, b"default" | b""));
         if !guard.has_tokens() && !guard.needs(Scope::Read) && user.is_none() {
             // redis-py recognizes this exact text.
             let message = "AUTH <password> called without any password configured for the default user. \
@@ -168,7 +172,10 @@ impl<'a> Session<'a> {
         }
         let credential = Credential::token(login.password);
         let checked = guard.authenticate(&credential, user);
-        checked.map_err(Problem::no_access)?;
+        checked.map_err(|refusal| match user {
+            Some(_) => Problem::no_access(refusal).with_detail(WRONG_USER_OR_TOKEN),
+            None => Problem::no_access(refusal),
+        })?;
         (self.credential, self.needs_login) = (credential, false);
         Ok(())
     }

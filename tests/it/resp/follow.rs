@@ -66,7 +66,7 @@ async fn strict_and_after_reads_reflect_every_earlier_commit() {
     for (command, prefix) in [
         ("GCACHE.GET bounded:1 AFTER yesterday", "ERR bad-after:"),
         ("GCACHE.GET bounded:1 AFTER ", "ERR bad-after:"),
-        ("GCACHE.GET unfollowed:1 AFTER now", "ERR not-followed:"),
+        ("GCACHE.GET unfollowed:1 after NOW", "ERR not-followed:"),
     ] {
         client.call(command).await.assert_error(prefix, "");
     }

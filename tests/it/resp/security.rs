@@ -102,6 +102,8 @@ async fn the_user_is_default_or_the_name_of_the_token(f: &Fixture) {
     for command in [
         "AUTH",
         "AUTH default",
+        // An empty user name.
+        "AUTH ",
         "AUTH app",
         "HELLO 3 AUTH default",
         "HELLO 2 AUTH app",
@@ -127,8 +129,10 @@ async fn the_user_is_default_or_the_name_of_the_token(f: &Fixture) {
         client.call(&command).await.assert_error("WRONGPASS", "");
         client.call("PING").await.assert_error("NOAUTH", "");
     }
+    let misnamed = client.call(&format!("AUTH ann {APP}")).await;
+    misnamed.assert_error("WRONGPASS", "user name");
     let name = "gcache_frontend_token_requests_total";
-    assert_eq!(f.metric(name, &["token=\"app\""]).await, 5.0);
+    assert_eq!(f.metric(name, &["token=\"app\""]).await, 6.0);
 }
 
 async fn auth_applies_at_its_position(f: &Fixture) {
