@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
+use http::StatusCode;
 
 use super::command::{KeyCommand, split_key};
 use super::errors::{ErrorReply, shown};
@@ -95,10 +96,20 @@ fn visit<'a>(
     let mut last: Option<Admitted<'a>> = None;
     for name in command.keys.iter() {
         let (group, key) = split_key(name).ok_or_else(|| invalid(without_group(name)))?;
+        let refused = |problem: Problem| {
+            let is_forbidden = problem.status() == StatusCode::FORBIDDEN;
+            ErrorReply::of(&problem, is_forbidden.then_some(name))
+        };
         let admitted = match last {
             Some(ref last) if last.group.name.as_bytes() == group => last,
-            None if counts_token => last.insert(core.admit(credential, scope, &text(group))?),
-            _ => last.insert(core.check(credential, scope, &text(group))?),
+            None if counts_token => last.insert(
+                core.admit(credential, scope, &text(group))
+                    .map_err(refused)?,
+            ),
+            _ => last.insert(
+                core.check(credential, scope, &text(group))
+                    .map_err(refused)?,
+            ),
         };
         let group = &admitted.group;
         if let Some(after) = command.after {

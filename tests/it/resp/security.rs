@@ -146,6 +146,7 @@ async fn auth_applies_at_its_position(f: &Fixture) {
     replies[3].assert_error("WRONGPASS", "");
     assert_eq!(replies[4], Reply::bulk("value-1"));
     replies[6].assert_error("NOPERM not-allowed:", "group");
+    replies[6].assert_error("NOPERM not-allowed:", "(key \"others:key-1\")");
 }
 
 async fn all_keys_are_authorized_before_any_is_started(f: &Fixture) {
