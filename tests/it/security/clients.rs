@@ -3,6 +3,7 @@
 use crate::harness::control::logs;
 use crate::harness::grown::Grown;
 use crate::harness::setup::group;
+use crate::testkit::resp;
 use crate::testkit::wait::until;
 
 const TOKEN: &str = "ops-0123456789abcdef";
@@ -22,6 +23,7 @@ async fn commands_speak_tls_and_have_a_token() {
         "frontend.tls_key=key.pem".into(),
         "frontend.tokens=name=ops;file=token".into(),
         "frontend.access=all".into(),
+        resp::ENABLE.into(),
     ];
     grown.run(0);
     grown.front();
@@ -57,6 +59,7 @@ async fn commands_speak_tls_and_have_a_token() {
     let pace = ["--rate", "200", "--duration", "1s"];
     let loaded = grown.operate(&[&load[..], &pace, &known].concat()).await;
     assert_eq!(loaded.code, Some(0), "{} {}", loaded.stdout, loaded.stderr);
+    loadgen_authenticates_over_resp(&grown).await;
     for (args, why) in [
         (&known[..4], "Authorization: Bearer"),
         (&[&known[..2], &known[4..]].concat(), "certificate"),
@@ -64,5 +67,25 @@ async fn commands_speak_tls_and_have_a_token() {
         let refused = grown.operate(&[&get[..], args].concat()).await;
         assert_eq!(refused.code, Some(1), "{}", refused.stdout);
         assert!(refused.stderr.contains(why), "{why}: {}", refused.stderr);
+    }
+}
+
+async fn loadgen_authenticates_over_resp(grown: &Grown) {
+    grown.write("unknown", "unknown-0123456789abcdef");
+    let url = format!("rediss://{}", grown.resp(0));
+    for (token, line) in [
+        (" --token-file token", "statuses   200 1\n"),
+        (
+            " --token-file unknown",
+            "errors     WRONGPASS bad-token 1\n",
+        ),
+        ("", "errors     NOAUTH no-token 1\n"),
+    ] {
+        let command = format!(
+            "loadgen --url {url} --ca cert.pem --group scores --keys 1 --key-format key-{{}} --rate 1 \
+             --duration 100ms{token}"
+        );
+        let ended = grown.operate(&command.split(' ').collect::<Vec<_>>()).await;
+        assert!(ended.stdout.contains(line), "{ended:?}");
     }
 }

@@ -23,6 +23,36 @@ async fn nobody_to_ask_is_told_at_once_with_1() {
     assert!(ended.stderr.contains(told), "{}", ended.stderr);
 }
 
+#[tokio::test]
+async fn wrong_workloads_and_redis_urls_exit_2() {
+    let folder = tempfile::tempdir().unwrap();
+    let redis = "--url redis://127.0.0.1:1";
+    let http = "--keys 1 --group g --url http://127.0.0.1:1";
+    let resp = format!("--keys 1 --group g {redis}");
+    for (target, flags, reason) in [
+        (http, "--command get", "every --url is a redis://"),
+        (http, "--connections 1 --pipeline 2", "every --url is"),
+        (http, "--delete-ratio 1.5", "expected 0 to 1"),
+        (http, "--delete-ratio NaN", "expected 0 to 1"),
+        (http, "--url redis://:pw@127.0.0.1:1", "use --token-file"),
+        (&resp, "--command set", "expected gcache.get, get, or"),
+        (&resp, "--pipeline 2", "requires --connections"),
+        (&resp, "--connections 1 --pipeline 0", "expected 1 to 1024"),
+        (
+            &resp,
+            "--connections 1 --pipeline 2 --failover",
+            "conflicts",
+        ),
+        (redis, "--experiment stampede", "has request waves"),
+        (redis, "--experiment fault", "requires --seeds"),
+        (redis, "--experiment fault --command get", "cannot be used"),
+    ] {
+        let command = format!("loadgen {target} {flags}");
+        let ended = run_in(folder.path(), &[], &command).await;
+        assert_usage(&command, &ended, &[reason]);
+    }
+}
+
 fn files() -> TempDir {
     let folder = crate::cli::bad_input::files();
     let bad = std::fs::write(folder.path().join("bad.toml"), "[groups.scores]\n");

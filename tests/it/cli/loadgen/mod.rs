@@ -4,6 +4,7 @@ mod counts;
 mod experiments;
 mod failover;
 mod mistakes;
+mod resp;
 mod stalls;
 
 use std::path::Path;
