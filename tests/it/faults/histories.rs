@@ -1,6 +1,6 @@
 //! Thousands of histories: rows change, are deleted and are reset, while members join, leave, die and freeze
 //! and links carry in one direction or in none. Nobody is told less than what was acknowledged, and no read
-//! fails.
+//! fails. A read that follows a `DEL` in one RESP pipeline never returns the old row.
 //!
 //! `GCACHE_HISTORIES` says how many are to be verified: rounds of all faults go on until so many are.
 
@@ -16,6 +16,7 @@ use crate::harness::setup::group;
 use crate::harness::versions::{RESET_GROUP, Versions, rows};
 use crate::testkit::network::HUB;
 use crate::testkit::postgres::Postgres;
+use crate::testkit::resp;
 
 /// Histories to verify, where nobody says how many.
 const HISTORIES: u64 = 1_000;
@@ -82,6 +83,7 @@ impl Stage {
         for node in 0..NODES {
             grown.run(node);
         }
+        grown.set_frontends.push(resp::ENABLE.into());
         for _ in 0..2 {
             grown.front();
         }
@@ -95,6 +97,7 @@ impl Stage {
         }
         let frontends = [grown.http(0), grown.http(1)];
         let versions = Versions::with_resets(postgres.url(), &frontends, grown.operator());
+        let versions = versions.with_resp(&grown);
         Self {
             grown,
             versions,
@@ -198,7 +201,12 @@ async fn keep_what_was_promised(copies: u8) {
         let resets = stage.versions.verified()[1];
         for happening in ROUND {
             let before: u64 = stage.versions.verified().iter().sum();
+            let pipelined = stage.versions.pipelined();
             stage.happens(happening).await;
+            assert!(
+                stage.versions.pipelined() > pipelined,
+                "no pipeline was verified in {happening:?}"
+            );
             let verified = stage.versions.verified().iter().sum::<u64>() - before;
             assert!(
                 verified >= EACH_MIN,

@@ -10,6 +10,7 @@ use crate::harness::setup::Setup;
 use crate::harness::versions::{Versions, rows};
 use crate::testkit::http::{Connection, ask};
 use crate::testkit::postgres::Postgres;
+use crate::testkit::resp;
 use crate::testkit::wait::until;
 
 /// What lets frontends borrow.
@@ -101,6 +102,7 @@ async fn what_was_deleted_stays_deleted_while_hot_keys_move_and_their_owners_die
     postgres.sql(&rows());
     let mut grown = Grown::new(3);
     grown.set = vec![HOT.to_owned()];
+    grown.set_frontends.push(resp::ENABLE.into());
     grown.origin = postgres.url().to_owned();
     for node in 0..3 {
         grown.run(node);
@@ -108,7 +110,7 @@ async fn what_was_deleted_stays_deleted_while_hot_keys_move_and_their_owners_die
     grown.front();
     grown.front();
     grown.complete(3).await;
-    let versions = Versions::over(&grown, &postgres).await;
+    let versions = Versions::over(&grown, &postgres).await.with_resp(&grown);
     are_hot(&versions).await;
     let fourth = grown.another();
     for _ in 0..2 {
@@ -135,5 +137,7 @@ async fn what_was_deleted_stays_deleted_while_hot_keys_move_and_their_owners_die
     frozen.signal(Signal::SIGCONT);
     versions.go_on_for(5).await;
     are_hot(&versions).await;
+    let pipelined = versions.pipelined();
+    assert!(pipelined >= 40, "{pipelined} RESP pipelines were verified");
     versions.assert_kept().await;
 }

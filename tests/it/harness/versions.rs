@@ -9,12 +9,14 @@
 //! next. It counts once enough of them were answered, one at least by somebody who does not say that his
 //! answer may be old.
 
+mod pipelined;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{BufRead, BufReader, Write};
 use std::net::SocketAddr;
 use std::process::{Child, ChildStdin, ChildStdout, Command, Stdio};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use futures_util::StreamExt;
@@ -85,6 +87,9 @@ struct Seen {
     keys: Vec<Key>,
     /// Histories of rows that were deleted, and of rows that were reset.
     verified: [AtomicU64; 2],
+    /// The RESP addresses of the frontends, and the verified pipelines of a delete and reads.
+    resp: OnceLock<Vec<SocketAddr>>,
+    pipelined: AtomicU64,
     /// How often a network was mended.
     heals: AtomicU64,
     reads: AtomicU64,
@@ -314,14 +319,21 @@ async fn write(
             }
             let frontend = next.next().expect("it is a cycle");
             if busy.insert(frontend) {
-                let (address, path) = (frontends[frontend], &path);
-                open.push(async move { (frontend, ask(&mut None, address, "DELETE", path).await) });
+                let (address, path, seen) = (frontends[frontend], &path, &*seen);
+                open.push(async move {
+                    if let Some(resp) = pipelined::address(seen, frontend, key) {
+                        return (frontend, pipelined::delete(seen, resp, key, version).await);
+                    }
+                    let answer = ask(&mut None, address, "DELETE", path).await;
+                    (frontend, answer.is_ok_and(|answer| answer.status == 204))
+                });
             }
-            let Ok(Some((frontend, answer))) = timeout(HEDGE_AFTER, open.next()).await else {
+            let Ok(Some((frontend, is_acknowledged))) = timeout(HEDGE_AFTER, open.next()).await
+            else {
                 continue;
             };
             busy.remove(&frontend);
-            if answer.is_ok_and(|answer| answer.status == 204) {
+            if is_acknowledged {
                 *seen.acknowledged.lock().entry(frontend).or_default() += 1;
                 break;
             }
