@@ -1,4 +1,6 @@
-//! An HTTP client of one frontend and group, which passes every response to the oracle.
+//! An HTTP and RESP client of one frontend and group, which passes every response to the oracle.
+
+mod resp;
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -8,7 +10,7 @@ use parking_lot::Mutex;
 use serde::Deserialize;
 
 use super::groups::Group;
-use super::oracle::{Invalidation, Oracle, Read};
+use super::oracle::{Invalidation, Oracle, Read, UNMARKED};
 use super::report::{Kind, Report, Violation};
 use crate::testkit::http::{Answer, Connection, request};
 use crate::testkit::wait::PATIENCE;
@@ -18,6 +20,24 @@ const DEGRADED: [&str; 3] = ["standby", "last-resort", "isolated"];
 
 /// The statuses that overload and faults explain.
 const UNAVAILABLE: [u16; 2] = [503, 504];
+
+const NO_SUCH_KEY: &str = "urn:gcache:problem:no-such-key";
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Protocol {
+    Http,
+    /// Reads with `GCACHE.GET`, which returns the marks.
+    Resp,
+    /// Reads with `GET` and `MGET`.
+    PlainResp,
+}
+
+/// The addresses of a frontend.
+#[derive(Clone, Copy)]
+pub(super) struct Frontend {
+    pub(super) http: SocketAddr,
+    pub(super) resp: SocketAddr,
+}
 
 /// What the clients of a group share.
 pub(super) struct Target {
@@ -49,7 +69,7 @@ struct MultiResponse {
 }
 
 /// A result of a multi-key request, or the equivalent of a single-key response.
-#[derive(Debug, Deserialize)]
+#[derive(Debug, Default, Deserialize)]
 struct KeyResult {
     key: u32,
     status: u16,
@@ -66,29 +86,40 @@ struct KeyResult {
 
 impl KeyResult {
     fn of_single(key: u32, answer: &Answer) -> Self {
-        let parameter = |name: &str| {
-            let mut parameters = answer.cache_status().split("; ");
-            parameters.find_map(|parameter| parameter.strip_prefix(name))
-        };
         let age = answer.header("age").and_then(|age| age.parse().ok());
         // A hit without a valid header claims to be new.
-        let age = age.or(parameter("hit").map(|_| 0));
-        Self {
+        let age = age.or(parameter(answer.cache_status(), "hit").map(|_| 0));
+        let result = Self {
             key,
             status: answer.status,
             value: answer.text(),
-            detail: parameter("detail=").unwrap_or_default().to_owned(),
             problem: serde_json::from_slice(&answer.body).ok(),
-            stale: parameter("ttl=").is_some_and(|ttl| ttl.starts_with('-')),
             age: age.map(Duration::from_secs),
+            ..Self::default()
+        };
+        result.with_marks(answer.cache_status())
+    }
+
+    fn with_marks(self, cache_status: &str) -> Self {
+        Self {
+            detail: parameter(cache_status, "detail=")
+                .unwrap_or_default()
+                .to_owned(),
+            stale: parameter(cache_status, "ttl=").is_some_and(|ttl| ttl.starts_with('-')),
+            ..self
         }
     }
 
     fn is_missing_row(&self) -> bool {
         let problem = self.problem.as_ref();
-        self.status == 404
-            && problem.is_some_and(|it| it["type"] == "urn:gcache:problem:no-such-key")
+        self.status == 404 && problem.is_some_and(|it| it["type"] == NO_SUCH_KEY)
     }
+}
+
+/// Returns what follows `name` in a parameter of `Cache-Status`.
+fn parameter<'a>(cache_status: &'a str, name: &str) -> Option<&'a str> {
+    let mut parameters = cache_status.split("; ");
+    parameters.find_map(|parameter| parameter.strip_prefix(name))
 }
 
 /// One request and its response.
@@ -103,39 +134,50 @@ struct Exchange {
 
 pub(super) struct Client {
     target: Arc<Target>,
-    frontend: SocketAddr,
+    frontend: Frontend,
     connection: Option<Connection>,
+    resp_connection: Option<crate::testkit::resp::Client>,
 }
 
 impl Client {
-    pub(super) fn new(target: &Arc<Target>, frontend: SocketAddr) -> Self {
+    pub(super) fn new(target: &Arc<Target>, frontend: Frontend) -> Self {
         Self {
             target: Arc::clone(target),
             frontend,
             connection: None,
+            resp_connection: None,
         }
     }
 
     /// Reads and checks keys. Returns how many of them failed.
-    pub(super) async fn read(&mut self, keys: &Keys) -> u64 {
-        let exchange = match keys {
-            Keys::Single(key) => self.single("GET", *key, "").await,
-            Keys::Multi(keys) => self.multi("multi-get", keys, "").await,
+    pub(super) async fn read(&mut self, keys: &Keys, protocol: Protocol) -> u64 {
+        let exchange = match (protocol, keys) {
+            (Protocol::Http, Keys::Single(key)) => self.single("GET", *key, "").await,
+            (Protocol::Http, Keys::Multi(keys)) => self.multi("multi-get", keys, "").await,
+            (Protocol::Resp, _) => self.marked_read(keys.as_slice()).await,
+            (Protocol::PlainResp, _) => self.plain_read(keys).await,
         };
-        let mut failed = keys.as_slice().len() as u64;
+        let mut answered = 0;
         for result in &exchange.results {
-            if result.status == 200 {
-                self.check_value(&exchange, result);
-            } else if UNAVAILABLE.contains(&result.status) {
-                continue;
-            } else if !result.is_missing_row() {
-                self.violation(exchange.call, Kind::BadResponse, &format!("{result:?}"));
-            } else if result.key < self.target.group.rows {
+            self.check_result(&exchange, result);
+            answered += u64::from(!UNAVAILABLE.contains(&result.status));
+        }
+        self.target
+            .report
+            .count(|counts| *counts.calls.entry(exchange.call).or_default() += answered);
+        keys.as_slice().len() as u64 - answered
+    }
+
+    fn check_result(&self, exchange: &Exchange, result: &KeyResult) {
+        if result.status == 200 {
+            self.check_value(exchange, result);
+        } else if result.is_missing_row() {
+            if result.key < self.target.group.rows {
                 self.violation(exchange.call, Kind::WrongValue, &format!("{result:?}"));
             }
-            failed -= 1;
+        } else if !UNAVAILABLE.contains(&result.status) {
+            self.violation(exchange.call, Kind::BadResponse, &format!("{result:?}"));
         }
-        failed
     }
 
     /// Invalidates keys whose rows have `version`. Returns the keys that must be retried.
@@ -144,6 +186,7 @@ impl Client {
         keys: &Keys,
         version: u64,
         how: Invalidation,
+        protocol: Protocol,
     ) -> Vec<u32> {
         let query = if how == Invalidation::Expire {
             "?expire"
@@ -151,6 +194,9 @@ impl Client {
             ""
         };
         let exchange = match keys {
+            _ if protocol != Protocol::Http => {
+                self.resp_invalidate(keys.as_slice(), version, how).await
+            }
             Keys::Single(key) => self.single("DELETE", *key, query).await,
             Keys::Multi(keys) => {
                 self.multi("multi-delete", keys, &format!("/delete{query}"))
@@ -164,7 +210,10 @@ impl Client {
                 oracle
                     .lock()
                     .acknowledge(result.key, version, how, exchange.ended);
-                report.count(|counts| *counts.invalidations.entry(how).or_default() += 1);
+                report.count(|counts| {
+                    *counts.invalidations.entry(how).or_default() += 1;
+                    *counts.calls.entry(exchange.call).or_default() += 1;
+                });
                 pending.retain(|key| *key != result.key);
             } else if !UNAVAILABLE.contains(&result.status) {
                 self.violation(exchange.call, Kind::BadResponse, &format!("{result:?}"));
@@ -213,7 +262,7 @@ impl Client {
             if !read.detail.is_empty() {
                 *counts.details.entry(result.detail.clone()).or_default() += 1;
             }
-            if !DEGRADED.contains(&read.detail) {
+            if !DEGRADED.contains(&read.detail) && read.detail != UNMARKED {
                 *counts.strict_reads.entry(group.name).or_default() += 1;
             }
             if row.is_from_replica {
@@ -270,7 +319,7 @@ impl Client {
     /// Returns no response if the connection fails, as it does while the frontend restarts.
     async fn send(&mut self, call: &'static str, request: &[u8]) -> (Exchange, Option<Answer>) {
         let clock = self.target.report.clock;
-        let (connection, frontend) = (self.connection.take(), self.frontend);
+        let (connection, frontend) = (self.connection.take(), self.frontend.http);
         let started = clock.now();
         let outcome = tokio::time::timeout(PATIENCE, async move {
             let mut connection = match connection {
@@ -301,7 +350,11 @@ impl Client {
     }
 
     fn violation(&self, call: &'static str, kind: Kind, what: &str) {
-        let message = format!("{} at {}: {what}", self.target.group.name, self.frontend);
+        let message = format!(
+            "{} at {}: {what}",
+            self.target.group.name,
+            self.frontend.http.ip()
+        );
         self.target
             .report
             .violation(call, Violation::new(kind, message));

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use nix::sys::signal::Signal;
 
+use super::client::Frontend;
 use super::database::Database;
 use super::limits::{
     CONNECTION_BUDGET, MAX_UNREAD_MIB, MAX_UNSENT_MIB, NEAR_CACHE_MIB, NODE_MEMORY_MIB, Role,
@@ -14,6 +15,7 @@ use super::report::{Kind, Report, Violation};
 use super::resources::Monitor;
 use crate::harness::grown::Grown;
 use crate::testkit::process::Process;
+use crate::testkit::resp;
 
 /// The operator's mTLS bundle, relative to the cluster's folder.
 pub(super) const OPERATOR_BUNDLE: &str = "certs/operator.pem";
@@ -79,6 +81,14 @@ impl Cluster {
         }
     }
 
+    pub(super) fn frontends(&self) -> Vec<Frontend> {
+        let frontend = |index| Frontend {
+            http: self.grown.http(index),
+            resp: self.grown.resp(index),
+        };
+        (0..FRONTENDS).map(frontend).collect()
+    }
+
     pub(super) fn start_node(&mut self, node: usize) {
         run_node(&mut self.grown, node, self.features, &self.database);
         self.monitor.watch(self.grown.process(node), Role::Node);
@@ -139,6 +149,9 @@ fn configure(grown: &mut Grown, features: Features) {
         "tls.bundle=certs/frontend.pem".into(),
         format!("frontend.max_unread={MAX_UNREAD_MIB}MiB"),
         format!("hot.memory={NEAR_CACHE_MIB}MiB"),
+        resp::ENABLE.into(),
+        // Long enough for the slow queries.
+        format!("resp.deadline={}s", LOAD_TIMEOUT.as_secs()),
     ];
     let mut nodes = vec![
         "tls.bundle=certs/node.pem".into(),

@@ -20,6 +20,8 @@ pub(super) struct Group {
     pub(super) stale: Duration,
     pub(super) stale_if_error: Duration,
     pub(super) admission: &'static str,
+    /// With `refuse`, a plain RESP read has a staleness bound after an invalidation.
+    pub(super) on_isolated: &'static str,
     /// A key's padding is `max_bytes >> (key % size_classes)` bytes long.
     pub(super) max_bytes: usize,
     pub(super) size_classes: u32,
@@ -59,6 +61,7 @@ pub(super) const COLD: Group = Group {
     stale: Duration::ZERO,
     stale_if_error: seconds(30),
     admission: "auto",
+    on_isolated: "refuse",
     max_bytes: 128,
     size_classes: 4,
     query_time: Duration::ZERO,
@@ -80,6 +83,7 @@ const HOT: Group = Group {
     ttl: seconds(1),
     stale: seconds(2),
     stale_if_error: Duration::ZERO,
+    on_isolated: "serve",
     traffic: Traffic {
         readers: 3,
         read_interval: millis(15),
@@ -99,6 +103,7 @@ const SLOW: Group = Group {
     rows: 100,
     ttl: millis(1500),
     stale_if_error: Duration::ZERO,
+    on_isolated: "serve",
     query_time: millis(600),
     traffic: Traffic {
         readers: 48,
@@ -140,6 +145,7 @@ pub(super) fn all(document_bytes: usize) -> Vec<Group> {
         rows: 2000,
         ttl: seconds(40),
         stale: seconds(5),
+        on_isolated: "serve",
         max_bytes: document_bytes,
         size_classes: 10,
         traffic: Traffic {
@@ -186,6 +192,7 @@ impl Group {
         let Self {
             name,
             admission,
+            on_isolated,
             max_bytes,
             size_classes,
             ..
@@ -203,7 +210,7 @@ impl Group {
                AND CASE WHEN k < {FIRST_SLOW_KEY} THEN true ELSE (SELECT pg_sleep({slow})) IS NULL END\"\n\
              key_type = 'bigint'\ncontent_type = 'text/plain'\nmax_value_bytes = '128KiB'\n\
              ttl = '{ttl}ms'\nstale = '{stale}ms'\nstale_if_error = '{stale_if_error}ms'\n\
-             admission = '{admission}'\ncopies = {copies}\n"
+             admission = '{admission}'\non_isolated = '{on_isolated}'\ncopies = {copies}\n"
         )
     }
 

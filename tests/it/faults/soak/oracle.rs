@@ -25,6 +25,9 @@ const TRANSIT: Duration = Duration::from_secs(3);
 /// Longer than every window in which an invalidated value may be served.
 const HISTORY: Duration = Duration::from_secs(60);
 
+/// The `detail` of a plain RESP read. Its reply cannot carry marks, so it may have any that its group allows.
+pub(super) const UNMARKED: &str = "unmarked";
+
 /// The loads of a key whose first response is remembered.
 const LOADS_PER_KEY: usize = 4;
 
@@ -48,7 +51,7 @@ pub(super) struct Read<'a> {
     pub(super) loaded: Duration,
     /// The `detail` of `Cache-Status` or of a multi-get result; empty if there is none.
     pub(super) detail: &'a str,
-    /// Whether `Cache-Status` has a negative `ttl`, or a multi-get result has `stale`.
+    /// Whether `Cache-Status` has a negative `ttl`, or a multi-get result has `stale`. Always set if [`UNMARKED`].
     pub(super) is_stale: bool,
     /// The `Age` header, which is rounded down to seconds.
     pub(super) age: Option<Duration>,
@@ -117,13 +120,18 @@ impl Oracle {
             return violations;
         };
         let window = stale_window(&self.group, read);
+        let detail = match read.detail {
+            UNMARKED if self.group.on_isolated == "refuse" => "standby",
+            UNMARKED => "isolated",
+            detail => detail,
+        };
         for (how, kind) in [
             (Invalidation::Delete, Kind::StaleAfterDelete),
             (Invalidation::Expire, Kind::StaleAfterExpire),
             (Invalidation::Reset, Kind::StaleAfterReset),
         ] {
             if let Some(since) = history.invalidated_for(how, read)
-                && !is_excused(how, since, read.detail, window)
+                && !is_excused(how, since, detail, window)
             {
                 violated(kind, format!("invalidated {since:?} before the request"));
             }
@@ -171,7 +179,7 @@ fn stale_window(group: &Group, read: &Read<'_>) -> Duration {
         _ if !read.is_stale => Duration::ZERO,
         "isolated" | "last-resort" | "hot" => Duration::ZERO,
         // `standby` takes precedence over `stale-if-error` where both apply.
-        "stale-if-error" | "standby" => group.stale.max(group.stale_if_error),
+        "stale-if-error" | "standby" | UNMARKED => group.stale.max(group.stale_if_error),
         _ => group.stale,
     }
 }

@@ -19,6 +19,9 @@ const STRICT_READS_MIN: u64 = 100;
 /// Acknowledgments that each kind of invalidation must get.
 const INVALIDATIONS_MIN: u64 = 5;
 
+/// Keys that each RESP command must read or invalidate.
+const RESP_KEYS_MIN: u64 = 20;
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Kind {
     StaleAfterDelete,
@@ -61,6 +64,10 @@ pub(super) struct Counts {
     /// Reads without a mark that excuses staleness, by group.
     pub(super) strict_reads: BTreeMap<&'static str, u64>,
     pub(super) details: BTreeMap<String, u64>,
+    /// Keys that were read or invalidated, by the type of request.
+    pub(super) calls: BTreeMap<&'static str, u64>,
+    /// RESP pipelines of a delete and reads in which no mark excused an old value.
+    pub(super) reads_behind_deletes: u64,
     pub(super) replica_reads: u64,
     /// The time of the latest load from a primary that a response has shown.
     pub(super) last_primary_load: Duration,
@@ -94,6 +101,18 @@ impl Counts {
             require(&what, self.invalidations.get(&how), INVALIDATIONS_MIN);
         }
         let features = plan.features;
+        for (call, is_used) in [
+            ("RESP GET", features.calls != Calls::MultiKey),
+            ("RESP MGET", features.calls != Calls::SingleKey),
+            ("RESP GCACHE.GET", true),
+            ("RESP DEL", true),
+            ("RESP GCACHE.EXPIRE", true),
+        ] {
+            let min = if is_used { RESP_KEYS_MIN } else { 0 };
+            require(&format!("keys by {call}"), self.calls.get(call), min);
+        }
+        let pipelines = Some(&self.reads_behind_deletes);
+        require("reads behind a pipelined delete", pipelines, RESP_KEYS_MIN);
         let uses_near_cache = features.near_cache && features.calls != Calls::MultiKey;
         require(
             "near-cache hits",
@@ -187,6 +206,12 @@ impl fmt::Display for Report {
         let counts = self.counts();
         writeln!(f, "  {counts}, {} bursts", counts.bursts)?;
         writeln!(f, "  strict reads {:?}", counts.strict_reads)?;
+        writeln!(f, "  keys by request {:?}", counts.calls)?;
+        writeln!(
+            f,
+            "  reads behind a pipelined delete {}",
+            counts.reads_behind_deletes
+        )?;
         writeln!(
             f,
             "  marks {:?}, from replicas {}",
@@ -211,6 +236,9 @@ fn a_run_that_did_nothing_has_a_gap_for_every_part_of_its_plan() {
         "Delete",
         "Expire",
         "Reset",
+        "RESP GET",
+        "RESP DEL",
+        "pipelined delete",
         "near-cache",
         "replicas",
         "bursts",

@@ -1,6 +1,5 @@
 //! The paced clients of every group: readers, a writer, group resets and bursts of multi-gets.
 
-use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -10,7 +9,7 @@ use parking_lot::Mutex;
 use tokio::task::{JoinSet, spawn_blocking};
 use tokio::time::sleep;
 
-use super::client::{Client, Keys, Target};
+use super::client::{Client, Frontend, Keys, Protocol, Target};
 use super::cluster::{Cluster, OPERATOR_BUNDLE};
 use super::database::Writer;
 use super::groups::FIRST_SLOW_KEY;
@@ -42,7 +41,7 @@ impl Workload {
             });
             let mut user = || User {
                 target: Arc::clone(&target),
-                frontends: cluster.grown.all_http(),
+                frontends: cluster.frontends(),
                 calls,
                 rng: rng.fork(),
             };
@@ -78,7 +77,7 @@ impl Workload {
 /// The state of one client task.
 struct User {
     target: Arc<Target>,
-    frontends: Vec<SocketAddr>,
+    frontends: Vec<Frontend>,
     calls: Calls,
     rng: Rng,
 }
@@ -92,7 +91,7 @@ impl User {
             let keys = self.keys(group.rows + 1);
             for _ in 0..group.traffic.repeats {
                 self.pause(group.traffic.read_interval).await;
-                let failed = client.read(&keys).await;
+                let failed = client.read(&keys, self.protocol()).await;
                 self.target
                     .report
                     .count(|counts| counts.failed_reads += failed);
@@ -118,7 +117,9 @@ impl User {
             };
             loop {
                 let frontend = self.rng.usize(..clients.len());
-                let pending = clients[frontend].invalidate(&keys, version, how).await;
+                let pending = clients[frontend]
+                    .invalidate(&keys, version, how, self.protocol())
+                    .await;
                 if pending.is_empty() {
                     break;
                 }
@@ -133,7 +134,9 @@ impl User {
             // Reading an expired key would replace its entry, which should also meet moves and failovers.
             if how == Invalidation::Delete {
                 let frontend = self.rng.usize(..clients.len());
-                let failed = clients[frontend].read(&Keys::Single(first)).await;
+                let failed = clients[frontend]
+                    .read(&Keys::Single(first), self.protocol())
+                    .await;
                 self.target
                     .report
                     .count(|counts| counts.failed_reads += failed);
@@ -193,11 +196,17 @@ impl User {
             sleep(interval).await;
             // Caches the rows.
             self.client(frontend)
-                .read(&Keys::Multi((0..rows).collect()))
+                .read(&Keys::Multi((0..rows).collect()), Protocol::Http)
                 .await;
             let keys = Keys::Multi((0..rows).chain([slow_key]).collect());
             let mut clients: Vec<_> = (0..BURST_REQUESTS).map(|_| self.client(frontend)).collect();
-            join_all(clients.iter_mut().map(|client| client.read(&keys))).await;
+            let protocol = [Protocol::Http, Protocol::PlainResp][slow_key as usize % 2];
+            join_all(
+                clients
+                    .iter_mut()
+                    .map(|client| client.read(&keys, protocol)),
+            )
+            .await;
             self.target.report.count(|counts| counts.bursts += 1);
         }
     }
@@ -223,6 +232,15 @@ impl User {
             Keys::Multi((0..count).map(|_| self.rng.u32(..end)).collect())
         } else {
             Keys::Single(self.rng.u32(..end))
+        }
+    }
+
+    /// Picks the protocol of a request: RESP for half of them.
+    fn protocol(&mut self) -> Protocol {
+        match self.rng.u8(..4) {
+            0 => Protocol::Resp,
+            1 => Protocol::PlainResp,
+            _ => Protocol::Http,
         }
     }
 

@@ -66,6 +66,19 @@ fn kinds(oracle: &mut Oracle, read: Read<'_>) -> Vec<Kind> {
 }
 
 #[test]
+fn a_plain_resp_read_has_the_bound_of_the_weakest_mark_that_its_group_allows() {
+    let mut oracle = invalidated(Delete);
+    assert_eq!(kinds(&mut oracle, stale(9, UNMARKED)), []);
+    assert_eq!(
+        kinds(&mut oracle, stale(10, UNMARKED)),
+        [Kind::StaleAfterDelete]
+    );
+    oracle.group.on_isolated = "serve";
+    assert_eq!(kinds(&mut oracle, stale(54, UNMARKED)), []);
+    assert_eq!(kinds(&mut oracle, stale(55, UNMARKED)), [Kind::BeyondTtl]);
+}
+
+#[test]
 fn an_old_value_is_a_violation_only_if_the_read_started_after_the_acknowledgment() {
     for (how, kind) in [
         (Delete, Kind::StaleAfterDelete),
