@@ -39,6 +39,7 @@ use crate::overload::shares::Bounds;
 use crate::ownership::borrowed::Room;
 use crate::rpc::borrowing::Terms;
 use crate::rpc::control_proto::Process;
+use crate::rpc::lease::NearCache;
 use crate::rpc::pipeline::Settings;
 use crate::security::{Front, Security};
 use crate::shutdown::Shutdown;
@@ -184,14 +185,16 @@ pub(crate) fn start_with(config: &Config, parts: Parts, extras: Extras) -> Front
     let caller = caller(config, security);
     let (follower, view) = views.take(caller.clone(), &registry, &shutdown);
     let stages = Stages::of(&shutdown);
+    let near_cache = Arc::new(NearCache::new(&config.hot, clock, &registry));
     let process = nodes::Own {
         caller: caller.clone(),
         zone: config.process.zone().to_owned(),
+        near_cache: Arc::clone(&near_cache),
     };
     let routings = nodes::follow(
         view,
         process,
-        pipelines(config, &registry),
+        pipelines(config, &near_cache, &registry),
         registry.clone(),
         (cores.clone(), stages.pipelines.clone()),
     );
@@ -219,7 +222,7 @@ pub(crate) fn start_with(config: &Config, parts: Parts, extras: Extras) -> Front
         registry: &registry,
         routings: &routings,
         isolations: isolation.onsets(),
-        router: router(config, routings.last(), isolation, clock, &registry),
+        router: router(config, routings.last(), isolation, near_cache, &registry),
         guard: Arc::new(request::Guard::new(entrance.access, &registry, &shutdown)),
         tracer: &tracer,
         ready: ready_for_clients,
@@ -234,9 +237,9 @@ pub(crate) fn start_with(config: &Config, parts: Parts, extras: Extras) -> Front
     Frontend { ready, drainer }
 }
 
-/// The bounds of pipelines, and what they may borrow of their nodes together. What that takes is shown whenever somebody
-/// scrapes.
-fn pipelines(config: &Config, registry: &Registry) -> Settings {
+/// The settings of pipelines. Also exports the memory of the near cache, including per-key loans from older nodes.
+fn pipelines(config: &Config, near_cache: &Arc<NearCache>, registry: &Registry) -> Settings {
+    let near_cache = Arc::downgrade(near_cache);
     let room = Room::new(config.hot.memory.0);
     let gauge = registry.gauge("gcache_frontend_hot_bytes", &[]);
     let borrows = Terms {
@@ -244,7 +247,10 @@ fn pipelines(config: &Config, registry: &Registry) -> Settings {
         room: room.clone(),
     };
     registry.on_scrape(move || {
-        gauge.set(room.bytes() as f64);
+        let Some(near_cache) = near_cache.upgrade() else {
+            return false;
+        };
+        gauge.set((near_cache.bytes() + room.bytes()) as f64);
         true
     });
     Settings {
@@ -258,7 +264,7 @@ fn router(
     config: &Config,
     routing: watch::Receiver<Arc<nodes::Routing>>,
     isolation: Isolation,
-    clock: Clock,
+    near_cache: Arc<NearCache>,
     registry: &Registry,
 ) -> route::Router {
     let frontend = &config.frontend;
@@ -269,8 +275,7 @@ fn router(
     };
     let unread = unread::Unread::new(frontend.max_unread.0);
     let gate = gate::Gate::new(waiting, unread, registry);
-    let borrows = !config.hot.max_age.is_zero();
-    route::Router::new(routing, isolation, budget, gate, clock, borrows, registry)
+    route::Router::new(routing, isolation, budget, gate, near_cache, registry)
 }
 
 /// How long the collector may take to accept the last traces.

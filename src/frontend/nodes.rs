@@ -13,6 +13,7 @@ use super::isolation::Reach;
 use crate::ids::NodeId;
 use crate::metrics::Registry;
 use crate::net::{Caller, Cores};
+use crate::rpc::lease::NearCache;
 use crate::rpc::pipeline::{Metrics, Pipeline, Settings, Target};
 use crate::shutdown::Shutdown;
 use crate::topology::model::member::{Member, MemberStatus};
@@ -137,6 +138,7 @@ pub(super) struct Own {
     pub(super) caller: Caller,
     /// Its zone: what crosses zones is counted apart.
     pub(super) zone: String,
+    pub(super) near_cache: Arc<NearCache>,
 }
 
 /// Opens and closes pipelines as members come and go.
@@ -199,6 +201,10 @@ impl Opener {
         self.open.retain(|id, open| {
             let stays = places.get(id) == Some(&open.place);
             if !stays {
+                // Before the new view is used: in another cluster, the same group ID names another group.
+                for pipeline in &open.pipelines {
+                    pipeline.lessee().retire();
+                }
                 open.ends.begin();
             }
             stays
@@ -229,7 +235,14 @@ impl Opener {
             let metrics = Metrics::register(&self.registry, &member.name, is_near);
             let pipelines = self.cores.iter().map(|core| {
                 let (place, settings) = (place.clone(), self.settings.clone());
-                Pipeline::open(place, settings, metrics.clone(), &core.of(&ends))
+                let near_cache = Some(Arc::clone(&self.own.near_cache));
+                Pipeline::open_with(
+                    place,
+                    settings,
+                    metrics.clone(),
+                    near_cache,
+                    &core.of(&ends),
+                )
             });
             Open {
                 pipelines: pipelines.collect(),

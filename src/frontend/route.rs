@@ -5,8 +5,7 @@
 //! where links break all at once, and one after the other is found to be lost, the last resort is the
 //! member that ranks next.
 //!
-//! The owner is not asked for a key that it has lent: that is for keys that are asked for all the time
-//! ([`crate::ownership::loans`]).
+//! No member is asked for a key that the near cache holds: see `near`.
 //!
 //! A member known to be unreachable is passed over at no cost, and so is an owner that is lost while the
 //! request waits: its standby coalesces what comes from there, so that the origin sees no storm. Any
@@ -17,6 +16,7 @@
 mod failover;
 mod hold;
 mod lookups;
+mod near;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -30,6 +30,8 @@ use tokio::time::{Instant, timeout_at};
 use self::failover::Failover;
 pub(super) use self::hold::{Hold, Progress};
 pub(super) use self::lookups::Lookups;
+pub(super) use self::near::LocalReads;
+use self::near::{Wish, key_of};
 use super::budget::RetryBudget;
 use super::gate::Gate;
 use super::isolation::Isolation;
@@ -39,7 +41,7 @@ use crate::clock::Clock;
 use crate::hash::KeyHash;
 use crate::ids::{Epoch, Millis, SpanContext};
 use crate::metrics::Registry;
-use crate::ownership::borrowed::{Key, Look};
+use crate::rpc::lease::NearCache;
 use crate::rpc::pipeline::CallError;
 use crate::rpc::proto::{Answer, Call, Op, Role, Status, Via};
 use crate::rpc::wire::Reply;
@@ -55,6 +57,19 @@ const REFRESH_WAIT: Duration = Duration::from_millis(200);
 pub(super) struct Routed {
     pub(super) reply: Reply,
     pub(super) role: Role,
+    /// The value's [`content_hash`](crate::rpc::lease::content_hash), if it is known.
+    pub(super) content_hash: Option<[u8; 16]>,
+}
+
+impl Routed {
+    #[inline]
+    pub(super) fn new(reply: Reply, role: Role) -> Self {
+        Self {
+            reply,
+            role,
+            content_hash: None,
+        }
+    }
 }
 
 #[derive(Clone)]
@@ -76,8 +91,7 @@ pub(super) struct Router {
     budget: Arc<RetryBudget>,
     gate: Arc<Gate>,
     clock: Clock,
-    /// Whether anything may be borrowed.
-    borrows: bool,
+    near_cache: Arc<NearCache>,
     metrics: Metrics,
 }
 
@@ -93,8 +107,7 @@ impl Router {
         isolation: Isolation,
         budget: RetryBudget,
         gate: Gate,
-        clock: Clock,
-        borrows: bool,
+        near_cache: Arc<NearCache>,
         registry: &Registry,
     ) -> Self {
         let failover = |to| registry.counter("gcache_frontend_failovers_total", &[("to", to)]);
@@ -114,8 +127,8 @@ impl Router {
             isolation,
             budget: Arc::new(budget),
             gate: Arc::new(gate),
-            clock,
-            borrows,
+            clock: near_cache.clock,
+            near_cache,
             metrics,
         }
     }
@@ -148,7 +161,7 @@ impl Router {
         &self.gate
     }
 
-    /// Looks a key up, by `until` at the latest, if there is a place for it to wait in; one that this core has borrowed needs
+    /// Looks a key up, by `until` at the latest, if there is a place for it to wait in; a near-cache hit needs
     /// none. The caller must account for the value's memory. Cancel-safe.
     pub(super) fn get(
         &self,
@@ -168,18 +181,21 @@ impl Router {
     ) -> Result<Routed, NoAnswer> {
         let began = self.clock.now();
         let hash = KeyHash::of(group.id, &key);
-        let is_hot = match self.borrowed(mode, &key_of(group, &key, hash), began) {
-            Look::Borrowed(reply) => {
-                self.metrics.hot.increment(1);
-                let role = Role::Owner;
-                return Ok(Routed { reply, role });
+        let mut wish = Wish::None;
+        if self.uses_near_cache(mode, group) {
+            let key = key_of(group, &key, hash);
+            let loan = |wish| self.read_loan(&self.routing.borrow(), &key, began, wish);
+            match self.read_locally(&key, began).or_else(loan) {
+                Ok(routed) => {
+                    self.count_local_hits(1);
+                    return Ok(routed);
+                }
+                Err(missed) => wish = missed,
             }
-            Look::Hot => true,
-            Look::Cold => false,
-        };
+        }
         let _place = self.gate.enter(group)?;
         self.budget.first_attempt(began);
-        let find = || self.find((mode, group), (&key, hash, is_hot), asked);
+        let find = || self.find((mode, group), (&key, hash, wish), asked);
         let routed = find().await;
         if may_hold && self.holds(&routed) {
             // Its time is not that of a load.
@@ -198,24 +214,13 @@ impl Router {
         }
     }
 
-    /// What this core's pipeline to the owner of a key has borrowed of it.
-    fn borrowed(&self, mode: ReadMode, key: &Key<'_>, now: Millis) -> Look<Reply> {
-        if !self.borrows || !mode.allows_near_cache() {
-            return Look::Cold;
-        }
-        let routing = self.routing();
-        let owner = routing.view.route(key.hash).owner;
-        let pipeline = owner.and_then(|owner| routing.reachable(owner));
-        pipeline.map_or(Look::Cold, |pipeline| pipeline.borrowing().look(key, now))
-    }
-
     /// Asks one member after the other. One that says that it is not the owner is asked again once this
     /// frontend has the view that the answer names. One that still says so, or that is behind itself, because its Raft has ended or it has
-    /// only just started, is passed over as if it were unreachable. The owner of a key that is hot is asked for a loan.
+    /// only just started, is passed over as if it were unreachable. Only the owner gets the wish.
     fn find(
         &self,
         target: (ReadMode, &Group),
-        key: (&Bytes, KeyHash, bool),
+        key: (&Bytes, KeyHash, Wish),
         asking: Asking<'_>,
     ) -> impl Future<Output = Result<Routed, NoAnswer>> {
         self.resume_find(Failover::new(self.routing()), target, key, asking)
@@ -226,7 +231,7 @@ impl Router {
         &self,
         mut failover: Failover,
         (mut mode, group): (ReadMode, &Group),
-        (key, hash, is_hot): (&Bytes, KeyHash, bool),
+        (key, hash, wish): (&Bytes, KeyHash, Wish),
         (until, span): Asking<'_>,
     ) -> Result<Routed, NoAnswer> {
         while let Some((member, role)) = failover.next(hash) {
@@ -240,11 +245,14 @@ impl Router {
             };
             self.count(role);
             let mut attempt = attempt(span, routing, (member, role));
-            let wish = (is_hot && role == Role::Owner)
-                .then(|| pipeline.borrowing().wish(self.clock.now()));
             let (op, asked_as) = mode.call(role);
             let mut call = call((op, asked_as), group, routing);
-            call.borrow_ms = wish.map_or(0, |wish| wish.borrow_ms);
+            let wish = if role == Role::Owner {
+                wish
+            } else {
+                Wish::None
+            };
+            let requested = self.request(wish, pipeline, &mut call, group, hash);
             let sent_key = mode.attach(&mut call, key.clone());
             let asked = pipeline.call(call, sent_key, (until, attempt.context()));
             let answer = timeout_at(until, asked).await;
@@ -261,12 +269,10 @@ impl Router {
                         mode = stricter;
                         continue;
                     }
-                    if let Some(wish) = wish {
-                        let key = key_of(group, key, hash);
-                        pipeline.borrowing().keep(wish, &key, &reply);
+                    if let Some(requested) = requested {
+                        requested.finish(pipeline, &key_of(group, key, hash), &reply);
                     }
-                    let role = asked_as;
-                    return Ok(Routed { reply, role });
+                    return Ok(Routed::new(reply, asked_as));
                 }
                 Ok(Ok(reply)) => {
                     let epoch = Epoch(reply.answer.epoch);
@@ -331,10 +337,7 @@ impl Router {
                 Ok(Ok(reply)) => reply,
             };
             if reply.answer.status() != Status::NotOwner {
-                return Ok(Routed {
-                    reply,
-                    role: Role::Owner,
-                });
+                return Ok(Routed::new(reply, Role::Owner));
             }
             self.metrics.refreshes.increment(1);
             routing = self
@@ -422,11 +425,6 @@ impl Attempt {
         }
         self.0 = Span::default();
     }
-}
-
-fn key_of<'a>(group: &Group, key: &'a [u8], hash: KeyHash) -> Key<'a> {
-    let group = group.id;
-    Key { group, key, hash }
 }
 
 fn call((op, role): (Op, Role), group: &Group, routing: &Routing) -> Call {

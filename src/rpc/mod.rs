@@ -46,6 +46,7 @@ mod health;
 pub(crate) mod inbox;
 mod lane;
 pub mod leader;
+pub(crate) mod lease;
 mod liveness;
 pub mod meant;
 pub(crate) mod near_cache;

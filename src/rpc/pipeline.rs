@@ -18,6 +18,7 @@ use super::borrowing::Borrowing;
 pub use super::connect::Target;
 pub use super::inbox::CallError;
 use super::inbox::Inbox;
+use super::lease::{Lessee, NearCache};
 use super::pending::{Pending, Ticket};
 use super::proto::Call;
 pub use super::settings::Settings;
@@ -42,14 +43,26 @@ impl Pipeline {
     /// refuses a pipeline that is meant for another `cluster`: the numbers in calls mean something else there.
     #[must_use]
     pub fn open(
+        place: (Target, Arc<str>),
+        settings: Settings,
+        metrics: Metrics,
+        shutdown: &Shutdown,
+    ) -> Self {
+        Self::open_with(place, settings, metrics, None, shutdown)
+    }
+
+    /// As [`open`](Self::open), for a pipeline that may fill `near_cache`.
+    pub(crate) fn open_with(
         (target, cluster): (Target, Arc<str>),
         settings: Settings,
         metrics: Metrics,
+        near_cache: Option<Arc<NearCache>>,
         shutdown: &Shutdown,
     ) -> Self {
         let shared = Arc::new(Shared {
             pending: Arc::new(Pending::new(settings.max_in_flight)),
             borrowing: Borrowing::new(&settings.borrows),
+            lessee: Lessee::new(near_cache),
             target,
             cluster,
             settings,
@@ -85,6 +98,11 @@ impl Pipeline {
     #[must_use]
     pub fn borrowing(&self) -> &Borrowing {
         &self.shared.borrowing
+    }
+
+    /// Fills the near cache from this pipeline.
+    pub(crate) fn lessee(&self) -> &Lessee {
+        &self.shared.lessee
     }
 
     /// There is news of the node: if it is not reachable, the next attempt to connect begins now.
@@ -186,6 +204,11 @@ pub(crate) struct BatchedCall {
 }
 
 impl BatchedCall {
+    /// That of the call's pipeline.
+    pub(crate) fn lessee(&self) -> &Lessee {
+        &self.shared.lessee
+    }
+
     /// Records that the node's reply has been delivered.
     pub(crate) fn answered(mut self) {
         self.is_answered = true;

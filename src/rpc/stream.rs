@@ -1,5 +1,6 @@
 //! Keeps one pipeline's stream: connects, pings, delivers answers, and judges reachability.
 
+use std::convert::Infallible;
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -19,8 +20,10 @@ use super::borrowing::Borrowing;
 use super::connect::{Life, Target, connect, is_silence};
 use super::crowded::is_crowded;
 use super::lane::Lane;
+use super::lease::{Lessee, Session, Ticket};
 use super::liveness::{Verdict, Watch};
 use super::meant::mean;
+use super::near_cache::Offer;
 use super::outbox::{Care, Outbox, Review, Sent, outbox};
 use super::parts::{Gathering, take_parts};
 use super::pending::Pending;
@@ -86,8 +89,9 @@ pub(super) struct Shared {
     pub(super) cluster: Arc<str>,
     pub(super) settings: Settings,
     pub(super) pending: Arc<Pending>,
-    /// What the node has lent.
+    /// The per-key loans of a node without stream leases.
     pub(super) borrowing: Borrowing,
+    pub(super) lessee: Lessee,
     /// Where calls go; replaced with every stream.
     pub(super) outbox: Mutex<Option<Outbox<PipelineRequest>>>,
     /// The node's reason, while it refuses this pipeline.
@@ -174,6 +178,7 @@ fn close(shared: &Shared, failed: &Counter) -> bool {
     shared.part.waits(0);
     let closed = shared.pending.close();
     shared.borrowing.give_back(None);
+    shared.lessee.reset();
     failed.increment(closed.failed as u64);
     was_reachable
 }
@@ -189,8 +194,8 @@ const REPLACED_PATIENCE: Duration = Duration::from_secs(60);
 
 /// Streams to one node, from connecting to the end of the last; says why it ended.
 ///
-/// A stream is replaced before its certificates end: calls go on the next one, and what was sent on the old one is
-/// answered there. Calls that are lost with the old one are left to their deadlines.
+/// A stream is replaced before its certificates end, and after its lease stream has failed: calls go on the next one, and
+/// what was sent on the old one is answered there. Calls that are lost with the old one are left to their deadlines.
 async fn converse(shared: &Shared) -> Ended {
     let mut current = match begin(shared, false).await {
         Ok(stream) => stream,
@@ -201,11 +206,24 @@ async fn converse(shared: &Shared) -> Ended {
     let mut pings = pin!(lane.keep(&shared.target));
     let mut replaced = FuturesUnordered::new();
     loop {
-        let (outbox, inbound, life) = current;
+        let (
+            outbox,
+            Inbound {
+                replies,
+                life,
+                lease,
+            },
+        ) = current;
         let until = life.until();
         let listener = Listener::new(shared, lane.clone(), outbox.clone(), life);
-        let mut listening = Box::pin(listener.run(inbound));
-        let mut next = pin!(next(shared, until));
+        let mut listening = Box::pin(listener.run(replies));
+        let lease_failed = Notify::new();
+        let mut leasing = pin!(keep_lease(
+            shared,
+            Session::new(&shared.lessee, lease),
+            &lease_failed
+        ));
+        let mut next = pin!(next(shared, until, &lease_failed));
         current = loop {
             tokio::select! {
                 reason = &mut listening => {
@@ -213,6 +231,7 @@ async fn converse(shared: &Shared) -> Ended {
                     return Ended { reason, lasted };
                 }
                 never = &mut pings => match never {},
+                never = &mut leasing => match never {},
                 Some(_ended) = replaced.next() => {}
                 next = &mut next => break next,
             }
@@ -223,9 +242,24 @@ async fn converse(shared: &Shared) -> Ended {
     }
 }
 
-/// Opens the stream that takes the place of one to a node whose certificate ends at `until`, once that is due.
-async fn next(shared: &Shared, until: Option<SystemTime>) -> Stream {
-    Expiry::new(&shared.target.from.security, until).due().await;
+/// Runs the lease stream until this is dropped, and notifies `failed` if it fails.
+async fn keep_lease(shared: &Shared, session: Session<'_>, failed: &Notify) -> Infallible {
+    let status = session.run().await;
+    // Usually the connection has failed, which ends the pipeline meanwhile.
+    tokio::time::sleep(jittered(shared.settings.reconnect_max)).await;
+    tracing::debug!(peer = %shared.target, %status, "near-cache lease stream failed");
+    failed.notify_one();
+    std::future::pending().await
+}
+
+/// Opens the stream that takes the place of one to a node whose certificate ends at `until`, once that is due or its
+/// lease stream has failed.
+async fn next(shared: &Shared, until: Option<SystemTime>, lease_failed: &Notify) -> Stream {
+    let expiry = Expiry::new(&shared.target.from.security, until);
+    tokio::select! {
+        _ = expiry.due() => {}
+        () = lease_failed.notified() => {}
+    }
     loop {
         match begin(shared, true).await {
             Ok(stream) => return stream,
@@ -239,11 +273,11 @@ async fn next(shared: &Shared, until: Option<SystemTime>) -> Stream {
 
 /// Opens a stream within its time. Calls go there from now on.
 async fn begin(shared: &Shared, is_replacement: bool) -> Result<Stream, String> {
-    let (unused, inbound, life) = start(shared, is_replacement).await?;
+    let (unused, inbound) = start(shared, is_replacement).await?;
     let outbox = unused.take();
     *shared.outbox.lock() = Some(outbox.clone());
     shared.metrics.connects.increment(1);
-    Ok((outbox, inbound, life))
+    Ok((outbox, inbound))
 }
 
 /// The outbox of a stream that nothing was sent on yet. Dropped, it ends the stream: hyper holds on to what it sends.
@@ -263,10 +297,18 @@ impl Drop for Unused {
     }
 }
 
-/// A stream before calls go there.
-type Opened = (Unused, Streaming<PipelineReply>, Life);
+/// The receiving side of a stream.
+struct Inbound {
+    replies: Streaming<PipelineReply>,
+    life: Life,
+    /// `None` for a node of an older release.
+    lease: Option<Ticket>,
+}
 
-type Stream = (Outbox<PipelineRequest>, Streaming<PipelineReply>, Life);
+/// A stream before calls go there.
+type Opened = (Unused, Inbound);
+
+type Stream = (Outbox<PipelineRequest>, Inbound);
 
 /// How often a stream is opened anew because the node serves others on the same core.
 const MOVES_MAX: usize = 2;
@@ -311,7 +353,7 @@ async fn start_one(shared: &Shared, is_replacement: bool) -> Result<(Opened, boo
     let sent = shared.metrics.sent.clone();
     let (outbox, sending) = outbox(settings.batch(), sent, Care::Review(review));
     let unused = Unused(Some(outbox));
-    let mut client = CacheClient::new(channel)
+    let mut client = CacheClient::new(channel.clone())
         .max_decoding_message_size(settings.max_message_bytes)
         .max_encoding_message_size(settings.max_message_bytes);
     let mut request = tonic::Request::new(sending);
@@ -333,7 +375,22 @@ async fn start_one(shared: &Shared, is_replacement: bool) -> Result<(Opened, boo
     }
     let opened = opened.map_err(|status| status.to_string())?;
     let is_crowded = is_crowded(opened.metadata());
-    Ok(((unused, opened.into_inner(), life), is_crowded))
+    let lease = Offer::read(opened.metadata()).map(|offer| Ticket {
+        connection: channel,
+        offer,
+    });
+    let replies = opened.into_inner();
+    Ok((
+        (
+            unused,
+            Inbound {
+                replies,
+                life,
+                lease,
+            },
+        ),
+        is_crowded,
+    ))
 }
 
 /// Delivers answers and sends pings until the stream ends or stays silent for too long.
@@ -389,6 +446,7 @@ impl<'a> Listener<'a> {
         if message.draining {
             self.is_draining = true;
             self.shared.pending.drain();
+            self.shared.lessee.reset();
             self.shared.part.reaches(false);
             tracing::info!(peer = %self.shared.target, "node is stopping");
         }

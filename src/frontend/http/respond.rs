@@ -13,6 +13,7 @@ use crate::frontend::request::{Marks, Problem, cache_status, tells_of_the_cache}
 use crate::frontend::route::Routed;
 use crate::http::Reply;
 use crate::rpc::behind;
+use crate::rpc::lease::content_hash;
 use crate::rpc::proto::Status;
 use crate::topology::model::group::Group;
 
@@ -39,7 +40,7 @@ pub(super) fn respond(
     let mut text = BytesMut::with_capacity(TEXT_BYTES);
     let mut reply = match Problem::of_answer(answer, &group.name, busy) {
         Some(problem) => problem.reply(),
-        None => value(&routed.reply.value, group, (request, method), &mut text),
+        None => value(routed, group, (request, method), &mut text),
     };
     let headers = reply.headers_mut();
     if tells_of_the_cache(answer.status()) {
@@ -77,12 +78,13 @@ fn max_age(routed: &Routed, configured: Duration) -> Duration {
 const GROWS: &str = "the buffer grows";
 
 fn value(
-    value: &Bytes,
+    routed: &Routed,
     group: &Group,
     (request, method): (&HeaderMap, &Method),
     text: &mut BytesMut,
 ) -> Reply {
-    let etag = etag(value);
+    let value = &routed.reply.value;
+    let etag = etag(routed.content_hash.unwrap_or_else(|| content_hash(value)));
     let is_known = request
         .get_all(header::IF_NONE_MATCH)
         .iter()
@@ -117,9 +119,8 @@ fn value(
 const ETAG_BYTES: usize = 34;
 
 /// A strong validator: the content's hash, so that it is the same on every node and after a reload.
-fn etag(value: &[u8]) -> [u8; ETAG_BYTES] {
+fn etag(hash: [u8; 16]) -> [u8; ETAG_BYTES] {
     const DIGITS: &[u8; 16] = b"0123456789abcdef";
-    let hash = xxhash_rust::xxh3::xxh3_128(value).to_be_bytes();
     let mut etag = [b'"'; ETAG_BYTES];
     for (pair, byte) in etag[1..ETAG_BYTES - 1].chunks_exact_mut(2).zip(hash) {
         pair[0] = DIGITS[usize::from(byte >> 4)];
@@ -159,7 +160,7 @@ mod tests {
             };
             let value = Bytes::new();
             let reply = crate::rpc::wire::Reply { answer, value };
-            let routed = Routed { reply, role };
+            let routed = Routed::new(reply, role);
             let allowed = max_age(&routed, Duration::from_secs(60));
             assert_eq!(allowed.as_secs(), seconds, "{routed:?}");
         }
@@ -167,7 +168,7 @@ mod tests {
 
     #[test]
     fn if_none_match_may_list_several_weak_or_any() {
-        let etag = etag(b"630");
+        let etag = etag(content_hash(b"630"));
         let same = std::str::from_utf8(&etag).unwrap();
         let hash = xxhash_rust::xxh3::xxh3_128(b"630");
         assert_eq!(same, format!("\"{hash:032x}\""));

@@ -24,7 +24,6 @@ use crate::frontend::route::Asking;
 use crate::http::{Client, Reply, empty, text, with_type};
 use crate::rpc::after;
 use crate::rpc::proto::{Op, Status};
-use crate::topology::model::follow::Consistency;
 use crate::topology::model::group::Group;
 use crate::trace::Span;
 
@@ -302,16 +301,10 @@ impl Service {
         if is_reusable && group.spec.is_followed() {
             caching::restrict_followed(
                 reply.headers_mut(),
-                after.is_some() || self.is_strict(group),
+                after.is_some() || operation.router.is_strict(group),
             );
         }
         Ok((reply, operation.record(&routed)))
-    }
-
-    fn is_strict(&self, group: &Group) -> bool {
-        let routing = self.core.router.routing();
-        let following = routing.view.following(group.id);
-        following.is_some_and(|following| following.follow.consistency == Consistency::Strict)
     }
 
     async fn delete(

@@ -21,7 +21,7 @@ pub(super) struct KeyBuffer(BytesMut);
 
 impl KeyBuffer {
     fn copy(&mut self, key: &[u8]) -> Bytes {
-        if self.0.capacity() < key.len() {
+        if !self.0.try_reclaim(key.len()) {
             self.0 = BytesMut::with_capacity(KEY_BUFFER_BYTES.max(key.len()));
         }
         self.0.extend_from_slice(key);

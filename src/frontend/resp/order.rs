@@ -69,7 +69,7 @@ impl Order {
         access: Access,
         hash: impl FnOnce() -> KeyHash,
     ) -> Ticket {
-        if access == Access::Read && self.keys.is_empty() {
+        if access == Access::Read && self.admits_all_reads() {
             self.untracked_reads += 1;
             self.ready.push_back(tag);
             return Ticket { access, hash: None };
@@ -78,6 +78,11 @@ impl Order {
         self.update(hash, |key| key.blocked.push_back((tag, access)));
         let hash = Some(hash);
         Ticket { access, hash }
+    }
+
+    /// Whether any read may start at once.
+    pub(super) fn admits_all_reads(&self) -> bool {
+        self.keys.is_empty()
     }
 
     /// Notes that an operation has its result, whether it succeeded or not.

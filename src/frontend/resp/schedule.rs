@@ -21,7 +21,7 @@ use super::record::{Recorder, Started};
 use super::reply::{Progress, Slot};
 use super::window::{BACKLOG_MIN_BYTES, IN_FLIGHT_MAX, Sizes, Window};
 use crate::frontend::request::{Core, Credential, NoAnswer, Outcome, Problem};
-use crate::frontend::route::Routed;
+use crate::frontend::route::{LocalReads, Routed};
 use crate::hash::KeyHash;
 use crate::rpc::proto::Status;
 
@@ -181,9 +181,14 @@ impl<'a> Schedule<'a> {
         }
     }
 
-    /// Passes keys to the order, for as long as the window has room.
+    /// Serves keys from the near cache or passes them to the order, for as long as the window has room.
     pub(super) fn admit(&mut self) {
+        let mut local_reads = self.core.router.local_reads();
         while self.admitted < self.slots.len() && !self.window.is_full() {
+            if self.serve_locally(&mut local_reads) {
+                self.admitted += 1;
+                continue;
+            }
             let (tag, is_abandoned) = (self.first_tag + self.admitted as u64, self.is_abandoned);
             let (slot, progress, _) = self.find(tag);
             let (group, command) = (slot.group.id, slot.command);
@@ -208,6 +213,34 @@ impl<'a> Schedule<'a> {
             self.window.enter(expected_bytes);
             self.admitted += 1;
         }
+    }
+
+    /// Finishes the next key to be admitted if it is a near-cache hit that needs no waiting and is within all limits.
+    #[inline]
+    fn serve_locally(&mut self, local_reads: &mut LocalReads<'_>) -> bool {
+        let slot = &mut self.slots[self.admitted];
+        let Entry::Keys(progress, _) =
+            &mut self.entries[(slot.command - self.first_entry) as usize]
+        else {
+            unreachable!("a slot belongs to a command with keys");
+        };
+        let may_start =
+            self.order.admits_all_reads() && self.deferred.is_empty() && !self.is_abandoned;
+        if !(may_start && progress.verb.returns_values() && progress.failure.is_none()) {
+            return false;
+        }
+        let hold = |bytes| {
+            (progress.value_bytes + bytes) as u64 <= self.core.limits.max_value_bytes
+                && self.backlog.has_room(self.window.expected_bytes() + bytes)
+                && self.backlog.try_hold(bytes, false)
+        };
+        let Some(routed) = local_reads.get(progress.mode, &slot.group, &slot.key, hold) else {
+            return false;
+        };
+        progress.value_bytes += routed.reply.value.len();
+        progress.complete(Outcome::of(&routed.reply.answer));
+        slot.response = Some(routed);
+        true
     }
 
     /// Whether a new read of `command` may start. The first command of a client that keeps up always makes progress.

@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::time::{Instant, timeout_at};
 
-use super::{Asking, Routed, Router};
+use super::{Asking, Routed, Router, Wish};
 use crate::frontend::request::{NoAnswer, ReadMode};
 use crate::hash::KeyHash;
 use crate::net::jittered;
@@ -45,7 +45,7 @@ impl Router {
             return self.progress(self.read((mode, group), key, asking, false).await);
         };
         let hash = KeyHash::of(group.id, &key);
-        let find = || self.find((mode, group), (&key, hash, false), asking);
+        let find = || self.find((mode, group), (&key, hash, Wish::None), asking);
         Box::pin(self.resume(hold, group, asking.0, find)).await
     }
 
@@ -182,6 +182,7 @@ mod tests {
                 value: Bytes::new(),
             },
             role: Role::Owner,
+            content_hash: None,
         })
     }
 

@@ -19,13 +19,13 @@ use futures_util::stream::{FuturesUnordered, StreamExt};
 use tokio::time::{Instant, Sleep, sleep_until};
 
 use self::fallback::{Cause, Read, Run};
-use super::{Routed, Router, call, key_of};
+use super::{Routed, Router, Wish, call, key_of};
 use crate::frontend::request::{NoAnswer, ReadMode};
 use crate::hash::KeyHash;
 use crate::ids::Epoch;
 use crate::overload::shares::Places;
-use crate::ownership::borrowed::Look;
 use crate::rpc::inbox::{Delivery, Inbox};
+use crate::rpc::lease::Fill;
 use crate::rpc::pipeline::{BatchedCall, CallError, Pipeline};
 use crate::rpc::proto::{Role, Status};
 use crate::rpc::wire::CallItem;
@@ -80,6 +80,7 @@ struct Sent<'a> {
     owner: MemberIndex,
     /// `None` only during the flush.
     call: Option<BatchedCall>,
+    fill: Option<Fill>,
 }
 
 impl<'a> Lookups<'a> {
@@ -174,27 +175,21 @@ impl<'a> Lookups<'a> {
     /// Serves the reads of a run from the near cache, or gives each a place and an owner. Returns how many got a place.
     fn admit(&mut self, run: &Arc<Run>, mut reads: impl ExactSizeIterator<Item = Queued>) -> u64 {
         let router = self.router;
-        let may_borrow = router.borrows && run.mode.allows_near_cache();
-        let (mut places, mut admitted): (Option<Places<'a>>, _) = (None, 0);
+        let uses_near_cache = router.uses_near_cache(run.mode, &run.group);
+        let (mut places, mut admitted, mut hits): (Option<Places<'a>>, _, _) = (None, 0, 0);
         while let Some(Queued { tag, key }) = reads.next() {
             let hash = KeyHash::of(run.group.id, &key);
-            let owner = run.routing.view.route(hash).owner;
-            let mut is_hot = false;
-            if may_borrow
-                && let Some(pipeline) = owner.and_then(|owner| run.routing.reachable(owner))
-            {
-                match pipeline
-                    .borrowing()
-                    .look(&key_of(&run.group, &key, hash), run.began)
-                {
-                    Look::Borrowed(reply) => {
-                        router.metrics.hot.increment(1);
-                        let role = Role::Owner;
-                        self.finished.push((tag, Ok(Routed { reply, role })));
+            let mut wish = Wish::None;
+            if uses_near_cache {
+                let key = key_of(&run.group, &key, hash);
+                let loan = |wish| router.read_loan(&run.routing, &key, run.began, wish);
+                match router.read_locally(&key, run.began).or_else(loan) {
+                    Ok(routed) => {
+                        hits += 1;
+                        self.finished.push((tag, Ok(routed)));
                         continue;
                     }
-                    Look::Hot => is_hot = true,
-                    Look::Cold => {}
+                    Err(missed) => wish = missed,
                 }
             }
             let place = match places.as_mut().and_then(Places::split_one) {
@@ -211,35 +206,44 @@ impl<'a> Lookups<'a> {
                 },
             };
             admitted += 1;
+            let owner = run.routing.view.route(hash).owner;
             let run = Arc::clone(run);
             let read = Read {
                 tag,
                 key,
                 hash,
+                wish,
                 run,
                 place,
             };
             match owner {
-                Some(owner) if !is_hot => {
+                Some(owner) if wish != Wish::Loan => {
                     self.outgoing.push((owner, self.sent.len()));
                     self.sent.push_back(Some(Sent {
                         read,
                         owner,
                         call: None,
+                        fill: None,
                     }));
                 }
-                _ => self.fall_back(read, Cause::Unsent { is_hot }),
+                _ => self.fall_back(read, Cause::Unsent),
             }
         }
+        router.count_local_hits(hits);
         admitted
     }
 
     /// Sends the reads at these indexes of `sent` to their owner.
     fn send(&mut self, pipeline: &Pipeline, indexes: impl Iterator<Item = usize> + Clone) {
+        let mut fills = None;
         let calls = indexes.clone().map(|index| {
-            let sent = self.sent[index].as_ref();
-            let Read { key, run, .. } = &sent.expect("the flush has added it").read;
+            let sent = self.sent[index].as_mut().expect("the flush has added it");
+            let Read { key, hash, run, .. } = &sent.read;
             let mut call = call(run.mode.call(Role::Owner), &run.group, &run.routing);
+            if sent.read.wish == Wish::Fill {
+                let fills = fills.get_or_insert_with(|| pipeline.lessee().fills());
+                sent.fill = fills.begin(&mut call, &run.group, *hash, run.began);
+            }
             call.id = self.first_sequence + index as u64;
             let key = run.mode.attach(&mut call, key.clone());
             CallItem {
@@ -250,6 +254,7 @@ impl<'a> Lookups<'a> {
             }
         });
         self.calls.extend(calls);
+        drop(fills);
         for (index, call) in indexes.zip(pipeline.begin_all(&self.inbox, &mut self.calls)) {
             let sent = self.sent[index].as_mut();
             sent.expect("the flush has added it").call = Some(call);
@@ -260,7 +265,7 @@ impl<'a> Lookups<'a> {
     fn reroute(&mut self, indexes: impl Iterator<Item = usize>) {
         for index in indexes {
             let sent = self.sent[index].take().expect("the flush has added it");
-            self.fall_back(sent.read, Cause::Unsent { is_hot: false });
+            self.fall_back(sent.read, Cause::Unsent);
         }
     }
 
@@ -316,10 +321,20 @@ impl<'a> Lookups<'a> {
         {
             let index = sequence.checked_sub(self.first_sequence);
             let entry = index.and_then(|index| self.sent.get_mut(index as usize));
-            let Some(Sent { read, owner, call }) = entry.and_then(Option::take) else {
+            let Some(Sent {
+                read,
+                owner,
+                call,
+                fill,
+            }) = entry.and_then(Option::take)
+            else {
                 continue;
             };
-            if let (Ok(_), Some(call)) = (&result, call) {
+            if let (Ok(reply), Some(call)) = (&result, call) {
+                if let Some(fill) = fill {
+                    let key = key_of(&read.run.group, &read.key, read.hash);
+                    call.lessee().finish(fill, &key, reply);
+                }
                 call.answered();
             }
             let outcome = match result {
@@ -328,10 +343,7 @@ impl<'a> Lookups<'a> {
                     self.fall_back(read, Cause::NotOwner { owner, epoch });
                     continue;
                 }
-                Ok(reply) => Ok(Routed {
-                    reply,
-                    role: Role::Owner,
-                }),
+                Ok(reply) => Ok(Routed::new(reply, Role::Owner)),
                 Err(CallError::Overloaded(full)) => Err(router.gate.refused(&read.run.group, full)),
                 Err(CallError::Unreachable | CallError::Lost) => {
                     self.fall_back(read, Cause::Lost { owner });

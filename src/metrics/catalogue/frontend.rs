@@ -84,6 +84,12 @@ pub(super) const PART: Part = Part {
             &[],
             "Lookups served from the frontend's near cache. Node metrics do not count them",
         ),
+        counter(
+            "gcache_frontend_hot_fills_total",
+            &[],
+            "Entries stored in the frontend's near cache. A rate close to that of its hits means that entries are \
+             evicted or invalidated before they are reused",
+        ),
         gauge(
             "gcache_frontend_hot_bytes",
             &[],

@@ -8,8 +8,8 @@ use tokio::time::Instant;
 use super::Outcome;
 use crate::frontend::nodes::Routing;
 use crate::frontend::request::ReadMode;
-use crate::frontend::route::Router;
 use crate::frontend::route::failover::Failover;
+use crate::frontend::route::{Router, Wish};
 use crate::hash::KeyHash;
 use crate::ids::{Epoch, Millis};
 use crate::overload::shares::Places;
@@ -32,14 +32,15 @@ pub(super) struct Read<'a> {
     pub(super) tag: u64,
     pub(super) key: Bytes,
     pub(super) hash: KeyHash,
+    pub(super) wish: Wish,
     pub(super) run: Arc<Run>,
     pub(super) place: Places<'a>,
 }
 
 /// Why a read left its batch.
 pub(super) enum Cause {
-    /// The key has no reachable owner, or it is hot and is to be requested for the near cache.
-    Unsent { is_hot: bool },
+    /// The key has no reachable owner, or asks for a per-key loan.
+    Unsent,
     /// The owner became unreachable.
     Lost { owner: MemberIndex },
     /// The owner rejected its role, at this epoch.
@@ -52,15 +53,11 @@ pub(super) enum Cause {
 pub(super) async fn finish(router: &Router, read: Read<'_>, cause: Cause) -> (u64, Outcome) {
     let (run, span) = (&*read.run, Span::default());
     let (target, asking) = ((run.mode, &*run.group), (run.deadline, &span));
-    let key = (
-        &read.key,
-        read.hash,
-        matches!(cause, Cause::Unsent { is_hot: true }),
-    );
+    let key = (&read.key, read.hash, read.wish);
     let find = || router.find(target, key, asking);
     let mut failover = Failover::new(Arc::clone(&run.routing));
     match cause {
-        Cause::Unsent { .. } => {}
+        Cause::Unsent => {}
         Cause::Lost { owner } => failover.lose((owner, Role::Owner)),
         Cause::NotOwner { owner, epoch } => {
             let candidate = (owner, Role::Owner);

@@ -1,5 +1,7 @@
 //! The batch call over real pipelines, to three nodes whose replies the test writes.
 
+mod near;
+
 use std::future::poll_fn;
 use std::net::Ipv4Addr;
 use std::task::Waker;
@@ -21,6 +23,9 @@ use crate::frontend::nodes;
 use crate::ids::NodeId;
 use crate::metrics::Registry;
 use crate::net::{Caller, Cores};
+use crate::rpc::lease::NearCache;
+use crate::rpc::near_cache::wire::near_cache_server::NearCacheServer;
+use crate::rpc::near_cache::{LeaseId, Offer};
 use crate::rpc::proto::cache_server::{Cache, CacheServer};
 use crate::rpc::proto::{self, Answer, Call, PipelineReply, PipelineRequest};
 use crate::rpc::wire;
@@ -68,9 +73,10 @@ impl Received {
     }
 }
 
-/// Accepts one pipeline, so that it stays unreachable once that has failed.
+/// Without leases, it accepts one pipeline, so that it stays unreachable once that has failed.
 struct Node {
     index: usize,
+    offers_leases: bool,
     calls: Mutex<Option<mpsc::UnboundedSender<Received>>>,
 }
 
@@ -84,6 +90,7 @@ impl Cache for Node {
         request: Request<Streaming<PipelineRequest>>,
     ) -> Rpc<Self::PipelineStream> {
         let calls = self.calls.lock().take().ok_or_else(unsupported)?;
+        *self.calls.lock() = self.offers_leases.then(|| calls.clone());
         let (node, mut requests) = (self.index, request.into_inner());
         let (replies, stream) = mpsc::unbounded_channel();
         tokio::spawn(async move {
@@ -103,7 +110,12 @@ impl Cache for Node {
                 }
             }
         });
-        Ok(Response::new(UnboundedReceiverStream::new(stream).boxed()))
+        let mut response = Response::new(UnboundedReceiverStream::new(stream).boxed());
+        if self.offers_leases {
+            let (id, max_age_ms) = (LeaseId::random(), 0);
+            Offer { id, max_age_ms }.write(response.metadata_mut());
+        }
+        Ok(response)
     }
 
     async fn get(&self, _: Request<proto::GetRequest>) -> Rpc<proto::GetReply> {
@@ -134,11 +146,19 @@ struct Cluster {
     router: Router,
     view: Arc<View>,
     calls: tokio::sync::Mutex<mpsc::UnboundedReceiver<Received>>,
-    _shutdown: Shutdown,
+    shutdown: Shutdown,
 }
 
 impl Cluster {
     async fn start(settings: &[&str]) -> Self {
+        Self::start_with(settings, None).await
+    }
+
+    /// With `leases`, the nodes offer lease streams and the first group has `near_cache`.
+    async fn start_with(
+        settings: &[&str],
+        leases: Option<mpsc::UnboundedSender<near::Lease>>,
+    ) -> Self {
         let sets = settings
             .iter()
             .chain(&["pipeline.ping_timeout=60s", "pipeline.connect_timeout=10s"]);
@@ -162,43 +182,44 @@ impl Cluster {
             });
             let node = CacheServer::new(Node {
                 index,
+                offers_leases: leases.is_some(),
                 calls: Mutex::new(Some(sender.clone())),
             });
-            let server = tonic::transport::Server::builder().add_service(node);
+            let server = tonic::transport::Server::builder()
+                .add_service(node)
+                .add_service(NearCacheServer::new(near::Leases(leases.clone())));
             tokio::spawn(server.serve_with_incoming(TcpListenerStream::new(listener)));
         }
+        let fields = format!("[groups.a]\nnear_cache = {}", leases.is_some());
         let groups = read_groups(SourceFile {
             name: "groups",
-            text: GROUPS,
+            text: &GROUPS.replace("[groups.a]", &fields),
         })
         .unwrap();
         let view = Arc::new(fixed_view(members, groups).unwrap());
         let (registry, shutdown) = (Registry::new(), Shutdown::new());
         let caller = Caller::from(Ipv4Addr::LOCALHOST);
+        let near_cache = Arc::new(NearCache::new(&config.hot, Clock::start(), &registry));
         let routings = nodes::follow(
             watch::channel(Arc::clone(&view)).1,
             nodes::Own {
                 caller: caller.clone(),
                 zone: String::new(),
+                near_cache: Arc::clone(&near_cache),
             },
-            crate::frontend::pipelines(&config, &registry),
+            crate::frontend::pipelines(&config, &near_cache, &registry),
             registry.clone(),
             (Cores::default(), shutdown.clone()),
         );
         until(|| routings.reach().0 == (3, 3)).await;
         let isolation = Isolation::start(routings.last(), caller, &shutdown);
-        let router = crate::frontend::router(
-            &config,
-            routings.last(),
-            isolation,
-            Clock::start(),
-            &registry,
-        );
+        let router =
+            crate::frontend::router(&config, routings.last(), isolation, near_cache, &registry);
         Self {
             router,
             view,
             calls: calls.into(),
-            _shutdown: shutdown,
+            shutdown,
         }
     }
 
@@ -440,7 +461,7 @@ async fn limits_refuse_only_the_excess_and_dropping_frees_every_place() {
 }
 
 #[tokio::test]
-async fn a_hot_key_enters_the_near_cache_and_is_served_at_the_flush() {
+async fn a_hot_key_of_an_older_node_is_borrowed_and_served_at_the_flush() {
     let cluster = Cluster::start(&["hot.max_age=500ms"]).await;
     let mut lookups = Lookups::new(&cluster.router);
     let key = cluster.keys_of(0).next().unwrap();

@@ -1,0 +1,199 @@
+//! Serves reads from the near cache, and asks owners for the entries that it wants.
+
+use super::{Routed, Router};
+use crate::frontend::nodes::Routing;
+use crate::frontend::request::ReadMode;
+use crate::hash::KeyHash;
+use crate::ids::Millis;
+use crate::near_cache::{Found, Key};
+use crate::ownership::borrowed::{self, Look};
+use crate::rpc::borrowing;
+use crate::rpc::lease::{Fill, LocalHit};
+use crate::rpc::pipeline::Pipeline;
+use crate::rpc::proto::{Call, Role};
+use crate::rpc::wire::Reply;
+use crate::topology::model::follow::Consistency;
+use crate::topology::model::group::Group;
+
+/// What a read asks of the key's owner beside the value.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Wish {
+    None,
+    /// An entry under the stream's lease.
+    Fill,
+    /// A per-key loan, from a node of an older release.
+    Loan,
+}
+
+/// A wish that a call carries.
+pub(super) enum Requested {
+    Fill(Fill),
+    Loan(borrowing::Wish),
+}
+
+impl Requested {
+    /// Stores the call's reply, if it is lent.
+    pub(super) fn finish(self, pipeline: &Pipeline, key: &Key<'_>, reply: &Reply) {
+        match self {
+            Self::Fill(fill) => pipeline.lessee().finish(fill, key, reply),
+            Self::Loan(wish) => pipeline.borrowing().keep(wish, &loan_key(key), reply),
+        }
+    }
+}
+
+impl From<LocalHit> for Routed {
+    #[inline]
+    fn from(hit: LocalHit) -> Self {
+        Self {
+            reply: hit.reply,
+            role: Role::Owner,
+            content_hash: hit.content_hash,
+        }
+    }
+}
+
+/// Reads from the near cache alone, at one moment. The hits are counted when it is dropped.
+pub(in crate::frontend) struct LocalReads<'a> {
+    router: &'a Router,
+    now: Option<Millis>,
+    hits: u64,
+}
+
+impl LocalReads<'_> {
+    /// Returns the local response for a normalized key, if there is one and `accept` takes its size. Otherwise read the
+    /// key as usual, which also fills the near cache.
+    #[inline]
+    pub(in crate::frontend) fn get(
+        &mut self,
+        mode: ReadMode,
+        group: &Group,
+        key: &[u8],
+        accept: impl FnOnce(usize) -> bool,
+    ) -> Option<Routed> {
+        let router = self.router;
+        if !router.uses_near_cache(mode, group) {
+            return None;
+        }
+        let now = *self.now.get_or_insert_with(|| router.clock.now());
+        let key = key_of(group, key, KeyHash::of(group.id, key));
+        let hit = router.near_cache.peek(&key, now)?;
+        accept(hit.reply.value.len()).then(|| {
+            self.hits += 1;
+            hit.into()
+        })
+    }
+}
+
+impl Drop for LocalReads<'_> {
+    #[inline]
+    fn drop(&mut self) {
+        self.router.count_local_hits(self.hits);
+    }
+}
+
+impl Router {
+    /// Starts local reads for requests that have arrived. Leases are checked against the time of the first read, so drop
+    /// the result before receiving another request or acknowledging an invalidation.
+    #[inline]
+    pub(in crate::frontend) fn local_reads(&self) -> LocalReads<'_> {
+        LocalReads {
+            router: self,
+            now: None,
+            hits: 0,
+        }
+    }
+
+    /// Whether such a read may be served by the near cache, and fill it.
+    #[inline]
+    pub(super) fn uses_near_cache(&self, mode: ReadMode, group: &Group) -> bool {
+        let is_enabled = group.spec.uses_near_cache()
+            || self.near_cache.covers_all_groups() && !self.is_strict(group);
+        is_enabled && mode.allows_near_cache()
+    }
+
+    /// Whether the group has `consistency = "strict"`.
+    pub(in crate::frontend) fn is_strict(&self, group: &Group) -> bool {
+        group.spec.is_followed() && {
+            let routing = self.routing.borrow();
+            let following = routing.view.following(group.id);
+            following.is_some_and(|following| following.follow.consistency == Consistency::Strict)
+        }
+    }
+
+    /// Returns the local response to a read that [uses the near cache](Self::uses_near_cache), or what to ask of the
+    /// owner. The caller counts a hit.
+    #[inline]
+    pub(super) fn read_locally(&self, key: &Key<'_>, now: Millis) -> Result<Routed, Wish> {
+        match self.near_cache.get(key, now) {
+            Found::Hit(hit) => Ok(hit.into()),
+            Found::Wanted => Err(Wish::Fill),
+            Found::Unwanted => Err(Wish::None),
+        }
+    }
+
+    /// Continues a local miss with the per-key loans, if the owner is of an older release.
+    #[inline]
+    pub(super) fn read_loan(
+        &self,
+        routing: &Routing,
+        key: &Key<'_>,
+        now: Millis,
+        wish: Wish,
+    ) -> Result<Routed, Wish> {
+        if !self.near_cache.covers_all_groups() {
+            return Err(wish);
+        }
+        let owner = routing.view.route(key.hash).owner;
+        let pipeline = owner.and_then(|owner| routing.reachable(owner));
+        let Some(pipeline) = pipeline.filter(|pipeline| pipeline.lessee().is_per_key()) else {
+            return Err(wish);
+        };
+        match pipeline.borrowing().look(&loan_key(key), now) {
+            Look::Borrowed(reply) => Ok(Routed::new(reply, Role::Owner)),
+            Look::Hot => Err(Wish::Loan),
+            Look::Cold => Err(Wish::None),
+        }
+    }
+
+    /// Adds `wish` to a call that is about to be sent to the key's owner.
+    #[inline]
+    pub(super) fn request(
+        &self,
+        wish: Wish,
+        pipeline: &Pipeline,
+        call: &mut Call,
+        group: &Group,
+        hash: KeyHash,
+    ) -> Option<Requested> {
+        match wish {
+            Wish::None => None,
+            Wish::Fill => {
+                let now = self.clock.now();
+                let fill = pipeline.lessee().fills().begin(call, group, hash, now);
+                fill.map(Requested::Fill)
+            }
+            Wish::Loan => {
+                let wish = pipeline.borrowing().wish(self.clock.now());
+                call.borrow_ms = wish.borrow_ms;
+                Some(Requested::Loan(wish))
+            }
+        }
+    }
+
+    #[inline]
+    pub(super) fn count_local_hits(&self, hits: u64) {
+        if hits > 0 {
+            self.metrics.hot.increment(hits);
+        }
+    }
+}
+
+#[inline]
+pub(super) fn key_of<'a>(group: &Group, key: &'a [u8], hash: KeyHash) -> Key<'a> {
+    let group = group.id;
+    Key { group, key, hash }
+}
+
+fn loan_key<'a>(&Key { group, key, hash }: &Key<'a>) -> borrowed::Key<'a> {
+    borrowed::Key { group, key, hash }
+}

@@ -1,0 +1,13 @@
+//! The frontend's end of the near cache: its entries, and the lease stream of each pipeline.
+//!
+//! [`crate::near_cache`] has the protocol. A read is served from the [`NearCache`] without a pipeline. A miss registers
+//! a [`Fill`] with the [`Lessee`] of the owner's pipeline, and the pipeline's keeper runs the [`Session`] that renews the
+//! lease and applies recalls.
+
+mod entries;
+mod lessee;
+mod session;
+
+pub(crate) use self::entries::{LocalHit, NearCache, content_hash};
+pub(crate) use self::lessee::{Fill, Lessee};
+pub(super) use self::session::{Session, Ticket};

@@ -1,0 +1,198 @@
+//! The lease stream of one pipeline stream: opens it on demand, renews the lease, and applies and confirms recalls.
+
+use std::future::pending;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use futures_util::{Stream, StreamExt};
+use parking_lot::Mutex;
+use tokio::sync::mpsc;
+use tokio::time::{Instant, sleep_until, timeout};
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::{Status, Streaming};
+
+use super::entries::NearCache;
+use super::lessee::{Lessee, Phase};
+use crate::hash::KeyHash;
+use crate::near_cache::{Holder, Renewal, Update};
+use crate::net::Connection;
+use crate::ownership::loans::LOAN_MAX_MS;
+use crate::rpc::near_cache::wire::near_cache_client::NearCacheClient;
+use crate::rpc::near_cache::wire::{LeaseRequest, LeaseUpdate};
+use crate::rpc::near_cache::{MAX_HOT_KEYS, Offer, RELEASED};
+
+/// A lease survives a late grant, or two.
+const RENEWALS_PER_TERM: u64 = 4;
+
+/// Limits the messages that a very short `hot.max_age` causes.
+const RENEWAL_INTERVAL_MIN: Duration = Duration::from_millis(5);
+
+/// A node that takes longer to accept a lease stream gets a new pipeline. Reads do not wait for it.
+const OPEN_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// What it takes to open the lease stream of a pipeline stream.
+pub(in crate::rpc) struct Ticket {
+    pub(in crate::rpc) connection: Connection,
+    pub(in crate::rpc) offer: Offer,
+}
+
+/// Ties a lessee to one pipeline stream. Dropping it discards the entries from that stream, and tells the node so.
+pub(in crate::rpc) struct Session<'a> {
+    lessee: &'a Lessee,
+    ticket: Option<Ticket>,
+    requests: Option<Requests>,
+}
+
+impl<'a> Session<'a> {
+    /// Calls must already go to the new stream, or its fills could be tracked on the previous one. The previous session
+    /// must have been dropped. `ticket` is `None` for a node of an older release.
+    pub(in crate::rpc) fn new(lessee: &'a Lessee, ticket: Option<Ticket>) -> Self {
+        lessee.is_per_key.store(ticket.is_none(), Ordering::Relaxed);
+        if let (Some(ticket), Some(cache)) = (&ticket, &lessee.cache) {
+            let mut state = lessee.state.lock();
+            state.stream = state.stream.saturating_add(1);
+            state.phase = Phase::Offered;
+            state.lends_all_groups = cache.covers_all_groups() && ticket.offer.max_age_ms > 0;
+            state.is_renewing = false;
+        }
+        Self {
+            lessee,
+            ticket,
+            requests: None,
+        }
+    }
+
+    /// Returns only if the lease stream fails. A node accepts one per pipeline stream, so that must be replaced then.
+    pub(in crate::rpc) async fn run(mut self) -> Status {
+        if let (Some(ticket), Some(cache)) = (self.ticket.take(), &self.lessee.cache)
+            && let Err(status) = self.lease(ticket, cache).await
+        {
+            return status;
+        }
+        // A node that ends the lease stream is stopping, and still answers the calls in flight.
+        drop(self);
+        pending().await
+    }
+
+    async fn lease(&mut self, ticket: Ticket, cache: &NearCache) -> Result<(), Status> {
+        let lessee = self.lessee;
+        // The previous session may have left a notification.
+        while matches!(lessee.state.lock().phase, Phase::Offered) {
+            lessee.demand.notified().await;
+        }
+        let limits = [cache.max_age_ms, ticket.offer.max_age_ms].into_iter();
+        let term_ms = limits.filter(|ms| *ms > 0).fold(LOAN_MAX_MS, u64::min);
+        let interval = Duration::from_millis(term_ms / RENEWALS_PER_TERM).max(RENEWAL_INTERVAL_MIN);
+
+        let (requests, outbound) = Requests::channel();
+        let requests = self.requests.insert(requests);
+        let mut updates = open(ticket, outbound).await?;
+        lessee.state.lock().phase = Phase::Open(Holder::default());
+
+        let mut renew_at = None;
+        loop {
+            tokio::select! {
+                update = updates.message() => {
+                    let Some(update) = update? else {
+                        return Ok(());
+                    };
+                    apply(lessee, cache, update.into(), requests);
+                    continue;
+                }
+                () = lessee.demand.notified() => {}
+                () = sleep_until(renew_at.unwrap_or_else(Instant::now)), if renew_at.is_some() => {}
+            }
+            renew_at = needs_lease(lessee, cache).then(|| {
+                let sent_at = cache.clock.now();
+                requests.renew(Renewal { sent_at, term_ms });
+                Instant::now() + interval
+            });
+        }
+    }
+}
+
+impl Drop for Session<'_> {
+    fn drop(&mut self) {
+        self.lessee.state.lock().phase = Phase::Closed;
+        // With the holder gone, no invalidation needs to wait for the rest of the lease.
+        if let Some(requests) = &self.requests {
+            requests.confirm(RELEASED, Vec::new());
+        }
+    }
+}
+
+async fn open(
+    ticket: Ticket,
+    outbound: impl Stream<Item = LeaseRequest> + Send + 'static,
+) -> Result<Streaming<LeaseUpdate>, Status> {
+    let mut request = tonic::Request::new(outbound);
+    ticket.offer.id.write(request.metadata_mut());
+    let mut client = NearCacheClient::new(ticket.connection);
+    match timeout(OPEN_TIMEOUT, client.lease(request)).await {
+        Ok(response) => Ok(response?.into_inner()),
+        Err(_) => Err(Status::deadline_exceeded("timed out opening the stream")),
+    }
+}
+
+/// Applies an update, and then confirms its recalls.
+fn apply(lessee: &Lessee, cache: &NearCache, update: Update, requests: &Requests) {
+    let state = &mut *lessee.state.lock();
+    let Phase::Open(holder) = &mut state.phase else {
+        return;
+    };
+    if let Some(recalls) = holder.apply(update, &cache.store) {
+        requests.confirm(recalls, holder.take_hot_keys());
+    }
+    // A reset ends the lease, so the next entry must not wait for the next periodic renewal.
+    state.is_renewing &= holder.needs_lease(cache.clock.now());
+}
+
+/// Whether to renew the lease. If not, the next entry wakes the session.
+fn needs_lease(lessee: &Lessee, cache: &NearCache) -> bool {
+    let state = &mut *lessee.state.lock();
+    let now = cache.clock.now();
+    state.is_renewing = matches!(&state.phase, Phase::Open(holder) if holder.needs_lease(now));
+    state.is_renewing
+}
+
+/// The sending direction, which ends when this is dropped. It buffers one message, into which later ones are merged.
+struct Requests {
+    unsent: Arc<Mutex<Unsent>>,
+    signal: mpsc::Sender<()>,
+}
+
+#[derive(Default)]
+struct Unsent {
+    renewal: Option<Renewal>,
+    confirmed: u64,
+    hot_keys: Vec<KeyHash>,
+}
+
+impl Requests {
+    fn channel() -> (Self, impl Stream<Item = LeaseRequest> + Send + 'static) {
+        let unsent = Arc::new(Mutex::new(Unsent::default()));
+        let (signal, signals) = mpsc::channel(1);
+        let shared = Arc::clone(&unsent);
+        let outbound = ReceiverStream::new(signals).map(move |()| {
+            let mut unsent = shared.lock();
+            let hot_keys = std::mem::take(&mut unsent.hot_keys);
+            LeaseRequest::new(unsent.renewal.take(), unsent.confirmed).with_hot_keys(hot_keys)
+        });
+        (Self { unsent, signal }, outbound)
+    }
+
+    fn renew(&self, renewal: Renewal) {
+        self.unsent.lock().renewal = Some(renewal);
+        let _already_signalled = self.signal.try_send(());
+    }
+
+    fn confirm(&self, recalls: u64, hot_keys: Vec<KeyHash>) {
+        let mut unsent = self.unsent.lock();
+        unsent.confirmed = recalls;
+        unsent.hot_keys.extend(hot_keys);
+        unsent.hot_keys.truncate(MAX_HOT_KEYS);
+        drop(unsent);
+        let _already_signalled = self.signal.try_send(());
+    }
+}
