@@ -2,7 +2,8 @@
 //!
 //! The pipeline to a node does not: it sends the newest calls first under a backlog, an invalidation may wait for an
 //! epoch, and the near cache responds locally. So operations on one key start in order, a read waits for the results of
-//! earlier invalidations, and a TTL query also waits for earlier reads. An invalidation never waits for a running read.
+//! earlier invalidations, and a TTL query also waits for earlier reads. An invalidation waits for a running read only
+//! behind a TTL query.
 //!
 //! Keys are compared by hash. A collision only delays an operation.
 

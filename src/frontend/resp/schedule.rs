@@ -243,10 +243,16 @@ impl<'a> Schedule<'a> {
         true
     }
 
-    /// Whether a new read of `command` may start. The first command of a client that keeps up always makes progress.
+    /// Whether a new read of `command` may start. The first command of a client that keeps up always makes progress, and
+    /// its concurrency is limited only by the size of one response.
     fn fits(&mut self, command: u64, bytes: usize) -> bool {
-        self.is_next(command) && self.window.is_empty()
-            || self.deferred.is_empty() && self.has_room_for(bytes)
+        let is_next = self.is_next(command);
+        if is_next && self.window.is_empty() {
+            return true;
+        }
+        let expected = (self.window.expected_bytes() + bytes) as u64;
+        self.deferred.is_empty()
+            && (is_next && expected <= self.core.limits.max_value_bytes || self.has_room_for(bytes))
     }
 
     /// Whether the client is waiting for the reply of `command`, and for nothing before it.
