@@ -23,8 +23,9 @@ use super::ConfigError;
 use super::document::{Document, Fields, describe};
 use super::place::SourceFile;
 use super::report::{Mistakes, quote};
-use super::rule::{Count, Rule, Share, Size, Span, Text};
+use super::rule::{Count, Rule, Share, Size, Span, Switch, Text};
 use super::value::{ByteSize, Given};
+use crate::topology::model::follow::{Consistency, Follow};
 use crate::topology::model::group::{
     Admission, GroupSpec, MAX_COPIES, MAX_KEY_COLUMNS, OnIsolated, OnOversize, OnPrimaryDown,
     Selection, Source, TableValue,
@@ -293,6 +294,11 @@ fn read_group(mut fields: Fields<'_, '_>, mistakes: &mut Mistakes) -> Option<Gro
     let fail = OnPrimaryDown::Fail;
     let on_primary_down = fields.optional("on_primary_down", &ON_PRIMARY_DOWN, fail, mistakes);
     let follow = read_follow(&mut fields, source.as_ref(), mistakes);
+    let near_cache = read_near_cache(
+        &mut fields,
+        follow.as_ref().and_then(Option::as_ref),
+        mistakes,
+    );
     fields.finish(mistakes);
     let spec = GroupSpec {
         source: source?,
@@ -312,9 +318,25 @@ fn read_group(mut fields: Fields<'_, '_>, mistakes: &mut Mistakes) -> Option<Gro
     let is_extended = needs_extended_syntax(&spec.source);
     let spec = spec
         .with_follow(follow?.as_ref())
+        .with_near_cache(near_cache?)
         .with_extended_syntax(is_extended)
         .with_uuid_columns(uuid_columns?);
     Some(spec.with_on_primary_down(on_primary_down?))
+}
+
+/// Reads `near_cache`, which a strict group cannot set.
+fn read_near_cache(
+    fields: &mut Fields<'_, '_>,
+    follow: Option<&Follow>,
+    mistakes: &mut Mistakes,
+) -> Option<bool> {
+    let is_enabled = fields.optional("near_cache", &Switch, false, mistakes)?;
+    if is_enabled && follow.is_some_and(|follow| follow.consistency == Consistency::Strict) {
+        let right = "strict reads cannot use the near cache: remove near_cache, or set consistency = \"bounded\"";
+        fields.reject("near_cache", "is true in a strict group", right, mistakes);
+        return None;
+    }
+    Some(is_enabled)
 }
 
 /// Reads where a group's rows are: three identifiers or a query.
@@ -466,6 +488,45 @@ mod tests {
             let spec = &groups[0].1;
             assert_eq!(spec.has_extended_syntax(), is_extended, "{source}");
             assert_eq!(crate::topology::model::rules::wrong_field(spec), None);
+        }
+    }
+
+    #[test]
+    fn near_cache_changes_no_other_field_and_is_refused_for_strict_groups() {
+        let group = |options: &str| {
+            let text =
+                format!("[groups.a]\ntable='t'\nkey_column='k'\nvalue='row'\nttl='1s'\n{options}");
+            read(&text).map(|mut groups| groups.remove(0).1)
+        };
+        for options in [
+            "",
+            "follow=true\non_oversize='refuse'\nmax_value_bytes='64MiB'",
+        ] {
+            let plain = group(options).unwrap();
+            assert!(!plain.uses_near_cache());
+            assert_eq!(
+                group(&format!("near_cache=false\n{options}")).unwrap(),
+                plain
+            );
+            let enabled = group(&format!("near_cache=true\n{options}")).unwrap();
+            assert!(enabled.uses_near_cache());
+            assert_eq!(enabled.max_cached_bytes(), plain.max_cached_bytes());
+            assert_eq!(enabled.with_near_cache(false), plain);
+        }
+        let strict = "follow=true\nconsistency='strict'";
+        group(&format!("near_cache=false\n{strict}")).unwrap();
+        for (option, expected) in [
+            (
+                "near_cache=true",
+                "groups.a.near_cache is true in a strict group",
+            ),
+            ("near_cache='500ms'", "expected true or false"),
+            ("nearcache=true", "did you mean near_cache?"),
+        ] {
+            let error = group(&format!("{option}\n{strict}"))
+                .unwrap_err()
+                .to_string();
+            assert!(error.contains(expected), "{option}: {error}");
         }
     }
 

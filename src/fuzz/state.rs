@@ -101,7 +101,7 @@ fn begin_following() -> [Command; 2] {
         spare,
     };
     let spec = table_spec("scores", 60).with_follow(Some(&follow));
-    [set_group(1, spec), assign.into()]
+    [set_group(1, spec.with_near_cache(true)), assign.into()]
 }
 
 /// The reader's commands for [`FOLLOWING`].

@@ -19,6 +19,7 @@ pub(super) async fn list(reach: &Reach) -> Result<(), Failure> {
             "ttl_ms": crate::ids::as_millis(group.spec.ttl),
             "content_type": group.spec.media_type(),
             "follow": group.spec.is_followed(),
+            "near_cache": group.spec.uses_near_cache(),
         })
     };
     let groups: Vec<_> = state.groups().map(group).collect();
@@ -33,6 +34,9 @@ pub(super) async fn list(reach: &Reach) -> Result<(), Failure> {
     let mut columns = vec!["name", "id", "generation", "ttl_ms", "content_type"];
     if state.groups().any(|group| group.spec.is_followed()) {
         columns.push("follow");
+    }
+    if state.groups().any(|group| group.spec.uses_near_cache()) {
+        columns.push("near_cache");
     }
     let text = look.mark() + &table(&columns, &groups);
     write(text.as_bytes(), false)

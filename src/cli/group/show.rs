@@ -44,6 +44,7 @@ pub(super) async fn show(name: &str, reach: &Reach) -> Result<(), Failure> {
         "copies": group.spec.copies,
         "max_age_ms": crate::ids::as_millis(group.spec.max_age),
         "admission": group.spec.admission.name(),
+        "near_cache": group.spec.uses_near_cache(),
         "follow": follow.map_or(Value::Bool(false), followed_tables),
         "max_staleness": follow.map(|it| show_duration(it.max_staleness)),
         "on_behind": follow.map(|it| it.on_behind.name()),

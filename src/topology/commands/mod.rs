@@ -20,7 +20,8 @@ use crate::topology::model::audit::AUDIT_VERSION;
 use crate::topology::model::databases::DATABASES_VERSION;
 use crate::topology::model::follow::FOLLOW_VERSION;
 use crate::topology::model::group::{
-    Admission, GroupSpec, OnIsolated, OnOversize, OnPrimaryDown, Source, TableValue,
+    Admission, GroupSpec, NEAR_CACHE_VERSION, OnIsolated, OnOversize, OnPrimaryDown, Source,
+    TableValue,
 };
 use crate::topology::model::keys::KeyType;
 use crate::topology::model::member::{MemberStatus, Zone};
@@ -33,11 +34,12 @@ use crate::topology::model::member::{MemberStatus, Zone};
 /// and [`Command::Audited`]. 7: [`GroupSpec::admission`]. 8: groups with `on_oversize = "refuse"`.
 /// 9: [`Command::Database`]. 10: groups with `on_primary_down = "replica"`. 11: groups with `columns` or
 /// `uuid_columns`, with names that are not plain ASCII identifiers or with `$2` in a query's comments and strings;
-/// UUID keys are normalized. 12: groups with `follow`, and the commands of the change reader.
+/// UUID keys are normalized. 12: groups with `follow`, and the commands of the change reader. 13: groups with
+/// `near_cache`.
 ///
 /// An executable that is one release older must be able to follow until the operator says otherwise. So
 /// commands above [`UNFINALIZED_VERSION`] are used only once the cluster is finalized at their version.
-pub const COMMAND_VERSION: u32 = 12;
+pub const COMMAND_VERSION: u32 = 13;
 
 /// Commands up to this version are used as soon as every member knows them, without the operator's word: the
 /// oldest release that later ones live with knows them.
@@ -465,6 +467,9 @@ impl Command {
 
 /// The lowest version whose executables know all fields that a group uses.
 fn version_of(spec: &GroupSpec) -> u32 {
+    if spec.uses_near_cache() {
+        return NEAR_CACHE_VERSION;
+    }
     if spec.is_followed() {
         return FOLLOW_VERSION;
     }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::follow::{Follow, SEPARATOR};
+use super::follow::{Consistency, Follow, SEPARATOR};
 use super::keys::KeyType;
 use crate::ids::{Epoch, Generation, GroupId};
 
@@ -43,8 +43,9 @@ pub struct GroupSpec {
     pub negative_ttl: Duration,
     /// How long a failed load is remembered before the origin is asked again: 100 ms to 1 s.
     pub error_ttl: Duration,
-    /// The largest value that is cached. The top 12 bits are not part of the size: they hold `on_oversize`,
-    /// `on_primary_down`, `uuid_columns`, whether the source needs command version 11, and whether `follow` is set.
+    /// The largest value that is cached. The top 13 bits are not part of the size: they hold `on_oversize`,
+    /// `on_primary_down`, `uuid_columns`, `near_cache`, whether the source needs command version 11, and whether
+    /// `follow` is set.
     pub max_value_bytes: u64,
     /// What a node answers while it may have been replaced without knowing it.
     pub on_isolated: OnIsolated,
@@ -72,10 +73,41 @@ const UUID_COLUMNS_SHIFT: u32 = 53;
 /// The bit behind [`GroupSpec::is_followed`].
 const FOLLOWED: u64 = 1 << 52;
 
+/// The bit behind [`GroupSpec::uses_near_cache`].
+const NEAR_CACHE: u64 = 1 << 51;
+
 /// The bits that hold the size.
-const SIZE_MASK: u64 = FOLLOWED - 1;
+const SIZE_MASK: u64 = NEAR_CACHE - 1;
+
+/// The command version that introduces `near_cache`.
+pub(crate) const NEAR_CACHE_VERSION: u32 = 13;
 
 impl GroupSpec {
+    /// Whether the group sets `near_cache = true`, which a strict group cannot. `hot.max_age` enables the near cache
+    /// for other groups too.
+    #[inline]
+    pub(crate) fn uses_near_cache(&self) -> bool {
+        self.max_value_bytes & NEAR_CACHE != 0
+    }
+
+    /// Whether the group may set `near_cache`. A strict read must reach the key's owner, which waits for the change
+    /// stream. This parses the `follow` options, so it is not for the request path.
+    pub(crate) fn supports_near_cache(&self) -> bool {
+        self.follow()
+            .is_none_or(|follow| follow.consistency != Consistency::Strict)
+    }
+
+    /// Returns the spec with `near_cache` set to `is_enabled`.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_near_cache(mut self, is_enabled: bool) -> Self {
+        self.max_value_bytes &= !NEAR_CACHE;
+        if is_enabled {
+            self.max_value_bytes |= NEAR_CACHE;
+        }
+        self
+    }
+
     /// Whether the group has `follow`.
     #[inline]
     pub(crate) fn is_followed(&self) -> bool {

@@ -227,6 +227,7 @@ pub(crate) fn wrong_field(spec: &GroupSpec) -> Option<&'static str> {
         _ => 0,
     };
     let uuid_span = u8::BITS - spec.uuid_columns().leading_zeros();
+    let is_near_cache = !spec.uses_near_cache() || spec.supports_near_cache();
     let others = [
         ("uuid_columns", uuid_span as usize <= composite_parts),
         ("content_type", is_content_type(spec.media_type())),
@@ -240,6 +241,7 @@ pub(crate) fn wrong_field(spec: &GroupSpec) -> Option<&'static str> {
         ("max_value_bytes", is_max_value),
         ("copies", (1..=MAX_COPIES).contains(&spec.copies)),
         ("max_age", spec.max_age <= MAX_TTL),
+        ("near_cache", is_near_cache),
     ];
     let wrong = others.into_iter().find(|(_, is_right)| !is_right);
     wrong_source_field(&spec.source, spec.has_extended_syntax()).or(wrong.map(|(field, _)| field))

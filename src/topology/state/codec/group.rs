@@ -38,6 +38,7 @@ pub(super) fn spec_to_wire(name: &str, spec: &GroupSpec) -> pb::GroupSpec {
         has_extended_syntax: spec.has_extended_syntax(),
         uuid_columns: spec.uuid_columns().into(),
         follow: spec.follow().map(changes::follow_to_wire),
+        near_cache: spec.uses_near_cache(),
     }
 }
 
@@ -77,6 +78,7 @@ pub(super) fn spec(wire: pb::GroupSpec) -> Result<(Arc<str>, GroupSpec), DecodeE
     let spec = spec
         .with_follow(follow.as_ref())
         .with_on_primary_down(on_primary_down)
+        .with_near_cache(wire.near_cache)
         .with_uuid_columns(u8::try_from(wire.uuid_columns).map_err(|_| bad("uuid_columns"))?)
         .with_extended_syntax(wire.has_extended_syntax);
     Ok((wire.name.into(), spec))

@@ -17,7 +17,7 @@ use crate::topology::model::audit::{
     AUDIT_VERSION, KEPT_CHANGES, MAX_WHAT_BYTES, MAX_WHO_BYTES, Noted,
 };
 use crate::topology::model::connections::{CONNECTIONS, CONNECTIONS_MAX, Share};
-use crate::topology::model::group::{Group, GroupSpec};
+use crate::topology::model::group::{Group, GroupSpec, NEAR_CACHE_VERSION};
 use crate::topology::model::member::MemberStatus;
 use crate::topology::model::rules::is_name;
 use crate::topology::state::apply::{MAX_NOTE_BYTES, check_set, check_spec};
@@ -272,6 +272,10 @@ fn check_groups(state: &State) -> Result<(), DecodeError> {
         check_set(&revision.groups).map_err(malformed)?;
         for (name, spec) in revision.groups.iter() {
             check_spec(name, spec).map_err(malformed)?;
+            // A restarted node decides by the version whether it must wait for earlier near-cache leases.
+            if spec.uses_near_cache() && state.version < NEAR_CACHE_VERSION {
+                return Err(bad("near_cache"));
+            }
         }
     }
     let latest = state.revisions.last().map(|revision| &*revision.groups);

@@ -3,7 +3,8 @@
 use super::*;
 use crate::ids::{Incarnation, NodeId};
 use crate::topology::commands::{Finalize, Joiner, Resume, SetGroups, SetVoting};
-use crate::topology::fixtures::founding;
+use crate::topology::fixtures::{founding, set_groups, table_spec};
+use crate::topology::model::follow::{Consistency, Follow};
 use crate::topology::model::group::{GroupSpec, OnOversize, OnPrimaryDown, Source, TableValue};
 use crate::topology::state::Founding;
 
@@ -159,6 +160,70 @@ fn uuid_columns_wait_for_version_11_and_a_change_invalidates_the_group() {
     let group = state.groups().next().unwrap();
     assert_eq!((group.spec.uuid_parts(), group.generation.0), (0b10, 2));
     assert_eq!(group.spec.max_cached_bytes(), spec.max_cached_bytes());
+}
+
+fn set_group(expected: u64, spec: GroupSpec) -> Command {
+    Command::SetGroups(set_groups(expected, &[("a", spec)], &[]))
+}
+
+#[test]
+fn near_cache_waits_for_version_13_and_keeps_the_generation() {
+    let set = |expected, is_enabled| {
+        let spec = table_spec("t", 60).with_near_cache(is_enabled);
+        set_group(expected, spec)
+    };
+    let mut state = cluster(1);
+    resume(&mut state, 1, 13);
+    state.apply(&finalize(12, "gcache")).unwrap();
+    changed(&mut state, &set(0, false));
+    let (needs, in_use) = (13, 12);
+    assert_eq!(
+        refused(&mut state, &set(1, true)),
+        Refusal::NotFinalized { needs, in_use }
+    );
+    state.apply(&finalize(13, "gcache")).unwrap();
+    for (revision, is_enabled) in [(1, true), (2, false)] {
+        let command = set(revision, is_enabled);
+        changed(&mut state, &Command::decode(&command.encode()).unwrap());
+        assert_eq!(State::decode(&state.encode()).unwrap(), state);
+        let group = state.groups().next().unwrap();
+        assert_eq!(group.spec.uses_near_cache(), is_enabled);
+        assert_eq!(group.generation.0, 1);
+    }
+    state.version = 12;
+    let error = State::decode(&state.encode()).unwrap_err().to_string();
+    assert!(error.contains("near_cache"), "{error}");
+}
+
+/// Logs and snapshots contain these bytes.
+#[test]
+fn near_cache_is_encoded_as_field_21_and_only_when_it_is_set() {
+    let has_field = |is_enabled| {
+        let spec = table_spec("t", 60).with_near_cache(is_enabled);
+        let bytes = set_group(0, spec).encode();
+        bytes.windows(2).any(|tag| tag == [0xa8, 0x01])
+    };
+    assert!(has_field(true) && !has_field(false));
+}
+
+#[test]
+fn near_cache_does_not_restart_following_and_is_refused_for_a_strict_group() {
+    let mut state = crate::topology::fixtures::following(3);
+    let (before, revision) = (state.changes().clone(), state.revision());
+    let spec = state.groups().next().unwrap().spec.clone();
+    let spec = spec.with_near_cache(true);
+    let strict = Follow {
+        consistency: Consistency::Strict,
+        ..Follow::default()
+    };
+    let strict = spec.clone().with_follow(Some(&strict));
+    let (group, field) = ("a".into(), "near_cache");
+    assert_eq!(
+        refused(&mut state, &set_group(revision, strict)),
+        Refusal::BadGroup { group, field }
+    );
+    changed(&mut state, &set_group(revision, spec));
+    assert_eq!(*state.changes(), before);
 }
 
 /// The order to take a version into use in the cluster of this name.
