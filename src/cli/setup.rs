@@ -1,5 +1,6 @@
 //! From flags and files to what a role is started with. Every mistake found here is a usage error.
 
+use std::net::IpAddr;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -8,8 +9,8 @@ use super::failure::Failure;
 use super::print::write;
 use super::warnings;
 use crate::config::{
-    self, AllSections, Config, ConfigError, Flag, Layers, Loaded, LogFormat, OriginUrl, ProcessId,
-    Resp, SourceFile, load_all, read_groups,
+    self, AllSections, Config, ConfigError, Flag, Layers, Loaded, LogFormat, NearCache, OriginUrl,
+    ProcessId, Resp, SourceFile, load_all, read_groups,
 };
 use crate::machine::cache_bytes;
 use crate::net::listen;
@@ -33,6 +34,8 @@ impl From<ConfigError> for Failure {
 pub(super) struct Configured {
     pub(super) config: Config,
     pub(super) resp: Resp,
+    pub(super) near_cache: NearCache,
+    pub(super) frontend_host: Option<IpAddr>,
     /// The lines of the log that are lost, from the start of logging on.
     pub(super) lost: LostLines,
 }
@@ -62,8 +65,12 @@ pub(super) fn configure(
         flags,
     };
     let mut warnings = warnings::ignored_variables(&layers);
-    let AllSections { loaded, resp } =
-        load_all(&layers).inspect_err(|_| warnings::print(&warnings))?;
+    let AllSections {
+        loaded,
+        resp,
+        near_cache,
+        frontend_host,
+    } = load_all(&layers).inspect_err(|_| warnings::print(&warnings))?;
     let Loaded { config, printed } = loaded;
     warnings.extend(config::warnings(&config));
     if common.print_config {
@@ -81,7 +88,13 @@ pub(super) fn configure(
     for warning in warnings {
         tracing::warn!(%warning, "probable configuration error");
     }
-    Ok(Some(Configured { config, resp, lost }))
+    Ok(Some(Configured {
+        config,
+        resp,
+        near_cache,
+        frontend_host,
+        lost,
+    }))
 }
 
 /// Reads an environment variable that holds a name or a path, as settings are read. None if it is unset or empty.
@@ -103,6 +116,13 @@ pub(super) fn checked_groups(
     let groups = groups_of(path)?;
     check_sizes(config, &path.display().to_string(), &groups)?;
     Ok(groups)
+}
+
+/// Sets `near_cache` on every group that is not strict.
+pub(super) fn enable_near_cache(groups: &mut [(String, GroupSpec)]) {
+    for (_, spec) in groups {
+        *spec = spec.clone().with_near_cache(spec.supports_near_cache());
+    }
 }
 
 /// The groups that a file describes, or stdin if the path is `-`, or the variable of the environment in `env:NAME`: in an
@@ -190,14 +210,14 @@ pub(super) fn name(config: &Config) -> String {
     }
 }
 
-/// Listens on `port` of the process's address; `purpose` says in an error what for.
+/// Listens on `port` of `host`; `purpose` says in an error what for.
 pub(super) fn bind(
-    config: &Config,
+    host: IpAddr,
     port: u16,
     purpose: &'static str,
     backlog: u32,
 ) -> Result<tokio::net::TcpListener, Failure> {
-    listen((config.process.address(), port).into(), purpose, backlog)
+    listen((host, port).into(), purpose, backlog)
         .map_err(|error| Failure::Failed(error.to_string()))
 }
 
@@ -233,5 +253,21 @@ pub(super) fn faults(section: &config::Origin) -> Faults {
         jitter: section.memory_jitter,
         failure_ratio: section.memory_failure_ratio,
         hang_ratio: section.memory_hang_ratio,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_near_cache_flag_skips_strict_groups() {
+        let text = "groups.a = { table='t', key_column='k', value='row', ttl='1s', follow=true }\n\
+                    groups.b = { table='t', key_column='k', value='row', ttl='1s', follow=true, consistency='strict' }";
+        let name = "groups.toml";
+        let mut groups = read_groups(SourceFile { name, text }).unwrap();
+        enable_near_cache(&mut groups);
+        let enabled = groups.iter().map(|(_, spec)| spec.uses_near_cache());
+        assert!(enabled.eq([true, false]));
     }
 }

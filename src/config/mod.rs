@@ -17,6 +17,7 @@ mod layers;
 mod log_filter;
 mod memory;
 mod names;
+mod near_cache;
 mod place;
 mod pooler;
 mod prices;
@@ -71,7 +72,7 @@ pub(crate) use redact::{
     HIDDEN, URL_PARAMETERS, redact, redact_path, redact_rejected, redact_variable,
 };
 pub(crate) use resp::PortChoice;
-pub(crate) use sections::{Changes, Resp};
+pub(crate) use sections::{Changes, NearCache, Resp};
 pub(crate) use seeds::parse_seeds;
 pub(crate) use token_file::{TokenList, TokenWarning};
 pub(crate) use units::read_duration;
@@ -142,10 +143,13 @@ pub struct Loaded {
     pub printed: String,
 }
 
-/// A configuration with the sections that [`Config`] has no field for: adding one would break its struct literals.
+/// A configuration with the settings that [`Config`] has no field for: adding one would break its struct literals.
 pub(crate) struct AllSections {
     pub(crate) loaded: Loaded,
     pub(crate) resp: Resp,
+    pub(crate) near_cache: NearCache,
+    /// `frontend.host`: where the client ports are bound instead of [`Process::address`].
+    pub(crate) frontend_host: Option<IpAddr>,
 }
 
 impl Process {
@@ -199,7 +203,7 @@ pub fn load(layers: &Layers<'_>) -> Result<Loaded, ConfigError> {
     load_all(layers).map(|all| all.loaded)
 }
 
-/// As [`load`], and also returns the sections that are not public.
+/// As [`load`], and also returns the settings that are not public.
 pub(crate) fn load_all(layers: &Layers<'_>) -> Result<AllSections, ConfigError> {
     let mut settings = Settings::new(SCHEMA);
     let mut mistakes = Mistakes::default();
@@ -212,5 +216,10 @@ pub(crate) fn load_all(layers: &Layers<'_>) -> Result<AllSections, ConfigError> 
         config,
         printed: print::print(&settings),
     };
-    Ok(AllSections { loaded, resp })
+    Ok(AllSections {
+        loaded,
+        resp,
+        near_cache: NearCache::read(&settings),
+        frontend_host: settings.read("frontend", "host", &names::OPTIONAL_ADDRESS),
+    })
 }

@@ -43,16 +43,18 @@ impl Schema {
         };
         let what = format!("unknown setting {}", quote(&format!("{section}.{key}")));
         // The right name in the wrong section is likelier than a mistyped one.
-        let elsewhere = self.sections.iter().find_map(|other| {
+        let elsewhere = self.sections.iter().filter_map(|other| {
             // The section may be part of the name, as in the flag `--resp-port`.
             let unprefixed = key.strip_prefix(&format!("{}_", other.name));
             let mut names = other.keys.iter().map(|known| known.name);
             let name = names.find(|name| *name == key || Some(*name) == unprefixed)?;
             Some(format!("{}.{name}", other.name))
         });
-        let right = match elsewhere {
-            Some(setting) => format!("did you mean {setting}?"),
-            None => instead_of(key, known.keys.iter().map(|key| key.name)),
+        let elsewhere: Vec<_> = elsewhere.collect();
+        let right = if elsewhere.is_empty() {
+            instead_of(key, known.keys.iter().map(|key| key.name))
+        } else {
+            format!("did you mean {}?", elsewhere.join(" or "))
         };
         (what, right)
     }

@@ -31,10 +31,13 @@ use super::value::ByteSize;
 use crate::ownership::loans::LOAN_MAX_MS;
 
 /// Declares sections: `/// doc` `pub Struct("section") { /// doc` `key: Type = rule; … }`.
+///
+/// A released struct cannot get a field, so its later settings follow the section's name as `key = rule`, and
+/// [`load_all`](super::load_all) reads them.
 macro_rules! sections {
     ($(
         $(#[$doc:meta])*
-        $vis:vis $name:ident($section:literal) {
+        $vis:vis $name:ident($section:literal $(, $extra:ident = $extra_rule:expr)*) {
             $( $(#[$key_doc:meta])* $key:ident: $type:ty = $rule:expr; )*
         }
     )*) => {
@@ -67,7 +70,10 @@ macro_rules! sections {
             sections: &[
                 $( Section {
                     name: $section,
-                    keys: &[ $( Key { name: stringify!($key), rule: &$rule }, )* ],
+                    keys: &[
+                        $( Key { name: stringify!($extra), rule: &$extra_rule }, )*
+                        $( Key { name: stringify!($key), rule: &$rule }, )*
+                    ],
                 }, )*
             ],
         };
@@ -274,7 +280,7 @@ sections! {
     }
 
     /// The frontend: HTTP and its limits.
-    pub Frontend("frontend") {
+    pub Frontend("frontend", host = OPTIONAL_ADDRESS) {
         /// The port of HTTP; 0 is any free one.
         port: u16 = PORT;
         /// How many look-ups may wait for their nodes.
@@ -366,6 +372,12 @@ sections! {
         max_age: Duration = span_ms(0, LOAN_MAX_MS);
         /// How much memory a frontend may take for that.
         memory: ByteSize = Size { min: ByteSize::kib(64), max: ByteSize::gib(1) };
+    }
+
+    /// A node's part in the near cache.
+    pub(crate) NearCache("near_cache") {
+        /// The memory budget for the keys that frontends hold, divided among the open lease streams.
+        tracking_memory: ByteSize = Size { min: ByteSize::kib(1), max: ByteSize::gib(16) };
     }
 
     /// Traces of single requests.

@@ -214,10 +214,10 @@ fn every_layer_reports_its_mistakes_in_one_go() {
          or kB, MB, GB or TB (powers of 1000)\n  \
          environment GCACHE__NODE__memory: the variable name contains lowercase letters; \
          expected GCACHE__NODE__MEMORY\n  \
-         --set node.port: unknown setting \"node.port\"; did you mean frontend.port?\n  \
+         --set node.port: unknown setting \"node.port\"; did you mean frontend.port or resp.port?\n  \
          --set: invalid argument \"whatever\"; expected section.key=value\n  \
          --set \"a\\nb.c\": unknown section \"a\\nb\"; \
-         expected one of process, cluster, tls, node, raft, transfer, origin, changes, frontend, resp, pipeline, hot, trace\n  \
+         expected one of process, cluster, tls, node, raft, transfer, origin, changes, frontend, resp, pipeline, hot, near_cache, trace\n  \
          --port: frontend.port is \"http\"; expected an integer from 0 to 65535"
     );
 }

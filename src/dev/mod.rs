@@ -29,7 +29,7 @@ use self::form::{Forming, POLL, name};
 use self::manifest::Manifest;
 use crate::admin::{self, Asked, Probe, Targets};
 use crate::clock::Clock;
-use crate::config::{Config, NodeAddress, PortChoice, Resp, Seed};
+use crate::config::{Config, NearCache, NodeAddress, PortChoice, Resp, Seed};
 use crate::ids::Incarnation;
 use crate::metrics::Registry;
 use crate::net::{BACKLOG, Caller, Cores, listen};
@@ -83,6 +83,15 @@ pub struct Parts {
     pub shutdown: Shutdown,
 }
 
+/// The settings that [`Config`] has no field for.
+#[derive(Default)]
+pub(crate) struct Extras {
+    /// Without it, the Redis protocol is off.
+    pub(crate) resp: Option<Resp>,
+    pub(crate) near_cache: NearCache,
+    pub(crate) frontend_host: Option<IpAddr>,
+}
+
 /// Where a running `dev` listens.
 #[derive(Clone, Debug)]
 pub struct Addresses {
@@ -110,15 +119,20 @@ struct Listeners {
 }
 
 impl Listeners {
-    fn bind(config: &Config, resp_port: PortChoice, nodes: u16) -> anyhow::Result<Self> {
+    fn bind(config: &Config, extras: &Extras, nodes: u16) -> anyhow::Result<Self> {
         let host = config.process.address();
-        let http = (host, config.frontend.port).into();
+        let frontend_host = extras.frontend_host.unwrap_or(host);
+        let resp_port = extras
+            .resp
+            .as_ref()
+            .map_or(PortChoice::Off, |resp| resp.port);
+        let http = (frontend_host, config.frontend.port).into();
         let admin = (host, config.process.admin_port).into();
         let nodes = (0..nodes).map(|_| Ports::bind(inside(host)));
         Ok(Self {
             http: listen(http, "HTTP (--port)", config.frontend.backlog)?,
             admin: listen(admin, "metrics (--admin-port)", BACKLOG)?,
-            resp: resp::bind(config, resp_port)?,
+            resp: resp::bind(config, frontend_host, resp_port)?,
             nodes: nodes.collect::<anyhow::Result<_>>()?,
         })
     }
@@ -159,22 +173,22 @@ impl Ports {
 /// A taken port; a data directory of a larger cluster, or one that another process holds; tokens that cannot be
 /// loaded; or a cluster that does not come about within 30 s, with what it lacked.
 pub async fn start(config: &Config, parts: Parts) -> anyhow::Result<Addresses> {
-    let endpoints = Box::pin(start_with(config, parts, None)).await?;
+    let endpoints = Box::pin(start_with(config, parts, Extras::default())).await?;
     Ok(endpoints.addresses)
 }
 
-/// As [`start`], and serves the Redis protocol if `resp` enables it.
+/// As [`start`], with `extras`.
 pub(crate) async fn start_with(
     config: &Config,
     parts: Parts,
-    resp: Option<Resp>,
+    extras: Extras,
 ) -> anyhow::Result<Endpoints> {
     let access = frontend::Access::open(&config.frontend)?;
-    let resp_port = resp.as_ref().map_or(PortChoice::Off, |resp| resp.port);
-    let listeners = Listeners::bind(config, resp_port, parts.nodes)?;
+    let listeners = Listeners::bind(config, &extras, parts.nodes)?;
     let endpoints = listeners.endpoints()?;
     let world = World {
         config,
+        near_cache: &extras.near_cache,
         inside: inside(config.process.address()),
         data_dir: &parts.data_dir,
         origin: Arc::clone(&parts.origin),
@@ -209,7 +223,7 @@ pub(crate) async fn start_with(
     for (number, ports) in (next..).zip(ports) {
         targets = world.node(number, ports, world.seeds())?;
     }
-    let resp = listeners.resp.zip(resp);
+    let resp = listeners.resp.zip(extras.resp);
     let resp = resp.map(|(listener, settings)| frontend::RespPort { listener, settings });
     let ready = world.frontend(listeners.http, resp, access);
     let has_groups = Arc::new(AtomicBool::new(false));
@@ -288,6 +302,7 @@ async fn by(
 /// What every role of the process shares.
 struct World<'a> {
     config: &'a Config,
+    near_cache: &'a NearCache,
     /// Where its nodes listen and connect from.
     inside: IpAddr,
     data_dir: &'a Path,

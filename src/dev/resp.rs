@@ -1,5 +1,7 @@
 //! Selects the Redis protocol port of `gcache dev`.
 
+use std::net::IpAddr;
+
 use tokio::net::TcpListener;
 
 use crate::config::{Config, PortChoice};
@@ -12,9 +14,13 @@ const DEFAULT_PORT: u16 = 9379;
 ///
 /// A port that the user chose must be free. The default gives way to any free port, so that several clusters fit on one
 /// machine. Call this after binding the other ports, which may have been given the default's number.
-pub(super) fn bind(config: &Config, choice: PortChoice) -> Result<Option<TcpListener>, BindError> {
+pub(super) fn bind(
+    config: &Config,
+    host: IpAddr,
+    choice: PortChoice,
+) -> Result<Option<TcpListener>, BindError> {
     let bind = |port: u16| {
-        let address = (config.process.address(), port).into();
+        let address = (host, port).into();
         listen(address, "RESP (--resp-port)", config.frontend.backlog)
     };
     let listener = match choice {

@@ -120,7 +120,7 @@ pub(super) enum Command {
     /// List the most requested keys
     ///
     /// Covers the last few minutes and shows the owner of each key. Nodes sample 1 in 32 lookups, so a key needs a
-    /// few hundred lookups to appear. Hits in a frontend's near cache (`hot.max_age`) are not counted.
+    /// few hundred lookups to appear. Hits in a frontend's near cache are not counted.
     #[command(after_help = examples(&["gcache hotkeys --group accounts --top 10"]))]
     Hotkeys(Hotkeys),
     /// Estimate the hit ratio at other memory sizes

@@ -47,7 +47,12 @@ pub(super) fn parts(
 ) -> Result<Parts, Failure> {
     let address = config.process.address();
     let root = config.cluster.data_dir.clone();
-    let listener = bind(config, config.node.raft_port, "Raft (--raft-port)", BACKLOG)?;
+    let listener = bind(
+        address,
+        config.node.raft_port,
+        "Raft (--raft-port)",
+        BACKLOG,
+    )?;
     let raft: SocketAddr = listener.local_addr().map_err(anyhow::Error::from)?;
     let mebibytes = u32::try_from(cache_bytes(config.node.memory) >> 20).unwrap_or(u32::MAX);
     Ok(Parts {

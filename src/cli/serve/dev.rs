@@ -12,7 +12,7 @@ use crate::cli::failure::Failure;
 use crate::cli::group::init::{self, Draft, GENERATED};
 use crate::cli::print::write;
 use crate::cli::security;
-use crate::cli::setup::{Configured, checked_groups, faults, origin};
+use crate::cli::setup::{Configured, checked_groups, enable_near_cache, faults, origin};
 use crate::clock::unix_ms;
 use crate::config::{Config, Flag, OriginUrl, SourceFile, read_groups};
 use crate::dev::{self, MAX_NODES};
@@ -72,6 +72,9 @@ pub(in crate::cli) struct GroupSource {
     /// Serve every table of --origin that has a key
     #[arg(long, help_heading = GENERATED)]
     all_tables: bool,
+    /// Enable the near cache for the sample group or the given groups, except strict ones
+    #[arg(long)]
+    near_cache: bool,
     #[command(flatten)]
     options: init::Options,
 }
@@ -126,6 +129,36 @@ impl GroupSource {
             draft: Some(draft),
         })
     }
+
+    /// The groups to apply: `own`, the sample group, or none if the data directory has them.
+    fn resolve(
+        &self,
+        own: Option<Vec<(String, GroupSpec)>>,
+        config: &Config,
+    ) -> Result<Vec<(String, GroupSpec)>, Failure> {
+        let mut groups = match own {
+            Some(groups) => groups,
+            // The sample group's table is in no database.
+            None if matches!(config.origin.url, Some(OriginUrl::Postgres(_))) => {
+                let data_dir = config.cluster.data_dir.as_deref();
+                let reason = if data_dir.map(has_cluster).transpose()? != Some(true) {
+                    "no cache groups defined"
+                } else if self.near_cache {
+                    "--near-cache does not change the groups stored in --data-dir"
+                } else {
+                    return Ok(Vec::new());
+                };
+                return Err(Failure::Usage(format!(
+                    "{reason}: pass --groups FILE, --tables NAMES or --all-tables"
+                )));
+            }
+            None => read_groups(DEV_GROUPS)?,
+        };
+        if self.near_cache {
+            enable_near_cache(&mut groups);
+        }
+        Ok(groups)
+    }
 }
 
 impl Dev {
@@ -146,28 +179,27 @@ impl Dev {
 
 pub(in crate::cli) async fn dev(
     nodes: u16,
-    groups: GroupSource,
+    source: GroupSource,
     configured: Configured,
 ) -> Result<(), Failure> {
-    let Configured { config, resp, lost } = configured;
+    let Configured {
+        config,
+        resp,
+        near_cache,
+        frontend_host,
+        lost,
+    } = configured;
+    let extras = dev::Extras {
+        resp: Some(resp),
+        near_cache,
+        frontend_host,
+    };
     security::check_dev(&config)?;
-    let own = Box::pin(groups.load(&config)).await?;
+    let mut own = Box::pin(source.load(&config)).await?;
     let own_origin = origin(&config)?;
     let kept = config.cluster.data_dir.clone();
     let is_sample = own.specs.is_none() && own_origin.is_none();
-    let groups = match own.specs {
-        Some(groups) => groups,
-        None if matches!(config.origin.url, Some(OriginUrl::Postgres(_))) => {
-            // Those of an earlier start are still there, and the sample is in no database.
-            let Some(true) = kept.as_deref().map(has_cluster).transpose()? else {
-                let reason =
-                    "no cache groups defined: pass --groups FILE, --tables NAMES or --all-tables";
-                return Err(Failure::Usage(reason.to_owned()));
-            };
-            Vec::new()
-        }
-        None => read_groups(DEV_GROUPS)?,
-    };
+    let groups = source.resolve(own.specs.take(), &config)?;
     let origin = match own_origin {
         Some(origin) => origin,
         None => crate::origin::embedded(DEV_TABLE, DEV_ROWS, faults(&config.origin))
@@ -188,7 +220,7 @@ pub(in crate::cli) async fn dev(
         shutdown: shutdown.clone(),
     };
     let started = tokio::select! {
-        started = dev::start_with(&config, parts, Some(resp)) => started.map(Some),
+        started = dev::start_with(&config, parts, extras) => started.map(Some),
         _ = signals.next() => Ok(None),
         () = shutdown.begun() => Ok(None),
     };

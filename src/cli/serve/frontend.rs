@@ -1,6 +1,6 @@
 //! `gcache frontend`: runs a frontend.
 
-use std::net::Ipv4Addr;
+use std::net::{IpAddr, Ipv4Addr};
 
 use clap::Args as ClapArgs;
 
@@ -62,26 +62,37 @@ fn seeds_of_frontend(config: &Config) -> Vec<Seed> {
 }
 
 /// Binds the Redis protocol port, which is off unless a number is given.
-fn bind_resp(config: &Config, settings: Resp) -> Result<Option<frontend::RespPort>, Failure> {
+fn bind_resp(
+    config: &Config,
+    host: IpAddr,
+    settings: Resp,
+) -> Result<Option<frontend::RespPort>, Failure> {
     let PortChoice::Number(port) = settings.port else {
         return Ok(None);
     };
-    let listener = bind(config, port, "RESP (--resp-port)", config.frontend.backlog)?;
+    let listener = bind(host, port, "RESP (--resp-port)", config.frontend.backlog)?;
     Ok(Some(frontend::RespPort { listener, settings }))
 }
 
 pub(in crate::cli) async fn frontend(configured: Configured, cores: Cores) -> Result<(), Failure> {
-    let Configured { config, resp, lost } = configured;
+    let Configured {
+        config,
+        resp,
+        frontend_host,
+        lost,
+        ..
+    } = configured;
     require(&config, false)?;
     let security = security::of_process(&config, Role::Frontend)?;
     let entrance = security::entrance(&config)?;
+    let host = frontend_host.unwrap_or_else(|| config.process.address());
     let listener = bind(
-        &config,
+        host,
         config.frontend.port,
         "HTTP (--port)",
         config.frontend.backlog,
     )?;
-    let resp = bind_resp(&config, resp)?;
+    let resp = bind_resp(&config, host, resp)?;
     let process = Process::begin(&config, &lost, &cores)?;
     security.keep(&process.registry, &process.shutdown);
     let address = listener.local_addr().map_err(anyhow::Error::from)?;

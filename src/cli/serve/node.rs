@@ -76,7 +76,7 @@ pub(in crate::cli) async fn node(
     let security = security::of_process(&config, Role::Node)?;
     let origin = origin(&config)?.expect("required above");
     let listener = bind(
-        &config,
+        config.process.address(),
         config.node.grpc_port,
         "gRPC (--grpc-port)",
         BACKLOG,

@@ -60,7 +60,11 @@ fn config() -> AllSections {
 
 /// Starts all roles, until all are ready or the process stops itself; true if they got ready.
 async fn start_all(shutdown: &Shutdown) -> bool {
-    let AllSections { loaded, resp } = config();
+    let AllSections { loaded, resp, .. } = config();
+    let extras = crate::dev::Extras {
+        resp: Some(resp),
+        ..Default::default()
+    };
     let folder = tempfile::tempdir().unwrap();
     let parts = Parts {
         nodes: 2,
@@ -72,7 +76,7 @@ async fn start_all(shutdown: &Shutdown) -> bool {
         shutdown: shutdown.clone(),
     };
     let is_ready = tokio::select! {
-        started = Box::pin(start_with(&loaded.config, parts, Some(resp))) => started.map(drop).is_ok(),
+        started = Box::pin(start_with(&loaded.config, parts, extras)) => started.map(drop).is_ok(),
         () = shutdown.begun() => false,
     };
     // What begins only after the start is looked at too.
