@@ -1,5 +1,7 @@
 //! Keeps one pipeline's stream: connects, pings, delivers answers, and judges reachability.
 
+mod listener;
+
 use std::convert::Infallible;
 use std::pin::pin;
 use std::sync::Arc;
@@ -11,9 +13,10 @@ use futures_util::stream::FuturesUnordered;
 use metrics::Counter;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
-use tokio::time::{Instant, MissedTickBehavior, interval, timeout};
+use tokio::time::{Instant, timeout};
 use tonic::Streaming;
 
+use self::listener::Listener;
 use super::admission::{is_refusal, mark_replacement};
 use super::behind;
 use super::borrowing::Borrowing;
@@ -21,22 +24,19 @@ use super::connect::{Life, Target, connect, is_silence};
 use super::crowded::is_crowded;
 use super::lane::Lane;
 use super::lease::{Lessee, Session, Ticket};
-use super::liveness::{Verdict, Watch};
 use super::meant::mean;
 use super::near_cache::Offer;
 use super::outbox::{Care, Outbox, Review, Sent, outbox};
-use super::parts::{Gathering, take_parts};
+use super::parts::take_parts;
 use super::pending::Pending;
 use super::proto::cache_client::CacheClient;
 use super::proto::{PipelineReply, PipelineRequest};
 use super::replica_read;
 use super::settings::Settings;
 use super::shown::{Part, Shown};
-use super::wire::{self, CallItem};
-use crate::hash::KeyHash;
+use super::wire::CallItem;
 use crate::metrics::{Histogram, Registry};
 use crate::net::{Expiry, chain, jittered};
-use crate::ownership::borrowed::Recalls;
 use crate::shutdown::Shutdown;
 
 /// What the pipelines to one peer count. The label `peer` is the member's name.
@@ -391,140 +391,4 @@ async fn start_one(shared: &Shared, is_replacement: bool) -> Result<(Opened, boo
         ),
         is_crowded,
     ))
-}
-
-/// Delivers answers and sends pings until the stream ends or stays silent for too long.
-struct Listener<'a> {
-    shared: &'a Shared,
-    watch: Watch,
-    lane: Lane,
-    life: Life,
-    /// The node is about to stop: it answers what it was sent and gets nothing more.
-    is_draining: bool,
-    gathering: Gathering,
-    /// What the node has recalled on this stream.
-    recalls: Recalls,
-    outbox: Outbox<PipelineRequest>,
-}
-
-impl<'a> Listener<'a> {
-    fn new(shared: &'a Shared, lane: Lane, outbox: Outbox<PipelineRequest>, life: Life) -> Self {
-        Self {
-            shared,
-            lane,
-            watch: Watch::new(&shared.settings),
-            life,
-            is_draining: false,
-            gathering: Gathering::new(shared.settings.max_message_bytes),
-            recalls: Recalls::default(),
-            outbox,
-        }
-    }
-
-    async fn run(mut self, mut inbound: Streaming<PipelineReply>) -> String {
-        let mut ticks = interval(self.shared.settings.ping_interval);
-        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        loop {
-            let ended = tokio::select! {
-                // Answers first: a tick that came late must not outrun the answer that came in time.
-                biased;
-                message = inbound.message() => match message {
-                    Ok(Some(message)) => self.hear(message),
-                    Ok(None) => Err("the node closed the stream".into()),
-                    Err(status) => Err(format!("{:?}: {}", status.code(), status.message())),
-                },
-                _ = ticks.tick() => self.tick(),
-            };
-            if let Err(reason) = ended {
-                return reason;
-            }
-        }
-    }
-
-    fn hear(&mut self, message: PipelineReply) -> Result<(), String> {
-        self.heard();
-        if message.draining {
-            self.is_draining = true;
-            self.shared.pending.drain();
-            self.shared.lessee.reset();
-            self.shared.part.reaches(false);
-            tracing::info!(peer = %self.shared.target, "node is stopping");
-        }
-        if !self.is_draining {
-            open(self.shared);
-        }
-        if message.recall != 0 {
-            let hash = KeyHash(message.recalled);
-            let hash = self.recalls.come(message.recall, hash);
-            self.shared.borrowing.give_back(hash);
-            self.outbox.returned(message.recall);
-        }
-        let bytes = message.values.len() + message.answers.len() * wire::RECORD_BYTES;
-        self.shared.metrics.received_bytes.increment(bytes as u64);
-        let has_parts = self.gathering.concerns(&message);
-        let replies = wire::replies(message).map_err(|malformed| malformed.to_string())?;
-        match has_parts {
-            false => self.shared.pending.deliver(replies),
-            // Put together before the callers' table is locked: they are long.
-            true => {
-                let whole = replies.filter_map(|reply| self.gathering.take(reply).transpose());
-                let whole: Result<Vec<_>, _> = whole.collect();
-                let whole = whole.map_err(|malformed| malformed.to_string())?;
-                self.shared.pending.deliver(whole.into_iter());
-            }
-        }
-        self.end_if_drained();
-        Ok(())
-    }
-
-    /// Notes a sign of life, the first one after a ping with the time since.
-    fn heard(&mut self) {
-        if let Some(since) = self.watch.heard() {
-            self.shared.metrics.pings.record(since);
-        }
-    }
-
-    /// Ends our direction once a stopping node owes nothing more: then it may go. Until then it is
-    /// pinged like any other, since it may die like any other.
-    fn end_if_drained(&self) {
-        if self.is_draining && self.shared.pending.len() == 0 {
-            self.outbox.close();
-        }
-    }
-
-    fn tick(&mut self) -> Result<(), String> {
-        if !self.is_draining && self.outbox.is_closed() {
-            // It was replaced: the next one shows whether the node lives.
-            return Ok(());
-        }
-        let waiting = self.shared.pending.len();
-        self.shared.part.waits(waiting);
-        if self.life.has_shown() {
-            self.heard();
-        }
-        let lives = self.lane.has_answered();
-        if self.watch.is_in_doubt() {
-            if lives {
-                self.watch.vouch();
-            }
-            self.lane.ask();
-        }
-        let verdict = self.watch.tick();
-        if verdict != Verdict::Alive {
-            self.shared.is_silent.store(true, Ordering::Relaxed);
-        }
-        match verdict {
-            Verdict::Alive => {}
-            Verdict::Silent => {
-                let silent = &self.shared.metrics.silent;
-                fail(self.shared, "ping timed out", silent);
-            }
-            Verdict::Dead => return Err("repeated pings timed out".into()),
-        }
-        if self.watch.wants_ping(waiting > 0) {
-            self.outbox.ping(self.watch.asked());
-        }
-        self.end_if_drained();
-        Ok(())
-    }
 }
