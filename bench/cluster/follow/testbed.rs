@@ -169,7 +169,8 @@ impl Cluster {
             for node in self.processes.running() {
                 let metrics = self.metrics(node).await;
                 spares += sum(&metrics, "gcache_changes_spare_ready", &[]);
-                lag = lag.max(sum(&metrics, "gcache_changes_lag_seconds", &[]));
+                let group = ["group=\"accounts\""];
+                lag = lag.max(sum(&metrics, "gcache_changes_lag_seconds", &group));
             }
             let is_stable = spares > 0.0 && lag < 1.0;
             is_stable.then_some(()).ok_or((spares, lag))

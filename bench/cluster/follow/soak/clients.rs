@@ -2,7 +2,6 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt::Write;
-use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -10,12 +9,11 @@ use parking_lot::Mutex;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
-use crate::follow::testbed::{ROWS, connect, read};
+use super::reader::{Frontend, Protocol, Reader, Response};
+use crate::follow::testbed::{ROWS, connect};
 use crate::follow::workload::{UPDATE, draw_id};
-use crate::testkit::http::{Answer, Connection};
 use crate::testkit::wait::until;
 
-const PLAIN_CLIENTS: u64 = 8;
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(250);
 const RECONNECT_DELAY: Duration = Duration::from_millis(50);
 
@@ -28,6 +26,9 @@ const MARKS: [&str; 4] = ["behind", "standby", "last-resort", "isolated"];
 const TOKEN: &str =
     "select left(pg_walfile_name(l), 8) || ':' || l from pg_current_wal_insert_lsn() l";
 
+/// Values that each kind of read must return.
+const SERVED_MIN: u64 = 100;
+
 const KEPT_VIOLATIONS: usize = 20;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -35,6 +36,32 @@ enum Mode {
     Plain,
     Now,
     Token,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Kind {
+    mode: Mode,
+    protocol: Protocol,
+}
+
+const KINDS: [Kind; 7] = [
+    Kind::new(Mode::Plain, Protocol::Http),
+    Kind::new(Mode::Plain, Protocol::Resp),
+    Kind::new(Mode::Now, Protocol::Http),
+    Kind::new(Mode::Now, Protocol::Resp),
+    Kind::new(Mode::Now, Protocol::RespStrict),
+    Kind::new(Mode::Token, Protocol::Http),
+    Kind::new(Mode::Token, Protocol::Resp),
+];
+
+impl Kind {
+    const fn new(mode: Mode, protocol: Protocol) -> Self {
+        Self { mode, protocol }
+    }
+
+    fn clients(self) -> usize {
+        if self.mode == Mode::Plain { 4 } else { 1 }
+    }
 }
 
 #[derive(Default)]
@@ -49,19 +76,19 @@ struct Counts {
 }
 
 pub(super) struct Clients {
-    frontend: SocketAddr,
+    frontend: Frontend,
     primary: String,
     max_staleness: Duration,
     /// For each row, a version that was committed more than `max_staleness` ago.
     floors: Mutex<Vec<i64>>,
-    counts: Mutex<BTreeMap<Mode, Counts>>,
+    counts: Mutex<BTreeMap<Kind, Counts>>,
     violations: Mutex<Vec<String>>,
 }
 
 impl Clients {
     /// The clients run, and reconnect after any error, until the tasks are dropped.
     pub(super) fn start(
-        frontend: SocketAddr,
+        frontend: Frontend,
         primary: &str,
         max_staleness: Duration,
     ) -> (Arc<Self>, JoinSet<()>) {
@@ -81,12 +108,14 @@ impl Clients {
                 sleep(RECONNECT_DELAY).await;
             }
         });
-        let modes = (0..PLAIN_CLIENTS).map(|_| Mode::Plain);
-        for (seed, mode) in (0..).zip(modes.chain([Mode::Now, Mode::Token])) {
+        let kinds = KINDS
+            .into_iter()
+            .flat_map(|kind| std::iter::repeat_n(kind, kind.clients()));
+        for (seed, kind) in (0..).zip(kinds) {
             let clients = Arc::clone(&clients);
             tasks.spawn(async move {
                 let mut random = fastrand::Rng::with_seed(seed);
-                while clients.run(mode, &mut random).await.is_err() {
+                while clients.run(kind, &mut random).await.is_err() {
                     sleep(RECONNECT_DELAY).await;
                 }
             });
@@ -114,14 +143,23 @@ impl Clients {
         self.violations.lock().clone()
     }
 
+    /// Describes the kinds of read that returned too few values for the run to count.
+    pub(super) fn gaps(&self) -> Vec<String> {
+        let counts = self.counts.lock();
+        let served = |kind: &Kind| counts.get(kind).map_or(0, |it| it.served);
+        let rare = KINDS.iter().filter(|kind| served(kind) < SERVED_MIN);
+        rare.map(|kind| format!("{kind:?}: {}", served(kind)))
+            .collect()
+    }
+
     pub(super) fn report(&self) -> String {
         let mut text = String::from(
-            "\n| Read | Served | Hits | Marked | Failed | Stale and marked | Violations |\n|---|---|---|---|---|---|---|\n",
+            "\n| Read | Protocol | Served | Hits | Marked | Failed | Stale and marked | Violations |\n|---|---|---|---|---|---|---|---|\n",
         );
-        for (mode, it) in self.counts.lock().iter() {
+        for (Kind { mode, protocol }, it) in self.counts.lock().iter() {
             let _infallible = writeln!(
                 text,
-                "| {mode:?} | {} | {} | {} | {} | {} | {} |",
+                "| {mode:?} | {protocol:?} | {} | {} | {} | {} | {} | {} |",
                 it.served, it.hits, it.marked, it.failed, it.excused, it.violations
             );
         }
@@ -148,55 +186,55 @@ impl Clients {
         }
     }
 
-    async fn run(&self, mode: Mode, random: &mut fastrand::Rng) -> anyhow::Result<()> {
-        let mut frontend = Connection::open(self.frontend).await?;
-        if mode == Mode::Plain {
+    async fn run(&self, kind: Kind, random: &mut fastrand::Rng) -> anyhow::Result<()> {
+        let mut reader = Reader::open(self.frontend, kind.protocol).await?;
+        if kind.mode == Mode::Plain {
             loop {
                 let id = draw_id(random);
                 let floor = self.floors.lock()[id];
-                let response = read(&mut frontend, id, &[]).await?;
-                self.check(mode, id, floor, &response);
+                let response = reader.read(id, None).await?;
+                self.check(kind, id, floor, response);
             }
         }
         let client = connect(&self.primary).await?;
         loop {
             let id = draw_id(random);
             let version = client.query_one(UPDATE, &[&(id as i64)]).await?.get(0);
-            let after: String = match mode {
+            let after: String = match kind.mode {
                 Mode::Token => client.query_one(TOKEN, &[]).await?.get(0),
                 Mode::Plain | Mode::Now => "now".into(),
             };
             // The second read can be a hit.
             for _ in 0..2 {
-                let response = read(&mut frontend, id, &[("gcache-after", &after)]).await?;
-                self.check(mode, id, version, &response);
+                let response = reader.read(id, Some(&after)).await?;
+                self.check(kind, id, version, response);
             }
             sleep(WRITE_PAUSE).await;
         }
     }
 
-    fn check(&self, mode: Mode, id: usize, required: i64, response: &Answer) {
+    fn check(&self, kind: Kind, id: usize, required: i64, response: Option<Response>) {
         let mut counts = self.counts.lock();
-        let counts = counts.entry(mode).or_default();
-        if response.status >= 500 {
+        let counts = counts.entry(kind).or_default();
+        let Some(response) = response else {
             counts.failed += 1;
             return;
-        }
-        let status = response.cache_status();
+        };
+        let status = &response.cache_status;
         let is_marked = MARKS.iter().any(|mark| status.contains(mark));
         counts.served += 1;
         counts.hits += u64::from(status.contains("; hit"));
         counts.marked += u64::from(is_marked);
-        let version = response.text().parse::<i64>();
+        let version = response.body.parse::<i64>();
         match version {
             Ok(version) if version >= required => {}
-            Ok(_) if is_marked && mode == Mode::Plain => counts.excused += 1,
+            Ok(_) if is_marked && kind.mode == Mode::Plain => counts.excused += 1,
             _ => {
                 counts.violations += 1;
                 let mut violations = self.violations.lock();
                 if violations.len() < KEPT_VIOLATIONS {
                     violations.push(format!(
-                        "{mode:?} read of {id} needs version {required}: {response:?}"
+                        "{kind:?} read of {id} needs version {required}: {response:?}"
                     ));
                 }
             }

@@ -1,6 +1,7 @@
 //! Checks the staleness bound and read-your-writes while pgbench writes, nobody sends DELETE, and faults occur.
 
 mod clients;
+mod reader;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,17 +11,22 @@ use nix::sys::signal::Signal;
 use tokio::time::{Instant, sleep};
 
 use self::clients::Clients;
+use self::reader::Frontend;
 use super::testbed::{Cluster, Database, Options, SERVER_SETTINGS};
 use super::workload::{WRITES_PER_SECOND, pgbench_script};
 use crate::print;
 use crate::testkit::postgres::Postgres;
 use crate::testkit::process::{Process, Start};
+use crate::testkit::resp;
 use crate::testkit::wait::until;
 
 /// Shorter than a node's failover, so that faults make keys behind.
 const MAX_STALENESS: Duration = Duration::from_secs(2);
 
-const GROUP: &str = "max_staleness = '2s'\ncopies = 2\n";
+/// The options of `accounts`, and a strict group on the same table.
+const GROUP: &str = "max_staleness = '2s'\ncopies = 2\n\
+    [groups.strict]\ntable = 'accounts'\nkey_column = 'id'\nvalue_column = 'version'\n\
+    ttl = '1h'\nfollow = true\nconsistency = 'strict'\ncopies = 2\n";
 
 /// Longer than the failure detector needs.
 const FREEZE: Duration = Duration::from_secs(8);
@@ -50,8 +56,9 @@ const FAULTS: [Fault; 9] = [
 ];
 
 struct Soak {
-    cluster: Cluster,
+    /// Dropped first, because its output is in the cluster's folder.
     writer: Process,
+    cluster: Cluster,
     standby: Postgres,
     database: Database,
     clients: Arc<Clients>,
@@ -68,6 +75,7 @@ pub(super) async fn measure(reads: u64) -> anyhow::Result<()> {
         settings: vec![
             format!("origin.replicas={}", standby.url()),
             "hot.max_age=200ms".into(),
+            resp::ENABLE.into(),
             // The checker would repair a missed invalidation.
             "changes.checks_per_second=0".into(),
         ],
@@ -75,7 +83,11 @@ pub(super) async fn measure(reads: u64) -> anyhow::Result<()> {
     let cluster = Cluster::start(&url, options).await?;
     let separator = if url.contains('?') { '&' } else { '?' };
     let primary = format!("{url}{separator}target_session_attrs=read-write");
-    let (clients, tasks) = Clients::start(cluster.http(), &primary, MAX_STALENESS);
+    let frontend = Frontend {
+        http: cluster.http(),
+        resp: cluster.processes.resp(0),
+    };
+    let (clients, tasks) = Clients::start(frontend, &primary, MAX_STALENESS);
     let mut soak = Soak {
         writer: pgbench(&cluster, database.server.url()),
         cluster,
@@ -108,6 +120,8 @@ pub(super) async fn measure(reads: u64) -> anyhow::Result<()> {
     print(&soak.clients.report());
     let violations = soak.clients.violations();
     ensure!(violations.is_empty(), "stale reads: {violations:#?}");
+    let gaps = soak.clients.gaps();
+    ensure!(gaps.is_empty(), "too few values were served: {gaps:#?}");
     Ok(())
 }
 
