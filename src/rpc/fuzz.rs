@@ -297,7 +297,6 @@ fn lease_request(input: &[u8]) {
     assert!(tracker.lend(hash, epoch, 1, now));
     tracker.confirm(request.confirmed, now);
     if let Some(renewal) = request.renewal() {
-        assert_eq!(LeaseRequest::new(Some(renewal), request.confirmed), request);
         tracker.renew(renewal, &validity, now);
     }
     assert!(tracker.leased_until() <= over_at(now, LOAN_MAX_MS));

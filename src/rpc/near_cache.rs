@@ -20,6 +20,12 @@ use crate::near_cache::{Grant, Renewal, Update};
 /// The `borrow_ms` of a call that asks to fill the near cache. Send it only to a node that has made an [`Offer`].
 pub(crate) const FILL: u32 = u32::MAX;
 
+/// The `confirmed` of a frontend that has dropped its holder, so that no invalidation needs to wait for its lease.
+pub(crate) const RELEASED: u64 = u64::MAX;
+
+/// The most `hot_keys` in one request.
+pub(crate) const MAX_HOT_KEYS: usize = 1_024;
+
 const ID_HEADER: &str = "gcache-lease-id";
 const MAX_AGE_HEADER: &str = "gcache-lease-max-age-ms";
 
@@ -74,7 +80,18 @@ impl wire::LeaseRequest {
             sent_at_ms: renewal.map_or(0, |renewal| renewal.sent_at.0),
             term_ms: renewal.map_or(0, |renewal| renewal.term_ms),
             confirmed,
+            hot_keys: Vec::new(),
         }
+    }
+
+    /// Adds the recalled keys that were served often, up to [`MAX_HOT_KEYS`].
+    pub(crate) fn with_hot_keys(self, keys: impl IntoIterator<Item = KeyHash>) -> Self {
+        let hot_keys = keys
+            .into_iter()
+            .take(MAX_HOT_KEYS)
+            .map(|hash| hash.0)
+            .collect();
+        Self { hot_keys, ..self }
     }
 
     pub(crate) fn renewal(&self) -> Option<Renewal> {
