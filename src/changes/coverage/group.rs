@@ -85,6 +85,25 @@ impl GroupCoverage {
         self.complete_time.load(SeqCst).checked_sub(1).map(Millis)
     }
 
+    /// The time up to which each of `partitions` is covered.
+    pub(super) fn common_time(
+        &self,
+        start: u64,
+        partitions: impl Iterator<Item = Partition>,
+    ) -> Option<Millis> {
+        let periodic = &self.barriers.read().periodic;
+        if self.start.load(SeqCst) != start {
+            return None;
+        }
+        if periodic.partial.is_empty() {
+            return periodic.complete?.sent_at;
+        }
+        // `None` sorts first.
+        partitions
+            .map(|partition| periodic.latest(partition)?.sent_at)
+            .min()?
+    }
+
     /// The latest periodic and the latest immediate barrier that cover `partition`.
     pub(super) fn latest(&self, start: u64, partition: Partition) -> [Option<Progress>; 2] {
         let barriers = self.barriers.read();

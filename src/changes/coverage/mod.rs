@@ -231,6 +231,18 @@ impl Coverage {
         Some(time.plus(scope.bound_ms))
     }
 
+    /// The earliest [`current_until`](Self::current_until) of the scope's group in `partitions`, which replace the scope's
+    /// own. `None` if one of them is not covered.
+    #[must_use]
+    pub fn all_current_until(
+        &self,
+        scope: &KeyScope,
+        partitions: impl Iterator<Item = Partition>,
+    ) -> Option<Millis> {
+        let time = self.read(scope, |group| group.common_time(scope.start, partitions))?;
+        Some(time.plus(scope.bound_ms))
+    }
+
     /// Whether the key reflects every commit up to `token`.
     #[must_use]
     pub fn covers(&self, scope: &KeyScope, token: Position) -> bool {

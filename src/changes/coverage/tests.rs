@@ -207,3 +207,24 @@ fn the_plan_follows_the_header_and_the_options() {
     coverage.record(&barrier(&coverage, 60, &[]), APPLIED);
     assert_eq!([plan(true), plan(false)], [current(false), Primary]);
 }
+
+#[test]
+fn several_partitions_are_current_as_long_as_the_one_that_is_furthest_behind() {
+    let until = |coverage: &Coverage, partitions: &[u16]| {
+        coverage.all_current_until(&SCOPE, partitions.iter().copied().map(Partition))
+    };
+    let coverage = Coverage::new(100);
+    coverage.record(&barrier(&coverage, 100, &[Partition(4)]), APPLIED);
+    assert_eq!(until(&coverage, &[3, 5]), Some(Millis(1100)));
+    assert_eq!(until(&coverage, &[3, 4, 5]), None);
+    coverage.record(&barrier(&coverage, 200, &[]), APPLIED);
+    assert_eq!(until(&coverage, &[3, 4]), Some(Millis(1200)));
+    coverage.record(&barrier(&coverage, 300, &[Partition(5)]), APPLIED);
+    assert_eq!(until(&coverage, &[3, 4]), Some(Millis(1300)));
+    assert_eq!(until(&coverage, &[3, 5, 4]), Some(Millis(1200)));
+    let restarted = KeyScope { start: 8, ..SCOPE };
+    assert_eq!(
+        coverage.all_current_until(&restarted, [Partition(3)].into_iter()),
+        None
+    );
+}
