@@ -126,7 +126,7 @@ pub(super) async fn keep(shared: Arc<Shared>, shutdown: Shutdown) {
     let mut pause = shared.settings.reconnect_min;
     loop {
         let ended = tokio::select! {
-            ended = converse(&shared) => ended,
+            ended = converse(&shared, &shutdown) => ended,
             () = shutdown.begun() => Ended::unopened("shutdown"),
         };
         // Ends our direction of the stream. Dropping it would not: hyper holds on to what it sends.
@@ -196,7 +196,7 @@ const REPLACED_PATIENCE: Duration = Duration::from_secs(60);
 ///
 /// A stream is replaced before its certificates end, and after its lease stream has failed: calls go on the next one, and
 /// what was sent on the old one is answered there. Calls that are lost with the old one are left to their deadlines.
-async fn converse(shared: &Shared) -> Ended {
+async fn converse(shared: &Shared, shutdown: &Shutdown) -> Ended {
     let mut current = match begin(shared, false).await {
         Ok(stream) => stream,
         Err(reason) => return Ended::unopened(reason),
@@ -220,7 +220,7 @@ async fn converse(shared: &Shared) -> Ended {
         let lease_failed = Notify::new();
         let mut leasing = pin!(keep_lease(
             shared,
-            Session::new(&shared.lessee, lease),
+            Session::new(&shared.lessee, lease, shutdown),
             &lease_failed
         ));
         let mut next = pin!(next(shared, until, &lease_failed));

@@ -21,6 +21,7 @@ use crate::ownership::loans::LOAN_MAX_MS;
 use crate::rpc::near_cache::wire::near_cache_client::NearCacheClient;
 use crate::rpc::near_cache::wire::{LeaseRequest, LeaseUpdate};
 use crate::rpc::near_cache::{MAX_HOT_KEYS, Offer, RELEASED};
+use crate::shutdown::Shutdown;
 
 /// A lease survives a late grant, or two.
 const RENEWALS_PER_TERM: u64 = 4;
@@ -41,13 +42,18 @@ pub(in crate::rpc) struct Ticket {
 pub(in crate::rpc) struct Session<'a> {
     lessee: &'a Lessee,
     ticket: Option<Ticket>,
-    requests: Option<Requests>,
+    shutdown: &'a Shutdown,
+    stream: Option<(Requests, Streaming<LeaseUpdate>)>,
 }
 
 impl<'a> Session<'a> {
     /// Calls must already go to the new stream, or its fills could be tracked on the previous one. The previous session
     /// must have been dropped. `ticket` is `None` for a node of an older release.
-    pub(in crate::rpc) fn new(lessee: &'a Lessee, ticket: Option<Ticket>) -> Self {
+    pub(in crate::rpc) fn new(
+        lessee: &'a Lessee,
+        ticket: Option<Ticket>,
+        shutdown: &'a Shutdown,
+    ) -> Self {
         lessee.is_per_key.store(ticket.is_none(), Ordering::Relaxed);
         if let (Some(ticket), Some(cache)) = (&ticket, &lessee.cache) {
             let mut state = lessee.state.lock();
@@ -59,7 +65,8 @@ impl<'a> Session<'a> {
         Self {
             lessee,
             ticket,
-            requests: None,
+            shutdown,
+            stream: None,
         }
     }
 
@@ -70,7 +77,7 @@ impl<'a> Session<'a> {
         {
             return status;
         }
-        // A node that ends the lease stream is stopping, and still answers the calls in flight.
+        // A node ends it with the pipeline stream, whose last answers may still be on their way.
         drop(self);
         pending().await
     }
@@ -86,8 +93,8 @@ impl<'a> Session<'a> {
         let interval = Duration::from_millis(term_ms / RENEWALS_PER_TERM).max(RENEWAL_INTERVAL_MIN);
 
         let (requests, outbound) = Requests::channel();
-        let requests = self.requests.insert(requests);
-        let mut updates = open(ticket, outbound).await?;
+        let updates = open(ticket, outbound).await?;
+        let (requests, updates) = self.stream.insert((requests, updates));
         lessee.state.lock().phase = Phase::Open(Holder::default());
 
         let mut renew_at = None;
@@ -115,10 +122,16 @@ impl<'a> Session<'a> {
 impl Drop for Session<'_> {
     fn drop(&mut self) {
         self.lessee.state.lock().phase = Phase::Closed;
+        let Some((requests, mut updates)) = self.stream.take() else {
+            return;
+        };
         // With the holder gone, no invalidation needs to wait for the rest of the lease.
-        if let Some(requests) = &self.requests {
-            requests.confirm(RELEASED, Vec::new());
-        }
+        requests.confirm(RELEASED, Vec::new());
+        // Dropping the response would reset the stream and discard that message. It is of no use once the lease is over.
+        let draining = async move { while let Ok(Some(_)) = updates.message().await {} };
+        self.shutdown.spawn(async move {
+            let _late = timeout(Duration::from_millis(LOAN_MAX_MS), draining).await;
+        });
     }
 }
 
