@@ -6,6 +6,7 @@
 
 mod database;
 mod follow;
+mod group_version;
 pub mod refusal;
 pub(super) mod runs;
 
@@ -14,16 +15,13 @@ use std::sync::Arc;
 pub use self::database::{DatabaseCommand, Observation};
 #[doc(hidden)]
 pub use self::follow::{FollowCommand, ReaderHeader};
+use self::group_version::version_of;
 use crate::hash::{HASH_NAME, PARTITIONS};
 use crate::ids::{Epoch, Generation, GroupId, Incarnation, NodeId, Partition, Tenure};
 use crate::topology::model::audit::AUDIT_VERSION;
 use crate::topology::model::databases::DATABASES_VERSION;
 use crate::topology::model::follow::FOLLOW_VERSION;
-use crate::topology::model::group::{
-    Admission, GroupSpec, NEAR_CACHE_VERSION, OnIsolated, OnOversize, OnPrimaryDown, Source,
-    TableValue,
-};
-use crate::topology::model::keys::KeyType;
+use crate::topology::model::group::GroupSpec;
 use crate::topology::model::member::{MemberStatus, Zone};
 
 /// The highest version of a command that this executable can apply. 2: [`GroupSpec::on_isolated`],
@@ -462,42 +460,5 @@ impl Command {
             }
             _ => 1,
         }
-    }
-}
-
-/// The lowest version whose executables know all fields that a group uses.
-fn version_of(spec: &GroupSpec) -> u32 {
-    if spec.uses_near_cache() {
-        return NEAR_CACHE_VERSION;
-    }
-    if spec.is_followed() {
-        return FOLLOW_VERSION;
-    }
-    if spec.has_extended_syntax() || spec.uuid_columns() != 0 {
-        return 11;
-    }
-    if spec.on_primary_down() == OnPrimaryDown::Replica {
-        return 10;
-    }
-    if spec.on_oversize() == OnOversize::Refuse {
-        return 8;
-    }
-    if spec.admission != Admission::Auto {
-        return 7;
-    }
-    if !spec.max_age.is_zero() {
-        return AUDIT_VERSION;
-    }
-    let key_type = match &spec.source {
-        Source::Table {
-            key_columns, value, ..
-        } if key_columns.len() > 1 || *value == TableValue::Row => return 4,
-        Source::Table { key_type, .. } => *key_type,
-        Source::Query { key_type, .. } => Some(*key_type),
-    };
-    match key_type {
-        Some(KeyType::Smallint | KeyType::Integer | KeyType::Date) => 4,
-        _ if spec.on_isolated != OnIsolated::Serve || spec.copies != 1 => 2,
-        _ => 1,
     }
 }

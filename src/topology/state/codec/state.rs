@@ -272,7 +272,6 @@ fn check_groups(state: &State) -> Result<(), DecodeError> {
         check_set(&revision.groups).map_err(malformed)?;
         for (name, spec) in revision.groups.iter() {
             check_spec(name, spec).map_err(malformed)?;
-            // A restarted node decides by the version whether it must wait for earlier near-cache leases.
             if spec.uses_near_cache() && state.version < NEAR_CACHE_VERSION {
                 return Err(bad("near_cache"));
             }
