@@ -35,6 +35,9 @@ pub(in crate::cli) struct Experiment {
     /// Skip the long-running steps
     #[arg(long)]
     pub(in crate::cli) quick: bool,
+    /// Enable the near cache for the experiment's temporary groups. For an existing group, set near_cache in its file
+    #[arg(long, conflicts_with = "group")]
+    pub(in crate::cli) near_cache: bool,
     /// Driver for fault injection and scaling; without one, those steps are skipped
     #[arg(long, value_name = "DRIVER")]
     pub(in crate::cli) driver: Option<Driver>,

@@ -25,6 +25,7 @@ use crate::cli::failure::Failure;
 use crate::cli::group::findings::find;
 use crate::cli::print::day_and_time;
 use crate::cli::security;
+use crate::cli::setup::enable_near_cache;
 use crate::client::{ClientError, OF_COMMANDS, send_text};
 use crate::clock::unix_ms;
 use crate::config::{SourceFile, read_groups, redact};
@@ -74,7 +75,7 @@ pub(in crate::cli) async fn experiment(mut args: Loadgen) -> Result<(), Failure>
     let mut skipped = Vec::new();
     let added = match &args.group {
         Some(_) => Vec::new(),
-        None => add_groups(&eyes.cluster(), &scenario, &mut skipped).await?,
+        None => add_groups(&eyes.cluster(), &scenario, &args.experiment, &mut skipped).await?,
     };
     let group = match (args.group, added.is_empty()) {
         (None, true) => Some(first_group(&eyes.cluster()).await?),
@@ -333,12 +334,16 @@ async fn until_signal(
 async fn add_groups(
     cluster: &Cluster,
     scenario: &Spec,
+    args: &Experiment,
     skipped: &mut Vec<String>,
 ) -> Result<Vec<Arc<str>>, Failure> {
-    let groups = read_groups(SourceFile {
+    let mut groups = read_groups(SourceFile {
         name: &scenario.name,
         text: &scenario.groups,
     })?;
+    if args.near_cache {
+        enable_near_cache(&mut groups);
+    }
     let groups = groups.into_iter().map(|(name, spec)| (name.into(), spec));
     let groups: Groups = groups.collect();
     let names: Vec<Arc<str>> = groups.iter().map(|(name, _)| name.clone()).collect();
@@ -355,6 +360,9 @@ async fn add_groups(
     if found.errors > 0 {
         let reason = "the origin cannot generate rows: using an existing group, which may lack the requested keys";
         skipped.push(reason.into());
+        if args.near_cache {
+            skipped.push("--near-cache: an existing group keeps its own near_cache".into());
+        }
         return Ok(Vec::new());
     }
     if let Err(failure) = set_groups(cluster, groups, Vec::new()).await {
