@@ -12,3 +12,4 @@ mod limits;
 mod loadgen;
 mod resp_port;
 mod shutdown;
+mod sidecar;

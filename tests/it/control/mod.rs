@@ -16,6 +16,7 @@ mod leaving;
 mod lost_tasks;
 mod moves;
 mod named;
+mod near_cache_option;
 mod obstacles;
 mod old_copies;
 mod operators;
