@@ -3,6 +3,7 @@
 use std::collections::HashMap;
 use std::hash::BuildHasherDefault;
 use std::sync::Arc;
+use std::sync::atomic::AtomicU8;
 
 use super::store::{Entry, Key, Lease, Store};
 use super::{Grant, Update};
@@ -11,7 +12,10 @@ use crate::ids::{GroupId, Millis};
 use crate::overload::shares::NumberHasher;
 
 /// The most fills that are registered. Reads that time out leave theirs behind, so all are cancelled at this number.
-const FILLS_MAX: usize = 16_384;
+pub(super) const FILLS_MAX: usize = 16_384;
+
+/// The most hot keys that one confirmation reports.
+const HOT_KEYS_MAX: usize = 1_024;
 
 type Hasher = BuildHasherDefault<NumberHasher>;
 
@@ -42,6 +46,7 @@ pub struct Holder {
     fills: HashMap<KeyHash, u64, Hasher>,
     last_fill: u64,
     recalls: u64,
+    hot_keys: Vec<KeyHash>,
     /// When the last of its entries expires.
     needed_until: Millis,
 }
@@ -60,7 +65,7 @@ impl Holder {
         }
     }
 
-    /// Ends a fill, and stores the response if it is lent and its key was not recalled meanwhile. Returns whether it did.
+    /// Ends a fill, and stores the response if it is lent, fits, and was not recalled meanwhile. Returns whether it did.
     pub fn finish_fill<V>(
         &mut self,
         fill: Fill,
@@ -72,7 +77,7 @@ impl Holder {
             return false;
         }
         self.fills.remove(&key.hash);
-        let Some(loan) = loan else {
+        let Some(loan) = loan.filter(|loan| loan.bytes <= store.max_value_bytes()) else {
             return false;
         };
         let grant = self.grant.as_ref();
@@ -90,6 +95,7 @@ impl Holder {
             filled_at: fill.sent_at,
             fresh_until,
             lease: Arc::clone(lease),
+            hits: AtomicU8::new(0),
         };
         store.insert(key.hash, entry);
         true
@@ -103,7 +109,9 @@ impl Holder {
         }
         for hash in update.keys {
             self.fills.remove(&hash);
-            store.remove(hash);
+            if store.remove(hash) && self.hot_keys.len() < HOT_KEYS_MAX {
+                self.hot_keys.push(hash);
+            }
         }
         if let Some(grant) = update.grant {
             for (group, lease) in &self.leases {
@@ -113,6 +121,12 @@ impl Holder {
         }
         let previous = std::mem::replace(&mut self.recalls, update.recalls);
         (previous != update.recalls).then_some(update.recalls)
+    }
+
+    /// Returns the keys that were hot when they were recalled, since the last call. The node does not see local hits, so
+    /// the confirmation tells it which keys are worth reloading.
+    pub fn take_hot_keys(&mut self) -> Vec<KeyHash> {
+        std::mem::take(&mut self.hot_keys)
     }
 
     /// Ends the lease, and with it every entry and fill of this stream, for good.

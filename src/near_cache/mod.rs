@@ -49,6 +49,10 @@ impl Grant {
     fn until(&self, group: GroupId) -> Millis {
         let own = self.groups.iter().find(|(known, _)| *known == group);
         let term_ms = own.map_or(self.term_ms, |(_, term_ms)| self.term_ms.min(*term_ms));
+        // A read may have taken its time before the renewal was sent, so `sent_at` would still admit it.
+        if term_ms == 0 {
+            return Millis(0);
+        }
         self.sent_at.plus(term_ms)
     }
 }

@@ -4,11 +4,12 @@
 
 use std::hash::BuildHasherDefault;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU16, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU8, AtomicU16, AtomicU64, Ordering};
 
 use parking_lot::RwLock;
 use quick_cache::Weighter;
 use quick_cache::unsync::{Cache, DefaultLifecycle};
+use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::hash::KeyHash;
 use crate::ids::{GroupId, Millis};
@@ -24,6 +25,12 @@ const SHARDS_MAX: u64 = 64;
 /// The budget for each remembered miss, and for each two evicted keys that the eviction policy remembers.
 const BYTES_PER_MISS: u64 = 256;
 const BYTES_PER_ESTIMATED_ENTRY: u64 = 1_024;
+
+/// One of so many first misses is admitted anyway.
+const RANDOM_ADMISSION_ODDS: usize = 16;
+
+/// The number of hits from which an entry is hot. Counting stops there, so further hits write nothing.
+const HOT_HITS: u8 = 4;
 
 /// A normalized key.
 #[derive(Clone, Copy, Debug)]
@@ -73,6 +80,23 @@ pub(super) struct Entry<V> {
     pub(super) filled_at: Millis,
     pub(super) fresh_until: Millis,
     pub(super) lease: Arc<Lease>,
+    pub(super) hits: AtomicU8,
+}
+
+impl<V> Entry<V> {
+    /// Call it under the shard's lock. Otherwise a recall and the next grant could both pass before the lease is checked.
+    #[inline]
+    fn serve<T>(&self, key: &Key<'_>, now: Millis, serve: impl FnOnce(&V, u64) -> T) -> Option<T> {
+        let is_valid = now < self.fresh_until.min(self.lease.until());
+        if !is_valid || self.group != key.group || *self.key != *key.key {
+            return None;
+        }
+        let hits = self.hits.load(Ordering::Relaxed);
+        if hits < HOT_HITS {
+            self.hits.store(hits + 1, Ordering::Relaxed);
+        }
+        Some(serve(&self.value, now.since(self.filled_at)))
+    }
 }
 
 #[derive(Clone)]
@@ -90,8 +114,8 @@ type Shard<V> = Cache<KeyHash, Entry<V>, BySize, BuildHasherDefault<NumberHasher
 pub struct Store<V> {
     shards: Box<[RwLock<Shard<V>>]>,
     shard_bytes: u64,
-    /// Fingerprints of recently missed keys. A full store admits a key at its second miss, so that a scan costs no
-    /// copies and no tracking at the nodes.
+    /// Fingerprints of recently missed keys. A shard that is half full admits a key at its second miss, so that a scan
+    /// costs few copies and little tracking at the nodes.
     misses: Box<[AtomicU16]>,
 }
 
@@ -126,37 +150,48 @@ impl<V> Store<V> {
         self.shards.iter().map(|shard| shard.read().weight()).sum()
     }
 
-    /// Looks up a key for a read that arrived no later than `now`. On a hit, `serve` gets the value and the milliseconds
-    /// since it was requested from the node.
+    /// Looks up a key. On a hit, `serve` gets the value and the milliseconds since it was requested from the node.
+    ///
+    /// `now` must be read after the request arrived, and after every invalidation that precedes it on its connection
+    /// was acknowledged. An earlier time could fall within a lease whose end that invalidation waited for.
     #[inline]
     pub fn get<T>(&self, key: &Key<'_>, now: Millis, serve: impl FnOnce(&V, u64) -> T) -> Found<T> {
-        // The lease is checked under the lock. Otherwise a recall and the next grant could both pass in between.
         let shard = self.shard(key.hash).read();
         match shard.get(&key.hash) {
-            Some(entry)
-                if now < entry.fresh_until.min(entry.lease.until())
-                    && entry.group == key.group
-                    && *entry.key == *key.key =>
-            {
-                Found::Hit(serve(&entry.value, now.since(entry.filled_at)))
-            }
-            Some(_) => Found::Wanted,
+            Some(entry) => entry
+                .serve(key, now, serve)
+                .map_or(Found::Wanted, Found::Hit),
             None if shard.weight() < self.shard_bytes / 2 || self.note_miss(key.hash) => {
                 Found::Wanted
             }
+            None if is_randomly_admitted(key.hash, now) => Found::Wanted,
             None => Found::Unwanted,
         }
+    }
+
+    /// Like [`get`](Self::get), but a miss does not count towards the key's admission.
+    #[inline]
+    pub fn peek<T>(
+        &self,
+        key: &Key<'_>,
+        now: Millis,
+        serve: impl FnOnce(&V, u64) -> T,
+    ) -> Option<T> {
+        let shard = self.shard(key.hash).read();
+        shard.get(&key.hash)?.serve(key, now, serve)
     }
 
     pub(super) fn insert(&self, hash: KeyHash, entry: Entry<V>) {
         self.shard(hash).write().insert(hash, entry);
     }
 
-    pub(super) fn remove(&self, hash: KeyHash) {
-        let removed = self.shard(hash).write().remove(&hash);
-        if removed.is_some() {
-            self.note_miss(hash);
-        }
+    /// Removes an entry, whose key is admitted again at its next miss. Returns whether it was hot.
+    pub(super) fn remove(&self, hash: KeyHash) -> bool {
+        let Some((_, entry)) = self.shard(hash).write().remove(&hash) else {
+            return false;
+        };
+        self.note_miss(hash);
+        entry.hits.into_inner() >= HOT_HITS
     }
 
     fn shard(&self, hash: KeyHash) -> &RwLock<Shard<V>> {
@@ -169,6 +204,13 @@ impl<V> Store<V> {
         let cell = &self.misses[scaled(hash.0, self.misses.len())];
         cell.swap(fingerprint, Ordering::Relaxed) == fingerprint
     }
+}
+
+/// Keys that share a cell of `Store::misses` and are read in turn erase each other's fingerprints, so that none would ever
+/// reach its second miss. Each key gets a new chance every millisecond.
+fn is_randomly_admitted(hash: KeyHash, now: Millis) -> bool {
+    let random = xxh3_64_with_seed(&hash.0.to_le_bytes(), now.0);
+    scaled(random, RANDOM_ADMISSION_ODDS) == 0
 }
 
 /// Maps the low 32 bits of `hash` to `0..len`.

@@ -1,6 +1,6 @@
 //! The node's record of one stream: the keys that its frontend may hold, its lease, and its recalls. Pure.
 
-use std::collections::{HashMap, HashSet, VecDeque};
+use std::collections::{BTreeSet, HashMap, VecDeque};
 use std::hash::BuildHasherDefault;
 
 use super::{Grant, Renewal, Update};
@@ -11,13 +11,13 @@ use crate::ownership::LeaseState;
 use crate::ownership::loans::{LOAN_MAX_MS, over_at};
 
 /// The most recalls that are unsent or unconfirmed. One reset replaces more.
-const OUTSTANDING_MAX: usize = 16_384;
+pub(super) const OUTSTANDING_MAX: usize = 16_384;
 
 /// Recalls that nothing waits for travel with the next grant, unless there are this many.
 const UNSENT_BATCH: usize = 1_024;
 
-/// The most keys that one loan recalls to make room, so that a lower limit is reached gradually.
-const EVICTIONS_PER_LOAN_MAX: usize = 2;
+/// The capacity for outstanding recalls that is kept after a burst.
+const OUTSTANDING_KEPT: usize = 2 * UNSENT_BATCH;
 
 type Hasher = BuildHasherDefault<NumberHasher>;
 
@@ -49,9 +49,10 @@ pub struct Validity {
 pub struct Tracker {
     /// The view by which keys are lent and leases granted.
     epoch: Epoch,
-    held: HashSet<KeyHash, Hasher>,
-    /// Every key of `held`, oldest first, and keys that have been recalled since.
-    order: VecDeque<KeyHash>,
+    /// A tree needs no separate eviction order, frees memory as it shrinks, and never pauses to rehash.
+    held: BTreeSet<KeyHash>,
+    /// Evictions sweep `held` in hash order from here, so an evicted key that is lent again stays for a whole sweep.
+    next_eviction: KeyHash,
     /// Recalls that may not have taken effect: a second invalidation of such a key must wait too.
     recalled: HashMap<KeyHash, Revocation, Hasher>,
     outstanding: VecDeque<(KeyHash, Revocation)>,
@@ -63,16 +64,16 @@ pub struct Tracker {
 }
 
 impl Tracker {
-    /// Upper bound of the memory for one tracked key, with unused capacity.
-    pub const BYTES_PER_KEY: usize = 36;
+    /// Upper bound of the memory for one tracked key, when all nodes of the tree are half empty.
+    pub const BYTES_PER_KEY: usize = 28;
 
     /// A stream without keys or a lease, at a node that has been [`reset`](Self::reset) for `epoch`.
     #[must_use]
     pub fn new(epoch: Epoch) -> Self {
         Self {
             epoch,
-            held: HashSet::default(),
-            order: VecDeque::new(),
+            held: BTreeSet::new(),
+            next_eviction: KeyHash(0),
             recalled: HashMap::default(),
             outstanding: VecDeque::new(),
             last_reset: None,
@@ -83,31 +84,26 @@ impl Tracker {
     }
 
     /// Tracks a key that is about to be looked up by the view of `epoch`, as its acting owner. Returns whether it may be
-    /// lent. Beyond `max_keys`, the oldest keys are recalled.
+    /// lent. With `max_keys` or more tracked, it recalls another key first.
     pub fn lend(&mut self, hash: KeyHash, epoch: Epoch, max_keys: usize, now: Millis) -> bool {
-        if epoch != self.epoch {
+        if epoch != self.epoch || max_keys == 0 {
             return false;
         }
-        if self.held.contains(&hash) {
-            return true;
-        }
-        for _ in 0..EVICTIONS_PER_LOAN_MAX {
-            if self.order.len() >= max_keys
-                && let Some(oldest) = self.order.pop_front()
-            {
-                self.recall(oldest, now);
-            }
-        }
-        if self.order.len() > max_keys || max_keys == 0 {
-            return false;
-        }
-        if self.order.capacity() > 2 * max_keys {
-            self.order.shrink_to(max_keys + 1);
-            self.held.shrink_to(max_keys + 1);
+        if self.held.len() >= max_keys && !self.held.contains(&hash) {
+            self.trim(self.held.len() - 1, now);
         }
         self.held.insert(hash);
-        self.order.push_back(hash);
         true
+    }
+
+    /// Recalls keys until at most `max_keys` are tracked. Call it when the stream's limit is lowered.
+    pub fn trim(&mut self, max_keys: usize, now: Millis) {
+        while self.held.len() > max_keys {
+            let next = self.held.range(self.next_eviction..).next();
+            let hash = *next.or(self.held.first()).expect("a key is tracked");
+            self.next_eviction = KeyHash(hash.0.wrapping_add(1));
+            self.recall(hash, now);
+        }
     }
 
     /// Recalls a key whose value has been dropped. Returns what to wait for, if the frontend may still serve it; send
@@ -150,7 +146,7 @@ impl Tracker {
         (now < until).then_some(Revocation { recalls, until })
     }
 
-    /// Grants a lease with the next update, if `validity` allows one.
+    /// Grants a lease with the next update, if `validity` allows one. `now` must be read after the renewal arrived.
     pub fn renew(&mut self, renewal: Renewal, validity: &Validity, now: Millis) {
         // Half, so that the node can report a view in time although a frontend does not respond.
         let of_lease = validity.lease.until.since(now) / 2;
@@ -194,6 +190,9 @@ impl Tracker {
                 self.recalled.remove(&hash);
             }
         }
+        if self.outstanding.is_empty() && self.outstanding.capacity() > OUTSTANDING_KEPT {
+            (self.outstanding, self.recalled) = Default::default();
+        }
     }
 
     /// Whether an update should be sent although no invalidation waits for it.
@@ -221,7 +220,7 @@ impl Tracker {
     /// The number of keys that count against the limit.
     #[must_use]
     pub fn tracked_keys(&self) -> usize {
-        self.order.len()
+        self.held.len()
     }
 
     /// When the last lease ends, by the node's clock.
