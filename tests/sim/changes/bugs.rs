@@ -48,8 +48,12 @@ bugs! {
     CopyOfOldTermCopy: continuing_from_a_copy_of_an_old_terms_copy_is_caught,
     /// A token is compared by its LSN alone.
     TokenWithoutTimeline: a_token_without_a_timeline_is_caught,
-    /// A near-cache lease outlasts the staleness bound.
+    /// A per-key loan outlasts the staleness bound.
     LongLoan: a_loan_beyond_the_bound_is_caught,
+    /// A stream lease is granted regardless of the barriers.
+    GrantIgnoresCoverage: a_grant_that_ignores_coverage_is_caught,
+    /// A stream lease rests on the coverage of a view for which the stream has not been reset.
+    GrantBeforeReset: a_grant_before_the_reset_for_its_view_is_caught,
     /// A read from the primary joins a flight that began before it.
     OlderFlight: joining_an_older_flight_is_caught,
     /// A group starts without waiting for the writers of its tables.
@@ -68,6 +72,7 @@ bugs! {
 
 fn assert_caught(bug: Bug) {
     let mut violations = (0..HISTORIES).filter_map(|seed| run(seed, Some(bug)).err());
-    let is_caught = violations.any(|violation| violation.contains("stale"));
-    assert!(is_caught, "{bug:?} survived {HISTORIES} histories");
+    let stale = violations.find(|violation| violation.contains("stale"));
+    let stale = stale.unwrap_or_else(|| panic!("{bug:?} survived {HISTORIES} histories"));
+    println!("{bug:?}: {stale}");
 }

@@ -162,11 +162,13 @@ impl World {
         self.disconnect(node);
         self.later(ms * MILLISECOND, move |world| {
             world.nodes[node] = Node::new(&mut world.dice, &world.head);
+            world.near.reconnect(node, world.head.view.epoch());
             world.start_node(node);
         });
     }
 
     fn move_shard(&mut self, shard: usize, node: usize) {
+        self.near.end_lease(self.head.owners[shard]);
         self.head.owners[shard] = node;
         self.cache.close_flights();
         self.replicate();

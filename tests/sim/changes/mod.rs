@@ -4,7 +4,8 @@
 //! is a list, and an acknowledged invalidation holds on every node, because both have their own simulations.
 //!
 //! `database` is PostgreSQL, `driver` the reader's task, `nodes` the subscribers and the spare, `reads` the cache and its
-//! clients, `oracle` the guarantees. `bugs` shows that the oracle catches each bug that the protocol is there to prevent.
+//! clients, `near_cache` a frontend's stream leases, `oracle` the guarantees. `bugs` shows that the oracle catches each bug
+//! that the protocol is there to prevent.
 //!
 //! `GCACHE_SIM_SEEDS` and `GCACHE_SIM_SEED` are as for the other simulations.
 
@@ -12,6 +13,7 @@ mod bugs;
 mod database;
 mod driver;
 mod faults;
+mod near_cache;
 mod nodes;
 mod oracle;
 mod reads;
@@ -24,13 +26,15 @@ use self::world::{Counts, World};
 const HISTORIES: u64 = 300;
 
 /// What a batch of histories must contain to prove anything.
-const EXPECTED: [&str; 17] = [
+const EXPECTED: [&str; 19] = [
     "plain hit",
     "token hit",
     "hit after barrier",
     "behind",
     "retained hit",
     "loan hit",
+    "near-cache hit",
+    "renewed near-cache hit",
     "primary read",
     "partial barrier",
     "early barrier",

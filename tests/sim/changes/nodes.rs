@@ -130,6 +130,7 @@ impl World {
             return self.on_node(node, stall, move |world| world.apply_log(node));
         }
         self.nodes[node].applied = self.head.clone();
+        self.reset_tracker(node);
         self.take_role(node);
         let term = self.head.view.changes().term;
         if self.readers.get(&term) == Some(&node) {
@@ -299,6 +300,7 @@ impl World {
                 late.push((index, key));
             } else if self.acts_as_owner(node, key) && !self.dice.chance(20) {
                 self.cache.invalidate(key);
+                self.recall(node, key);
             } else {
                 failed.push(index);
             }

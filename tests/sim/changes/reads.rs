@@ -19,7 +19,7 @@ use crate::queue::{MILLISECOND, Micros};
 /// `changes.wait`.
 const BARRIER_WAIT: Micros = 100 * MILLISECOND;
 
-/// The longest near-cache lease.
+/// The longest per-key loan.
 const LOAN: Micros = 500 * MILLISECOND;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -51,7 +51,7 @@ struct Flight {
 #[derive(Default)]
 pub(super) struct Cache {
     entries: BTreeMap<Key, (Generation, Value)>,
-    /// The frontend's near cache, with the end of each lease. Only invalidations revoke them.
+    /// An older frontend's per-key loans, with the end of each. Only invalidations revoke them.
     loans: BTreeMap<Key, (Micros, Value)>,
     flights: BTreeMap<u64, Flight>,
     /// The flight that a read of the key joins, and whose result is stored.
@@ -98,6 +98,9 @@ impl World {
             began_at: now,
             rows_until: if is_strict { Some(now) } else { rows_until },
         };
+        if expected.rows_until.is_none() {
+            self.read_near_cache(key, expected);
+        }
         if let Some(&(until, value)) = self.cache.loans.get(&key)
             && now < until
             && expected.rows_until.is_none()
@@ -205,6 +208,7 @@ impl World {
                 if !client.is_behind {
                     self.count(hit);
                     self.lend(node, key, value);
+                    self.fill_near_cache(node, key, value);
                 }
             }
             Some((generation, value))

@@ -15,6 +15,7 @@ use gcache::topology::view::View;
 use super::bugs::Bug;
 use super::database::{Database, Source, Table};
 use super::driver::Session;
+use super::near_cache::NearCache;
 use super::nodes::Node;
 use super::oracle::{MAX_STALENESS, Oracle};
 use super::reads::Cache;
@@ -83,6 +84,7 @@ pub(super) struct World {
     /// Whether a fault or a reset has occurred, after which keys may be behind.
     pub(super) is_disturbed: bool,
     pub(super) cache: Cache,
+    pub(super) near: NearCache,
     pub(super) oracle: Oracle,
     counts: Counts,
     queue: Queue<Task>,
@@ -185,6 +187,7 @@ impl World {
             bug,
             workload: Workload::new(&mut dice),
             nodes: (0..NODES).map(|_| Node::new(&mut dice, &head)).collect(),
+            near: NearCache::new(seed, head.view.epoch()),
             dice,
             state,
             head,
@@ -200,6 +203,7 @@ impl World {
         };
         world.set_roles(0, 1);
         (0..NODES).for_each(|node| world.start_node(node));
+        (0..NODES).for_each(|node| world.renew_lease(node));
         world.plan_faults();
         world.lead();
         world.write_wal();

@@ -7,6 +7,7 @@ use gcache::ownership::borrowed::Question;
 use gcache::topology::view::Route;
 
 use super::loans::Recalled;
+use super::near_cache::FillRequest;
 use super::world::{Happening, World};
 use crate::queue::{MILLISECOND, Micros};
 
@@ -30,6 +31,8 @@ pub(super) struct Call {
     tries: u32,
     /// What a loan that it may bring counts from, if one is wanted.
     pub(super) wish: Option<Question>,
+    /// Set if it asks for a fill under a stream lease.
+    pub(super) fill: Option<FillRequest>,
     /// What a delete waits for, once it does.
     pub(super) waits_for: Option<WaitsFor>,
     /// Until when it waits, from its first wait on.
@@ -42,7 +45,8 @@ pub(super) enum WaitsFor {
     /// That the member acts by this route.
     Arrival(Route),
     /// That those that were sent the delete have applied it, and that frontends have returned what they had borrowed.
-    Receipts(Vec<Receipt>, Recalled),
+    /// The epoch is the partition's `since` when the value was dropped.
+    Receipts(Vec<Receipt>, Recalled, Epoch),
 }
 
 impl Call {
@@ -57,6 +61,7 @@ impl Call {
             epoch: Epoch(0),
             tries: 0,
             wish: None,
+            fill: None,
             waits_for: None,
             until: None,
         }

@@ -11,7 +11,7 @@ use gcache::topology::view::Standing;
 use super::call::{Call, LOOK_EVERY, WaitsFor};
 use super::member::Member;
 use super::slips::Slip;
-use super::world::{Happening, World, key_of};
+use super::world::{Happening, Protocols, World, key_of};
 use crate::queue::{MILLISECOND, Micros};
 
 /// Before a delete is tried again.
@@ -41,9 +41,10 @@ impl World {
         // Nothing else happens at the same time, so that the view is the latest.
         let (waits_for, patience) = match settle::after_drop(duty, has_receipts, true) {
             AfterDrop::Acknowledge => return self.acknowledge(&call),
-            AfterDrop::WaitForReceipts(patience) => {
-                (WaitsFor::Receipts(voided.receipts, recalled), patience)
-            }
+            AfterDrop::WaitForReceipts(patience) => (
+                WaitsFor::Receipts(voided.receipts, recalled, standing.route.since),
+                patience,
+            ),
             AfterDrop::WaitToAct(patience) => (WaitsFor::Arrival(route), patience),
         };
         call.waits_for = Some(waits_for);
@@ -94,7 +95,7 @@ impl World {
             let after = member.paused_until - now;
             return self.queue.push(after, Happening::Told(id, start, call));
         }
-        if let Some(WaitsFor::Receipts(_, recalled)) = &call.waits_for
+        if let Some(WaitsFor::Receipts(_, recalled, _)) = &call.waits_for
             && !self.are_returned(id, recalled)
         {
             let again = Happening::Told(id, start, call);
@@ -106,14 +107,18 @@ impl World {
                 let duty = member.duty(Role::Owner, route, now);
                 (duty != Duty::Acts, settle::after_arrival(duty))
             }
-            WaitsFor::Receipts(receipts, _) => {
+            WaitsFor::Receipts(receipts, _, since) => {
                 let mut heard = receipts.iter().map(Receipt::heard);
                 let heard = heard.find(|heard| *heard != Heard::Applied);
                 let heard = heard.unwrap_or(Heard::Applied);
                 let (standing, group) = self.settles_by(member, call.key);
                 let (lease, clock) = (member.lease_state(), member.clock(now));
                 let is_done = settle::is_done(&standing, Some(&group), lease, clock);
-                let after = settle::after_receipts(heard, is_done, is_over);
+                // A partition that has moved away and back can bring the old entry with it. Its echo removes that entry, but
+                // recalls no copy that was lent in between.
+                let has_returned =
+                    self.protocols != Protocols::None && standing.route.since != *since;
+                let after = settle::after_receipts(heard, is_done && !has_returned, is_over);
                 (heard == Heard::Waits, after)
             }
         };

@@ -19,6 +19,7 @@ impl World {
         self.queue.push(after, Happening::Fault);
         self.change_copies();
         self.change_times();
+        self.disturb_streams();
         let ids: Vec<u64> = self.members.keys().copied().collect();
         let one = self.dice.pick(&ids).expect("there are members");
         let other = self.dice.pick(&ids).expect("there are members");
@@ -113,6 +114,7 @@ impl World {
         member.index = index;
         member.paused_until = self.queue.now();
         self.members.insert(id, member);
+        self.end_lease_streams(id);
         self.queue.push(0, Happening::Lease { member: id, start });
         let latest = self.log.len() - 1;
         let who = super::world::Who::Member(id);

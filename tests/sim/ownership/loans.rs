@@ -1,4 +1,5 @@
-//! Frontends that borrow: for a moment they answer for a key by themselves, and give back what is recalled.
+//! Per-key loans, which a pipeline uses if one end is of an older release. Recalls and view reports wait for stream
+//! leases here too.
 //!
 //! Who may lend for how long, what is recalled and what is kept are rules of the product. Here are the streams between the
 //! two, in which a message may take long, and a recall may take the place of an earlier one.
@@ -8,6 +9,7 @@ use std::collections::BTreeMap;
 use gcache::cache::{Entry, Role};
 use gcache::hash::KeyHash;
 use gcache::ids::Millis;
+use gcache::near_cache::Revocation;
 use gcache::ownership::borrowed::{Borrowed, Key, Lent, Look, Question, Recalls, Room};
 use gcache::ownership::loans::{LOAN_MAX_MS, Loan, Loans, over_at, term_ms};
 use gcache::topology::view::Route;
@@ -16,7 +18,7 @@ use super::call::{Call, LOOK_EVERY};
 use super::member::clock;
 use super::oracle::Detail;
 use super::slips::Slip;
-use super::world::{FRONTENDS, Happening, World, key_of};
+use super::world::{FRONTENDS, Happening, Protocols, World, key_of};
 use crate::queue::Micros;
 
 /// In a thousand: a recall that another one overtakes before it is sent.
@@ -45,13 +47,15 @@ pub(super) struct Borrower {
 #[derive(Debug, Default)]
 pub(super) struct Recalled {
     loans: Vec<(Loan<u64>, u64)>,
+    /// By lease stream.
+    revocations: Vec<(usize, Revocation)>,
     /// Not before the clock of the member shows this.
     until: Millis,
 }
 
 impl Recalled {
     pub(super) fn is_empty(&self) -> bool {
-        self.loans.is_empty()
+        self.loans.is_empty() && self.revocations.is_empty()
     }
 }
 
@@ -178,7 +182,10 @@ impl World {
         };
         // Their table has them in another order each time.
         loans.sort_by_key(|loan| (loan.hash.0, loan.to));
-        let mut recalled = Recalled::default();
+        let mut recalled = Recalled {
+            revocations: self.revoke(id, hash),
+            ..Recalled::default()
+        };
         for loan in loans {
             let ends = self.ends(loan.to, id);
             let member = self.members.get_mut(&id).expect("it has lent");
@@ -203,7 +210,9 @@ impl World {
             let stream = member.lending.streams.get(&loan.to);
             clock >= loan.over_at || stream.is_some_and(|(_, returned)| returned >= number)
         };
-        clock >= recalled.until && recalled.loans.iter().all(is_returned)
+        clock >= recalled.until
+            && recalled.loans.iter().all(is_returned)
+            && self.are_revoked(&recalled.revocations)
     }
 
     /// A member reports the view that it goes by, once nothing is lent that it has lent by an earlier one.
@@ -211,7 +220,11 @@ impl World {
         let mut recalled = self.recall(id, None);
         let now = self.now();
         let member = self.members.get_mut(&id).expect("it reports");
-        let waits = self.lends && self.slip != Some(Slip::StartedAtOnce);
+        let waits = self.protocols != Protocols::None
+            && !matches!(
+                self.slip,
+                Some(Slip::StartedAtOnce | Slip::RestartDoesNotWait)
+            );
         let clock = member.clock(now);
         let begins_at = match waits {
             true => over_at(clock, LOAN_MAX_MS),

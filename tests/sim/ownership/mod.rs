@@ -4,9 +4,9 @@
 //! The rules of ownership, the caches, feeds, leases and books are those of the product; the log is a list, since
 //! Raft has a simulator of its own; messages, clocks and the origin are simulated. `world` is one history; `member`,
 //! `call`, `reads` and `deletes` are a node; `stream`, `carry` and `peek` are what one node says to another; `copies` are
-//! what standbys keep, `loans` what frontends borrow, `replicas` are the database, `office` is the leader, `times` are the
-//! operators that set how long leases are, `oracle` is what must hold. `slips` shows that each mistake which the protocol
-//! is there to prevent is found.
+//! what standbys keep, `near_cache` is the frontends' stream leases and `loans` the per-key loans of older releases,
+//! `replicas` are the database, `office` is the leader, `times` are the operators that set how long leases are, `oracle`
+//! is what must hold. `slips` shows that each mistake which the protocol is there to prevent is found.
 //!
 //! `GCACHE_SIM_SEEDS` and `GCACHE_SIM_SEED` are as for the others.
 
@@ -17,6 +17,7 @@ mod deletes;
 mod faults;
 mod loans;
 mod member;
+mod near_cache;
 mod office;
 mod oracle;
 mod peek;
@@ -73,6 +74,11 @@ pub(super) struct Seen {
     pub(super) promoted: u64,
     pub(super) borrowed: u64,
     pub(super) recalled: u64,
+    pub(super) near_hits: u64,
+    pub(super) renewed_hits: u64,
+    pub(super) cancelled_fills: u64,
+    pub(super) untracked: u64,
+    pub(super) closed_streams: u64,
 }
 
 impl Seen {
@@ -81,7 +87,7 @@ impl Seen {
         pairs.for_each(|(sum, (_, more))| *sum += more);
     }
 
-    fn all_mut(&mut self) -> [&mut u64; 31] {
+    fn all_mut(&mut self) -> [&mut u64; 36] {
         [
             &mut self.reads,
             &mut self.hits,
@@ -114,10 +120,15 @@ impl Seen {
             &mut self.promoted,
             &mut self.borrowed,
             &mut self.recalled,
+            &mut self.near_hits,
+            &mut self.renewed_hits,
+            &mut self.cancelled_fills,
+            &mut self.untracked,
+            &mut self.closed_streams,
         ]
     }
 
-    fn all(&self) -> [(&'static str, u64); 31] {
+    fn all(&self) -> [(&'static str, u64); 36] {
         [
             ("reads", self.reads),
             ("hits", self.hits),
@@ -150,6 +161,11 @@ impl Seen {
             ("promoted", self.promoted),
             ("borrowed", self.borrowed),
             ("recalled", self.recalled),
+            ("near_hits", self.near_hits),
+            ("renewed_hits", self.renewed_hits),
+            ("cancelled_fills", self.cancelled_fills),
+            ("untracked", self.untracked),
+            ("closed_streams", self.closed_streams),
         ]
     }
 }

@@ -320,6 +320,9 @@ impl World {
 
     /// What operators want, and moves that no plan asks for.
     fn next(&mut self) -> Option<Command> {
+        if self.near.is_calm && self.dice.chance(950) {
+            return None;
+        }
         let (now, state) = (self.now(), self.latest().clone());
         if self.dice.chance(40) {
             return Some(self.reset());

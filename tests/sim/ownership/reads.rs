@@ -47,12 +47,14 @@ impl World {
             }
         };
         let term_ms = self.lend(&call, role, &route);
+        let is_tracked = self.track(&call, role, duty);
         let request = self.request(&self.members[&call.to], call.key, &bytes, role);
         self.seen.took_over += u64::from(duty == Duty::TakesOver);
         match cache.get_or_join(&request) {
             Found::Fresh(entry) | Found::Stale { entry, .. } => {
                 self.seen.hits += 1;
                 self.lent(&call, &entry, term_ms);
+                self.respond_to_fill(&call, &entry, is_tracked);
                 self.answer(&call, &entry, detail);
             }
             Found::Lead { lead, wait, .. } => {

@@ -80,6 +80,32 @@ pub(super) enum Slip {
     StartedAtOnce,
     /// A transferred entry's age is clamped to the receiver's uptime.
     AgeClamped,
+    /// A delete recalls its key, but does not wait.
+    DeleteDoesNotWait,
+    /// A delete does not wait for an earlier recall of its key.
+    SecondDeleteDoesNotWait,
+    /// A frontend stores a response that its recall has overtaken.
+    FillKeptAfterRecall,
+    /// Grants and recalls travel separately.
+    GrantOvertakesRecall,
+    /// At the tracking limit, a key is forgotten without a recall.
+    UntrackedWithoutRecall,
+    /// A node drops the tracker of a closed stream while its lease runs.
+    TrackerDroppedWithStream,
+    /// A node reports a view without resetting its lease streams.
+    ViewWithoutReset,
+    /// A node reports a view before the resets have taken effect.
+    ViewDoesNotWait,
+    /// A grant is not limited by the node's own lease.
+    GrantBeyondNodeLease,
+    /// A restarted node does not wait for its predecessor's stream leases.
+    RestartDoesNotWait,
+    /// A frontend counts its lease from the receipt of the grant.
+    LeaseFromReceipt,
+    /// A node tracks a key after it has looked the value up.
+    TrackedAfterLookup,
+    /// A new owner lends before its move is settled.
+    LentBeforeSettled,
 }
 
 impl Slip {
@@ -100,6 +126,26 @@ impl Slip {
                 | Self::RecallMissed
                 | Self::ReportedWithLoans
                 | Self::StartedAtOnce
+        )
+    }
+
+    /// Whether it needs frontends that use stream leases.
+    pub(super) fn is_about_stream_leases(self) -> bool {
+        matches!(
+            self,
+            Self::DeleteDoesNotWait
+                | Self::SecondDeleteDoesNotWait
+                | Self::FillKeptAfterRecall
+                | Self::GrantOvertakesRecall
+                | Self::UntrackedWithoutRecall
+                | Self::TrackerDroppedWithStream
+                | Self::ViewWithoutReset
+                | Self::ViewDoesNotWait
+                | Self::GrantBeyondNodeLease
+                | Self::RestartDoesNotWait
+                | Self::LeaseFromReceipt
+                | Self::TrackedAfterLookup
+                | Self::LentBeforeSettled
         )
     }
 
@@ -125,6 +171,7 @@ fn begin(slip: Slip) -> u64 {
         Slip::LateCopy => 4_720,
         Slip::OldLine | Slip::CopyOvertaken => 510,
         Slip::UnfencedOwner => 3_450,
+        Slip::LentBeforeSettled => 190,
         Slip::BrokenIsOver => 160,
         Slip::StandbyFromTheEnd | Slip::Overtaken => 120,
         _ => 0,
@@ -137,8 +184,9 @@ fn is_caught(slip: Slip) {
         _ => HISTORIES,
     };
     let first = begin(slip);
-    let found = (first..first + histories).any(|seed| run(seed, Some(slip), false).is_err());
-    assert!(found, "{histories} histories do not find {slip:?}");
+    let found = (first..first + histories).find_map(|seed| run(seed, Some(slip), false).err());
+    let found = found.unwrap_or_else(|| panic!("{histories} histories do not find {slip:?}"));
+    println!("{slip:?}: {found}");
 }
 
 macro_rules! slips {
@@ -185,4 +233,17 @@ slips! {
     a_view_that_is_reported_while_loans_run_is_caught: ReportedWithLoans,
     a_start_that_forgets_the_loans_before_it_is_caught: StartedAtOnce,
     an_age_that_is_clamped_to_the_uptime_is_caught: AgeClamped,
+    a_delete_that_does_not_wait_for_its_recall_is_caught: DeleteDoesNotWait,
+    a_second_delete_that_does_not_wait_is_caught: SecondDeleteDoesNotWait,
+    a_fill_that_is_kept_after_its_recall_is_caught: FillKeptAfterRecall,
+    a_grant_that_overtakes_a_recall_is_caught: GrantOvertakesRecall,
+    a_key_that_is_untracked_without_a_recall_is_caught: UntrackedWithoutRecall,
+    a_tracker_that_is_dropped_with_its_stream_is_caught: TrackerDroppedWithStream,
+    a_view_that_is_reported_without_a_reset_is_caught: ViewWithoutReset,
+    a_view_that_is_reported_during_its_reset_is_caught: ViewDoesNotWait,
+    a_grant_beyond_the_nodes_lease_is_caught: GrantBeyondNodeLease,
+    a_restart_that_does_not_wait_for_leases_is_caught: RestartDoesNotWait,
+    a_lease_that_is_counted_from_its_receipt_is_caught: LeaseFromReceipt,
+    a_key_that_is_tracked_after_its_lookup_is_caught: TrackedAfterLookup,
+    lending_before_a_move_is_settled_is_caught: LentBeforeSettled,
 }

@@ -18,6 +18,7 @@ use super::carry::Carried;
 use super::faults::Fault;
 use super::loans::{Borrower, Said};
 use super::member::Member;
+use super::near_cache::{self, NearCaches};
 use super::office::Office;
 use super::oracle::Oracle;
 use super::replicas::Database;
@@ -37,8 +38,8 @@ pub(super) const GROUP: &str = "scores";
 /// In one of so many histories partitions are handed over cold.
 const COLD_ONE_OF: u64 = 7;
 
-/// In one of so many histories frontends borrow.
-const LENT_ONE_OF: u64 = 3;
+/// In a calm history, the keys from this one on are rarely written.
+const FIRST_QUIET_KEY: usize = 2;
 
 /// Frontends: each with a view of its own age.
 pub(super) const FRONTENDS: u64 = 2;
@@ -75,6 +76,8 @@ pub(super) enum Happening {
     Carried(Carried),
     /// Something about what frontends have borrowed.
     Said(Said),
+    /// Something happens on the lease stream with this ID.
+    NearCache(usize, near_cache::Event),
     /// Replicas of the database go on.
     Replay,
     /// The primary is asked by this start of a member how far its log goes.
@@ -85,6 +88,27 @@ pub(super) enum Happening {
     Fault,
     /// A fault is over.
     Mend(Fault),
+}
+
+/// Which near-cache protocols the frontends use.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Protocols {
+    None,
+    PerKeyLoans,
+    StreamLeases,
+    /// The first frontend is of an older release and uses per-key loans.
+    Mixed,
+}
+
+impl Protocols {
+    fn of(seed: u64, slip: Option<Slip>) -> Self {
+        match slip {
+            Some(slip) if slip.is_about_loans() => Self::PerKeyLoans,
+            Some(slip) if slip.is_about_stream_leases() => Self::StreamLeases,
+            Some(_) => Self::None,
+            None => [Self::Mixed, Self::None, Self::StreamLeases][(seed % 3) as usize],
+        }
+    }
 }
 
 /// Who follows the log.
@@ -120,8 +144,8 @@ pub(super) struct World {
     pub(super) frontends: BTreeMap<u64, usize>,
     /// Until when a frontend hears of no epoch.
     pub(super) stuck_until: BTreeMap<u64, Micros>,
-    /// Whether frontends borrow.
-    pub(super) lends: bool,
+    pub(super) protocols: Protocols,
+    pub(super) near: NearCaches,
     /// By frontend and member.
     pub(super) borrowers: BTreeMap<(u64, u64), Borrower>,
     pub(super) seed: u64,
@@ -163,6 +187,7 @@ impl World {
         let voters = Self::odd_voters(&mut state);
         let view = Arc::new(state.view().expect("a sound topology"));
         let is_warm = slip.is_some() || !seed.is_multiple_of(COLD_ONE_OF);
+        let protocols = Protocols::of(seed, slip);
         let mut world = Self {
             queue: Queue::new(),
             slip,
@@ -173,10 +198,8 @@ impl World {
             frontends: (0..FRONTENDS).map(|number| (number, 0)).collect(),
             stuck_until: (0..FRONTENDS).map(|number| (number, 0)).collect(),
             is_warm,
-            lends: match slip {
-                Some(slip) => slip.is_about_loans(),
-                None => seed.is_multiple_of(LENT_ONE_OF),
-            },
+            protocols,
+            near: NearCaches::new(seed, protocols == Protocols::StreamLeases),
             borrowers: BTreeMap::new(),
             seed,
             office: Office::new(1, 1, (voters, is_warm), slip),
@@ -301,6 +324,7 @@ impl World {
             Happening::Round(question) => self.round_ended(question),
             Happening::Carried(carried) => self.carried(carried),
             Happening::Said(said) => self.said(said),
+            Happening::NearCache(id, event) => self.near_cache_event(id, event),
             Happening::Replay => self.replay(),
             Happening::Position(member, start, number) => self.position(member, start, number),
             Happening::Fence(member, key) => self.fence(member, key),
@@ -369,7 +393,12 @@ impl World {
         let key = self.dice.within(0..KEYS as u64) as usize;
         self.seen.reads += 1;
         let mut call = Call::read(self.number(), key, self.now());
-        if !self.lends || !self.answers_itself(&mut call) {
+        let is_local = match (self.protocols, call.number % FRONTENDS) {
+            (Protocols::None, _) => false,
+            (Protocols::PerKeyLoans, _) | (Protocols::Mixed, 0) => self.answers_itself(&mut call),
+            _ => self.read_near_cache(&mut call),
+        };
+        if !is_local {
             self.send(call);
         }
     }
@@ -378,6 +407,9 @@ impl World {
         let after = self.dice.within(2..50) * MILLISECOND;
         self.queue.push(after, Happening::Change);
         let key = self.dice.within(0..KEYS as u64) as usize;
+        if self.near.is_calm && key >= FIRST_QUIET_KEY && self.dice.chance(970) {
+            return;
+        }
         self.versions[key] += 1;
         let version = self.versions[key];
         self.database.changed(self.versions);

@@ -1,0 +1,222 @@
+//! A frontend's near cache with stream leases, on the production `Tracker`, `Holder` and `Store`.
+//!
+//! No invalidation waits for its recall here, so the staleness bound rests on the grants alone. A move or a restart ends
+//! the former owner's lease at once, because the ownership simulation shows that its successor waits for that.
+
+use gcache::hash::KeyHash;
+use gcache::ids::{Epoch, Millis, Partition};
+use gcache::near_cache::{self, Found, Holder, Loan, Renewal, Store, Tracker, Validity};
+use gcache::ownership::LeaseState;
+use gcache::ownership::loans::LOAN_MAX_MS;
+
+use super::bugs::Bug;
+use super::database::ROWS;
+use super::oracle::{Expectation, Value};
+use super::reads::Key;
+use super::world::{ACCOUNTS, LOAD_ENDS, NODES, ORDERS, World};
+use crate::dice::Dice;
+use crate::queue::{MILLISECOND, Micros};
+
+const RENEWAL_INTERVAL: Micros = LOAN_MAX_MS / 4 * MILLISECOND;
+
+/// Longer than a history.
+const TTL_MS: u64 = 60_000;
+
+/// The frontend and both ends of its streams. It only observes the rest of the history, and has its own dice.
+pub(super) struct NearCache {
+    dice: Dice,
+    /// The rate of the frontend's clock, in thousandths.
+    clock_rate: u64,
+    store: Store<Value>,
+    /// By node.
+    streams: Vec<Stream>,
+}
+
+struct Stream {
+    tracker: Tracker,
+    /// The epoch of the tracker's last reset.
+    epoch: Epoch,
+    holder: Holder,
+    /// When the last update arrives. Later ones stay behind it.
+    busy_until: Micros,
+    /// Until when the task that resets the tracker is held up.
+    reset_stalled_until: Micros,
+}
+
+impl Stream {
+    fn new(epoch: Epoch) -> Self {
+        Self {
+            tracker: Tracker::new(epoch),
+            epoch,
+            holder: Holder::default(),
+            busy_until: 0,
+            reset_stalled_until: 0,
+        }
+    }
+}
+
+impl NearCache {
+    pub(super) fn new(seed: u64, epoch: Epoch) -> Self {
+        let mut dice = Dice::new(!seed);
+        Self {
+            clock_rate: dice.within(990..1011),
+            dice,
+            store: Store::new(1 << 16),
+            streams: (0..NODES).map(|_| Stream::new(epoch)).collect(),
+        }
+    }
+
+    /// Ends the lease of a node that has lost a shard.
+    pub(super) fn end_lease(&mut self, node: usize) {
+        self.streams[node].holder.reset();
+    }
+
+    /// Replaces the stream of a node that has restarted.
+    pub(super) fn reconnect(&mut self, node: usize, epoch: Epoch) {
+        self.streams[node] = Stream::new(epoch);
+    }
+
+    /// A delay of the frontend or the network: mostly short, and rarely up to `longest_ms`.
+    fn delay(&mut self, longest_ms: u64) -> Micros {
+        let limit_ms = if self.dice.chance(50) { longest_ms } else { 1 };
+        self.dice.within(50..limit_ms * MILLISECOND)
+    }
+}
+
+/// Calls `operation` with the key as the near cache takes it.
+fn with_key<T>(key: Key, operation: impl FnOnce(&near_cache::Key<'_>) -> T) -> T {
+    let bytes = [key.row as u8];
+    operation(&near_cache::Key {
+        group: key.group,
+        key: &bytes,
+        hash: KeyHash::of(key.group, &bytes),
+    })
+}
+
+impl World {
+    fn frontend_clock(&self) -> Millis {
+        Millis(self.now() * self.near.clock_rate / 1000 / MILLISECOND)
+    }
+
+    /// Looks a plain read up in the near cache. The thread may be descheduled after it has read the clock.
+    pub(super) fn read_near_cache(&mut self, key: Key, expected: Expectation) {
+        let (now, delay) = (self.frontend_clock(), self.near.delay(100));
+        self.later(delay, move |world| {
+            let store = &world.near.store;
+            let found = with_key(key, |key| store.get(key, now, |value, age| (*value, age)));
+            if let Found::Hit((value, age_ms)) = found {
+                world.count("near-cache hit");
+                if age_ms > LOAN_MAX_MS {
+                    world.count("renewed near-cache hit");
+                }
+                world.oracle.check(value, expected, false);
+            }
+        });
+    }
+
+    /// Lends an unmarked hit, if the frontend wants it.
+    pub(super) fn fill_near_cache(&mut self, node: usize, key: Key, value: Value) {
+        if ![ACCOUNTS, ORDERS].contains(&key.group) || !self.acts_as_owner(node, key) {
+            return;
+        }
+        let (sent_at, now) = (self.frontend_clock(), self.clock(node));
+        let epoch = self.nodes[node].applied.view.epoch();
+        let NearCache { store, streams, .. } = &mut self.near;
+        let Stream {
+            tracker, holder, ..
+        } = &mut streams[node];
+        with_key(key, |key| {
+            if store.get(key, sent_at, |_, _| ()) == Found::Wanted {
+                let fill = holder.begin_fill(key.hash, sent_at);
+                let loan = tracker.lend(key.hash, epoch, 100, now).then_some(Loan {
+                    value,
+                    bytes: 0,
+                    ttl_ms: TTL_MS,
+                });
+                holder.finish_fill(fill, key, loan, store);
+            }
+        });
+    }
+
+    /// Queues a recall, which travels with the next grant.
+    pub(super) fn recall(&mut self, node: usize, key: Key) {
+        let now = self.clock(node);
+        let tracker = &mut self.near.streams[node].tracker;
+        with_key(key, |key| tracker.recall(key.hash, now));
+    }
+
+    /// Resets the node's tracker for a view that it has applied. Another task does that, and may be late.
+    pub(super) fn reset_tracker(&mut self, node: usize) {
+        let now = self.now();
+        let stalled_until = &mut self.near.streams[node].reset_stalled_until;
+        if self.near.dice.chance(50) {
+            *stalled_until = now + self.near.dice.within(500..2500) * MILLISECOND;
+        }
+        let delay = stalled_until.saturating_sub(now) + self.near.delay(30);
+        self.on_node(node, delay, move |world| {
+            let (epoch, now) = (world.nodes[node].applied.view.epoch(), world.clock(node));
+            let stream = &mut world.near.streams[node];
+            if stream.epoch != epoch {
+                stream.epoch = epoch;
+                stream.tracker.reset(epoch, now);
+            }
+        });
+    }
+
+    /// Renews the lease of the stream to a node, and schedules the next renewal.
+    pub(super) fn renew_lease(&mut self, node: usize) {
+        if self.now() < LOAD_ENDS {
+            self.later(RENEWAL_INTERVAL, move |world| world.renew_lease(node));
+        }
+        let renewal = Renewal {
+            sent_at: self.frontend_clock(),
+            term_ms: LOAN_MAX_MS,
+        };
+        let delay = self.near.delay(300);
+        self.on_node(node, delay, move |world| world.grant_lease(node, renewal));
+    }
+
+    fn grant_lease(&mut self, node: usize, renewal: Renewal) {
+        let (validity, now) = (self.validity(node), self.clock(node));
+        let (process, sent) = (self.nodes[node].process, self.now());
+        let arrival = sent + self.near.delay(1000);
+        let stream = &mut self.near.streams[node];
+        stream.tracker.renew(renewal, &validity, now);
+        let Some(update) = stream.tracker.take_update() else {
+            return;
+        };
+        stream.busy_until = stream.busy_until.max(arrival);
+        let delay = stream.busy_until - sent;
+        self.later(delay, move |world| {
+            if world.nodes[node].process == process {
+                let NearCache { store, streams, .. } = &mut world.near;
+                streams[node].holder.apply(update, store);
+            }
+        });
+    }
+
+    fn validity(&self, node: usize) -> Validity {
+        let (applied, coverage) = (&self.nodes[node].applied, &self.nodes[node].coverage);
+        let current_until = |group| {
+            let partitions = (0..ROWS).map(|row| Key { group, row }.partition());
+            let owned = partitions.filter(|partition| applied.owner(*partition) == node);
+            let until = coverage.all_current_until(&self.scope(node, group, Partition(0)), owned);
+            (group, until.unwrap_or(Millis(0)))
+        };
+        let mut validity = Validity {
+            epoch: applied.view.epoch(),
+            lease: LeaseState {
+                until: Millis(u64::MAX),
+                settled: applied.view.epoch(),
+            },
+            max_term_ms: LOAN_MAX_MS,
+            groups: [ACCOUNTS, ORDERS].map(current_until).into(),
+        };
+        match self.bug {
+            Some(Bug::GrantIgnoresCoverage) => validity.groups.clear(),
+            Some(Bug::GrantBeforeReset) => validity.epoch = self.near.streams[node].epoch,
+            _ => {}
+        }
+        validity
+    }
+}
