@@ -30,12 +30,14 @@ use self::known::Known;
 use self::maintenance::{care, compact, follow, groups, sweep};
 pub use self::place::Place;
 use self::request::startup::StartupGate;
-use self::request::{fencing, lending, loader, read, service};
-use self::settings::{cache_limits, loader_settings, max_message, read_settings, service_settings};
+use self::request::{fencing, lending, loader, read, service, trackers};
+use self::settings::{
+    cache_limits, lending_settings, loader_settings, max_message, read_settings, service_settings,
+};
 use crate::admin::{Probe, Targets};
 use crate::cache::Cache;
 use crate::clock::Clock;
-use crate::config::Config;
+use crate::config::{Config, NearCache};
 use crate::machine::heap::Heap;
 use crate::metrics::Registry;
 use crate::net::Cores;
@@ -85,6 +87,11 @@ pub struct Node {
 /// fails is reported in the probe, but does not make the node unready: the other groups are still served.
 #[must_use]
 pub fn start(config: &Config, parts: Parts) -> Node {
+    start_with(config, &NearCache::default(), parts)
+}
+
+/// Like [`start`], with the settings that [`Config`] lacks.
+pub(crate) fn start_with(config: &Config, near_cache: &NearCache, parts: Parts) -> Node {
     let Parts {
         place,
         listener,
@@ -104,18 +111,15 @@ pub fn start(config: &Config, parts: Parts) -> Node {
     let on = (&registry, known.from.security.clone());
     let shared = Shared {
         config,
+        near_cache,
         origin: &origin,
         cores: &cores,
         registry: &registry,
         clock,
         shutdown: &shutdown,
     };
-    let (service, changes) = data_plane(known, control.as_ref(), &stages, &shared);
-    let services = Services {
-        cache: service,
-        control: control.clone(),
-        changes: changes.clone(),
-    };
+    let services = data_plane(known, control.as_ref(), &stages, &shared);
+    let changes = services.changes.clone();
     let serving = serve((listener, cores), services, (config, on), &stages.pipelines);
     let server = tokio::spawn(stages.pipelines.supervise("gRPC port", serving));
     let unusable = check_groups(me, &origin, view.clone(), config, (&registry, &shutdown));
@@ -133,6 +137,7 @@ pub fn start(config: &Config, parts: Parts) -> Node {
 #[derive(Clone, Copy)]
 struct Shared<'a> {
     config: &'a Config,
+    near_cache: &'a NearCache,
     origin: &'a Arc<dyn Origin>,
     cores: &'a Cores,
     registry: &'a Registry,
@@ -146,9 +151,10 @@ fn data_plane(
     control: Option<&control::Service>,
     stages: &Stages,
     shared: &Shared<'_>,
-) -> (service::Service, changes::Service) {
+) -> Services {
     let Shared {
         config,
+        near_cache,
         origin,
         cores,
         registry,
@@ -175,7 +181,9 @@ fn data_plane(
     let counted = (registry, (reads.clone(), loader.clone()));
     let (gate, all) = (known.gate.clone(), (cores, shutdown));
     sweep(&known, (&cache, clock), config, counted, all);
-    let lending = lending::Lending::new(config.hot.max_age, clock, registry);
+    let epoch = view.borrow().epoch();
+    let lending =
+        lending::Lending::new(lending_settings(config, near_cache), epoch, clock, registry);
     let values = (cache.clone(), lending.clone());
     let explainer = explain::Explainer::new(me.clone(), values.clone(), view.clone(), clock);
     let tracker = changes::ChangeTracker::new(clock);
@@ -187,6 +195,7 @@ fn data_plane(
     };
     let settings = read_settings(config);
     let path = read::ReadPath::new(state, cache.clone(), loader, view, clock, settings, reads);
+    let leases = lease_service(&known, &path, tracker.clone(), stages);
     let changes = follow_changes(&known, control, &path, cache, tracker, shared);
     follow(known, moves.clone(), values, all);
     let service = service::Service::new(
@@ -198,7 +207,29 @@ fn data_plane(
         explainer,
         moves,
     );
-    (service.gated_by(StartupGate(origin.timelines())), changes)
+    Services {
+        cache: service.gated_by(StartupGate(origin.timelines())),
+        control: control.cloned(),
+        changes,
+        leases,
+    }
+}
+
+/// The service for the near caches of frontends. Its streams end with the pipelines.
+fn lease_service(
+    known: &Known,
+    path: &read::ReadPath,
+    changes: changes::ChangeTracker,
+    stages: &Stages,
+) -> trackers::LeaseService {
+    let trackers = path.trackers().clone();
+    let validity = trackers::ValiditySource::new(trackers.clone(), known, changes);
+    trackers::LeaseService::new(
+        known.gate.clone(),
+        trackers,
+        validity,
+        stages.pipelines.clone(),
+    )
 }
 
 /// Starts the tasks that invalidate followed groups. A node whose view is given is never the reader.
@@ -329,6 +360,7 @@ struct Services {
     cache: service::Service,
     control: Option<control::Service>,
     changes: changes::Service,
+    leases: trackers::LeaseService,
 }
 
 fn serve(
@@ -341,6 +373,7 @@ fn serve(
         cache,
         control,
         changes,
+        leases,
     } = services;
     let registry = registry.clone();
     let limits = server::Limits {
@@ -356,7 +389,7 @@ fn serve(
     async move {
         let stop = shutdown.begun();
         let limits = (limits, &registry, security);
-        let optional = server::Optional::new(control, changes);
+        let optional = server::Optional::new(control, changes, leases);
         let served =
             server::serve_with(port, |core| cache.on(core), optional, limits, serving, stop);
         if let Err(error) = Box::pin(served).await {

@@ -1,8 +1,8 @@
 //! Derives the settings of each part of a node from the configuration.
 
-use super::request::{loader, read, service};
+use super::request::{loader, read, service, trackers};
 use crate::cache::Limits;
-use crate::config::Config;
+use crate::config::{Config, NearCache};
 use crate::machine::cache_bytes;
 use crate::rpc::outbox::BatchLimits;
 use crate::rpc::unsent::Unsent;
@@ -30,6 +30,13 @@ pub(super) fn cache_limits(config: &Config) -> Limits {
         max_waiters_per_key: config.node.max_waiters_per_key,
         max_waiters_per_group: config.node.max_waiters_per_group,
         max_waiters: config.node.max_waiters,
+    }
+}
+
+pub(super) fn lending_settings(config: &Config, near_cache: &NearCache) -> trackers::Settings {
+    trackers::Settings {
+        max_age: config.hot.max_age,
+        tracking_bytes: near_cache.tracking_memory.0,
     }
 }
 

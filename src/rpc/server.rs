@@ -26,6 +26,7 @@ use super::control::MAX_CONTROL_BYTES;
 use super::control_proto::control_server::{Control, ControlServer};
 use super::counted::Counting;
 use super::health::Reported;
+use super::near_cache::wire::near_cache_server::{NearCache, NearCacheServer};
 use super::proto::DESCRIPTORS;
 use super::proto::cache_server::{Cache, CacheServer};
 use crate::metrics::Registry;
@@ -35,8 +36,10 @@ use crate::net::{
 };
 use crate::security::{Port, Security};
 
-/// Streams and calls open at once on one connection. A frontend needs one.
+/// Streams and calls open at once on one connection. A frontend needs two.
 const MAX_STREAMS: u32 = 256;
+/// A lease request is a few numbers and at most 8 KiB of hashes.
+const MAX_LEASE_REQUEST_BYTES: usize = 64 << 10;
 const KEEPALIVE_EVERY: Duration = Duration::from_secs(20);
 const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -80,13 +83,20 @@ type Failed = Box<dyn std::error::Error + Send + Sync>;
 #[derive(Clone)]
 pub(crate) struct Optional<K> {
     control: Option<K>,
-    changes: Routes,
+    /// Those that only gcache's own processes call.
+    internal: Routes,
 }
 
 impl<K> Optional<K> {
-    pub(crate) fn new(control: Option<K>, changes: impl Changes) -> Self {
-        let changes = Routes::new(ChangesServer::new(changes));
-        Self { control, changes }
+    pub(crate) fn new(
+        control: Option<K>,
+        changes: impl Changes,
+        near_cache: impl NearCache,
+    ) -> Self {
+        let near_cache =
+            NearCacheServer::new(near_cache).max_decoding_message_size(MAX_LEASE_REQUEST_BYTES);
+        let internal = Routes::new(ChangesServer::new(changes)).add_service(near_cache);
+        Self { control, internal }
     }
 }
 
@@ -125,7 +135,7 @@ impl<C: Cache, K: Control> Services<C, K> {
             .timeout(limits.call_timeout)
             .layer(MapRequestLayer::new(identify))
             .layer(self.counting)
-            .add_routes(self.optional.changes)
+            .add_routes(self.optional.internal)
             .add_service(HealthServer::new(Reported::by(&self.health)))
             // Both versions: older clients know only the second.
             .add_service(builder(()).build_v1()?)
@@ -174,12 +184,12 @@ pub async fn serve<C: Cache, K: Control + Clone>(
     serving: watch::Receiver<bool>,
     stop: impl Future<Output = ()>,
 ) -> Result<(), Failed> {
-    let changes = Routes::default();
-    let optional = Optional { control, changes };
+    let internal = Routes::default();
+    let optional = Optional { control, internal };
     serve_with(port, cache, optional, limits, serving, stop).await
 }
 
-/// Like [`serve`], with the `Changes` service too.
+/// Like [`serve`], with the `Changes` and `NearCache` services too.
 pub(crate) async fn serve_with<C: Cache, K: Control + Clone>(
     (listener, cores): (TcpListener, Cores),
     cache: impl Fn(&Core) -> C,

@@ -70,7 +70,12 @@ pub(in crate::cli) async fn node(
     is_founder: bool,
     cores: Cores,
 ) -> Result<(), Failure> {
-    let Configured { config, lost, .. } = configured;
+    let Configured {
+        config,
+        near_cache,
+        lost,
+        ..
+    } = configured;
     require(&config, true)?;
     control::check(&config)?;
     let security = security::of_process(&config, Role::Node)?;
@@ -92,8 +97,9 @@ pub(in crate::cli) async fn node(
         .registry
         .describe_process("node", zone.as_str(), (capacity, security.mode()));
     origin.register(&process.registry);
-    let node = node::start(
+    let node = node::start_with(
         &config,
+        &near_cache,
         node::Parts {
             place: node::Place::Agreed(Box::new(control)),
             listener,

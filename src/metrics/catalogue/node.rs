@@ -184,6 +184,23 @@ pub(super) const PART: Part = Part {
             "Near-cache leases revoked by an invalidation or a topology change: acknowledged by the frontend \
              (`returned`), or timed out because it did not respond (`over`)",
         ),
+        gauge(
+            "gcache_node_lease_streams",
+            &[],
+            "Frontend pipelines that have a near-cache lease stream to this node",
+        ),
+        gauge(
+            "gcache_node_tracked_keys",
+            &[],
+            "Keys that the node tracks for the near caches of frontends, counted once per lease stream and limited by \
+             `near_cache.tracking_memory`",
+        ),
+        counter(
+            "gcache_node_near_cache_resets_total",
+            &[],
+            "Times that the node recalled all near-cache entries of one lease stream, because of a topology change or \
+             too many unconfirmed recalls",
+        ),
         counter(
             "gcache_node_moves_total",
             &[these("outcome", &["over", "broken"])],

@@ -78,13 +78,14 @@ impl Explainer {
             }
             Some(held)
         });
+        let loans = self.lending.count(hash) + self.lending.trackers().count(hash);
         Ok(ExplainReply {
             epoch: view.epoch().0,
             node: me.0,
             has_group: group.is_some(),
             part: part(standing.role).into(),
             entry,
-            loans: u32::try_from(self.lending.count(hash)).unwrap_or(u32::MAX),
+            loans: u32::try_from(loans).unwrap_or(u32::MAX),
         })
     }
 }

@@ -75,6 +75,10 @@ pub(in crate::node) async fn follow(
     shutdown.spawn(reclaimer.clone().run(walk, shutdown.clone()));
     let mut before = Arc::clone(&views.borrow_and_update());
     list_groups(&cache, &before);
+    if lending.trackers().epoch() != before.epoch() {
+        // This view came after the node was assembled.
+        lending.recall_all(before.epoch()).await;
+    }
     loop {
         tokio::select! {
             changed = views.changed() => if changed.is_err() {
@@ -97,8 +101,9 @@ pub(in crate::node) async fn follow(
         if let Some(moves) = &moves {
             moves.follow(&before, &view);
         }
-        lending.recall_all().await;
+        lending.recall_all(view.epoch()).await;
         if let Some(renewer) = &renewer {
+            renewer.outlast_earlier_start().await;
             renewer.applied(view.epoch(), view.latest_since(me));
         }
         for group in view.groups() {

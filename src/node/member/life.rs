@@ -149,6 +149,7 @@ impl Life {
         let (ident, raft) = (&running.ident, &running.raft);
         tracing::info!(node = %ident.node, cluster = %ident.cluster, "running as a cluster member");
         shared.me.set(ident.node);
+        shared.renewer.begin(ident.node, ident.incarnation);
         *shared.running.write() = Some(Arc::clone(&running));
         observe(&self.registry, &running);
         let addresses = follow(raft.clone(), transport.clone(), tasks.clone());

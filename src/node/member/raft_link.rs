@@ -84,6 +84,8 @@ pub(super) async fn show(raft: Handle, ident: Ident, shared: Arc<Shared>, shutdo
     let mut shown = Epoch(0);
     loop {
         let state = states.borrow_and_update().clone();
+        // Until then the node can have no lease, so it is not ready, and frontends are better served by the standbys.
+        let is_held_back = !shared.renewer.earlier_leases_remaining().is_zero();
         shared.gate.set_named(state.cluster_name().is_some());
         shared.paused.set(f64::from(u8::from(state.is_paused())));
         if let Some(timelines) = &shared.timelines {
@@ -91,11 +93,14 @@ pub(super) async fn show(raft: Handle, ident: Ident, shared: Arc<Shared>, shutdo
             timelines.learn(&state);
             // A state that has this start of the node has everything that was committed before it.
             let own = state.member(ident.node);
-            if own.is_some_and(|own| own.incarnation >= ident.incarnation) {
+            if !is_held_back && own.is_some_and(|own| own.incarnation >= ident.incarnation) {
                 timelines.release();
             }
         }
-        if is_up(&state, ident.node, ident.incarnation) && !shared.has_been_up.send_replace(true) {
+        if !is_held_back
+            && is_up(&state, ident.node, ident.incarnation)
+            && !shared.has_been_up.send_replace(true)
+        {
             shared.obstacles.overcome();
             tracing::info!("this node is up in the cluster");
         }
@@ -113,6 +118,7 @@ pub(super) async fn show(raft: Handle, ident: Ident, shared: Arc<Shared>, shutdo
                 // The Raft thread is gone: no state comes any more.
                 return shutdown.begun().await;
             },
+            () = shared.renewer.outlast_earlier_start(), if is_held_back => {}
             () = shutdown.begun() => return,
         }
     }

@@ -17,6 +17,7 @@ use crate::ids::{Epoch, Incarnation, Millis, NodeId};
 use crate::metrics::Registry;
 use crate::node::leader::handle::LeaderHandle;
 use crate::node::lease::Held;
+use crate::ownership::loans::{LOAN_MAX_MS, over_at};
 use crate::rpc::control::{KeptClient, to_wire};
 use crate::rpc::control_proto::renew_reply::Outcome;
 use crate::rpc::control_proto::{RenewRequest, Unheard};
@@ -64,6 +65,8 @@ struct Known {
     moves: MoveReport,
     /// Its report on its connections to the origin.
     connections: Connections,
+    /// When the last near-cache lease of this member's previous start has ended.
+    earlier_leases_end: Millis,
 }
 
 impl Metrics {
@@ -122,9 +125,28 @@ impl Renewer {
         lease.map_or(Incarnation(0), Lease::incarnation)
     }
 
-    /// Begins a lease, since this node is a member from now on.
-    fn begin(&self, member: NodeId, incarnation: Incarnation) {
+    /// How long frontends may still serve entries under near-cache leases of this member's previous start. This start
+    /// cannot recall them, so it must not report a view before.
+    pub(super) fn earlier_leases_remaining(&self) -> Duration {
+        let end = self.known.lock().earlier_leases_end;
+        Duration::from_millis(end.since(self.clock.now()))
+    }
+
+    /// Waits until that time has passed. Cancel-safe.
+    pub(in crate::node) async fn outlast_earlier_start(&self) {
+        let remaining = self.earlier_leases_remaining();
+        if !remaining.is_zero() {
+            tokio::time::sleep(remaining).await;
+        }
+    }
+
+    /// Begins a lease, since this node is a member from now on. The caller holds the lock of the member's log, so the
+    /// previous start has stopped granting near-cache leases. Its settings and its last view are unknown.
+    pub(in crate::node) fn begin(&self, member: NodeId, incarnation: Incarnation) {
         let mut known = self.known.lock();
+        if incarnation > Incarnation(1) {
+            known.earlier_leases_end = over_at(self.clock.now(), LOAN_MAX_MS);
+        }
         let mut lease = Lease::new(member, incarnation);
         let (epoch, since) = known.applied;
         lease.applied(epoch, since);
@@ -223,7 +245,6 @@ impl Renewer {
 /// the future aborts the renewals under way, and the lease then runs out by itself.
 pub(super) async fn renew(shared: Arc<Shared>, running: Arc<Running>) -> bool {
     let renewer = &shared.renewer;
-    renewer.begin(running.ident.node, running.ident.incarnation);
     let asking = Arc::new(Asking {
         client: KeptClient::default(),
         hint: Mutex::default(),

@@ -1,22 +1,24 @@
-//! What this node has lent to frontends, and how it gets it back. The rules are in [`crate::ownership::loans`].
+//! What this node has lent to frontends, and how it gets it back.
+//!
+//! Frontends of this release hold stream leases, which [`Trackers`] records. Older ones get the per-key loans of
+//! [`crate::ownership::loans`], which are kept here.
 //!
 //! `read/lend` lends. `read/delete` recalls a key before its delete is acknowledged, and `follow` everything before another
 //! view is reported.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use metrics::Counter;
 use parking_lot::Mutex;
 use tokio::sync::watch;
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 
+use super::trackers::{Settings, Trackers};
 use crate::clock::Clock;
 use crate::hash::KeyHash;
-use crate::ids::{Millis, as_millis};
+use crate::ids::{Epoch, Millis, as_millis};
 use crate::metrics::Registry;
-use crate::ownership::loans::{LOAN_MAX_MS, Loan, Loans, over_at};
+use crate::ownership::loans::{Loan, Loans, over_at};
 use crate::rpc::outbox::Outbox;
 use crate::rpc::proto::PipelineReply;
 
@@ -28,11 +30,8 @@ struct Shared {
     /// The longest loan that it makes; 0: none.
     max_ms: u64,
     clock: Clock,
-    /// What an earlier start of this node has lent is over, or waited for.
-    has_begun: AtomicBool,
+    trackers: Trackers,
     loans: Mutex<Loans<Borrower>>,
-    returned: Counter,
-    over: Counter,
 }
 
 /// A frontend's end of a stream, as far as values are lent there. Clones are the same.
@@ -71,18 +70,23 @@ impl Borrower {
 }
 
 impl Lending {
-    /// Makes loans of `max_age` at most; none if that is 0.
-    pub(in crate::node) fn new(max_age: Duration, clock: Clock, registry: &Registry) -> Self {
-        let recalled =
-            |outcome| registry.counter("gcache_node_recalled_keys_total", &[("outcome", outcome)]);
+    /// Nothing is lent yet, at a node whose view has `epoch`. Per-key loans need `settings.max_age`.
+    pub(in crate::node) fn new(
+        settings: Settings,
+        epoch: Epoch,
+        clock: Clock,
+        registry: &Registry,
+    ) -> Self {
         Self(Arc::new(Shared {
-            max_ms: as_millis(max_age),
+            max_ms: as_millis(settings.max_age),
             clock,
-            has_begun: AtomicBool::new(false),
+            trackers: Trackers::new(settings, epoch, clock, registry),
             loans: Mutex::default(),
-            returned: recalled("returned"),
-            over: recalled("over"),
         }))
+    }
+
+    pub(in crate::node) fn trackers(&self) -> &Trackers {
+        &self.0.trackers
     }
 
     /// The longest loan that it makes, in milliseconds.
@@ -106,13 +110,13 @@ impl Lending {
         self.0.loans.lock().note(loan, now)
     }
 
-    /// On how many streams a key is on loan, or was a moment ago.
+    /// On how many streams a key has a per-key loan, or had a moment ago.
     pub(in crate::node) fn count(&self, hash: KeyHash) -> usize {
         let now = self.0.clock.now();
         self.0.loans.lock().of(hash, now).len()
     }
 
-    /// Recalls a key. To be called after the value was dropped. A frontend may answer with what it had of it until
+    /// Recalls a key's per-key loans. To be called after the value was dropped. A frontend may answer with what it had of it until
     /// [`Recalled::returned`] says that none does.
     pub(in crate::node) fn recall(&self, hash: KeyHash) -> Recalled<'_> {
         let loans = match self.0.max_ms {
@@ -122,18 +126,12 @@ impl Lending {
         Recalled::new(self, loans)
     }
 
-    /// Recalls all keys, and returns once no frontend answers any more with what it had. The first time it takes as long as a
-    /// loan: nobody knows here what an earlier start of this node has lent, which may have ended a moment ago.
-    pub(in crate::node) async fn recall_all(&self) {
-        if self.0.max_ms == 0 {
-            return;
-        }
-        if !self.0.has_begun.swap(true, Ordering::Relaxed) {
-            let longest = over_at(Millis(0), LOAN_MAX_MS);
-            sleep(Duration::from_millis(longest.0)).await;
-        }
+    /// Recalls everything for the view of `epoch`, and returns once no frontend answers any more with what it had.
+    pub(in crate::node) async fn recall_all(&self, epoch: Epoch) {
         let loans = self.0.loans.lock().all(self.0.clock.now());
-        Recalled::new(self, loans).returned().await;
+        let recalled = Recalled::new(self, loans);
+        self.0.trackers.reset(epoch).await;
+        recalled.returned().await;
     }
 }
 
@@ -164,18 +162,12 @@ impl<'a> Recalled<'a> {
     /// Waits until each frontend has returned what it had, or its loan is over.
     pub(in crate::node) async fn returned(self) {
         let Shared {
-            clock,
-            returned,
-            over,
-            ..
+            clock, trackers, ..
         } = &*self.lending.0;
         for (loan, number) in self.loans {
             let left = Duration::from_millis(loan.over_at.since(clock.now()));
-            let counter = match timeout(left, loan.to.returns(number)).await {
-                Ok(()) => returned,
-                Err(_) => over,
-            };
-            counter.increment(1);
+            let is_confirmed = timeout(left, loan.to.returns(number)).await.is_ok();
+            trackers.count_recalled(1, is_confirmed);
         }
     }
 }

@@ -4,6 +4,8 @@ pub(super) mod answers;
 pub(super) mod fencing;
 pub(super) mod lending;
 pub(super) mod loader;
+mod meant;
 pub(super) mod read;
 pub(super) mod service;
 pub(super) mod startup;
+pub(super) mod trackers;

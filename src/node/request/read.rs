@@ -31,6 +31,7 @@ use self::told::tell;
 use super::answers::{self, Provenance, refusal};
 use super::lending::Lending;
 use super::loader::Loader;
+use super::trackers::Trackers;
 use crate::cache::{Cache, Entry, Lead, Request, Wait};
 use crate::clock::Clock;
 use crate::hash::KeyHash;
@@ -176,6 +177,11 @@ impl ReadPath {
     #[must_use]
     pub(in crate::node) fn view(&self) -> Arc<View> {
         self.parts().view()
+    }
+
+    /// The node's lease streams.
+    pub(in crate::node) fn trackers(&self) -> &Trackers {
+        self.parts().lending.trackers()
     }
 
     /// The views, as they change.

@@ -1,7 +1,7 @@
 //! The node's gRPC service: pipelines and unary look-ups, both served by the read path.
 
 use std::pin::Pin;
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -13,8 +13,10 @@ use tonic::metadata::{Ascii, MetadataMap, MetadataValue};
 use tonic::{Code, Request, Response, Status, Streaming};
 
 use super::lending::Borrower;
+use super::meant::Meant;
 use super::read::{Begun, Caller, Later, ReadPath, lent};
 use super::startup::StartupGate;
+use super::trackers::PipelineLease;
 use crate::hash::KeyHash;
 use crate::ids::{Epoch, GroupId};
 use crate::net::{Carried, Core, Gate as ClusterGate, Whom};
@@ -24,7 +26,8 @@ use crate::node::moves::Moves;
 use crate::overload::shares::{Bounds, Full, Gate, Place};
 use crate::rpc::admission::{Purpose, Ticket};
 use crate::rpc::crowded::say_crowded;
-use crate::rpc::meant::{meant, other};
+use crate::rpc::meant::meant;
+use crate::rpc::near_cache::FILL;
 use crate::rpc::outbox::{BatchLimits, Care, Outbox, Sending, outbox};
 use crate::rpc::parts::takes_parts;
 use crate::rpc::proto::cache_server::Cache;
@@ -158,11 +161,14 @@ impl Cache for Service {
         } else {
             Caller::OlderFrontend
         };
+        let lease = PipelineLease::new(self.path.trackers());
+        let offer = lease.offer();
         let conversation = Conversation {
             caller,
             knows_behind: behind::is_accepted(request.metadata()),
             service: self.clone(),
             borrower: Borrower::new(outbox.clone()),
+            lease,
             outbox,
             waiting: TaskTracker::new(),
             places: Gate::new(self.settings.max_in_flight),
@@ -172,6 +178,7 @@ impl Cache for Service {
         self.shutdown.spawn(conversation.run(request.into_inner()));
         let replies = futures_util::StreamExt::map(sending, Ok);
         let mut response = Response::new(Box::pin(replies) as Replies);
+        offer.write(response.metadata_mut());
         if self.core.is_crowded() {
             say_crowded(response.metadata_mut());
         }
@@ -296,6 +303,7 @@ struct Conversation {
     knows_behind: bool,
     service: Service,
     borrower: Borrower,
+    lease: PipelineLease,
     outbox: Outbox<PipelineReply>,
     /// The tasks of calls that wait for loads.
     waiting: TaskTracker,
@@ -303,30 +311,6 @@ struct Conversation {
     places: Gate,
     meant: Meant,
     _carried: Carried,
-}
-
-/// The cluster that a pipeline is meant for. A frontend of an older executable does not say which: then it is the
-/// first that the node belongs to.
-struct Meant(OnceLock<String>);
-
-impl Meant {
-    fn new(cluster: Option<&str>) -> Self {
-        Self(cluster.map_or_else(OnceLock::new, |cluster| cluster.to_owned().into()))
-    }
-
-    /// Checks that the numbers in calls mean what they mean in `view`. Those of a node without a topology mean
-    /// nothing yet.
-    fn check(&self, view: &View) -> Result<(), Status> {
-        if view.epoch() == Epoch(0) {
-            return Ok(());
-        }
-        let own = view.cluster();
-        let meant = self.0.get_or_init(|| own.to_owned());
-        match meant == own {
-            true => Ok(()),
-            false => Err(other(own, meant)),
-        }
-    }
 }
 
 impl Conversation {
@@ -411,7 +395,14 @@ impl Conversation {
         let mut barrier = None;
         for (call, key, trace) in calls {
             let span = self.service.tracer.goes_on(trace, "look up");
-            let term_ms = self.service.path.lends(&call, &key, view, &self.borrower);
+            let term_ms = match call.borrow_ms {
+                0 => 0,
+                FILL => self
+                    .service
+                    .path
+                    .track(&call, &key, view, self.lease.stream()),
+                _ => self.service.path.lends(&call, &key, view, &self.borrower),
+            };
             match self.service.path.begin(call, key, view, span) {
                 Begun::Now(mut item) => {
                     if term_ms > 0 {

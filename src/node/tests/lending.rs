@@ -116,20 +116,16 @@ async fn what_comes_back_while_a_delete_waits_for_a_frontend_is_dropped_too() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn before_its_first_report_a_node_waits_for_what_it_may_have_lent_before_its_start() {
+async fn a_new_view_recalls_the_loans_and_waits_for_nothing_else() {
     let node = with_tom().await;
     let (borrower, mut sent) = frontend();
-    let began = node.clock.now();
-    node.lending.recall_all().await;
-    assert!(node.clock.now().since(began) >= 500);
-    // Before the next one only for what it has lent itself.
     borrow(&node, &borrower);
     let began = node.clock.now();
     let gives_back = async {
         let message = sent.next().await.expect("the stream is open");
         borrower.has_returned(message.recall);
     };
-    tokio::join!(node.lending.recall_all(), gives_back);
+    tokio::join!(node.lending.recall_all(Epoch(2)), gives_back);
     assert_eq!(node.clock.now(), began);
 }
 

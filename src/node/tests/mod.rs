@@ -6,6 +6,7 @@ mod inspecting;
 mod leases;
 mod lending;
 mod loading;
+mod near_cache;
 mod reading;
 mod standing_in;
 
@@ -16,6 +17,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, Semaphore, watch};
 
+use super::changes::ChangeTracker;
 use super::lease::Held;
 use crate::cache::{Cache, Limits, LoadError, LoadErrorKind};
 use crate::clock::Clock;
@@ -23,11 +25,13 @@ use crate::config::{SourceFile, read_groups};
 use crate::hash::KeyHash;
 use crate::ids::{Epoch, GroupId, NodeId};
 use crate::metrics::Registry;
+use crate::near_cache::Tracker;
 use crate::node::diagnostics::metrics::ReadMetrics;
 use crate::node::request::fencing::Fencing;
 use crate::node::request::lending::Lending;
 use crate::node::request::loader::{self, Loader};
 use crate::node::request::read::{self, Begun, Caller, ReadPath};
+use crate::node::request::trackers;
 use crate::origin::{BoxFuture, Land, Origin, Row};
 use crate::rpc::proto::{Call, Op, Role, Status};
 use crate::rpc::unsent::Unsent;
@@ -86,6 +90,8 @@ stale = \"1s\"
 const GROUP: GroupId = GroupId(1);
 /// Below the length of the longest key, because the origin answers with the key itself.
 const MAX_VALUE_BYTES: usize = 400;
+/// More than the deletes that may wait at once.
+const MAX_TRACKED_KEYS: usize = 40_000;
 const ME: NodeId = NodeId(1);
 
 /// How the origin answers a call.
@@ -156,6 +162,7 @@ struct Inside {
     views: watch::Sender<Arc<View>>,
     held: Held,
     lending: Lending,
+    changes: ChangeTracker,
     clock: Clock,
 }
 
@@ -248,13 +255,22 @@ fn lender(
         barrier_wait: Duration::from_millis(100),
     };
     let metrics = ReadMetrics::register(&registry);
-    let lending = Lending::new(max_age, clock, &registry);
+    let lending = Lending::new(
+        trackers::Settings {
+            max_age,
+            tracking_bytes: (MAX_TRACKED_KEYS * Tracker::BYTES_PER_KEY) as u64,
+        },
+        Epoch(1),
+        clock,
+        &registry,
+    );
+    let changes = ChangeTracker::new(clock);
     let path = ReadPath::new(
         read::NodeState {
             me: ME.into(),
             held: held.clone(),
             lending: lending.clone(),
-            changes: super::changes::ChangeTracker::new(clock),
+            changes: changes.clone(),
         },
         cache.clone(),
         loader,
@@ -270,6 +286,7 @@ fn lender(
         views,
         held,
         lending,
+        changes,
         clock,
     }
 }

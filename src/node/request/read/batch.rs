@@ -1,10 +1,12 @@
 //! Invalidates batches of changed keys for the reader, and reloads the hot ones.
 //!
-//! Each key is an ordinary delete, so its acknowledgment covers moves, copies, loans and replicas.
+//! Each key is an ordinary delete, so its acknowledgment covers moves, copies, loans and replicas. Only the recalls
+//! from near caches are made and awaited per batch, so that a frozen frontend does not make each key occupy a waiting delete.
 
 use std::collections::{BTreeSet, HashSet, VecDeque};
 use std::sync::Arc;
 
+use futures_util::future::BoxFuture;
 use futures_util::stream::{self, BoxStream, FuturesUnordered};
 use futures_util::{FutureExt, StreamExt};
 use metrics::Counter;
@@ -16,7 +18,7 @@ use super::delete::Attempts;
 use super::parts::Judged;
 use crate::cache::{FEED_VOIDS_MAX, Request, Role};
 use crate::hash::{KeyHash, MAX_KEY_BYTES};
-use crate::ids::{Millis, as_millis};
+use crate::ids::{GroupId, Millis, as_millis};
 use crate::metrics::{ByGroup, Registry};
 use crate::overload::queues::Class;
 use crate::ownership::settle::AfterWait;
@@ -73,41 +75,120 @@ impl Invalidator {
     ) -> BoxStream<'static, Acknowledge> {
         let is_empty = keys.is_empty();
         let mut outcomes = Vec::with_capacity(keys.len());
-        let waiting = FuturesUnordered::new();
-        let mut late = BTreeSet::new();
-        for (index, key) in (0..).zip(keys) {
+        let waiting = FuturesUnordered::<BoxFuture<'static, Outcome>>::new();
+        let mut progress = Progress {
+            batch,
+            ..Progress::default()
+        };
+        for (index, key) in (0..).zip(keys.iter().cloned()) {
             let shared = Arc::clone(&self.0);
-            let mut delete = Box::pin(async move { (index, shared.delete(&key).await) });
+            let mut delete = Box::pin(async move {
+                let is_done = shared.delete(&key).await;
+                Outcome::Deleted { index, is_done }
+            });
             if let Some(outcome) = (&mut delete).now_or_never() {
                 outcomes.push(outcome);
             } else {
-                late.insert(index);
+                progress.deleting.insert(index);
                 waiting.push(delete);
             }
         }
+        if let Some(recall) = self.recall(&keys, &mut progress.recalling) {
+            waiting.push(recall);
+        }
         let immediate = (is_empty || !outcomes.is_empty()).then_some(outcomes);
-        let acknowledge = move |outcomes: Vec<(u32, bool)>| {
-            let mut failed = Vec::new();
-            for (index, is_done) in outcomes {
-                late.remove(&index);
-                if !is_done {
-                    failed.push(index);
-                }
-            }
-            let late = late.iter().copied().collect();
-            Acknowledge {
-                batch,
-                failed,
-                late,
-            }
-        };
         let outcomes = stream::iter(immediate).chain(waiting.ready_chunks(MAX_BATCH_KEYS));
-        outcomes.map(acknowledge).boxed()
+        outcomes
+            .map(move |outcomes| progress.acknowledge(outcomes))
+            .boxed()
+    }
+
+    /// Recalls dropped keys from the lease streams. Adds the indexes of those that must wait to `recalling`, and returns
+    /// the wait. It ends by reloading the keys that frontends report as hot.
+    fn recall(
+        &self,
+        keys: &[ChangedKey],
+        recalling: &mut BTreeSet<u32>,
+    ) -> Option<BoxFuture<'static, Outcome>> {
+        let (view, trackers) = (self.0.path.view(), self.0.path.trackers());
+        let (indexes, hashes): (Vec<u32>, Vec<KeyHash>) = (0..)
+            .zip(keys)
+            .filter(|(_, changed)| trackers.may_be_held(&view, changed.group))
+            .map(|(index, changed)| (index, KeyHash::of(changed.group, &changed.key)))
+            .unzip();
+        if hashes.is_empty() {
+            return None;
+        }
+        let mut must_wait = vec![false; hashes.len()];
+        let revocations = trackers.recall(&hashes, |place| must_wait[place] = true);
+        if revocations.is_empty() {
+            return None;
+        }
+        let recalled = indexes.into_iter().zip(must_wait);
+        recalling.extend(recalled.filter_map(|(index, must_wait)| must_wait.then_some(index)));
+        let recalled = recalling.iter().map(|index| &keys[*index as usize]);
+        let refreshed: Vec<ChangedKey> = recalled
+            .filter(|changed| refreshes(&view, changed.group))
+            .cloned()
+            .collect();
+        let shared = Arc::clone(&self.0);
+        Some(Box::pin(async move {
+            shared.path.trackers().wait(revocations).await;
+            shared.reload_reported(&refreshed);
+            Outcome::Recalled
+        }))
     }
 }
 
+/// A finished part of a batch.
+enum Outcome {
+    Deleted {
+        index: u32,
+        is_done: bool,
+    },
+    /// No frontend serves a key of `Progress::recalling` any more.
+    Recalled,
+}
+
+/// The keys of a batch that have no outcome yet, by their indexes.
+#[derive(Default)]
+struct Progress {
+    batch: u64,
+    deleting: BTreeSet<u32>,
+    recalling: BTreeSet<u32>,
+}
+
+impl Progress {
+    fn acknowledge(&mut self, outcomes: Vec<Outcome>) -> Acknowledge {
+        let mut failed = Vec::new();
+        for outcome in outcomes {
+            match outcome {
+                Outcome::Deleted { index, is_done } => {
+                    self.deleting.remove(&index);
+                    if !is_done {
+                        self.recalling.remove(&index);
+                        failed.push(index);
+                    }
+                }
+                Outcome::Recalled => self.recalling.clear(),
+            }
+        }
+        Acknowledge {
+            batch: self.batch,
+            failed,
+            late: self.deleting.union(&self.recalling).copied().collect(),
+        }
+    }
+}
+
+/// Whether the group has `on_change = "refresh"`.
+fn refreshes(view: &View, group: GroupId) -> bool {
+    view.following(group)
+        .is_some_and(|following| following.follow.on_change == OnChange::Refresh)
+}
+
 impl Shared {
-    /// Returns whether no member will serve the key's old value again.
+    /// Returns whether no member will serve the key's old value again. The caller recalls it from the lease streams.
     async fn delete(&self, changed: &ChangedKey) -> bool {
         let key = &changed.key[..];
         // No read can have cached such a key.
@@ -124,23 +205,15 @@ impl Shared {
             ..Call::default()
         };
         let hash = KeyHash::of(changed.group, key);
-        let mut attempts = Attempts::new(parts);
+        let mut attempts = Attempts::deferring_recall(parts);
         let mut is_hot = false;
         loop {
             let view = attempts.next_view();
-            let me = parts.me.get();
-            let group = view.group(changed.group);
-            let Some(group) = group.filter(|_| view.is_owner(me, hash.partition())) else {
+            let Some(judged) = self.judge(&view, changed.group, hash) else {
                 return false;
             };
+            let group = judged.group;
             is_hot = is_hot || self.is_worth_reloading(&view, group, hash);
-            let judged = Judged {
-                group,
-                hash,
-                standing: view.standing(me, hash.partition()),
-                role: Role::Owner,
-                epoch: view.epoch(),
-            };
             let attempt = parts.attempt_delete(&call, key, &judged, &mut attempts);
             match attempt.await {
                 AfterWait::Acknowledge => {
@@ -156,12 +229,39 @@ impl Shared {
         }
     }
 
+    /// Returns `None` unless the group exists and this node owns the key.
+    fn judge<'a>(&self, view: &'a View, group: GroupId, hash: KeyHash) -> Option<Judged<'a>> {
+        let me = self.path.parts().me.get();
+        let group = view
+            .group(group)
+            .filter(|_| view.is_owner(me, hash.partition()))?;
+        Some(Judged {
+            group,
+            hash,
+            standing: view.standing(me, hash.partition()),
+            role: Role::Owner,
+            epoch: view.epoch(),
+        })
+    }
+
     fn is_worth_reloading(&self, view: &View, group: &Group, hash: KeyHash) -> bool {
         let parts = self.path.parts();
-        let following = view.following(group.id);
-        // A key on loan is read at frontends, which the cache does not see.
-        following.is_some_and(|following| following.follow.on_change == OnChange::Refresh)
+        // Frontends ask for a per-key loan only if they read the key often, which the cache does not see.
+        refreshes(view, group.id)
             && (parts.cache.is_frequently_used(hash) || parts.lending.count(hash) > 0)
+    }
+
+    /// Reloads those of the recalled keys that a frontend has reported as hot in its confirmation.
+    fn reload_reported(&self, recalled: &[ChangedKey]) {
+        let view = self.path.view();
+        for changed in recalled {
+            let hash = KeyHash::of(changed.group, &changed.key);
+            if self.path.trackers().take_hot(hash)
+                && let Some(judged) = self.judge(&view, changed.group, hash)
+            {
+                self.reload(&changed.key, &judged);
+            }
+        }
     }
 
     /// Loads the key in the background, within the group's refresh budget.

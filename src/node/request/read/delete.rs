@@ -13,11 +13,10 @@ use tokio::time::{Instant, sleep_until, timeout_at};
 
 use super::parts::{ISOLATED, Judged, Parts};
 use crate::cache::{Heard, Receipt, Role, Voided};
-use crate::hash::KeyHash;
-use crate::ids::GroupId;
 use crate::node::diagnostics::metrics::CallOutcome;
 use crate::node::request::answers::{self, refusal};
 use crate::node::request::loader::Loader;
+use crate::node::request::trackers::Revocations;
 use crate::ownership::settle::{self, AfterDrop, AfterWait, Unsettled};
 use crate::rpc::proto::{Call, Op, Status};
 use crate::rpc::status;
@@ -38,6 +37,8 @@ pub(super) struct Attempts {
     taps: watch::Receiver<()>,
     /// The deadline, which the first wait sets.
     until: Option<Instant>,
+    /// The caller recalls the key from the lease streams after the next attempt's drop, and waits for that.
+    defers_recall: bool,
 }
 
 impl Attempts {
@@ -46,6 +47,15 @@ impl Attempts {
             views: parts.views(),
             taps: parts.cache.tap_changes(),
             until: None,
+            defers_recall: false,
+        }
+    }
+
+    /// For a caller that recalls the key from the lease streams itself, after the first poll of the first attempt.
+    pub(super) fn deferring_recall(parts: &Parts) -> Self {
+        Self {
+            defers_recall: true,
+            ..Self::new(parts)
         }
     }
 
@@ -104,7 +114,12 @@ impl Parts {
         judged: &Judged<'_>,
         attempts: &mut Attempts,
     ) -> AfterWait {
-        let Attempts { views, taps, until } = attempts;
+        let Attempts {
+            views,
+            taps,
+            until,
+            defers_recall,
+        } = attempts;
         let mut patience = |patience: Duration| {
             *until.get_or_insert_with(|| self.until(call).min(Instant::now() + patience))
         };
@@ -113,15 +128,29 @@ impl Parts {
         self.fencing.key(judged.hash);
         let voided = self.drop_value(call, key, judged);
         let recalled = self.lending.recall(judged.hash);
-        let others_have_it = !voided.receipts.is_empty() || !recalled.is_empty();
         let duty = (self.held.state()).duty(Role::Owner, &route, self.clock.now());
-        let is_latest = self.view.borrow().epoch() == judged.epoch;
+        let trackers = self.lending.trackers();
+        let (is_latest, may_be_held) = {
+            let latest = self.view.borrow();
+            (
+                latest.epoch() == judged.epoch,
+                trackers.may_be_held(&latest, judged.group.id),
+            )
+        };
+        let revocations = if !std::mem::take(defers_recall) && may_be_held {
+            trackers.recall(&[judged.hash], |_| ())
+        } else {
+            Revocations::default()
+        };
+        let others_have_it =
+            !voided.receipts.is_empty() || !recalled.is_empty() || !revocations.is_empty();
         match settle::after_drop(duty, others_have_it, is_latest) {
             AfterDrop::Acknowledge => AfterWait::Acknowledge,
             AfterDrop::WaitForReceipts(wait) => {
                 let until = patience(wait);
                 // However long the caller waits: a loan is over soon.
                 recalled.returned().await;
+                trackers.wait(revocations).await;
                 let heard = heard(voided.receipts, until).await;
                 if let Heard::Ended(_) = heard {
                     // The member is heard of no more: that ends with another view, or with another feed.
@@ -132,7 +161,7 @@ impl Parts {
                     }
                 }
                 let is_over = Instant::now() >= until;
-                settle::after_receipts(heard, self.is_done(call, key), is_over)
+                settle::after_receipts(heard, self.is_done(judged), is_over)
             }
             AfterDrop::WaitToAct(wait) => {
                 let acts = self.held.acts(&route, self.clock, patience(wait));
@@ -150,11 +179,13 @@ impl Parts {
     }
 
     /// Whether the conditions of the drop still hold.
-    fn is_done(&self, call: &Call, key: &[u8]) -> bool {
-        let (view, group) = (self.view(), GroupId(call.group));
-        let standing = view.standing(self.me.get(), KeyHash::of(group, key).partition());
-        let group = view.group(group).map(|group| &**group);
-        settle::is_done(&standing, group, self.held.state(), self.clock.now())
+    fn is_done(&self, judged: &Judged<'_>) -> bool {
+        let view = self.view();
+        let standing = view.standing(self.me.get(), judged.hash.partition());
+        let group = view.group(judged.group.id).map(|group| &**group);
+        // If the partition has left and returned, so may the old entry. The echo has removed it, but recalls nothing.
+        standing.route.since == judged.standing.route.since
+            && settle::is_done(&standing, group, self.held.state(), self.clock.now())
     }
 }
 

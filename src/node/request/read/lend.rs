@@ -1,7 +1,7 @@
-//! Lends the value of a key to a frontend that is asked for it all the time.
+//! Lends values to frontends: under a stream's lease, or by a per-key loan to a frontend of an older release.
 //!
-//! [`crate::ownership::loans`] has the rules, and why the order matters: the loan is noted, then the view is looked at, and
-//! then the call begins, which looks the value up.
+//! [`crate::near_cache`] and [`crate::ownership::loans`] have the rules. The order matters for both: the key is recorded,
+//! the view is checked, and only then the call begins, which looks the value up.
 
 use std::sync::Arc;
 
@@ -11,17 +11,41 @@ use crate::changes::KeyScope;
 use crate::hash::KeyHash;
 use crate::ids::{GroupId, Millis, Partition};
 use crate::node::request::lending::Borrower;
+use crate::node::request::trackers::LeaseStream;
+use crate::ownership::Duty;
 use crate::ownership::loans::term_ms;
-use crate::rpc::proto::{Call, Detail, Status, Via};
+use crate::rpc::proto::{Call, Detail, Op, Status, Via};
 use crate::rpc::wire::AnswerItem;
 use crate::rpc::{after, behind};
 use crate::topology::model::follow::Consistency;
 use crate::topology::view::{Role as ViewRole, View};
 
 impl ReadPath {
-    /// Notes the loan that a call asks for, if this node may make it. To be called before the call begins, by the same
-    /// `view`. Returns for how many milliseconds the answer is to be [`lent`]; 0: not at all.
-    #[inline]
+    /// Tracks the key of a call that asks to fill the near cache, if this node may lend it. Call it before the call begins,
+    /// by the same `view`. Returns the term for [`lent`]: unlimited, because the stream's lease limits it, or 0.
+    pub(in crate::node) fn track(
+        &self,
+        call: &Call,
+        key: &[u8],
+        view: &View,
+        stream: Option<&LeaseStream>,
+    ) -> u32 {
+        let (parts, trackers, group) = (self.parts(), self.trackers(), GroupId(call.group));
+        let is_plain_read = matches!(call.op(), Op::Get | Op::Cached) && !after::is_attached(call);
+        let Some(stream) = stream.filter(|_| is_plain_read && trackers.lends(view, group)) else {
+            return 0;
+        };
+        let (hash, now) = (KeyHash::of(group, key), parts.clock.now());
+        let standing = view.standing(parts.me.get(), hash.partition());
+        let is_tracked = standing.role == ViewRole::Owner
+            && parts.held.state().duty(Role::Owner, &standing.route, now) == Duty::Acts
+            && stream.lend(hash, view.epoch(), trackers.max_keys_per_stream(), now);
+        if is_tracked { u32::MAX } else { 0 }
+    }
+
+    /// Notes the per-key loan that a call asks for, if this node may make it. To be called before the call begins, by the
+    /// same `view`. Returns for how many milliseconds the answer is to be [`lent`]; 0: not at all.
+    #[cold]
     pub(in crate::node) fn lends(
         &self,
         call: &Call,
@@ -29,13 +53,6 @@ impl ReadPath {
         view: &Arc<View>,
         to: &Borrower,
     ) -> u32 {
-        match call.borrow_ms {
-            0 => 0,
-            _ => self.note_loan(call, key, view, to),
-        }
-    }
-
-    fn note_loan(&self, call: &Call, key: &[u8], view: &Arc<View>, to: &Borrower) -> u32 {
         if after::is_attached(call) {
             return 0;
         }

@@ -1,0 +1,296 @@
+//! The node's lease streams: which keys each frontend may hold in its near cache, and their recalls.
+//!
+//! [`crate::near_cache`] has the rules. `read/lend` tracks keys, `read/delete` and `read/batch` recall them, and
+//! `maintenance/follow` resets all streams before a view is reported.
+
+mod service;
+mod stream;
+mod validity;
+
+use std::collections::{HashMap, HashSet};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::time::Duration;
+
+use metrics::Counter;
+use parking_lot::{Mutex, RwLock};
+
+use self::service::Slot;
+pub(in crate::node) use self::service::{LeaseService, PipelineLease};
+pub(in crate::node) use self::stream::LeaseStream;
+pub(in crate::node) use self::validity::ValiditySource;
+use crate::clock::Clock;
+use crate::hash::KeyHash;
+use crate::ids::{Epoch, GroupId, as_millis};
+use crate::metrics::Registry;
+use crate::near_cache::{Revocation, Tracker};
+use crate::rpc::near_cache::{LeaseId, MAX_HOT_KEYS};
+use crate::topology::model::follow::Consistency;
+use crate::topology::view::View;
+
+/// The most keys that are remembered as hot. Nothing takes those that a client has deleted, so all are then forgotten.
+const MAX_REPORTED_KEYS: usize = 8 * MAX_HOT_KEYS;
+
+/// The value of `Shared::clean_epoch` while a reset is in progress.
+const RESETTING: u64 = u64::MAX;
+
+/// The limits of a node's lease streams.
+#[derive(Clone, Copy, Debug)]
+pub(in crate::node) struct Settings {
+    /// `hot.max_age`. Unless it is 0, it limits the leases and enables them for all groups that are not strict.
+    pub(in crate::node) max_age: Duration,
+    /// The memory for the tracked keys of all streams.
+    pub(in crate::node) tracking_bytes: u64,
+}
+
+/// All lease streams of this node. Clones are the same.
+#[derive(Clone)]
+pub(in crate::node) struct Trackers(Arc<Shared>);
+
+struct Shared {
+    max_age_ms: u64,
+    max_keys: usize,
+    clock: Clock,
+    streams: RwLock<Streams>,
+    /// The length of `Streams::all`.
+    stream_count: AtomicUsize,
+    /// The epoch of the only view by which a frontend can hold keys, or [`RESETTING`].
+    clean_epoch: AtomicU64,
+    /// The pipelines that have no lease stream yet.
+    offers: Mutex<HashMap<LeaseId, Arc<Slot>>>,
+    /// Recalled keys that a frontend had served often.
+    hot_keys: Mutex<HashSet<KeyHash>>,
+    returned: Counter,
+    over: Counter,
+    resets: Counter,
+}
+
+struct Streams {
+    /// The epoch of the last reset, at which a new stream starts.
+    epoch: Epoch,
+    /// Open streams, and ended ones whose last lease may still run.
+    all: Vec<Arc<LeaseStream>>,
+}
+
+/// What an invalidation must [wait for](Trackers::wait) before it is acknowledged.
+#[derive(Default)]
+#[must_use]
+pub(in crate::node) struct Revocations(Vec<PendingRevocation>);
+
+struct PendingRevocation {
+    stream: Arc<LeaseStream>,
+    revocation: Revocation,
+    keys: u64,
+}
+
+impl Revocations {
+    pub(in crate::node) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+}
+
+impl Trackers {
+    /// No streams, at a node whose view has `epoch`.
+    pub(in crate::node) fn new(
+        settings: Settings,
+        epoch: Epoch,
+        clock: Clock,
+        registry: &Registry,
+    ) -> Self {
+        let recalled =
+            |outcome| registry.counter("gcache_node_recalled_keys_total", &[("outcome", outcome)]);
+        let bytes = usize::try_from(settings.tracking_bytes).unwrap_or(usize::MAX);
+        let shared = Arc::new(Shared {
+            max_age_ms: as_millis(settings.max_age),
+            max_keys: bytes / Tracker::BYTES_PER_KEY,
+            clock,
+            streams: RwLock::new(Streams {
+                epoch,
+                all: Vec::new(),
+            }),
+            stream_count: AtomicUsize::new(0),
+            clean_epoch: AtomicU64::new(epoch.0),
+            offers: Mutex::default(),
+            hot_keys: Mutex::default(),
+            returned: recalled("returned"),
+            over: recalled("over"),
+            resets: registry.counter("gcache_node_near_cache_resets_total", &[]),
+        });
+        let stream_gauge = registry.gauge("gcache_node_lease_streams", &[]);
+        let key_gauge = registry.gauge("gcache_node_tracked_keys", &[]);
+        let weak = Arc::downgrade(&shared);
+        registry.on_scrape(move || {
+            let Some(trackers) = weak.upgrade().map(Self) else {
+                return false;
+            };
+            stream_gauge.set(trackers.0.stream_count.load(Ordering::Relaxed) as f64);
+            key_gauge.set(trackers.tracked_keys() as f64);
+            true
+        });
+        Self(shared)
+    }
+
+    /// The epoch of the view by which keys are lent.
+    pub(in crate::node) fn epoch(&self) -> Epoch {
+        self.0.streams.read().epoch
+    }
+
+    /// The number of keys that count against the budget.
+    pub(in crate::node) fn tracked_keys(&self) -> usize {
+        let streams = self.0.streams.read();
+        streams.all.iter().map(|stream| stream.tracked_keys()).sum()
+    }
+
+    /// Whether keys of `group` are lent by `view`.
+    pub(in crate::node) fn lends(&self, view: &View, group: GroupId) -> bool {
+        if self.0.max_age_ms == 0 {
+            return view
+                .group(group)
+                .is_some_and(|group| group.spec.uses_near_cache());
+        }
+        view.following(group)
+            .is_none_or(|following| following.follow.consistency != Consistency::Strict)
+    }
+
+    /// Whether a frontend may hold a value of `group` that has been dropped before this call.
+    ///
+    /// The option can have been set in an earlier or a later view, so `view` alone decides only if it is the clean one.
+    pub(in crate::node) fn may_be_held(&self, view: &View, group: GroupId) -> bool {
+        self.0.stream_count.load(Ordering::SeqCst) > 0
+            && (self.0.clean_epoch.load(Ordering::SeqCst) != view.epoch().0
+                || self.lends(view, group))
+    }
+
+    /// Each stream's share of the budget.
+    pub(in crate::node) fn max_keys_per_stream(&self) -> usize {
+        self.0.max_keys / self.0.stream_count.load(Ordering::Relaxed).max(1)
+    }
+
+    /// Adds a stream. Pass it to [`remove`](Self::remove) when it has ended.
+    pub(in crate::node) fn open(&self) -> Arc<LeaseStream> {
+        let mut streams = self.0.streams.write();
+        let stream = Arc::new(LeaseStream::new(
+            streams.epoch,
+            self.0.clock,
+            self.0.resets.clone(),
+        ));
+        streams.all.push(Arc::clone(&stream));
+        self.0
+            .stream_count
+            .store(streams.all.len(), Ordering::SeqCst);
+        stream
+    }
+
+    /// Ends a stream, and forgets it once its frontend can serve nothing. If cancelled, it is never forgotten.
+    pub(in crate::node) async fn remove(&self, stream: &Arc<LeaseStream>) {
+        if let Some(revocation) = stream.close() {
+            stream.wait(revocation).await;
+        }
+        let mut streams = self.0.streams.write();
+        streams.all.retain(|other| !Arc::ptr_eq(other, stream));
+        self.0
+            .stream_count
+            .store(streams.all.len(), Ordering::SeqCst);
+    }
+
+    /// Recalls some keys of each stream that exceeds its share of the budget. Returns whether one still does.
+    pub(in crate::node) fn shrink(&self) -> bool {
+        let streams = self.0.streams.read();
+        let max_keys = self.max_keys_per_stream();
+        streams
+            .all
+            .iter()
+            .filter(|stream| stream.shrink(max_keys))
+            .count()
+            > 0
+    }
+
+    /// Recalls keys whose values have been dropped. Calls `on_wait` with the index of each key that must wait, once for
+    /// each stream and under its lock. Allocates nothing if none must.
+    pub(in crate::node) fn recall(
+        &self,
+        hashes: &[KeyHash],
+        mut on_wait: impl FnMut(usize),
+    ) -> Revocations {
+        let streams = self.0.streams.read();
+        let now = self.0.clock.now();
+        let pending = streams.all.iter().filter_map(|stream| {
+            let mut keys = 0;
+            let revocation = stream.recall(hashes, now, |index| {
+                keys += 1;
+                on_wait(index);
+            })?;
+            let stream = Arc::clone(stream);
+            Some(PendingRevocation {
+                stream,
+                revocation,
+                keys,
+            })
+        });
+        Revocations(pending.collect())
+    }
+
+    /// Recalls everything, and lends by the view of `epoch` from now on. Resolves when no frontend serves what was lent
+    /// before. Calls must not overlap.
+    pub(in crate::node) async fn reset(&self, epoch: Epoch) {
+        self.0.clean_epoch.store(RESETTING, Ordering::SeqCst);
+        let streams = {
+            let mut streams = self.0.streams.write();
+            streams.epoch = epoch;
+            streams.all.clone()
+        };
+        let pending = streams.into_iter().filter_map(|stream| {
+            let revocation = stream.reset(epoch)?;
+            Some(PendingRevocation {
+                stream,
+                revocation,
+                keys: 1,
+            })
+        });
+        let revocations = Revocations(pending.collect());
+        self.wait(revocations).await;
+        self.0.clean_epoch.store(epoch.0, Ordering::SeqCst);
+    }
+
+    /// Waits until each frontend has confirmed or its lease has ended, which takes one term at most. Cancel-safe.
+    pub(in crate::node) async fn wait(&self, revocations: Revocations) {
+        for pending in revocations.0 {
+            let is_confirmed = pending.stream.wait(pending.revocation).await;
+            self.count_recalled(pending.keys, is_confirmed);
+        }
+    }
+
+    /// Counts recalls that were waited for, also those of per-key loans.
+    pub(super) fn count_recalled(&self, keys: u64, is_confirmed: bool) {
+        let counter = if is_confirmed {
+            &self.0.returned
+        } else {
+            &self.0.over
+        };
+        counter.increment(keys);
+    }
+
+    /// The number of streams whose frontend may serve this key now.
+    pub(in crate::node) fn count(&self, hash: KeyHash) -> usize {
+        let streams = self.0.streams.read();
+        streams
+            .all
+            .iter()
+            .filter(|stream| stream.serves(hash))
+            .count()
+    }
+
+    /// Remembers recalled keys that a frontend had served often. Call it before their confirmation is applied.
+    pub(in crate::node) fn report_hot(&self, hashes: impl Iterator<Item = KeyHash>) {
+        let mut hot_keys = self.0.hot_keys.lock();
+        if hot_keys.len() + MAX_HOT_KEYS > MAX_REPORTED_KEYS {
+            hot_keys.clear();
+        }
+        hot_keys.extend(hashes.take(MAX_HOT_KEYS));
+    }
+
+    /// Whether the key has been reported as hot since the last call.
+    pub(in crate::node) fn take_hot(&self, hash: KeyHash) -> bool {
+        self.0.hot_keys.lock().remove(&hash)
+    }
+}

@@ -1,0 +1,218 @@
+//! One lease stream at the node: its [`Tracker`] behind a lock, the task that sends its updates, and those that wait.
+
+use std::task::{Context, Poll, Waker};
+use std::time::Duration;
+
+use metrics::Counter;
+use parking_lot::Mutex;
+use tokio::sync::Notify;
+use tokio::time::timeout;
+
+use crate::clock::Clock;
+use crate::hash::KeyHash;
+use crate::ids::{Epoch, Millis};
+use crate::near_cache::{Renewal, Revocation, Tracker, Update, Validity};
+
+/// The most keys that one step of shrinking recalls. All at once would hold the lock for long, and overflow into a reset.
+const SHRINK_STEP_KEYS: usize = 2_048;
+
+/// The node's end of a lease stream. Nothing queues up for a frontend that does not read: the tracker merges updates.
+pub(in crate::node) struct LeaseStream {
+    state: Mutex<State>,
+    confirmations: Notify,
+    clock: Clock,
+    resets: Counter,
+}
+
+struct State {
+    tracker: Tracker,
+    /// The epoch of the tracker's last reset.
+    epoch: Epoch,
+    /// Set once everything has been recalled for good.
+    retired: Option<Retired>,
+    /// No update follows those that are unsent.
+    is_closed: bool,
+    /// An invalidation waits for a recall that may be unsent.
+    is_urgent: bool,
+    sender: Option<Waker>,
+}
+
+#[derive(Clone, Copy)]
+struct Retired {
+    /// That of the last reset.
+    revocation: Option<Revocation>,
+}
+
+impl State {
+    fn has_news(&self) -> bool {
+        self.is_urgent || self.is_closed || self.tracker.is_update_due()
+    }
+
+    fn retire(&mut self, now: Millis) -> Option<Revocation> {
+        let retired = self.retired.get_or_insert_with(|| Retired {
+            revocation: self.tracker.reset(self.epoch, now),
+        });
+        retired.revocation
+    }
+}
+
+impl LeaseStream {
+    pub(super) fn new(epoch: Epoch, clock: Clock, resets: Counter) -> Self {
+        Self {
+            state: Mutex::new(State {
+                tracker: Tracker::new(epoch),
+                epoch,
+                retired: None,
+                is_closed: false,
+                is_urgent: false,
+                sender: None,
+            }),
+            confirmations: Notify::new(),
+            clock,
+            resets,
+        }
+    }
+
+    /// Changes the state, and wakes the sender if an update is due.
+    fn change<T>(&self, change: impl FnOnce(&mut State) -> T) -> T {
+        let mut state = self.state.lock();
+        let result = change(&mut state);
+        let sender = state.has_news().then(|| state.sender.take()).flatten();
+        drop(state);
+        if let Some(sender) = sender {
+            sender.wake();
+        }
+        result
+    }
+
+    /// See [`Tracker::lend`].
+    pub(in crate::node) fn lend(
+        &self,
+        hash: KeyHash,
+        epoch: Epoch,
+        max_keys: usize,
+        now: Millis,
+    ) -> bool {
+        self.change(|state| {
+            state.retired.is_none() && state.tracker.lend(hash, epoch, max_keys, now)
+        })
+    }
+
+    /// See [`Tracker::renew`].
+    pub(in crate::node) fn renew(&self, renewal: Renewal, validity: &Validity) {
+        self.change(|state| {
+            if state.retired.is_none() {
+                state.tracker.renew(renewal, validity, self.clock.now());
+            }
+        });
+    }
+
+    /// Notes that the frontend has applied so many recalls.
+    pub(in crate::node) fn confirm(&self, recalls: u64) {
+        self.state.lock().tracker.confirm(recalls, self.clock.now());
+        self.confirmations.notify_waiters();
+    }
+
+    /// Recalls keys, and calls `on_wait` with the index of each that must wait. Returns one revocation that covers all.
+    pub(super) fn recall(
+        &self,
+        hashes: &[KeyHash],
+        now: Millis,
+        mut on_wait: impl FnMut(usize),
+    ) -> Option<Revocation> {
+        self.change(|state| {
+            let revocations = hashes.iter().enumerate().filter_map(|(index, hash)| {
+                state.tracker.recall(*hash, now).inspect(|_| on_wait(index))
+            });
+            let latest = revocations.reduce(|a, b| Revocation {
+                recalls: a.recalls.max(b.recalls),
+                until: a.until.max(b.until),
+            });
+            state.is_urgent |= latest.is_some();
+            latest
+        })
+    }
+
+    /// See [`Tracker::reset`].
+    pub(super) fn reset(&self, epoch: Epoch) -> Option<Revocation> {
+        self.change(|state| {
+            // Its frontend may be gone, and would not confirm another reset.
+            if let Some(retired) = state.retired {
+                return retired.revocation;
+            }
+            state.epoch = epoch;
+            state.tracker.reset(epoch, self.clock.now())
+        })
+    }
+
+    /// Recalls everything. Nothing is lent or granted afterwards.
+    pub(in crate::node) fn retire(&self) {
+        self.change(|state| state.retire(self.clock.now()));
+    }
+
+    /// [Retires](Self::retire) the stream and ends its updates. Returns what to wait for before it is forgotten.
+    pub(super) fn close(&self) -> Option<Revocation> {
+        self.change(|state| {
+            state.is_closed = true;
+            state.retire(self.clock.now())
+        })
+    }
+
+    /// Recalls some of the keys beyond `max_keys`. Returns whether more remain.
+    pub(super) fn shrink(&self, max_keys: usize) -> bool {
+        self.change(|state| {
+            let target = state
+                .tracker
+                .tracked_keys()
+                .saturating_sub(SHRINK_STEP_KEYS);
+            state.tracker.trim(target.max(max_keys), self.clock.now());
+            target > max_keys
+        })
+    }
+
+    /// Waits until the revocation has taken effect. Returns whether the frontend has confirmed it. Cancel-safe.
+    pub(super) async fn wait(&self, revocation: Revocation) -> bool {
+        loop {
+            // Created before the check, so that no confirmation in between is missed.
+            let confirmation = self.confirmations.notified();
+            // No lease has ended at time 0.
+            let is_confirmed = self.state.lock().tracker.is_finished(revocation, Millis(0));
+            let remaining_ms = revocation.until.since(self.clock.now());
+            if is_confirmed || remaining_ms == 0 {
+                return is_confirmed;
+            }
+            let _elapsed = timeout(Duration::from_millis(remaining_ms), confirmation).await;
+        }
+    }
+
+    /// The next message; `None` after the last one of a closed stream. Only one task may call it.
+    pub(in crate::node) fn poll_update(&self, cx: &Context<'_>) -> Poll<Option<Update>> {
+        let mut state = self.state.lock();
+        let update = state
+            .has_news()
+            .then(|| state.tracker.take_update())
+            .flatten();
+        state.is_urgent = false;
+        if let Some(update) = update {
+            if update.is_reset && state.retired.is_none() {
+                self.resets.increment(1);
+            }
+            return Poll::Ready(Some(update));
+        }
+        if state.is_closed {
+            return Poll::Ready(None);
+        }
+        state.sender = Some(cx.waker().clone());
+        Poll::Pending
+    }
+
+    /// Whether the frontend may serve this key now.
+    pub(super) fn serves(&self, hash: KeyHash) -> bool {
+        let tracker = &self.state.lock().tracker;
+        tracker.holds(hash) && self.clock.now() < tracker.leased_until()
+    }
+
+    pub(super) fn tracked_keys(&self) -> usize {
+        self.state.lock().tracker.tracked_keys()
+    }
+}

@@ -1,0 +1,95 @@
+//! Determines what limits a grant: the node's view, its own lease, and the coverage of followed groups.
+
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use tokio::sync::watch;
+
+// A cycle with the parent module, which decides which groups are lent.
+use super::Trackers;
+use crate::changes::KeyScope;
+use crate::ids::{Epoch, GroupId, Millis, Partition};
+use crate::near_cache::Validity;
+use crate::node::changes::ChangeTracker;
+use crate::node::known::Known;
+use crate::node::lease::Held;
+use crate::node::me::Me;
+use crate::ownership::loans::LOAN_MAX_MS;
+use crate::topology::view::View;
+
+/// For how long all streams share the limits of the groups. They can take a pass over all partitions, and older limits
+/// are only stricter.
+const REUSE_MS: u64 = 25;
+
+/// The source of [`Validity`] for all streams of a node.
+pub(in crate::node) struct ValiditySource {
+    trackers: Trackers,
+    me: Me,
+    views: watch::Receiver<Arc<View>>,
+    held: Held,
+    changes: ChangeTracker,
+    last: Mutex<GroupLimits>,
+}
+
+#[derive(Default)]
+struct GroupLimits {
+    epoch: Epoch,
+    reusable_until: Millis,
+    groups: Vec<(GroupId, Millis)>,
+}
+
+impl ValiditySource {
+    pub(in crate::node) fn new(trackers: Trackers, known: &Known, changes: ChangeTracker) -> Self {
+        Self {
+            trackers,
+            me: known.me.clone(),
+            views: known.view.clone(),
+            held: known.held.clone(),
+            changes,
+            last: Mutex::default(),
+        }
+    }
+
+    /// Call it before the stream is locked.
+    pub(in crate::node) fn current(&self) -> Validity {
+        let view = Arc::clone(&self.views.borrow());
+        let max_age_ms = self.trackers.0.max_age_ms;
+        Validity {
+            epoch: view.epoch(),
+            lease: self.held.state(),
+            max_term_ms: if max_age_ms == 0 {
+                LOAN_MAX_MS
+            } else {
+                max_age_ms
+            },
+            groups: self.group_limits(&view),
+        }
+    }
+
+    fn group_limits(&self, view: &View) -> Vec<(GroupId, Millis)> {
+        let now = self.trackers.0.clock.now();
+        let mut last = self.last.lock();
+        if last.epoch != view.epoch() || now >= last.reusable_until {
+            let lent = view
+                .groups()
+                .filter(|group| self.trackers.lends(view, group.id));
+            let groups = lent.filter_map(|group| Some((group.id, self.limit(view, group.id)?)));
+            *last = GroupLimits {
+                epoch: view.epoch(),
+                reusable_until: now.plus(REUSE_MS),
+                groups: groups.collect(),
+            };
+        }
+        last.groups.clone()
+    }
+
+    /// Until when all keys of a followed group at this node are within `max_staleness`. `None` for other groups.
+    fn limit(&self, view: &View, group: GroupId) -> Option<Millis> {
+        let scope = KeyScope::of(view, group, Partition(0))?;
+        let me = self.me.get();
+        let partitions = view.routes().map(|route| route.partition);
+        let owned = partitions.filter(|partition| view.is_owner(me, *partition));
+        let until = self.changes.coverage().all_current_until(&scope, owned);
+        Some(until.unwrap_or(Millis(0)))
+    }
+}

@@ -1,0 +1,471 @@
+//! Lease streams: what the node lends and grants, and what its invalidations wait for.
+
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::stream::BoxStream;
+use futures_util::{FutureExt, StreamExt};
+use tokio::sync::mpsc;
+use tokio::time::{sleep, timeout};
+use tokio_stream::wrappers::UnboundedReceiverStream;
+use tonic::Code;
+
+use super::{GROUP, Inside, MAX_TRACKED_KEYS, ME, call, lender, members, status};
+use crate::config::{SourceFile, read_groups};
+use crate::hash::KeyHash;
+use crate::ids::{Epoch, Generation, Incarnation, Millis};
+use crate::metrics::Registry;
+use crate::near_cache::{Grant, Renewal, Update};
+use crate::net::Gate;
+use crate::node::known::Known;
+use crate::node::member::Renewer;
+use crate::node::place::cover_fixed_view;
+use crate::node::request::read::{Begun, Invalidator, lent};
+use crate::node::request::trackers::{LeaseService, PipelineLease, ValiditySource};
+use crate::rpc::changes::{ChangedKey, MAX_BATCH_KEYS};
+use crate::rpc::near_cache::wire::{LeaseRequest, LeaseUpdate};
+use crate::rpc::near_cache::{FILL, RELEASED};
+use crate::rpc::proto::{Call, Op, Role, Status};
+use crate::shutdown::Shutdown;
+use crate::topology::model::changes::{ChangesState, GroupProgress, Started};
+use crate::topology::model::group::Group;
+use crate::topology::place;
+use crate::topology::view::View;
+use crate::topology::view::fixed::fixed_view;
+use crate::trace::Span;
+
+const ENABLED: &str = "near_cache = true";
+const TERM_MS: u64 = 500;
+
+/// The view of one member and one group with these options. All partitions are owned since `epoch`.
+fn view_with(options: &str, epoch: u64) -> Arc<View> {
+    let text = &format!(
+        "[groups.g]\ntable = 't'\nkey_column = 'k'\nvalue_column = 'v'\nttl = '60s'\n{options}"
+    );
+    let specs = read_groups(SourceFile {
+        name: "groups",
+        text,
+    })
+    .unwrap();
+    let first = fixed_view(members(1), specs).unwrap();
+    let groups = first.groups().map(|group| Group::clone(group)).collect();
+    let table = place(&members(1), None, Epoch(epoch));
+    let view = View::new("test", Epoch(epoch), members(1), &table, groups).unwrap();
+    let progress = GroupProgress {
+        definition: Epoch(1),
+        started: Some(Started {
+            id: 1,
+            stream: 1,
+            term: 1,
+            fingerprint: 0,
+            system_id: 0,
+            timeline: 1,
+            lsn: 0,
+        }),
+        restart_reason: None,
+        retained_from: Generation(1),
+        sequence: 1,
+        resets: Vec::new(),
+    };
+    let is_followed = options.contains("follow");
+    Arc::new(
+        view.with_changes(ChangesState {
+            term: 1,
+            groups: is_followed
+                .then_some((GROUP, progress))
+                .into_iter()
+                .collect(),
+            ..ChangesState::default()
+        }),
+    )
+}
+
+fn hash(key: &str) -> KeyHash {
+    KeyHash::of(GROUP, key.as_bytes())
+}
+
+fn changed(key: &str) -> ChangedKey {
+    let key = Bytes::copy_from_slice(key.as_bytes());
+    ChangedKey { group: GROUP, key }
+}
+
+/// A node with its lease service, which has cached `Tom`.
+struct Node {
+    inside: Inside,
+    service: LeaseService,
+    shutdown: Shutdown,
+}
+
+/// A pipeline and its lease stream.
+struct Frontend {
+    pipeline: PipelineLease,
+    requests: mpsc::UnboundedSender<Result<LeaseRequest, tonic::Status>>,
+    updates: BoxStream<'static, Result<LeaseUpdate, tonic::Status>>,
+}
+
+impl Node {
+    async fn new(options: &str) -> Self {
+        Self::with_max_age(options, Duration::ZERO).await
+    }
+
+    async fn with_max_age(options: &str, max_age: Duration) -> Self {
+        let inside = lender(max_age, (1, 100), |_| ());
+        inside.views.send_replace(view_with(options, 1));
+        cover_fixed_view(
+            inside.changes.coverage(),
+            &inside.path.view(),
+            inside.clock.now(),
+        );
+        let known = Known {
+            from: std::net::Ipv4Addr::UNSPECIFIED.into(),
+            gate: Gate::default(),
+            me: ME.into(),
+            view: inside.views.subscribe(),
+            held: inside.held.clone(),
+            renewer: None,
+        };
+        let (trackers, shutdown) = (inside.path.trackers().clone(), Shutdown::new());
+        let validity = ValiditySource::new(trackers.clone(), &known, inside.changes.clone());
+        let service = LeaseService::new(known.gate, trackers, validity, shutdown.clone());
+        inside.get("Tom").await;
+        Self {
+            inside,
+            service,
+            shutdown,
+        }
+    }
+
+    fn connect(&self) -> Frontend {
+        let pipeline = PipelineLease::new(self.inside.path.trackers());
+        let (requests, received) = mpsc::unbounded_channel();
+        let opened = self
+            .service
+            .open(pipeline.offer().id, UnboundedReceiverStream::new(received));
+        let updates = opened.unwrap();
+        Frontend {
+            pipeline,
+            requests,
+            updates,
+        }
+    }
+
+    /// A frontend that holds `Tom` under a full lease.
+    async fn holder(&self) -> Frontend {
+        let mut frontend = self.connect();
+        assert!(self.fill(&frontend.pipeline, "Tom"));
+        assert_eq!(frontend.renew().await.unwrap().term_ms, TERM_MS);
+        frontend
+    }
+
+    /// Reads a key for the near cache. Returns whether it is lent.
+    fn fill(&self, pipeline: &PipelineLease, key: &str) -> bool {
+        let call = Call {
+            borrow_ms: FILL,
+            ..call(Op::Cached, Role::Owner)
+        };
+        let (path, key) = (&self.inside.path, Bytes::copy_from_slice(key.as_bytes()));
+        let term_ms = path.track(&call, &key, &path.view(), pipeline.stream());
+        let Begun::Now(mut item) = path.begin(call, key, &path.view(), Span::default()) else {
+            return false;
+        };
+        lent(&mut item, term_ms);
+        item.answer.lent_ms != 0
+    }
+
+    /// Deletes a key. Returns the milliseconds until that is acknowledged.
+    async fn delete(&self, key: &str) -> u64 {
+        let began = self.inside.clock.now();
+        let answer = self.inside.ask(call(Op::Delete, Role::Owner), key).await;
+        assert_eq!(status(&answer), Status::Ok);
+        self.inside.clock.now().since(began)
+    }
+
+    /// Publishes a view, and resolves when it may be reported.
+    fn apply(&self, view: Arc<View>) -> impl Future<Output = ()> {
+        let epoch = view.epoch();
+        self.inside.views.send_replace(view);
+        self.inside.lending.recall_all(epoch)
+    }
+
+    fn invalidator(&self) -> Invalidator {
+        Invalidator::new(self.inside.path.clone(), &Registry::new())
+    }
+}
+
+impl Frontend {
+    fn send(&self, request: LeaseRequest) {
+        self.requests.send(Ok(request)).unwrap();
+    }
+
+    async fn update(&mut self) -> Update {
+        self.updates.next().await.unwrap().unwrap().into()
+    }
+
+    /// Asks for more than any node grants.
+    async fn renew(&mut self) -> Option<Grant> {
+        let renewal = Renewal {
+            sent_at: Millis(7),
+            term_ms: 60_000,
+        };
+        self.send(LeaseRequest::new(Some(renewal), 0));
+        sleep(Duration::from_millis(1)).await;
+        self.update().now_or_never()?.grant
+    }
+
+    /// Receives an update, and confirms it after `delay_ms`.
+    async fn confirm_after(&mut self, delay_ms: u64) -> Update {
+        let update = self.update().await;
+        sleep(Duration::from_millis(delay_ms)).await;
+        self.send(LeaseRequest::new(None, update.recalls));
+        update
+    }
+}
+
+fn is_one_term(ms: u64) -> bool {
+    (TERM_MS..TERM_MS + 30).contains(&ms)
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_delete_waits_for_every_holder_and_for_no_other_key() {
+    let node = Node::new(ENABLED).await;
+    let (mut quick, mut slow) = (node.holder().await, node.holder().await);
+    assert_eq!(node.inside.path.trackers().count(hash("Tom")), 2);
+    assert_eq!(node.delete("Ada").now_or_never(), Some(0));
+    let (took_ms, first, second) = tokio::join!(
+        node.delete("Tom"),
+        quick.confirm_after(10),
+        slow.confirm_after(100)
+    );
+    assert!((100..110).contains(&took_ms), "{took_ms} ms");
+    assert_eq!([first.keys, second.keys], [[hash("Tom")]; 2]);
+    assert_eq!(node.inside.path.trackers().count(hash("Tom")), 0);
+    assert_eq!(node.delete("Tom").now_or_never(), Some(0));
+}
+
+#[tokio::test(start_paused = true)]
+async fn deletes_wait_one_term_for_a_frontend_that_renews_but_never_confirms() {
+    let node = Node::new(ENABLED).await;
+    let mut frontend = node.holder().await;
+    // An eviction at the node changes nothing.
+    node.inside.cache.clear();
+    let renewing = async {
+        for _ in 0..8 {
+            sleep(Duration::from_millis(100)).await;
+            frontend.renew().await;
+        }
+    };
+    let (first, second, ()) = tokio::join!(node.delete("Tom"), node.delete("Tom"), renewing);
+    assert!(
+        is_one_term(first) && is_one_term(second),
+        "{first}, {second}"
+    );
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_ended_stream_is_waited_for_unless_its_frontend_has_released_it() {
+    let node = Node::new(ENABLED).await;
+    drop(node.holder().await);
+    sleep(Duration::from_millis(1)).await;
+    assert!(is_one_term(node.delete("Tom").await));
+
+    node.inside.get("Tom").await;
+    let mut frontend = node.holder().await;
+    frontend.send(LeaseRequest::new(None, RELEASED));
+    assert!(frontend.update().await.is_reset);
+    assert!(frontend.updates.next().await.is_none());
+    assert!(!node.fill(&frontend.pipeline, "Tom"));
+    assert_eq!(node.delete("Tom").await, 0);
+    assert_eq!(
+        node.inside.path.trackers().max_keys_per_stream(),
+        MAX_TRACKED_KEYS
+    );
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_pipeline_has_one_lease_stream_and_gets_nothing_before_it() {
+    let node = Node::new(ENABLED).await;
+    let open = |id| {
+        let opened = node.service.open(id, futures_util::stream::pending());
+        opened.map(drop).map_err(|status| status.code())
+    };
+    let pipeline = PipelineLease::new(node.inside.path.trackers());
+    assert!(!node.fill(&pipeline, "Tom"));
+    assert_eq!(open(pipeline.offer().id), Ok(()));
+    assert!(node.fill(&pipeline, "Tom"));
+    assert_eq!(open(pipeline.offer().id), Err(Code::FailedPrecondition));
+    let ended = PipelineLease::new(node.inside.path.trackers()).offer().id;
+    assert_eq!(open(ended), Err(Code::FailedPrecondition));
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_an_acting_owner_lends_and_only_enabled_groups() {
+    let max_age = Duration::from_millis(200);
+    for (options, max_age, is_lent) in [
+        ("", Duration::ZERO, false),
+        ("", max_age, true),
+        ("follow = true", max_age, true),
+        ("follow = true\nconsistency = 'strict'", max_age, false),
+    ] {
+        let node = Node::with_max_age(options, max_age).await;
+        assert_eq!(
+            node.fill(&node.connect().pipeline, "Tom"),
+            is_lent,
+            "{options}"
+        );
+        assert_eq!(
+            node.inside.path.trackers().tracked_keys(),
+            usize::from(is_lent),
+            "{options}"
+        );
+    }
+    let node = Node::with_max_age(ENABLED, max_age).await;
+    let mut frontend = node.connect();
+    assert_eq!(frontend.renew().await.unwrap().term_ms, 200);
+    assert!(!node.fill(&frontend.pipeline, "not cached"));
+    node.inside.held.set(Millis(u64::MAX), Epoch(0));
+    assert!(!node.fill(&frontend.pipeline, "Tom"), "not settled");
+    node.inside.held.set(Millis(0), Epoch(1));
+    assert!(!node.fill(&frontend.pipeline, "Tom"), "isolated");
+    assert_eq!(frontend.renew().await, None);
+}
+
+#[tokio::test(start_paused = true)]
+async fn deletes_wait_for_the_reset_of_a_view_that_disables_the_near_cache() {
+    let node = Node::new(ENABLED).await;
+    let mut frontend = node.holder().await;
+    let applying = node.apply(view_with("", 2));
+    assert_eq!(frontend.renew().await, None, "a grant before the reset");
+    let began = node.inside.clock.now();
+    let applying = applying.map(|()| node.inside.clock.now().since(began));
+    let (delete_ms, report_ms, update) =
+        tokio::join!(node.delete("Tom"), applying, frontend.confirm_after(100));
+    assert!(update.is_reset);
+    assert!((100..110).contains(&delete_ms), "{delete_ms} ms");
+    assert!((100..110).contains(&report_ms), "{report_ms} ms");
+    assert!(
+        !node
+            .inside
+            .path
+            .trackers()
+            .may_be_held(&node.inside.path.view(), GROUP)
+    );
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_delete_recalls_again_if_its_partition_has_left_and_returned() {
+    let node = Node::new(ENABLED).await;
+    let mut frontend = node.holder().await;
+    let mut delete = pin!(node.delete("Tom"));
+    assert_eq!((&mut delete).now_or_never(), None);
+    tokio::join!(node.apply(view_with(ENABLED, 2)), frontend.confirm_after(0));
+    // The old entry returns with the partition and is lent, and then the echo of the delete removes it.
+    node.inside.get("Tom").await;
+    assert!(node.fill(&frontend.pipeline, "Tom"));
+    frontend.renew().await.unwrap();
+    node.inside.cache.delete(GROUP, b"Tom", hash("Tom"));
+    assert_eq!((&mut delete).now_or_never(), None);
+    let (_, update) = tokio::join!(delete, frontend.confirm_after(0));
+    assert_eq!(update.keys, [hash("Tom")]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_lease_of_a_followed_group_ends_with_its_coverage() {
+    let node = Node::new("near_cache = true\nfollow = true\nmax_staleness = '1s'").await;
+    let mut frontend = node.connect();
+    assert_eq!(frontend.renew().await.unwrap().groups, []);
+    sleep(Duration::from_millis(800)).await;
+    let groups = frontend.renew().await.unwrap().groups;
+    assert!(matches!(groups[..], [(GROUP, 100..200)]), "{groups:?}");
+    sleep(Duration::from_millis(200)).await;
+    assert_eq!(frontend.renew().await.unwrap().groups, [(GROUP, 0)]);
+    assert!(!node.fill(&frontend.pipeline, "Tom"), "behind");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_bulk_change_waits_for_a_frozen_frontend_without_failing_a_key() {
+    let node = Node::new(ENABLED).await;
+    let frontend = node.holder().await;
+    let keys: Vec<String> = (1..MAX_TRACKED_KEYS).map(|key| key.to_string()).collect();
+    for key in &keys {
+        node.fill(&frontend.pipeline, key);
+    }
+    let (invalidator, began) = (node.invalidator(), node.inside.clock.now());
+    let mut batches = Vec::new();
+    for keys in keys.chunks(MAX_BATCH_KEYS) {
+        let mut batch = invalidator.invalidate(7, keys.iter().map(|key| changed(key)).collect());
+        let first = batch.next().now_or_never().flatten().unwrap();
+        assert_eq!((first.failed.len(), first.late.len()), (0, keys.len()));
+        batches.push(batch);
+    }
+    for batch in batches {
+        let rest: Vec<_> = batch.map(|it| (it.failed, it.late)).collect().await;
+        assert_eq!(rest, [(vec![], vec![])]);
+        assert!(is_one_term(node.inside.clock.now().since(began)));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_change_reloads_only_the_lent_keys_that_a_frontend_reports_as_hot() {
+    let node = Node::new("near_cache = true\nfollow = true\non_change = 'refresh'").await;
+    let mut frontend = node.holder().await;
+    node.inside.get("Ada").await;
+    assert!(node.fill(&frontend.pipeline, "Ada"));
+    node.inside.origin.calls.lock().clear();
+    let mut batch = node
+        .invalidator()
+        .invalidate(7, ["Ada", "unlent", "Tom"].map(changed).into());
+    assert_eq!(batch.next().await.unwrap().late, [0, 2]);
+    let recalls = frontend.update().await.recalls;
+    frontend.send(LeaseRequest::new(None, recalls).with_hot_keys([hash("Tom")]));
+    assert!(batch.next().await.unwrap().late.is_empty());
+    sleep(Duration::from_millis(100)).await;
+    assert_eq!(*node.inside.origin.calls.lock(), [[Bytes::from("Tom")]]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_idle_stream_shrinks_to_its_share_when_another_one_opens() {
+    let node = Node::new(ENABLED).await;
+    let (mut first, trackers) = (node.connect(), node.inside.path.trackers());
+    for key in 0..MAX_TRACKED_KEYS + 10 {
+        node.fill(&first.pipeline, &key.to_string());
+    }
+    assert_eq!(trackers.tracked_keys(), MAX_TRACKED_KEYS);
+    let _second = node.connect();
+    let mut recalled = 0;
+    while let Ok(update) = timeout(Duration::from_secs(1), first.update()).await {
+        assert!(!update.is_reset);
+        recalled += update.keys.len();
+    }
+    assert_eq!(trackers.tracked_keys(), MAX_TRACKED_KEYS / 2);
+    assert_eq!(recalled, MAX_TRACKED_KEYS / 2 + 10);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_stopping_node_ends_its_leases_and_waits_only_for_the_pipeline() {
+    let node = Node::new(ENABLED).await;
+    let mut frontend = node.holder().await;
+    node.shutdown.begin();
+    assert!(frontend.update().await.is_reset);
+    assert_eq!(frontend.renew().await, None);
+    assert!(!node.fill(&frontend.pipeline, "Tom"));
+    drop(frontend.pipeline);
+    assert!(node.shutdown.finish(Duration::from_millis(10)).await);
+    assert!(frontend.updates.next().await.is_none());
+    assert!(node.delete("Tom").await > 450, "the reset is not confirmed");
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_a_restarted_member_waits_for_the_leases_of_an_earlier_start() {
+    let clock = crate::clock::Clock::start();
+    for (incarnation, expected_ms) in [(1, 0..1), (2, 300..330)] {
+        let renewer = Renewer::new(clock, &Registry::new());
+        renewer.begin(ME, Incarnation(incarnation));
+        // The election counts toward the wait.
+        sleep(Duration::from_millis(200)).await;
+        let began = clock.now();
+        renewer.outlast_earlier_start().await;
+        assert!(expected_ms.contains(&clock.now().since(began)));
+    }
+}
