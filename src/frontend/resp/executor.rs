@@ -18,6 +18,9 @@ use crate::frontend::route::{Lookups, Routed};
 use crate::rpc::proto::Op;
 use crate::trace::Span;
 
+/// How long a full burst of keys waits for a result. Hits arrive sooner; misses must not hold the next keys back.
+const BURST_PAUSE: Duration = Duration::from_millis(10);
+
 /// The result of a key that has a future of its own.
 enum Completion {
     Read(Result<Routed, NoAnswer>),
@@ -31,6 +34,8 @@ pub(super) struct Executor<'a> {
     lookups: Lookups<'a>,
     futures: FuturesUnordered<BoxFuture<'a, (u64, Completion)>>,
     read_timeout: Duration,
+    /// When the next burst of keys may start, if no result comes first.
+    pub(super) resume_at: Option<Instant>,
 }
 
 impl<'a> Executor<'a> {
@@ -41,13 +46,19 @@ impl<'a> Executor<'a> {
             lookups: Lookups::new(&recorder.core.router),
             futures: FuturesUnordered::new(),
             read_timeout,
+            resume_at: None,
         }
     }
 
-    /// Starts the keys that may start, takes results, and encodes the replies that are next. Returns whether anything
-    /// finished; call it again then, because more keys may be able to start.
+    /// Starts the keys that may start, takes results, and encodes the replies that are next. Returns whether it made
+    /// progress, after which more commands may be accepted or started.
     pub(super) fn poll(&mut self, cx: &mut Context<'_>, now: Instant) -> bool {
+        if self.resume_at.take_if(|at| *at <= now).is_some() {
+            self.schedule.window.end_burst();
+        }
+        let waiting = self.schedule.unadmitted();
         self.schedule.admit();
+        let has_admitted = self.schedule.unadmitted() < waiting;
         let mut has_started = false;
         while let Some(tag) = self.schedule.next_ready() {
             self.start(tag, now);
@@ -69,7 +80,9 @@ impl<'a> Executor<'a> {
             }
             results += 1;
         }
-        schedule.encode_finished(now) || results > 0
+        let resume_at = || self.resume_at.unwrap_or(now + BURST_PAUSE);
+        self.resume_at = schedule.window.is_burst_complete().then(resume_at);
+        schedule.encode_finished(now) || results > 0 || has_admitted
     }
 
     fn start(&mut self, tag: u64, now: Instant) {

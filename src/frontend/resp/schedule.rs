@@ -48,7 +48,7 @@ pub(super) struct Schedule<'a> {
     /// The number of slots that have passed the window.
     admitted: usize,
     order: Order,
-    window: Window,
+    pub(super) window: Window,
     sizes: Sizes,
     /// The sizes of the dropped values that wait to be read again, by tag. Their keys stay in the window and the order.
     deferred: BTreeMap<u64, usize>,
@@ -86,9 +86,14 @@ impl<'a> Schedule<'a> {
 
     /// Whether another command may be added.
     pub(super) fn has_room(&mut self) -> bool {
-        self.admitted == self.slots.len()
+        self.unadmitted() == 0
             && self.slots.len().max(self.entries.len()) < IN_FLIGHT_MAX
             && self.backlog.has_room(0)
+    }
+
+    /// The number of keys that wait for room in the window.
+    pub(super) fn unadmitted(&self) -> usize {
+        self.slots.len() - self.admitted
     }
 
     pub(super) fn has_small_backlog(&self) -> bool {

@@ -9,6 +9,10 @@ use crate::overload::shares::NumberHasher;
 /// The most keys in flight, and the most commands that wait for their turn to reply.
 pub(super) const IN_FLIGHT_MAX: usize = 1_024;
 
+/// The most keys that start without a result or a pause. It limits the bytes that cross a node's stream, ahead of other
+/// clients' replies, before the first large value corrects the estimate.
+const BURST_MAX: usize = 256;
+
 /// The bounds of the unsent bytes at which a connection stops reading.
 pub(super) const BACKLOG_MIN_BYTES: usize = 64 << 10;
 const BACKLOG_MAX_BYTES: usize = 16 << 20;
@@ -32,6 +36,8 @@ pub(super) fn backlog_limit(free_bytes: u64) -> usize {
 #[derive(Debug, Default)]
 pub(super) struct Window {
     keys: usize,
+    /// The keys that have started since the last result.
+    burst: usize,
     expected_bytes: usize,
 }
 
@@ -41,7 +47,16 @@ impl Window {
     }
 
     pub(super) fn is_full(&self) -> bool {
-        self.keys >= IN_FLIGHT_MAX
+        self.keys >= IN_FLIGHT_MAX || self.is_burst_complete()
+    }
+
+    pub(super) fn is_burst_complete(&self) -> bool {
+        self.burst >= BURST_MAX
+    }
+
+    /// Allows another burst, although no key has had its result.
+    pub(super) fn end_burst(&mut self) {
+        self.burst = 0;
     }
 
     /// The expected size of their values.
@@ -51,11 +66,13 @@ impl Window {
 
     pub(super) fn enter(&mut self, expected_bytes: usize) {
         self.keys += 1;
+        self.burst += 1;
         self.expected_bytes += expected_bytes;
     }
 
     pub(super) fn leave(&mut self, expected_bytes: usize) {
         self.keys -= 1;
+        self.burst = 0;
         self.expected_bytes -= expected_bytes;
     }
 }
@@ -91,6 +108,19 @@ mod tests {
         }
         assert!(free > BACKLOG_MIN_BYTES as u64);
         assert_eq!(backlog_limit(0), BACKLOG_MIN_BYTES);
+    }
+
+    #[test]
+    fn the_window_opens_in_bursts() {
+        let (mut window, mut sizes) = (Window::default(), Vec::new());
+        for _ in 0..6 {
+            while !window.is_full() {
+                window.enter(0);
+            }
+            sizes.push(window.keys);
+            window.leave(0);
+        }
+        assert_eq!(sizes, [256, 511, 766, 1_021, 1_024, 1_024]);
     }
 
     #[test]

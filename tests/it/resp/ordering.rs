@@ -152,7 +152,7 @@ async fn deletes_are_carried_out_after_a_disconnect(f: &Fixture) {
 async fn a_connection_has_at_most_1024_keys_in_flight(f: &Fixture) {
     let mut client = f.connect().await;
     // The limit is lower until the frontend knows that the values are small.
-    client.pipeline(&["GET gated:30"; 8]).await;
+    client.pipeline(&["GET gated:30"; 64]).await;
     f.until_waiting(0).await;
     let blocked = f.block_loads();
     let commands: Vec<_> = (1000..3500).map(|key| format!("GET gated:{key}")).collect();
