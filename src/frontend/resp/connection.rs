@@ -31,6 +31,9 @@ const WRITE_SLICES_MAX: usize = 16;
 /// How often a connection with a full socket checks whether other clients have freed memory.
 const RECHECK_INTERVAL: Duration = Duration::from_millis(250);
 
+/// The write timeout at shutdown. It leaves time for the invalidations of a client that does not read.
+const SHUTDOWN_WRITE_TIMEOUT: Duration = Duration::from_secs(2);
+
 /// When replies can no longer be sent, input is still searched for invalidations: up to this many bytes, which is more
 /// than the kernel buffers, or until the socket is empty after this time.
 const ABANDONED_MAX_BYTES: usize = 8 << 20;
@@ -68,10 +71,11 @@ pub(super) struct Connection<'a, S> {
     stop_at: Option<Instant>,
     /// When a client that must authenticate and has not is disconnected.
     login_deadline: Option<Instant>,
-    /// When the rest of the current command must have arrived.
+    /// When the rest of the current command or transaction must have arrived.
     read_deadline: Option<Instant>,
     /// When the full socket must have taken more.
     write_deadline: Option<Instant>,
+    write_timeout: Duration,
     timer: Pin<Box<Sleep>>,
 }
 
@@ -100,6 +104,7 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
             stop_at: None,
             read_deadline: None,
             write_deadline: None,
+            write_timeout: limits.write_timeout,
             timer: Box::pin(sleep(Duration::ZERO)),
         }
     }
@@ -145,6 +150,10 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
 
     fn begin_closing(&mut self, close: Close) {
         self.closes_when_idle = true;
+        if close.grace == Some(Duration::ZERO) {
+            self.write_timeout = self.write_timeout.min(SHUTDOWN_WRITE_TIMEOUT);
+            self.write_deadline = None;
+        }
         let stop_at = close.grace.map(|grace| Instant::now() + grace);
         self.stop_at = self.stop_at.into_iter().chain(stop_at).min();
     }
@@ -265,13 +274,18 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
             self.read_deadline = Some(abandoned.deadline);
         } else if !self.input.is_empty() {
             let deadline = now + self.limits.header_timeout;
-            self.read_deadline.get_or_insert(deadline);
+            self.read_deadline = Some(self.read_deadline.map_or(deadline, |at| at.min(deadline)));
+        } else if self.session.is_in_transaction() {
+            self.read_deadline
+                .get_or_insert(now + self.limits.idle_timeout);
         }
         if self.read_deadline.take_if(|at| *at <= now).is_none() {
             return false;
         }
         if self.abandoned.is_some() {
             self.stop_reading();
+        } else if self.input.is_empty() {
+            self.reject("no EXEC or DISCARD within frontend.idle_timeout");
         } else {
             self.reject("the command is incomplete after frontend.header_timeout");
         }
@@ -286,7 +300,7 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
         let result = match self.poll_write(cx) {
             Poll::Ready(result) => result,
             Poll::Pending => {
-                let deadline = now + self.limits.write_timeout;
+                let deadline = now + self.write_timeout;
                 if now < *self.write_deadline.get_or_insert(deadline) {
                     return false;
                 }
@@ -337,6 +351,7 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
             self.login_deadline,
             self.read_deadline,
             recheck,
+            self.executor.resume_at,
         ];
         let Some(earliest) = deadlines.into_iter().flatten().min() else {
             return Poll::Pending;

@@ -76,7 +76,7 @@ impl Server {
             };
             let (server, tasks) = (Arc::clone(&server), core.of(&server.shutdown));
             if let Ok(place) = Arc::clone(&server.places).try_acquire_owned() {
-                tasks.spawn(server.converse(passed, core.number(), id, place));
+                tasks.spawn(server.serve_connection(passed, core.number(), id, place));
             } else if let Ok(place) = Arc::clone(&refusals).try_acquire_owned() {
                 tasks.spawn(timeout(
                     CLOSE_TIMEOUT,
@@ -93,7 +93,7 @@ impl Server {
         }
     }
 
-    async fn converse(
+    async fn serve_connection(
         self: Arc<Self>,
         passed: Passed,
         core: usize,

@@ -1,13 +1,16 @@
 //! A connection's state: protocol version, credential, name and transaction. It responds to every command that has no
 //! keys.
 
+use std::time::Duration;
+
 use super::command::{self, Command, Hello, KeyCommand, Login};
 use super::errors::ErrorReply;
 use super::keys;
 use super::output::{self, Version};
 use super::parser::Args;
 use crate::config::Scope;
-use crate::frontend::request::{Core, Credential, Problem};
+use crate::frontend::request::{Core, Credential, NoAnswer, Problem};
+use crate::frontend::unread::Reservation;
 
 /// The Redis version that is reported. Clients choose commands by it, and from 7.4 some expect `CLIENT TRACKING`.
 const REDIS_VERSION: &str = "7.2.4";
@@ -34,11 +37,11 @@ pub(super) enum Action<'a> {
 }
 
 /// The commands between `MULTI` and `EXEC`. They stay encoded, so that their limit in bytes also limits their memory.
-#[derive(Default)]
 struct Transaction {
     commands: Vec<u8>,
+    /// Their share of `frontend.max_unread`; `None` once the transaction is aborted.
+    reservation: Option<Reservation>,
     count: usize,
-    is_aborted: bool,
 }
 
 pub(super) struct Session<'a> {
@@ -105,7 +108,7 @@ impl<'a> Session<'a> {
         };
         if let (Err(_), Some(transaction)) = (&action, &mut self.transaction) {
             transaction.commands = Vec::new();
-            transaction.is_aborted = true;
+            transaction.reservation = None;
         }
         action
     }
@@ -150,7 +153,13 @@ impl<'a> Session<'a> {
             Command::Multi if self.is_in_transaction() => {
                 return Err(ErrorReply::generic("MULTI calls can not be nested"));
             }
-            Command::Multi => self.transaction = Some(Transaction::default()),
+            Command::Multi => {
+                self.transaction = Some(Transaction {
+                    commands: Vec::new(),
+                    reservation: Some(self.core.router.gate().reserve()),
+                    count: 0,
+                });
+            }
             Command::Discard => drop(self.end_transaction("DISCARD")?),
         }
         if reply.is_empty() {
@@ -216,8 +225,9 @@ impl<'a> Session<'a> {
         }
         let max_bytes = self.core.limits.max_body_bytes;
         if let Some(transaction) = &mut self.transaction
-            && !transaction.is_aborted
+            && let Some(reservation) = &mut transaction.reservation
         {
+            let before = transaction.commands.len();
             output::array(&mut transaction.commands, request.len());
             for arg in request.iter() {
                 output::bulk(&mut transaction.commands, arg);
@@ -225,6 +235,10 @@ impl<'a> Session<'a> {
             transaction.count += 1;
             if transaction.commands.len() as u64 > max_bytes {
                 return Err(Problem::body_too_large(max_bytes).into());
+            }
+            if !reservation.grow(transaction.commands.len() - before) {
+                let reason = NoAnswer::Overloaded("frontend.max_unread");
+                return Err(Problem::no_answer(reason, Duration::default).into());
             }
         }
         Ok(Action::Reply(b"+QUEUED\r\n".into()))
@@ -237,7 +251,7 @@ impl<'a> Session<'a> {
 
     fn execute(&mut self) -> Result<Action<'static>, ErrorReply> {
         let transaction = self.end_transaction("EXEC")?;
-        if transaction.is_aborted {
+        if transaction.reservation.is_none() {
             let message = "Transaction discarded because of previous errors.";
             return Err(ErrorReply::new("EXECABORT", message));
         }

@@ -87,3 +87,27 @@ pub(super) async fn queued_deletes_run_only_on_exec(f: &Fixture) {
     assert_eq!(client.call("EXEC").await, array([Reply::Integer(1)]));
     assert!(!f.is_cached("scores:key-72").await);
 }
+
+#[tokio::test]
+async fn open_transactions_count_against_max_unread_and_time_out() {
+    let mut f = Fixture::memory(&[]).await;
+    f.add_frontend(&["frontend.max_unread=1MiB"]).await;
+    let echo = format!("ECHO {}", "x".repeat(700 << 10));
+    let (mut first, mut second) = (f.connect().await, f.connect().await);
+    let replies = first.pipeline(&["MULTI", &echo]).await;
+    assert_eq!(replies[1], Reply::simple("QUEUED"));
+    let replies = second.pipeline(&["MULTI", &echo, "EXEC"]).await;
+    replies[1].assert_error("ERR overloaded:", "frontend.max_unread");
+    replies[2].assert_error("EXECABORT", "");
+    assert_eq!(first.call("DISCARD").await, ok());
+    f.until_metric("gcache_frontend_unread_bytes", &[], 0.0)
+        .await;
+
+    f.add_frontend(&["frontend.idle_timeout=1s"]).await;
+    let (mut idle, mut open) = (f.connect().await, f.connect().await);
+    assert_eq!(open.call("MULTI").await, ok());
+    let reply = open.reply().await;
+    reply.assert_error("ERR Protocol error:", "frontend.idle_timeout");
+    open.assert_closed().await;
+    assert_usable(&mut idle).await;
+}
