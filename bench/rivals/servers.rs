@@ -76,8 +76,19 @@ pub(crate) async fn gcache(
     workers: usize,
     set: &[&str],
 ) -> anyhow::Result<Server> {
+    gcache_at(place, rows, workers, workers, set).await
+}
+
+/// As [`gcache`], at the addresses with this `number`, so that several with equally many workers can run.
+pub(crate) async fn gcache_at(
+    place: &Place,
+    rows: &Path,
+    number: usize,
+    workers: usize,
+    set: &[&str],
+) -> anyhow::Result<Server> {
     let groups = place.write("groups.toml", GROUPS)?;
-    let host = place.host(kind::NODE, workers).to_string();
+    let host = place.host(kind::NODE, number).to_string();
     let cores = format!("process.workers={workers}");
     let mut common = vec!["--seeds", &host, "--set", &cores];
     common.extend(set.iter().flat_map(|set| ["--set", set]));
@@ -99,9 +110,9 @@ pub(crate) async fn gcache(
         "4GiB",
     ];
     let mut node = Process::start(place, "gcache node", GCACHE, &[&own[..], &common].concat())?;
-    node.listens(node_address(place, workers)).await?;
+    node.listens(node_address(place, number)).await?;
     apply(&host, &groups)?;
-    let host = place.host(kind::FRONTEND, workers).to_string();
+    let host = place.host(kind::FRONTEND, number).to_string();
     let own = ["frontend", "--host", &host];
     let mut frontend = Process::start(
         place,
@@ -109,7 +120,7 @@ pub(crate) async fn gcache(
         GCACHE,
         &[&own[..], &common].concat(),
     )?;
-    let address = place.address(kind::FRONTEND, workers, HTTP);
+    let address = place.address(kind::FRONTEND, number, HTTP);
     frontend.listens(address).await?;
     Ok(Server {
         address,

@@ -39,6 +39,7 @@ struct Case {
 
 const ALL: &[System] = &[
     System::Gcache,
+    System::NearCache,
     System::Valkey,
     System::Twemproxy,
     System::Postgres,
@@ -95,7 +96,12 @@ const CASES: [Case; 5] = [
             keys_per_command: 100,
             ..GET
         },
-        systems: &[System::Gcache, System::Valkey, System::Twemproxy],
+        systems: &[
+            System::Gcache,
+            System::NearCache,
+            System::Valkey,
+            System::Twemproxy,
+        ],
         includes_client: false,
         goals: &[],
     },

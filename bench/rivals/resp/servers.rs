@@ -21,6 +21,8 @@ const POSTGRES_SETTINGS: [&str; 2] = ["max_connections=200", "pg_stat_statements
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 pub(super) enum System {
     Gcache,
+    /// gcache with a near cache that holds every key.
+    NearCache,
     Valkey,
     Twemproxy,
     Postgres,
@@ -30,6 +32,7 @@ impl fmt::Display for System {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::Gcache => "gcache",
+            Self::NearCache => "gcache, every key in the near cache",
             Self::Valkey => "Valkey",
             Self::Twemproxy => "twemproxy → Valkey",
             Self::Postgres => "PostgreSQL",
@@ -39,6 +42,7 @@ impl fmt::Display for System {
 
 pub(super) struct Servers {
     gcache: Server,
+    near_cache: Server,
     valkey: Server,
     /// In front of `valkey`.
     twemproxy: Server,
@@ -50,14 +54,15 @@ impl Servers {
     pub(super) async fn start(place: &Place) -> anyhow::Result<Self> {
         let valkey = valkey(place).await?;
         let twemproxy = twemproxy(place, valkey.address).await?;
-        let mut gcache = servers::gcache(place, &DATA.rows_file(place)?, 1, &[ENABLE]).await?;
-        servers::is_ready(&gcache).await?;
-        gcache.address.set_port(RESP);
-        for server in [&gcache, &valkey, &twemproxy] {
+        let gcache = gcache(place, 1, &[ENABLE]).await?;
+        let near_cache = self::gcache(place, 2, &[ENABLE, "hot.max_age=500ms"]).await?;
+        // The near cache is filled by hits, so it is read twice.
+        for server in [&gcache, &near_cache, &near_cache, &valkey, &twemproxy] {
             load::read_all(server.address).await?;
         }
         Ok(Self {
             gcache,
+            near_cache,
             valkey,
             twemproxy,
             postgres: postgres(place),
@@ -67,6 +72,7 @@ impl Servers {
     pub(super) fn target(&self, system: System) -> Target {
         let chain: &[&Server] = match system {
             System::Gcache => &[&self.gcache],
+            System::NearCache => &[&self.near_cache],
             System::Valkey => &[&self.valkey],
             System::Twemproxy => &[&self.twemproxy, &self.valkey],
             System::Postgres => {
@@ -88,6 +94,13 @@ impl Servers {
     pub(super) fn postgres_version(&self) -> String {
         self.postgres.sql("SHOW server_version").trim().to_owned()
     }
+}
+
+async fn gcache(place: &Place, number: usize, set: &[&str]) -> anyhow::Result<Server> {
+    let mut server = servers::gcache_at(place, &DATA.rows_file(place)?, number, 1, set).await?;
+    servers::is_ready(&server).await?;
+    server.address.set_port(RESP);
+    Ok(server)
 }
 
 async fn valkey(place: &Place) -> anyhow::Result<Server> {
