@@ -35,6 +35,10 @@ mod moment {
             Self(now.expect("Linux has this clock since 2.6.39").into())
         }
 
+        /// A moment since which no time will elapse.
+        #[cfg(feature = "simulation")]
+        pub(super) const NEVER: Self = Self(Duration::MAX);
+
         pub(super) fn elapsed(self) -> Duration {
             Self::now().0.saturating_sub(self.0)
         }
@@ -47,6 +51,17 @@ impl Clock {
     pub fn start() -> Self {
         Self {
             zero: Moment::now(),
+            offset_ms: 0,
+        }
+    }
+
+    /// A clock that always shows 0, at the usual cost. For benchmarks; not a stable API.
+    #[cfg(all(feature = "simulation", not(test)))]
+    #[doc(hidden)]
+    #[must_use]
+    pub fn stopped() -> Self {
+        Self {
+            zero: Moment::NEVER,
             offset_ms: 0,
         }
     }

@@ -66,12 +66,6 @@ pub(crate) fn view_with(port: u16, fields: &str) -> View {
     fixed_view(vec![member], groups.expect("valid")).expect("valid")
 }
 
-/// Starts that node.
-pub(crate) fn node(config: &Config, listener: TcpListener, shutdown: &Shutdown) {
-    let port = listener.local_addr().expect("it is bound").port();
-    node_with(view_of(port), config, listener, shutdown);
-}
-
 /// Starts a node with this view.
 pub(crate) fn node_with(view: View, config: &Config, listener: TcpListener, shutdown: &Shutdown) {
     let value = "v".repeat(VALUE_BYTES);

@@ -28,7 +28,7 @@ async fn start(shutdown: &Shutdown) -> Bench {
     let config = loopback::config(&[]);
     let listener = listen(([127, 0, 0, 1], 0).into(), "bench", BACKLOG).expect("a free port");
     let port = listener.local_addr().expect("bound").port();
-    loopback::node(&config, listener, shutdown);
+    loopback::node_with(loopback::view_of(port), &config, listener, shutdown);
     let bench = Bench {
         pipeline: loopback::pipeline(&config, port, shutdown).await,
         port,

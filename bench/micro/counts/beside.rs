@@ -9,6 +9,7 @@ use futures_util::future::join_all;
 use gcache::rpc::proto::GetRequest;
 use gcache::rpc::proto::cache_client::CacheClient;
 use gcache::shutdown::Shutdown;
+use gcache::topology::View;
 use tokio::runtime::Builder;
 
 use crate::loopback::{self, VALUE_BYTES, config};
@@ -30,8 +31,55 @@ pub(crate) const WARM: &str = "warm";
 /// Said when everything was asked for.
 pub(crate) const DONE: &str = "done";
 
-/// Does what `words` say: `calls IN_FLIGHT OPERATIONS PORT`, `unary OPERATIONS PORT`, `gets OPERATIONS` or
-/// `resp DEPTH OPERATIONS`.
+/// The most passes over all keys until they are in the near cache.
+const FILL_PASSES_MAX: usize = 100;
+
+/// Where a frontend's hits come from.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Source {
+    Node,
+    NearCache,
+}
+
+impl Source {
+    pub(crate) fn word(self) -> &'static str {
+        match self {
+            Self::Node => "node",
+            Self::NearCache => "near-cache",
+        }
+    }
+
+    fn parse(word: &str) -> anyhow::Result<Self> {
+        let mut all = [Self::Node, Self::NearCache].into_iter();
+        all.find(|source| source.word() == word)
+            .with_context(|| format!("unknown source {word:?}"))
+    }
+
+    /// The view of the node at `port` and of its frontend.
+    pub(crate) fn view(self, port: u16) -> View {
+        loopback::view_with(port, &format!("near_cache = {}\n", self == Self::NearCache))
+    }
+
+    /// If hits are to be local, reads all keys until they are. `read` returns text that includes the `Cache-Status`.
+    fn fill(self, mut read: impl FnMut(&str) -> anyhow::Result<String>) -> anyhow::Result<()> {
+        if self == Self::Node {
+            return Ok(());
+        }
+        for _ in 0..FILL_PASSES_MAX {
+            let mut is_filled = true;
+            for index in 0..KEYS {
+                is_filled &= read(&loopback::key(index))?.contains("detail=hot");
+            }
+            if is_filled {
+                return Ok(());
+            }
+        }
+        bail!("the near cache was not filled")
+    }
+}
+
+/// Does what `words` say: `calls IN_FLIGHT OPERATIONS PORT`, `unary OPERATIONS PORT`, `gets SOURCE OPERATIONS` or
+/// `resp SOURCE DEPTH OPERATIONS`.
 pub(crate) fn serve(words: &[String]) -> anyhow::Result<()> {
     // One thread: the calls of a batch are all made before any is sent.
     let asking = Builder::new_current_thread().enable_all().build()?;
@@ -41,9 +89,15 @@ pub(crate) fn serve(words: &[String]) -> anyhow::Result<()> {
             asking.block_on(calls)
         }
         ["unary", operations, port] => asking.block_on(unary(operations.parse()?, port.parse()?)),
-        ["gets", operations] => with_node(|stream| gets(stream, operations.parse()?)),
-        ["resp", depth, operations] => {
-            with_node(|stream| resp_gets(stream, depth.parse()?, operations.parse()?))
+        ["gets", source, operations] => {
+            let source = Source::parse(source)?;
+            with_node(source, |stream| gets(stream, source, operations.parse()?))
+        }
+        ["resp", source, depth, operations] => {
+            let (source, depth) = (Source::parse(source)?, depth.parse()?);
+            with_node(source, |stream| {
+                resp_gets(stream, source, depth, operations.parse()?)
+            })
         }
         _ => bail!("not understood: {words:?}"),
     }
@@ -93,12 +147,15 @@ async fn unary(operations: usize, port: u16) -> anyhow::Result<()> {
 }
 
 /// Runs a node, and gives `client` a connection to the frontend whose port arrives on stdin.
-fn with_node(client: impl FnOnce(TcpStream) -> anyhow::Result<()>) -> anyhow::Result<()> {
+fn with_node(
+    source: Source,
+    client: impl FnOnce(TcpStream) -> anyhow::Result<()>,
+) -> anyhow::Result<()> {
     let runtime = Builder::new_multi_thread().enable_all().build()?;
     let _in_runtime = runtime.enter();
     let listener = gcache::net::listen(([127, 0, 0, 1], 0).into(), "counts", 16)?;
     let port = listener.local_addr()?.port();
-    loopback::node(&config(&[]), listener, &Shutdown::new());
+    loopback::node_with(source.view(port), &config(&[]), listener, &Shutdown::new());
     let frontend: u16 = say(&port.to_string())?.trim().parse()?;
     let stream = TcpStream::connect(("127.0.0.1", frontend))?;
     stream.set_nodelay(true)?;
@@ -106,7 +163,12 @@ fn with_node(client: impl FnOnce(TcpStream) -> anyhow::Result<()>) -> anyhow::Re
 }
 
 /// Sends RESP GETs in pipelines of `depth`.
-fn resp_gets(stream: TcpStream, depth: usize, operations: usize) -> anyhow::Result<()> {
+fn resp_gets(
+    stream: TcpStream,
+    source: Source,
+    depth: usize,
+    operations: usize,
+) -> anyhow::Result<()> {
     let get = |index: usize| {
         let key = format!("rows:{}", loopback::key(index % KEYS));
         format!("*2\r\n$3\r\nGET\r\n${}\r\n{key}\r\n", key.len())
@@ -130,6 +192,11 @@ fn resp_gets(stream: TcpStream, depth: usize, operations: usize) -> anyhow::Resu
         }
         std::thread::park_timeout(Duration::from_millis(100));
     }
+    source.fill(|key| {
+        (&stream).write_all(format!("GCACHE.GET rows:{key}\r\n").as_bytes())?;
+        // The array's header, the value, the status with its length, and the age.
+        (0..5).map(|_| reply()).collect()
+    })?;
     let value = "v".repeat(VALUE_BYTES);
     for (count, word) in [(KEYS, WARM), (operations, DONE)] {
         for first in (0..count).step_by(depth) {
@@ -146,11 +213,12 @@ fn resp_gets(stream: TcpStream, depth: usize, operations: usize) -> anyhow::Resu
 }
 
 /// Sends HTTP GETs one after the other.
-fn gets(mut stream: TcpStream, operations: usize) -> anyhow::Result<()> {
+fn gets(mut stream: TcpStream, source: Source, operations: usize) -> anyhow::Result<()> {
     // Until it has found its node, which is a moment after it began to listen.
     while !ask(&mut stream, "/readyz")?.starts_with("HTTP/1.1 200 ") {
         std::thread::park_timeout(Duration::from_millis(100));
     }
+    source.fill(|key| ask(&mut stream, &format!("/v1/rows/{key}")))?;
     for (count, word) in [(KEYS, WARM), (operations, DONE)] {
         for i in 0..count {
             let reply = ask(

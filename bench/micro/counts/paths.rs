@@ -17,7 +17,7 @@ pub(crate) struct Path {
 }
 
 /// Every path.
-pub(crate) const PATHS: [Path; 16] = [
+pub(crate) const PATHS: [Path; 19] = [
     // A key to its owner's place among the members.
     path("view.look_up", 50_000, engine::look_up),
     // A fresh entry.
@@ -51,6 +51,18 @@ pub(crate) const PATHS: [Path; 16] = [
         "frontend.resp_hit_of_16",
         16_000,
         wire::frontend_resp_hit_of_16,
+    ),
+    // All three again for a key in the near cache.
+    path("frontend.local_hit", 2_000, wire::frontend_local_hit),
+    path(
+        "frontend.resp_local_hit",
+        2_000,
+        wire::frontend_resp_local_hit,
+    ),
+    path(
+        "frontend.resp_local_hit_of_16",
+        16_000,
+        wire::frontend_resp_local_hit_of_16,
     ),
     // Whether a request is traced, at a frontend and at a node, where nothing is.
     path("trace.off", 50_000, trace::off),

@@ -19,7 +19,7 @@ use gcache::topology::model::changes::{ChangesState, GroupProgress, Started};
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 
-use crate::beside::{DONE, WARM};
+use crate::beside::{DONE, Source, WARM};
 use crate::loopback::{self, config, view_of};
 use crate::measure::Meter;
 
@@ -84,28 +84,46 @@ fn node(view: fn(u16) -> View, how: &[&str], operations: usize, meter: &Meter) {
 }
 
 pub(crate) fn frontend_hit(operations: usize, meter: &Meter) {
+    http_frontend(Source::Node, operations, meter);
+}
+
+pub(crate) fn frontend_local_hit(operations: usize, meter: &Meter) {
+    http_frontend(Source::NearCache, operations, meter);
+}
+
+pub(crate) fn frontend_resp_hit(operations: usize, meter: &Meter) {
+    resp_frontend(Source::Node, "1", operations, meter);
+}
+
+pub(crate) fn frontend_resp_hit_of_16(operations: usize, meter: &Meter) {
+    resp_frontend(Source::Node, "16", operations, meter);
+}
+
+pub(crate) fn frontend_resp_local_hit(operations: usize, meter: &Meter) {
+    resp_frontend(Source::NearCache, "1", operations, meter);
+}
+
+pub(crate) fn frontend_resp_local_hit_of_16(operations: usize, meter: &Meter) {
+    resp_frontend(Source::NearCache, "16", operations, meter);
+}
+
+/// A frontend that receives HTTP GETs.
+fn http_frontend(source: Source, operations: usize, meter: &Meter) {
     frozen(async {
-        let mut beside = Beside::start(&["gets", &operations.to_string()]);
+        let mut beside = Beside::start(&["gets", source.word(), &operations.to_string()]);
         let (listener, port) = listener();
-        let _ready = frontend::start(&config(&[]), frontend_parts(listener, &mut beside));
+        let parts = frontend_parts(source, listener, &mut beside);
+        let _ready = frontend::start(&config(&[]), parts);
         beside.hears(&port.to_string());
         beside.asks(meter).await;
     });
 }
 
-pub(crate) fn frontend_resp_hit(operations: usize, meter: &Meter) {
-    resp_frontend("1", operations, meter);
-}
-
-pub(crate) fn frontend_resp_hit_of_16(operations: usize, meter: &Meter) {
-    resp_frontend("16", operations, meter);
-}
-
 /// A frontend that receives RESP GETs in pipelines of `depth`.
-fn resp_frontend(depth: &str, operations: usize, meter: &Meter) {
+fn resp_frontend(source: Source, depth: &str, operations: usize, meter: &Meter) {
     frozen(async {
-        let mut beside = Beside::start(&["resp", depth, &operations.to_string()]);
-        let parts = frontend_parts(listener().0, &mut beside);
+        let mut beside = Beside::start(&["resp", source.word(), depth, &operations.to_string()]);
+        let parts = frontend_parts(source, listener().0, &mut beside);
         let (listener, port) = listener();
         let _ready = frontend::start_with_resp(&config(&[]), parts, listener);
         beside.hears(&port.to_string());
@@ -114,16 +132,20 @@ fn resp_frontend(depth: &str, operations: usize, meter: &Meter) {
 }
 
 /// A frontend whose node runs in `beside`.
-fn frontend_parts(listener: TcpListener, beside: &mut Beside) -> frontend::Parts {
+fn frontend_parts(source: Source, listener: TcpListener, beside: &mut Beside) -> frontend::Parts {
     let node = beside.says().parse().expect("the port of its node");
     frontend::Parts {
         listener,
         cores: Cores::default(),
         security: Security::default(),
         entrance: frontend::Entrance::default(),
-        views: Views::Given(watch::channel(Arc::new(view_of(node))).1),
+        views: Views::Given(watch::channel(Arc::new(source.view(node))).1),
         registry: Registry::new(),
-        clock: Clock::start(),
+        clock: match source {
+            Source::Node => Clock::start(),
+            // No timer fires to renew the lease.
+            Source::NearCache => Clock::stopped(),
+        },
         shutdown: Shutdown::new(),
     }
 }
