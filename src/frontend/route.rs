@@ -31,7 +31,7 @@ use self::failover::Failover;
 pub(super) use self::hold::{Hold, Progress};
 pub(super) use self::lookups::Lookups;
 pub(super) use self::near::LocalReads;
-use self::near::{Wish, key_of};
+use self::near::{FillMode, key_of};
 use super::budget::RetryBudget;
 use super::gate::Gate;
 use super::isolation::Isolation;
@@ -181,21 +181,21 @@ impl Router {
     ) -> Result<Routed, NoAnswer> {
         let began = self.clock.now();
         let hash = KeyHash::of(group.id, &key);
-        let mut wish = Wish::None;
+        let mut fill_mode = FillMode::None;
         if self.uses_near_cache(mode, group) {
             let key = key_of(group, &key, hash);
-            let loan = |wish| self.read_loan(&self.routing.borrow(), &key, began, wish);
+            let loan = |fill_mode| self.read_loan(&self.routing.borrow(), &key, began, fill_mode);
             match self.read_locally(&key, began).or_else(loan) {
                 Ok(routed) => {
                     self.count_local_hits(1);
                     return Ok(routed);
                 }
-                Err(missed) => wish = missed,
+                Err(missed) => fill_mode = missed,
             }
         }
         let _place = self.gate.enter(group)?;
         self.budget.first_attempt(began);
-        let find = || self.find((mode, group), (&key, hash, wish), asked);
+        let find = || self.find((mode, group), (&key, hash, fill_mode), asked);
         let routed = find().await;
         if may_hold && self.holds(&routed) {
             // Its time is not that of a load.
@@ -216,11 +216,11 @@ impl Router {
 
     /// Asks one member after the other. One that says that it is not the owner is asked again once this
     /// frontend has the view that the answer names. One that still says so, or that is behind itself, because its Raft has ended or it has
-    /// only just started, is passed over as if it were unreachable. Only the owner gets the wish.
+    /// only just started, is passed over as if it were unreachable. Only the owner fills the near cache.
     fn find(
         &self,
         target: (ReadMode, &Group),
-        key: (&Bytes, KeyHash, Wish),
+        key: (&Bytes, KeyHash, FillMode),
         asking: Asking<'_>,
     ) -> impl Future<Output = Result<Routed, NoAnswer>> {
         self.resume_find(Failover::new(self.routing()), target, key, asking)
@@ -231,7 +231,7 @@ impl Router {
         &self,
         mut failover: Failover,
         (mut mode, group): (ReadMode, &Group),
-        (key, hash, wish): (&Bytes, KeyHash, Wish),
+        (key, hash, fill_mode): (&Bytes, KeyHash, FillMode),
         (until, span): Asking<'_>,
     ) -> Result<Routed, NoAnswer> {
         while let Some((member, role)) = failover.next(hash) {
@@ -247,12 +247,12 @@ impl Router {
             let mut attempt = attempt(span, routing, (member, role));
             let (op, asked_as) = mode.call(role);
             let mut call = call((op, asked_as), group, routing);
-            let wish = if role == Role::Owner {
-                wish
+            let fill_mode = if role == Role::Owner {
+                fill_mode
             } else {
-                Wish::None
+                FillMode::None
             };
-            let requested = self.request(wish, pipeline, &mut call, group, hash);
+            let fill = self.begin_fill(fill_mode, pipeline, &mut call, group, hash);
             let sent_key = mode.attach(&mut call, key.clone());
             let asked = pipeline.call(call, sent_key, (until, attempt.context()));
             let answer = timeout_at(until, asked).await;
@@ -269,8 +269,8 @@ impl Router {
                         mode = stricter;
                         continue;
                     }
-                    if let Some(requested) = requested {
-                        requested.finish(pipeline, &key_of(group, key, hash), &reply);
+                    if let Some(fill) = fill {
+                        fill.finish(pipeline, &key_of(group, key, hash), &reply);
                     }
                     return Ok(Routed::new(reply, asked_as));
                 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::time::{Instant, timeout_at};
 
-use super::{Asking, Routed, Router, Wish};
+use super::{Asking, FillMode, Routed, Router};
 use crate::frontend::request::{NoAnswer, ReadMode};
 use crate::hash::KeyHash;
 use crate::net::jittered;
@@ -45,7 +45,7 @@ impl Router {
             return self.progress(self.read((mode, group), key, asking, false).await);
         };
         let hash = KeyHash::of(group.id, &key);
-        let find = || self.find((mode, group), (&key, hash, Wish::None), asking);
+        let find = || self.find((mode, group), (&key, hash, FillMode::None), asking);
         Box::pin(self.resume(hold, group, asking.0, find)).await
     }
 

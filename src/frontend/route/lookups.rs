@@ -19,7 +19,7 @@ use futures_util::stream::{FuturesUnordered, StreamExt};
 use tokio::time::{Instant, Sleep, sleep_until};
 
 use self::fallback::{Cause, Read, Run};
-use super::{Routed, Router, Wish, call, key_of};
+use super::{FillMode, Routed, Router, call, key_of};
 use crate::frontend::request::{NoAnswer, ReadMode};
 use crate::hash::KeyHash;
 use crate::ids::Epoch;
@@ -179,17 +179,17 @@ impl<'a> Lookups<'a> {
         let (mut places, mut admitted, mut hits): (Option<Places<'a>>, _, _) = (None, 0, 0);
         while let Some(Queued { tag, key }) = reads.next() {
             let hash = KeyHash::of(run.group.id, &key);
-            let mut wish = Wish::None;
+            let mut fill_mode = FillMode::None;
             if uses_near_cache {
                 let key = key_of(&run.group, &key, hash);
-                let loan = |wish| router.read_loan(&run.routing, &key, run.began, wish);
+                let loan = |fill_mode| router.read_loan(&run.routing, &key, run.began, fill_mode);
                 match router.read_locally(&key, run.began).or_else(loan) {
                     Ok(routed) => {
                         hits += 1;
                         self.finished.push((tag, Ok(routed)));
                         continue;
                     }
-                    Err(missed) => wish = missed,
+                    Err(missed) => fill_mode = missed,
                 }
             }
             let place = match places.as_mut().and_then(Places::split_one) {
@@ -212,12 +212,12 @@ impl<'a> Lookups<'a> {
                 tag,
                 key,
                 hash,
-                wish,
+                fill_mode,
                 run,
                 place,
             };
             match owner {
-                Some(owner) if wish != Wish::Loan => {
+                Some(owner) if fill_mode != FillMode::Loan => {
                     self.outgoing.push((owner, self.sent.len()));
                     self.sent.push_back(Some(Sent {
                         read,
@@ -240,7 +240,7 @@ impl<'a> Lookups<'a> {
             let sent = self.sent[index].as_mut().expect("the flush has added it");
             let Read { key, hash, run, .. } = &sent.read;
             let mut call = call(run.mode.call(Role::Owner), &run.group, &run.routing);
-            if sent.read.wish == Wish::Fill {
+            if sent.read.fill_mode == FillMode::Lease {
                 let fills = fills.get_or_insert_with(|| pipeline.lessee().fills());
                 sent.fill = fills.begin(&mut call, &run.group, *hash, run.began);
             }

@@ -15,28 +15,28 @@ use crate::rpc::wire::Reply;
 use crate::topology::model::follow::Consistency;
 use crate::topology::model::group::Group;
 
-/// What a read asks of the key's owner beside the value.
+/// How a read fills the near cache.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Wish {
+pub(super) enum FillMode {
     None,
     /// An entry under the stream's lease.
-    Fill,
+    Lease,
     /// A per-key loan, from a node of an older release.
     Loan,
 }
 
-/// A wish that a call carries.
-pub(super) enum Requested {
-    Fill(Fill),
+/// The fill that a call in flight has asked for.
+pub(super) enum PendingFill {
+    Lease(Fill),
     Loan(borrowing::Wish),
 }
 
-impl Requested {
+impl PendingFill {
     /// Stores the call's reply, if it is lent.
     pub(super) fn finish(self, pipeline: &Pipeline, key: &Key<'_>, reply: &Reply) {
         match self {
-            Self::Fill(fill) => pipeline.lessee().finish(fill, key, reply),
-            Self::Loan(wish) => pipeline.borrowing().keep(wish, &loan_key(key), reply),
+            Self::Lease(fill) => pipeline.lessee().finish(fill, key, reply),
+            Self::Loan(loan) => pipeline.borrowing().keep(loan, &loan_key(key), reply),
         }
     }
 }
@@ -120,14 +120,14 @@ impl Router {
         }
     }
 
-    /// Returns the local response to a read that [uses the near cache](Self::uses_near_cache), or what to ask of the
-    /// owner. The caller counts a hit.
+    /// Returns the local response to a read that [uses the near cache](Self::uses_near_cache), or how to
+    /// fill it. The caller counts a hit.
     #[inline]
-    pub(super) fn read_locally(&self, key: &Key<'_>, now: Millis) -> Result<Routed, Wish> {
+    pub(super) fn read_locally(&self, key: &Key<'_>, now: Millis) -> Result<Routed, FillMode> {
         match self.near_cache.get(key, now) {
             Found::Hit(hit) => Ok(hit.into()),
-            Found::Wanted => Err(Wish::Fill),
-            Found::Unwanted => Err(Wish::None),
+            Found::Wanted => Err(FillMode::Lease),
+            Found::Unwanted => Err(FillMode::None),
         }
     }
 
@@ -138,44 +138,44 @@ impl Router {
         routing: &Routing,
         key: &Key<'_>,
         now: Millis,
-        wish: Wish,
-    ) -> Result<Routed, Wish> {
+        fill_mode: FillMode,
+    ) -> Result<Routed, FillMode> {
         if !self.near_cache.covers_all_groups() {
-            return Err(wish);
+            return Err(fill_mode);
         }
         let owner = routing.view.route(key.hash).owner;
         let pipeline = owner.and_then(|owner| routing.reachable(owner));
         let Some(pipeline) = pipeline.filter(|pipeline| pipeline.lessee().is_per_key()) else {
-            return Err(wish);
+            return Err(fill_mode);
         };
         match pipeline.borrowing().look(&loan_key(key), now) {
             Look::Borrowed(reply) => Ok(Routed::new(reply, Role::Owner)),
-            Look::Hot => Err(Wish::Loan),
-            Look::Cold => Err(Wish::None),
+            Look::Hot => Err(FillMode::Loan),
+            Look::Cold => Err(FillMode::None),
         }
     }
 
-    /// Adds `wish` to a call that is about to be sent to the key's owner.
+    /// Asks for a fill in a call that is about to be sent to the key's owner.
     #[inline]
-    pub(super) fn request(
+    pub(super) fn begin_fill(
         &self,
-        wish: Wish,
+        fill_mode: FillMode,
         pipeline: &Pipeline,
         call: &mut Call,
         group: &Group,
         hash: KeyHash,
-    ) -> Option<Requested> {
-        match wish {
-            Wish::None => None,
-            Wish::Fill => {
+    ) -> Option<PendingFill> {
+        match fill_mode {
+            FillMode::None => None,
+            FillMode::Lease => {
                 let now = self.clock.now();
                 let fill = pipeline.lessee().fills().begin(call, group, hash, now);
-                fill.map(Requested::Fill)
+                fill.map(PendingFill::Lease)
             }
-            Wish::Loan => {
-                let wish = pipeline.borrowing().wish(self.clock.now());
-                call.borrow_ms = wish.borrow_ms;
-                Some(Requested::Loan(wish))
+            FillMode::Loan => {
+                let loan = pipeline.borrowing().wish(self.clock.now());
+                call.borrow_ms = loan.borrow_ms;
+                Some(PendingFill::Loan(loan))
             }
         }
     }

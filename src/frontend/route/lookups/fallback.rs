@@ -9,7 +9,7 @@ use super::Outcome;
 use crate::frontend::nodes::Routing;
 use crate::frontend::request::ReadMode;
 use crate::frontend::route::failover::Failover;
-use crate::frontend::route::{Router, Wish};
+use crate::frontend::route::{FillMode, Router};
 use crate::hash::KeyHash;
 use crate::ids::{Epoch, Millis};
 use crate::overload::shares::Places;
@@ -32,7 +32,7 @@ pub(super) struct Read<'a> {
     pub(super) tag: u64,
     pub(super) key: Bytes,
     pub(super) hash: KeyHash,
-    pub(super) wish: Wish,
+    pub(super) fill_mode: FillMode,
     pub(super) run: Arc<Run>,
     pub(super) place: Places<'a>,
 }
@@ -53,7 +53,7 @@ pub(super) enum Cause {
 pub(super) async fn finish(router: &Router, read: Read<'_>, cause: Cause) -> (u64, Outcome) {
     let (run, span) = (&*read.run, Span::default());
     let (target, asking) = ((run.mode, &*run.group), (run.deadline, &span));
-    let key = (&read.key, read.hash, read.wish);
+    let key = (&read.key, read.hash, read.fill_mode);
     let find = || router.find(target, key, asking);
     let mut failover = Failover::new(Arc::clone(&run.routing));
     match cause {
