@@ -245,7 +245,7 @@ async fn converse(shared: &Shared, shutdown: &Shutdown) -> Ended {
 /// Runs the lease stream until this is dropped, and notifies `failed` if it fails.
 async fn keep_lease(shared: &Shared, session: Session<'_>, failed: &Notify) -> Infallible {
     let status = session.run().await;
-    // Usually the connection has failed, which ends the pipeline meanwhile.
+    // Usually the pipeline stream is ending too, and its last answers arrive meanwhile.
     tokio::time::sleep(jittered(shared.settings.reconnect_max)).await;
     tracing::debug!(peer = %shared.target, %status, "near-cache lease stream failed");
     failed.notify_one();

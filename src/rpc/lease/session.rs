@@ -1,5 +1,6 @@
 //! The lease stream of one pipeline stream: opens it on demand, renews the lease, and applies and confirms recalls.
 
+use std::convert::Infallible;
 use std::future::pending;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -70,19 +71,16 @@ impl<'a> Session<'a> {
         }
     }
 
-    /// Returns only if the lease stream fails. A node accepts one per pipeline stream, so that must be replaced then.
+    /// Returns when the lease stream has ended. A node accepts one per pipeline stream, so that must be replaced then.
     pub(in crate::rpc) async fn run(mut self) -> Status {
-        if let (Some(ticket), Some(cache)) = (self.ticket.take(), &self.lessee.cache)
-            && let Err(status) = self.lease(ticket, cache).await
-        {
-            return status;
-        }
-        // A node ends it with the pipeline stream, whose last answers may still be on their way.
-        drop(self);
-        pending().await
+        let (Some(ticket), Some(cache)) = (self.ticket.take(), &self.lessee.cache) else {
+            return pending().await;
+        };
+        let Err(status) = self.lease(ticket, cache).await;
+        status
     }
 
-    async fn lease(&mut self, ticket: Ticket, cache: &NearCache) -> Result<(), Status> {
+    async fn lease(&mut self, ticket: Ticket, cache: &NearCache) -> Result<Infallible, Status> {
         let lessee = self.lessee;
         // The previous session may have left a notification.
         while matches!(lessee.state.lock().phase, Phase::Offered) {
@@ -101,9 +99,7 @@ impl<'a> Session<'a> {
         loop {
             tokio::select! {
                 update = updates.message() => {
-                    let Some(update) = update? else {
-                        return Ok(());
-                    };
+                    let update = update?.ok_or_else(|| Status::unavailable("the node closed the stream"))?;
                     apply(lessee, cache, update.into(), requests);
                     continue;
                 }

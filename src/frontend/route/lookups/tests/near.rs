@@ -250,6 +250,16 @@ async fn a_failed_lease_stream_is_replaced_without_its_entries_or_fills_and_fail
 }
 
 #[tokio::test]
+async fn a_lease_stream_that_the_node_closes_is_replaced() {
+    let (leased, mut lease) = Leased::start().await;
+    leased.fill(&leased.keys[0]).await;
+    lease.grant().await;
+    drop(lease.updates);
+    until(|| leased.local(&leased.keys[0]).is_none()).await;
+    assert_ne!(leased.open().await.id, lease.id);
+}
+
+#[tokio::test]
 async fn a_stopping_node_loses_its_entries_and_a_stopping_frontend_releases_its_lease() {
     let (leased, mut lease) = Leased::start().await;
     let keys = &leased.keys;
