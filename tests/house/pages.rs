@@ -66,6 +66,8 @@ pub(crate) fn named_paths_are_there(pages: &[Page]) -> Vec<String> {
 pub(crate) fn pages() -> Vec<Page> {
     let mut folders = ROOTS.map(str::to_owned).to_vec();
     let mut pages = markdown("", &mut Vec::new());
+    // Its folders can hold installed packages.
+    pages.extend(markdown("examples/", &mut Vec::new()));
     while let Some(folder) = folders.pop() {
         if folder != "bench/results/" {
             pages.extend(markdown(&folder, &mut folders));
