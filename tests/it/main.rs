@@ -4,6 +4,7 @@
 //! |---|---|
 //! | [`http`] | what a client sees: values, keys, bodies, deadlines, slow and greedy clients, gRPC |
 //! | [`resp`] | the Redis protocol port: commands, ordering, tokens, limits, drain |
+//! | [`near_cache`] | local hits at frontends, and invalidations that reach them through faults |
 //! | [`postgres`] | PostgreSQL as the origin: values, log-in, failures, changes, checks of groups |
 //! | [`control`] | the control plane: founding, seeds, moves, the log's disks, operators, upgrades |
 //! | [`faults`] | nodes, links and disks that fail under load, and histories with every fault |
@@ -32,6 +33,8 @@ mod control;
 mod faults;
 #[cfg(test)]
 mod http;
+#[cfg(test)]
+mod near_cache;
 mod postgres;
 #[cfg(test)]
 mod resp;

@@ -107,7 +107,7 @@ async fn multi_gets_stay_within_max_unread_and_one_of_them_completes() {
     ];
     grown.run(0);
     grown.front();
-    // With the near cache, each key of a multi-get is read separately.
+    // The limit also holds at a frontend that is configured with a near cache.
     grown.set_frontends = vec!["hot.max_age=100ms".into()];
     grown.front();
     grown.complete(1).await;
