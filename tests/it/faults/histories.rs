@@ -2,6 +2,8 @@
 //! and links carry in one direction or in none. Nobody is told less than what was acknowledged, and no read
 //! fails. A read that follows a `DEL` in one RESP pipeline never returns the old row.
 //!
+//! One of the two groups has the near cache: with one copy the group that is reset, with two the one with deletes.
+//!
 //! `GCACHE_HISTORIES` says how many are to be verified: rounds of all faults go on until so many are.
 
 use std::net::Ipv4Addr;
@@ -26,6 +28,9 @@ const EACH_MIN: u64 = 50;
 
 /// Histories of resets that there are at least in one round.
 const RESETS_MIN: u64 = 50;
+
+/// Reads that each frontend must serve from its near cache in one round.
+const LOCAL_HITS_MIN: u64 = 50;
 
 /// Nodes that are there from the start. One more comes and goes.
 const NODES: usize = 3;
@@ -89,7 +94,9 @@ impl Stage {
         }
         grown.complete(NODES).await;
         let more = format!("ttl = '60s'\ncopies = {copies}");
-        let both = ["scores", RESET_GROUP].map(|name| group(name, &more));
+        let near = if copies == 1 { RESET_GROUP } else { "scores" };
+        let both = ["scores", RESET_GROUP]
+            .map(|name| group(name, &format!("{more}\nnear_cache = {}", name == near)));
         grown.write("groups.toml", &both.concat());
         grown.json(&["group", "apply", "groups.toml"]).await;
         for frontend in 0..2 {
@@ -173,6 +180,11 @@ impl Stage {
         has_status(&self.grown, node, Up).await;
     }
 
+    /// The near-cache hits of each frontend so far.
+    fn local_hits(&self) -> [u64; 2] {
+        [0, 1].map(|frontend| self.versions.detailed(frontend, "hot"))
+    }
+
     fn signal(&self, node: usize, signal: Signal) {
         let process = self.grown.process(node);
         process.signal(signal);
@@ -199,6 +211,7 @@ async fn keep_what_was_promised(copies: u8) {
     let mut told = Vec::new();
     while stage.versions.verified().iter().sum::<u64>() < goal || told.is_empty() {
         let resets = stage.versions.verified()[1];
+        let local_hits = stage.local_hits();
         for happening in ROUND {
             let before: u64 = stage.versions.verified().iter().sum();
             let pipelined = stage.versions.pipelined();
@@ -219,6 +232,10 @@ async fn keep_what_was_promised(copies: u8) {
             resets >= RESETS_MIN,
             "{resets} histories of resets; {told:?}"
         );
+        for (before, after) in local_hits.into_iter().zip(stage.local_hits()) {
+            let hits = after - before;
+            assert!(hits >= LOCAL_HITS_MIN, "{hits} near-cache hits; {told:?}");
+        }
     }
     show(&format!("{told:?}"));
     stage.versions.assert_kept().await;

@@ -11,6 +11,7 @@ use serde::Deserialize;
 
 use super::groups::Group;
 use super::oracle::{Invalidation, Oracle, Read, UNMARKED};
+use super::plan::PLAIN_FRONTEND;
 use super::report::{Kind, Report, Violation};
 use crate::testkit::http::{Answer, Connection, request};
 use crate::testkit::wait::PATIENCE;
@@ -35,6 +36,7 @@ pub(super) enum Protocol {
 /// The addresses of a frontend.
 #[derive(Clone, Copy)]
 pub(super) struct Frontend {
+    pub(super) index: usize,
     pub(super) http: SocketAddr,
     pub(super) resp: SocketAddr,
 }
@@ -261,6 +263,9 @@ impl Client {
             counts.reads += 1;
             if !read.detail.is_empty() {
                 *counts.details.entry(result.detail.clone()).or_default() += 1;
+            }
+            if read.detail == "hot" && self.frontend.index == PLAIN_FRONTEND {
+                *counts.local_hits.entry(exchange.call).or_default() += 1;
             }
             if !DEGRADED.contains(&read.detail) && read.detail != UNMARKED {
                 *counts.strict_reads.entry(group.name).or_default() += 1;

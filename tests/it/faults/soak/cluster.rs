@@ -83,6 +83,7 @@ impl Cluster {
 
     pub(super) fn frontends(&self) -> Vec<Frontend> {
         let frontend = |index| Frontend {
+            index,
             http: self.grown.http(index),
             resp: self.grown.resp(index),
         };

@@ -22,6 +22,8 @@ pub(super) struct Group {
     pub(super) admission: &'static str,
     /// With `refuse`, a plain RESP read has a staleness bound after an invalidation.
     pub(super) on_isolated: &'static str,
+    /// The group option. Without it, only frontends with `hot.max_age` serve the group locally.
+    pub(super) near_cache: bool,
     /// A key's padding is `max_bytes >> (key % size_classes)` bytes long.
     pub(super) max_bytes: usize,
     pub(super) size_classes: u32,
@@ -62,6 +64,7 @@ pub(super) const COLD: Group = Group {
     stale_if_error: seconds(30),
     admission: "auto",
     on_isolated: "refuse",
+    near_cache: true,
     max_bytes: 128,
     size_classes: 4,
     query_time: Duration::ZERO,
@@ -123,6 +126,7 @@ const BULK: Group = Group {
     rows: 64,
     ttl: seconds(30),
     admission: "lru",
+    near_cache: false,
     max_bytes: 60_000,
     size_classes: 1,
     traffic: Traffic {
@@ -138,7 +142,7 @@ const BULK: Group = Group {
 };
 
 /// Returns the groups of a run.
-pub(super) fn all(document_bytes: usize) -> Vec<Group> {
+pub(super) fn all(document_bytes: usize, near_cache: bool) -> Vec<Group> {
     // Values of many sizes. At the larger sizes, they cause evictions.
     let documents = Group {
         name: "documents",
@@ -157,7 +161,11 @@ pub(super) fn all(document_bytes: usize) -> Vec<Group> {
         },
         ..COLD
     };
-    vec![COLD, HOT, SLOW, BULK, documents]
+    let mut groups = vec![COLD, HOT, SLOW, BULK, documents];
+    for group in &mut groups {
+        group.near_cache &= near_cache;
+    }
+    groups
 }
 
 /// What a well-formed value says about its load.
@@ -193,6 +201,7 @@ impl Group {
             name,
             admission,
             on_isolated,
+            near_cache,
             max_bytes,
             size_classes,
             ..
@@ -210,7 +219,8 @@ impl Group {
                AND CASE WHEN k < {FIRST_SLOW_KEY} THEN true ELSE (SELECT pg_sleep({slow})) IS NULL END\"\n\
              key_type = 'bigint'\ncontent_type = 'text/plain'\nmax_value_bytes = '128KiB'\n\
              ttl = '{ttl}ms'\nstale = '{stale}ms'\nstale_if_error = '{stale_if_error}ms'\n\
-             admission = '{admission}'\non_isolated = '{on_isolated}'\ncopies = {copies}\n"
+             admission = '{admission}'\non_isolated = '{on_isolated}'\ncopies = {copies}\n\
+             near_cache = {near_cache}\n"
         )
     }
 

@@ -14,7 +14,7 @@ pub(super) const JOINER: usize = NODES;
 /// Frontends, of which only the last is restarted.
 pub(super) const FRONTENDS: usize = 3;
 
-/// The frontend that never has a near cache, which changes how multi-gets are routed.
+/// The frontend without `hot.max_age`. Its near cache serves only groups with the option `near_cache`.
 pub(super) const PLAIN_FRONTEND: usize = 1;
 
 /// The duration of one round of faults. A run has at least one round.
@@ -111,7 +111,7 @@ impl Plan {
             seed,
             duration,
             features,
-            groups: groups::all(features.document_bytes),
+            groups: groups::all(features.document_bytes, features.near_cache),
             steps: schedule(seed, duration),
         }
     }

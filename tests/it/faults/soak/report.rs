@@ -22,6 +22,9 @@ const INVALIDATIONS_MIN: u64 = 5;
 /// Keys that each RESP command must read or invalidate.
 const RESP_KEYS_MIN: u64 = 20;
 
+/// Keys that each type of read must get from the near cache.
+const LOCAL_HITS_MIN: u64 = 10;
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Kind {
     StaleAfterDelete,
@@ -68,6 +71,8 @@ pub(super) struct Counts {
     pub(super) calls: BTreeMap<&'static str, u64>,
     /// RESP pipelines of a delete and reads in which no mark excused an old value.
     pub(super) reads_behind_deletes: u64,
+    /// Near-cache hits that only the group option explains, by the type of request.
+    pub(super) local_hits: BTreeMap<&'static str, u64>,
     pub(super) replica_reads: u64,
     /// The time of the latest load from a primary that a response has shown.
     pub(super) last_primary_load: Duration,
@@ -113,12 +118,15 @@ impl Counts {
         }
         let pipelines = Some(&self.reads_behind_deletes);
         require("reads behind a pipelined delete", pipelines, RESP_KEYS_MIN);
-        let uses_near_cache = features.near_cache && features.calls != Calls::MultiKey;
-        require(
-            "near-cache hits",
-            self.details.get("hot"),
-            uses_near_cache.into(),
-        );
+        for (call, is_used) in [
+            ("GET", features.calls != Calls::MultiKey),
+            ("multi-get", features.calls != Calls::SingleKey),
+            ("RESP GCACHE.GET", true),
+        ] {
+            let min = u64::from(features.near_cache && is_used) * LOCAL_HITS_MIN;
+            let what = format!("near-cache hits by {call}");
+            require(&what, self.local_hits.get(call), min);
+        }
         require(
             "reads from replicas",
             Some(&self.replica_reads),
@@ -207,6 +215,7 @@ impl fmt::Display for Report {
         writeln!(f, "  {counts}, {} bursts", counts.bursts)?;
         writeln!(f, "  strict reads {:?}", counts.strict_reads)?;
         writeln!(f, "  keys by request {:?}", counts.calls)?;
+        writeln!(f, "  hits by the option near_cache {:?}", counts.local_hits)?;
         writeln!(
             f,
             "  reads behind a pipelined delete {}",

@@ -221,6 +221,7 @@ fn an_old_row_behind_a_delete_is_caught_unless_it_is_marked() {
 
     let address = ([127, 0, 0, 1], 0).into();
     let frontend = Frontend {
+        index: 0,
         http: address,
         resp: address,
     };
