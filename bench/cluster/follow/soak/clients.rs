@@ -26,7 +26,7 @@ const MARKS: [&str; 4] = ["behind", "standby", "last-resort", "isolated"];
 const TOKEN: &str =
     "select left(pg_walfile_name(l), 8) || ':' || l from pg_current_wal_insert_lsn() l";
 
-/// Values that each kind of read must return.
+/// Values that each kind of read must return, and that plain reads must get from the near cache.
 const SERVED_MIN: u64 = 100;
 
 const KEPT_VIOLATIONS: usize = 20;
@@ -68,6 +68,8 @@ impl Kind {
 struct Counts {
     served: u64,
     hits: u64,
+    /// The hits that the near cache served.
+    local: u64,
     marked: u64,
     failed: u64,
     /// Older than required and marked, which the guarantee allows for plain reads.
@@ -146,21 +148,23 @@ impl Clients {
     /// Describes the kinds of read that returned too few values for the run to count.
     pub(super) fn gaps(&self) -> Vec<String> {
         let counts = self.counts.lock();
-        let served = |kind: &Kind| counts.get(kind).map_or(0, |it| it.served);
-        let rare = KINDS.iter().filter(|kind| served(kind) < SERVED_MIN);
-        rare.map(|kind| format!("{kind:?}: {}", served(kind)))
-            .collect()
+        let gap = |kind: &Kind| {
+            let (served, local) = counts.get(kind).map_or((0, 0), |it| (it.served, it.local));
+            let is_rare = served < SERVED_MIN || (kind.mode == Mode::Plain && local < SERVED_MIN);
+            is_rare.then(|| format!("{kind:?}: {served} values, {local} from the near cache"))
+        };
+        KINDS.iter().filter_map(gap).collect()
     }
 
     pub(super) fn report(&self) -> String {
         let mut text = String::from(
-            "\n| Read | Protocol | Served | Hits | Marked | Failed | Stale and marked | Violations |\n|---|---|---|---|---|---|---|---|\n",
+            "\n| Read | Protocol | Served | Hits | Local hits | Marked | Failed | Stale and marked | Violations |\n|---|---|---|---|---|---|---|---|---|\n",
         );
         for (Kind { mode, protocol }, it) in self.counts.lock().iter() {
             let _infallible = writeln!(
                 text,
-                "| {mode:?} | {protocol:?} | {} | {} | {} | {} | {} | {} |",
-                it.served, it.hits, it.marked, it.failed, it.excused, it.violations
+                "| {mode:?} | {protocol:?} | {} | {} | {} | {} | {} | {} | {} |",
+                it.served, it.hits, it.local, it.marked, it.failed, it.excused, it.violations
             );
         }
         let writes: i64 = self.floors.lock().iter().sum();
@@ -224,6 +228,7 @@ impl Clients {
         let is_marked = MARKS.iter().any(|mark| status.contains(mark));
         counts.served += 1;
         counts.hits += u64::from(status.contains("; hit"));
+        counts.local += u64::from(status.ends_with("detail=hot"));
         counts.marked += u64::from(is_marked);
         let version = response.body.parse::<i64>();
         match version {

@@ -24,7 +24,7 @@ use crate::testkit::wait::until;
 const MAX_STALENESS: Duration = Duration::from_secs(2);
 
 /// The options of `accounts`, and a strict group on the same table.
-const GROUP: &str = "max_staleness = '2s'\ncopies = 2\n\
+const GROUP: &str = "max_staleness = '2s'\ncopies = 2\nnear_cache = true\n\
     [groups.strict]\ntable = 'accounts'\nkey_column = 'id'\nvalue_column = 'version'\n\
     ttl = '1h'\nfollow = true\nconsistency = 'strict'\ncopies = 2\n";
 
@@ -74,7 +74,6 @@ pub(super) async fn measure(reads: u64) -> anyhow::Result<()> {
         group: GROUP,
         settings: vec![
             format!("origin.replicas={}", standby.url()),
-            "hot.max_age=200ms".into(),
             resp::ENABLE.into(),
             // The checker would repair a missed invalidation.
             "changes.checks_per_second=0".into(),
@@ -121,7 +120,7 @@ pub(super) async fn measure(reads: u64) -> anyhow::Result<()> {
     let violations = soak.clients.violations();
     ensure!(violations.is_empty(), "stale reads: {violations:#?}");
     let gaps = soak.clients.gaps();
-    ensure!(gaps.is_empty(), "too few values were served: {gaps:#?}");
+    ensure!(gaps.is_empty(), "too little was served: {gaps:#?}");
     Ok(())
 }
 
