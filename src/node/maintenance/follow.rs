@@ -103,7 +103,11 @@ pub(in crate::node) async fn follow(
         }
         lending.recall_all(view.epoch()).await;
         if let Some(renewer) = &renewer {
-            renewer.outlast_earlier_start().await;
+            tokio::select! {
+                biased;
+                () = renewer.outlast_earlier_start() => {}
+                () = shutdown.begun() => return,
+            }
             renewer.applied(view.epoch(), view.latest_since(me));
         }
         for group in view.groups() {

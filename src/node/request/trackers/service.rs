@@ -149,7 +149,7 @@ impl LeaseService {
             stream.retire();
             pending::<()>().await;
         };
-        let making_room = async {
+        let rebalancing = async {
             while self.trackers.shrink() {
                 sleep(SHRINK_INTERVAL).await;
             }
@@ -159,7 +159,7 @@ impl LeaseService {
             () = &mut listening => {}
             () = pipeline_ended.cancelled() => {}
             () = stopping => {}
-            () = making_room => {}
+            () = rebalancing => {}
         }
         let confirming = async {
             listening.await;

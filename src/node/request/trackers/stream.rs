@@ -39,12 +39,12 @@ struct State {
 
 #[derive(Clone, Copy)]
 struct Retired {
-    /// That of the last reset.
+    /// The last reset's revocation.
     revocation: Option<Revocation>,
 }
 
 impl State {
-    fn has_news(&self) -> bool {
+    fn has_update(&self) -> bool {
         self.is_urgent || self.is_closed || self.tracker.is_update_due()
     }
 
@@ -77,7 +77,7 @@ impl LeaseStream {
     fn change<T>(&self, change: impl FnOnce(&mut State) -> T) -> T {
         let mut state = self.state.lock();
         let result = change(&mut state);
-        let sender = state.has_news().then(|| state.sender.take()).flatten();
+        let sender = state.has_update().then(|| state.sender.take()).flatten();
         drop(state);
         if let Some(sender) = sender {
             sender.wake();
@@ -189,7 +189,7 @@ impl LeaseStream {
     pub(in crate::node) fn poll_update(&self, cx: &Context<'_>) -> Poll<Option<Update>> {
         let mut state = self.state.lock();
         let update = state
-            .has_news()
+            .has_update()
             .then(|| state.tracker.take_update())
             .flatten();
         state.is_urgent = false;
