@@ -16,8 +16,8 @@ pub(super) const OUTSTANDING_MAX: usize = 16_384;
 /// Recalls that nothing waits for travel with the next grant, unless there are this many.
 const UNSENT_BATCH: usize = 1_024;
 
-/// The capacity for outstanding recalls that is kept after a burst.
-const OUTSTANDING_KEPT: usize = 2 * UNSENT_BATCH;
+/// The capacity for outstanding recalls that is kept after a burst. It is outside the tracking budget.
+const OUTSTANDING_KEPT: usize = 64;
 
 type Hasher = BuildHasherDefault<NumberHasher>;
 
