@@ -171,7 +171,7 @@ fn begin(slip: Slip) -> u64 {
         Slip::LateCopy => 4_720,
         Slip::OldLine | Slip::CopyOvertaken => 510,
         Slip::UnfencedOwner => 3_450,
-        Slip::LentBeforeSettled => 190,
+        Slip::LentBeforeSettled => 385,
         Slip::BrokenIsOver => 160,
         Slip::StandbyFromTheEnd | Slip::Overtaken => 120,
         _ => 0,
