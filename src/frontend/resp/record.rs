@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::BytesMut;
 use http::StatusCode;
 use tokio::time::Instant;
 
@@ -84,7 +85,11 @@ impl<'a> Recorder<'a> {
         let took = now.saturating_duration_since(started.at);
         if self.core.log.wants(status.as_u16()) {
             let is_single = progress.keys == 1;
-            let cache = is_single.then(|| first.cache_status()).unwrap_or_default();
+            let cache = if is_single {
+                first.cache_status()
+            } else {
+                BytesMut::new()
+            };
             self.core.log.write_resp(&LogLine {
                 group: Some(&first.group.name),
                 key: is_single.then_some(&first.key[..]),
