@@ -72,7 +72,6 @@ bugs! {
 
 fn assert_caught(bug: Bug) {
     let mut violations = (0..HISTORIES).filter_map(|seed| run(seed, Some(bug)).err());
-    let stale = violations.find(|violation| violation.contains("stale"));
-    let stale = stale.unwrap_or_else(|| panic!("{bug:?} survived {HISTORIES} histories"));
-    println!("{bug:?}: {stale}");
+    let is_caught = violations.any(|violation| violation.contains("stale"));
+    assert!(is_caught, "{bug:?} survived {HISTORIES} histories");
 }

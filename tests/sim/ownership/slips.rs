@@ -184,9 +184,8 @@ fn is_caught(slip: Slip) {
         _ => HISTORIES,
     };
     let first = begin(slip);
-    let found = (first..first + histories).find_map(|seed| run(seed, Some(slip), false).err());
-    let found = found.unwrap_or_else(|| panic!("{histories} histories do not find {slip:?}"));
-    println!("{slip:?}: {found}");
+    let found = (first..first + histories).any(|seed| run(seed, Some(slip), false).is_err());
+    assert!(found, "{histories} histories do not find {slip:?}");
 }
 
 macro_rules! slips {
