@@ -82,6 +82,7 @@ async fn killed_followers_leaders_and_all_at_once_lose_nothing() {
         let after = controlled.settled().await;
         assert_same(&before, &after, &absent);
         for (node, status) in after.iter().enumerate() {
+            controlled.until_ready(node).await;
             let starts = u64::from(killed.contains(&node));
             assert_eq!(status.incarnation, before[node].incarnation + starts);
         }

@@ -238,6 +238,15 @@ impl Controlled {
         logs(self.process(node), words).await;
     }
 
+    /// Waits until a node is ready. After a restart that takes half a second, even if the cluster has settled.
+    pub(crate) async fn until_ready(&self, node: usize) {
+        until(&format!("n{} is ready", node + 1), async || {
+            let answer = get(self.node_admin(node), "/readyz").await;
+            (answer.status == 200).then_some(()).ok_or(answer.text())
+        })
+        .await;
+    }
+
     /// Asserts that a node is ready: its data plane answers.
     pub(crate) async fn assert_serving(&self, node: usize) {
         let answer = get(self.node_admin(node), "/readyz").await;
