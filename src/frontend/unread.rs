@@ -170,6 +170,12 @@ impl Reservation {
         self.budget.max.saturating_sub(others.total())
     }
 
+    /// Returns the part of the limit that estimates may fill and that other reservations leave.
+    pub(super) fn available_for_estimates(&self) -> u64 {
+        let excluded = self.budget.max - self.budget.max / ESTIMATE_DIVISOR;
+        self.available().saturating_sub(excluded)
+    }
+
     /// Changes the reservation to `bytes`, or returns false and changes nothing. Only a single response
     /// (`is_indivisible`) may exceed the limit, as with [`grow`](Self::grow).
     pub(super) fn try_resize(&mut self, bytes: u64, is_indivisible: bool) -> bool {

@@ -7,6 +7,12 @@ use super::output::Output;
 use super::window::{BACKLOG_MIN_BYTES, backlog_limit};
 use crate::frontend::unread::Reservation;
 
+/// Values of this size may be in flight without a reservation.
+const UNRESERVED_BYTES: usize = 256 << 10;
+
+/// A connection may reserve the free room for estimates divided by this.
+const ESTIMATE_DIVISOR: u64 = 2;
+
 pub(super) struct Backlog {
     /// Encoded replies, in order.
     pub(super) output: Output,
@@ -17,6 +23,8 @@ pub(super) struct Backlog {
     is_over_budget: bool,
     /// The connection's limit, if this wake-up has needed it.
     limit: Option<usize>,
+    /// The same for values in flight.
+    expected_limit: Option<u64>,
 }
 
 impl Backlog {
@@ -27,6 +35,7 @@ impl Backlog {
             reservation,
             is_over_budget: false,
             limit: None,
+            expected_limit: None,
         }
     }
 
@@ -39,6 +48,13 @@ impl Backlog {
         let wanted = self.len() + bytes;
         let limit = || backlog_limit(self.reservation.available());
         wanted <= BACKLOG_MIN_BYTES || wanted <= *self.limit.get_or_insert_with(limit)
+    }
+
+    /// Whether values of `bytes` in all may be in flight. They pass through the pipelines' receive buffers, which are not
+    /// counted, so all connections together may request only what `frontend.max_unread` could hold.
+    pub(super) fn may_expect(&mut self, bytes: usize) -> bool {
+        let limit = || self.reservation.available_for_estimates() / ESTIMATE_DIVISOR;
+        bytes <= UNRESERVED_BYTES || bytes as u64 <= *self.expected_limit.get_or_insert_with(limit)
     }
 
     /// Counts `bytes` until they are [released](Self::release), if they fit in `frontend.max_unread`. `is_next` says that
@@ -63,10 +79,20 @@ impl Backlog {
         self.held -= bytes;
     }
 
-    /// Brings the reservation up to date. Call it at the end of each wake-up.
-    pub(super) fn settle(&mut self) {
-        self.limit = None;
+    /// Brings the reservation up to date, with the `expected_bytes` of the values in flight. Call it at the end of each
+    /// wake-up.
+    pub(super) fn settle(&mut self, expected_bytes: usize) {
         let bytes = self.len() as u64;
+        let is_reserved = expected_bytes > UNRESERVED_BYTES
+            && self.may_expect(expected_bytes)
+            && self
+                .reservation
+                .try_resize(bytes + expected_bytes as u64, false);
+        (self.limit, self.expected_limit) = (None, None);
+        if is_reserved {
+            self.is_over_budget = false;
+            return;
+        }
         if bytes != self.reservation.bytes() {
             self.is_over_budget = !self.reservation.force_resize(bytes);
         }

@@ -170,7 +170,7 @@ impl<'a> Schedule<'a> {
 
     /// Updates the memory accounting. Call it before the connection waits.
     pub(super) fn settle(&mut self) {
-        self.backlog.settle();
+        self.backlog.settle(self.window.expected_bytes());
         if self.entries.is_empty() {
             self.entries.shrink_to(RETAINED_MAX);
             self.slots.shrink_to(RETAINED_MAX);
@@ -249,15 +249,17 @@ impl<'a> Schedule<'a> {
     }
 
     /// Whether a new read of `command` may start. The first command of a client that keeps up always makes progress, and
-    /// its concurrency is limited only by the size of one response.
+    /// the values that it already holds do not limit its concurrency.
     fn fits(&mut self, command: u64, bytes: usize) -> bool {
         let is_next = self.is_next(command);
         if is_next && self.window.is_empty() {
             return true;
         }
-        let expected = (self.window.expected_bytes() + bytes) as u64;
+        let expected = self.window.expected_bytes() + bytes;
+        let fits_one_response = expected as u64 <= self.core.limits.max_value_bytes;
         self.deferred.is_empty()
-            && (is_next && expected <= self.core.limits.max_value_bytes || self.has_room_for(bytes))
+            && (is_next && fits_one_response && self.backlog.may_expect(expected)
+                || self.has_room_for(bytes))
     }
 
     /// Whether the client is waiting for the reply of `command`, and for nothing before it.
@@ -266,7 +268,8 @@ impl<'a> Schedule<'a> {
     }
 
     fn has_room_for(&mut self, bytes: usize) -> bool {
-        self.backlog.has_room(self.window.expected_bytes() + bytes)
+        let expected = self.window.expected_bytes() + bytes;
+        self.backlog.has_room(expected) && self.backlog.may_expect(expected)
     }
 
     /// Returns the tag of a key that must be started now.
