@@ -5,7 +5,7 @@
 //! where links break all at once, and one after the other is found to be lost, the last resort is the
 //! member that ranks next.
 //!
-//! No member is asked for a key that the near cache holds: see `near`.
+//! Near-cache hits are served without a request to a member: see `near`.
 //!
 //! A member known to be unreachable is passed over at no cost, and so is an owner that is lost while the
 //! request waits: its standby coalesces what comes from there, so that the origin sees no storm. Any

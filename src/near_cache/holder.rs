@@ -129,7 +129,7 @@ impl Holder {
         std::mem::take(&mut self.hot_keys)
     }
 
-    /// Ends the lease, and with it every entry and fill of this stream, for good.
+    /// Ends the lease, and permanently invalidates every entry and fill of this stream.
     pub fn reset(&mut self) {
         for (_, lease) in self.leases.drain() {
             lease.set(Millis(0));

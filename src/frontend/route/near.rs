@@ -25,7 +25,7 @@ pub(super) enum FillMode {
     Loan,
 }
 
-/// The fill that a call in flight has asked for.
+/// The fill requested by a call in flight.
 pub(super) enum PendingFill {
     Lease(Fill),
     Loan(borrowing::Wish),

@@ -143,7 +143,7 @@ impl Asked {
         !matches!(&self.result, Ok(reply) if reply.status < 500)
     }
 
-    /// One that was not sent, for want of a connection.
+    /// A request that was not sent because no connection was available.
     pub(super) fn unconnected() -> Self {
         Self {
             sent: None,

@@ -28,7 +28,7 @@ struct State {
     tracker: Tracker,
     /// The epoch of the tracker's last reset.
     epoch: Epoch,
-    /// Set once everything has been recalled for good.
+    /// Set once the stream has been reset for the last time.
     retired: Option<Retired>,
     /// No update follows those that are unsent.
     is_closed: bool,

@@ -88,7 +88,7 @@ impl World {
         is_lent
     }
 
-    /// Responds to a read that asked for a fill and was a hit.
+    /// Responds with a hit to a read that requested a fill.
     pub(in crate::ownership) fn respond_to_fill(
         &mut self,
         call: &Call,
