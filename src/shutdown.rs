@@ -17,6 +17,7 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
+use tokio_util::task::task_tracker::TrackedFuture;
 
 /// Asks tasks to stop and waits for them. Clones are the same shutdown.
 #[derive(Clone, Debug)]
@@ -134,6 +135,11 @@ impl Shutdown {
             Some(runtime) => self.tasks.spawn_on(task, runtime),
             None => self.tasks.spawn(task),
         }
+    }
+
+    /// Makes [`Shutdown::finish`] wait for a task that the caller spawns.
+    pub(crate) fn track<F: Future>(&self, task: F) -> TrackedFuture<F> {
+        self.tasks.track_future(task)
     }
 
     /// Spawns a [critical](Self::supervise) task that [`Shutdown::finish`] waits for.

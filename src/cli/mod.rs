@@ -39,9 +39,9 @@ use self::args::{Args, Command};
 use self::failure::Failure;
 use self::identity::{complete, on_loopback};
 use self::serve::dev::DEV_CONFIG;
-use self::setup::configure;
-use crate::escape;
+use self::setup::{Configured, configure};
 use crate::net::Cores;
+use crate::{escape, machine};
 
 /// Runs the process's command line and says how the process should end.
 #[must_use]
@@ -100,32 +100,21 @@ fn begin(command: Command, as_json: bool) -> Result<(), Failure> {
     }
     match command {
         Command::Node(args) => match configure(&args.common, args.flags(), None)? {
-            Some(configured) => {
-                let configured = run(1, complete(configured, true))?;
-                let workers = configured.config.process.workers;
-                serve(workers, |cores| {
-                    serve::node::node(configured, args.bootstrap, cores)
-                })
-            }
+            Some(configured) => serve(Role::Node, configured, |configured, cores| {
+                serve::node::node(configured, args.bootstrap, cores)
+            }),
             None => Ok(()),
         },
         Command::Frontend(args) => match configure(&args.common, args.flags(), None)? {
-            Some(configured) => {
-                let configured = run(1, complete(configured, false))?;
-                let workers = configured.config.process.workers;
-                serve(workers, |cores| {
-                    serve::frontend::frontend(configured, cores)
-                })
-            }
+            Some(configured) => serve(Role::Frontend, configured, serve::frontend::frontend),
             None => Ok(()),
         },
         Command::Dev(args) => match configure(&args.common, args.flags(), Some(DEV_CONFIG))? {
             Some(mut configured) => {
                 on_loopback(&mut configured.config);
-                let configured = run(1, complete(configured, true))?;
-                let workers = configured.config.process.workers;
-                let dev = serve::dev::dev(args.nodes, args.groups, configured);
-                run(workers, Box::pin(dev))
+                serve(Role::Dev, configured, |configured, cores| {
+                    Box::pin(serve::dev::dev(args.nodes, args.groups, configured, cores))
+                })
             }
             None => Ok(()),
         },
@@ -154,23 +143,43 @@ fn begin(command: Command, as_json: bool) -> Result<(), Failure> {
 /// Beside so many threads that serve connections there is one for everything else.
 const SERVING_PER_OTHER: usize = 4;
 
-/// Runs the `command` of a role that may use so many cores, or all for 0. Where there are several, each serves connections,
-/// and what else there is to do has threads beside them.
-fn serve<F>(workers: usize, command: impl FnOnce(Cores) -> F) -> Result<(), Failure>
+/// The role of a long-running process.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Role {
+    Node,
+    Frontend,
+    /// Several nodes and a frontend.
+    Dev,
+}
+
+/// Completes the settings, starts the worker threads that serve connections, and runs `command` on other threads.
+fn serve<F>(
+    role: Role,
+    configured: Configured,
+    command: impl FnOnce(Configured, Cores) -> F,
+) -> Result<(), Failure>
 where
     F: Future<Output = Result<(), Failure>>,
 {
-    let workers = match workers {
+    // Read first, because an ECS task's CPU limit replaces the 0.
+    let is_adaptive = configured.config.process.workers == 0 || machine::rotates_workers();
+    let configured = run(1, complete(configured, role != Role::Frontend))?;
+    let workers = match configured.config.process.workers {
         0 => std::thread::available_parallelism().map_or(1, usize::from),
         some => some,
     };
-    if workers == 1 {
-        return run(1, command(Cores::default()));
-    }
-    let cores = Cores::start(workers);
+    let cores = if is_adaptive {
+        Cores::start_adaptive(workers)
+    } else {
+        Cores::start(workers)
+    };
     let cores =
         cores.map_err(|error| Failure::Failed(format!("failed to start threads: {error}")))?;
-    let result = run(workers.div_ceil(SERVING_PER_OTHER), command(cores.clone()));
+    let others = match role {
+        Role::Node | Role::Frontend => workers.div_ceil(SERVING_PER_OTHER),
+        Role::Dev => workers,
+    };
+    let result = run(others, command(configured, cores.clone()));
     cores.end();
     result
 }

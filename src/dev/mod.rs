@@ -90,6 +90,8 @@ pub(crate) struct Extras {
     pub(crate) resp: Option<Resp>,
     pub(crate) near_cache: NearCache,
     pub(crate) frontend_host: Option<IpAddr>,
+    /// The threads that serve the connections of the frontend and of all nodes.
+    pub(crate) cores: Cores,
 }
 
 /// Where a running `dev` listens.
@@ -189,6 +191,7 @@ pub(crate) async fn start_with(
     let world = World {
         config,
         near_cache: &extras.near_cache,
+        cores: &extras.cores,
         inside: inside(config.process.address()),
         data_dir: &parts.data_dir,
         origin: Arc::clone(&parts.origin),
@@ -201,7 +204,8 @@ pub(crate) async fn start_with(
     };
     world.origin.register(&world.registry);
     parts.lost.register(&world.registry);
-    machine::watch(&world.registry, std::slice::from_ref(&world.shutdown));
+    machine::watch(&world.registry, &world.cores.everywhere(&world.shutdown));
+    machine::scale_workers(world.cores, &world.registry, &world.shutdown);
     let forming = Forming {
         nodes: world.targets(),
         data_dir: &parts.data_dir,
@@ -303,6 +307,7 @@ async fn by(
 struct World<'a> {
     config: &'a Config,
     near_cache: &'a NearCache,
+    cores: &'a Cores,
     /// Where its nodes listen and connect from.
     inside: IpAddr,
     data_dir: &'a Path,
@@ -354,7 +359,7 @@ impl World<'_> {
         let parts = node::Parts {
             place: node::Place::Agreed(Box::new(self.control(own, ports.raft, seeds))),
             listener: ports.grpc,
-            cores: Cores::default(),
+            cores: self.cores.clone(),
             origin: Arc::clone(&self.origin),
             registry,
             clock: self.clock,
@@ -440,7 +445,7 @@ impl World<'_> {
         registry.describe_process("frontend", self.config.process.zone(), (capacity, "off"));
         let parts = frontend::Parts {
             listener,
-            cores: Cores::default(),
+            cores: self.cores.clone(),
             security: Security::default(),
             entrance: frontend::Entrance {
                 access,

@@ -24,7 +24,7 @@ use tokio::time::timeout;
 use super::explained::Explained;
 use super::patience::{Patience, Patient};
 use super::{Limits, MIN_HEADER_BYTES, Reply, text};
-use crate::net::{Cores, Passed, Seat, open_file_limit};
+use crate::net::{Affinity, Cores, MobileStream, Passed, open_file_limit};
 use crate::security::{Front, Stream};
 use crate::shutdown::Shutdown;
 
@@ -120,12 +120,13 @@ pub struct Port {
     pub is_draining: Arc<AtomicBool>,
 }
 
-/// What the connections of a port have in common that one core serves.
+/// What the connections of a port have in common.
 struct Common<S> {
     limits: Limits,
     front: Option<Front>,
     is_draining: Arc<AtomicBool>,
-    service: S,
+    /// One for each worker.
+    services: Vec<S>,
 }
 
 /// Serves `port` until shutdown begins, then lets each connection finish its request. Each core has a service of its own,
@@ -152,15 +153,12 @@ pub(crate) async fn serve_within<S: Service>(
         is_draining,
         ..
     } = port;
-    let common = |number| {
-        Arc::new(Common {
-            limits: limits.clone(),
-            front: front.clone(),
-            is_draining: Arc::clone(&is_draining),
-            service: service(number),
-        })
-    };
-    let commons: Vec<_> = cores.iter().map(|core| common(core.number())).collect();
+    let common = Arc::new(Common {
+        limits,
+        front,
+        is_draining,
+        services: (0..cores.count()).map(service).collect(),
+    });
     loop {
         let accepted = tokio::select! {
             accepted = accept(&listener, &places) => accepted,
@@ -168,12 +166,12 @@ pub(crate) async fn serve_within<S: Service>(
         };
         match accepted {
             Ok((stream, place)) => {
-                let core = cores.freest();
-                let common = Arc::clone(&commons[core.number()]);
-                match core.take(stream) {
+                let affinity = Affinity::assign(&cores);
+                match affinity.core().take(stream) {
                     Ok(passed) => {
-                        let conversation = converse(passed, place, common, shutdown.clone());
-                        core.of(&shutdown).spawn(conversation);
+                        let (common, stop) = (Arc::clone(&common), shutdown.clone());
+                        let conversation = converse(passed, affinity.clone(), place, common, stop);
+                        affinity.spawn(shutdown.track(conversation));
                     }
                     Err(error) => tracing::debug!(%error, "failed to dispatch a connection"),
                 }
@@ -299,8 +297,9 @@ async fn accept(listener: &TcpListener, places: &Places) -> std::io::Result<(Tcp
 /// Sets a connection up, and shakes hands if clients are to speak TLS.
 pub(crate) async fn set_up(
     passed: Passed,
+    affinity: &Affinity,
     front: Option<&Front>,
-) -> std::io::Result<(Stream, Seat)> {
+) -> std::io::Result<MobileStream> {
     let (stream, seat) = passed.arrive()?;
     // Without it a small answer may wait 40 ms for the client's delayed ACK.
     stream.set_nodelay(true)?;
@@ -310,7 +309,7 @@ pub(crate) async fn set_up(
         None => Stream::plain(stream),
         Some(front) => front.accept(stream).await?,
     };
-    Ok((stream, seat))
+    Ok(MobileStream::new(stream, affinity.clone(), seat))
 }
 
 /// How long a client may take in this place.
@@ -328,11 +327,12 @@ fn patience(limits: &Limits, place: &Place) -> Patience {
 
 async fn converse<S: Service>(
     passed: Passed,
+    affinity: Affinity,
     place: Place,
     common: Arc<Common<S>>,
     shutdown: Shutdown,
 ) {
-    let (stream, _seat) = match set_up(passed, common.front.as_ref()).await {
+    let stream = match set_up(passed, &affinity, common.front.as_ref()).await {
         Ok(begun) => begun,
         Err(error) => return tracing::debug!(%error, "failed to set up the connection"),
     };
@@ -345,13 +345,14 @@ async fn converse<S: Service>(
     // It has less time than others to stay idle, so that it ends with its answer.
     let was_parked = place.is_parked.load(Ordering::Relaxed);
     let place = Arc::new(place);
+    let affinity = &affinity;
     let handler = service_fn(move |request| {
         let turns = turns.clone();
         turns.next();
         let is_last = was_parked || answering.is_draining.load(Ordering::Relaxed);
         let waits = place.is_parked.load(Ordering::Relaxed) && !S::is_urgent(&request);
         let place = waits.then(|| Arc::clone(&place));
-        let service = answering.service.clone();
+        let service = answering.services[affinity.worker()].clone();
         let patience = answering.limits.header_timeout;
         async move {
             let is_placed = match place {
@@ -370,7 +371,9 @@ async fn converse<S: Service>(
             Ok::<_, Infallible>(reply)
         }
     });
-    let stream = Explained::new(stream, |status| common.service.refused(status));
+    let stream = Explained::new(stream, |status| {
+        common.services[affinity.worker()].refused(status)
+    });
     // Up to 100 headers: for a bound of one's own hyper fills the lists anew with each request.
     let connection = http1::Builder::new()
         .header_read_timeout(None)

@@ -5,6 +5,8 @@
 
 mod cgroup;
 pub mod heap;
+mod scaling;
+mod workers;
 
 use std::time::Duration;
 
@@ -15,6 +17,7 @@ use tokio::time::{Instant, MissedTickBehavior, interval_at};
 
 use self::cgroup::Cgroup;
 use self::heap::Heap;
+pub(crate) use self::workers::{rotates_workers, scale_workers};
 use crate::config::CacheMemory;
 use crate::metrics::{Histogram, Registry, SecondsTotal};
 use crate::shutdown::Shutdown;

@@ -14,6 +14,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Sleep, sleep};
 use tonic::transport::server::Connected;
 
+use super::affinity::Affinity;
 use super::cores::{Core, Passed, Seat};
 use crate::security::{Peer, Stream as Encrypted};
 
@@ -61,6 +62,8 @@ pub struct Accepted {
     /// Runs until HTTP/2 has begun: before it, nothing keeps the connection alive or gives it up.
     silence: Option<Pin<Box<Sleep>>>,
     received: usize,
+    /// Set if the connection moves between workers.
+    affinity: Option<Affinity>,
 }
 
 impl std::fmt::Debug for Accepted {
@@ -100,7 +103,14 @@ impl Accepted {
             _place: place,
             silence: Some(Box::pin(sleep(FIRST_BYTES_TIMEOUT))),
             received: 0,
+            affinity: None,
         }
+    }
+
+    /// Makes the connection follow `affinity`. From now on only tasks of that affinity may use it.
+    pub(crate) fn following(mut self, affinity: Affinity) -> Self {
+        self.affinity = Some(affinity);
+        self
     }
 
     /// Passes the connection to `core`. It keeps its place.
@@ -182,6 +192,10 @@ impl AsyncRead for Accepted {
         cx: &mut Context<'_>,
         buf: &mut ReadBuf<'_>,
     ) -> Poll<std::io::Result<()>> {
+        let this = &mut *self;
+        if let Some(affinity) = &this.affinity {
+            affinity.follow(&mut this.stream);
+        }
         let before = buf.filled().len();
         let read = Pin::new(&mut self.stream).poll_read(cx, buf);
         self.received += buf.filled().len() - before;

@@ -3,7 +3,9 @@
 //! Each has a runtime of its own, so that what belongs to one request is done on one thread and wakes no other. Threads that
 //! share a runtime steal work from each other, and waking them reduces throughput (docs/architecture.md). The
 //! runtime beside them does everything else. It also accepts connections, and hands each to the core that has the fewest.
-//! A pipeline counts as many: it carries what thousands of clients ask for.
+//! A pipeline counts as many: it carries what thousands of clients ask for. Adaptive cores instead keep connections on as
+//! few threads as the load needs. This file and `affinity`, which moves them, import each other because the cores own the
+//! placement that all connections share.
 //!
 //! `SO_REUSEPORT` would spare that hand-over, once for each connection, and leave the choice to a hash: four pipelines would
 //! find a core each in one case of ten. And whatever a port has once, it would have once for each core: its backlog, its
@@ -17,6 +19,7 @@ use tokio::net::TcpStream;
 use tokio::runtime::{Builder, Handle};
 use tokio_util::sync::CancellationToken;
 
+use super::affinity::Placement;
 use crate::shutdown::Shutdown;
 
 /// So many other connections count as much as a pipeline when a core is chosen.
@@ -30,6 +33,8 @@ const SLACK: usize = 4;
 pub struct Cores {
     all: Arc<[Core]>,
     end: CancellationToken,
+    /// `None` if all cores are always active.
+    placement: Option<Arc<Placement>>,
 }
 
 /// One of them. Clones are the same. The default is no thread of its own, but the runtime of whoever has it.
@@ -72,6 +77,7 @@ impl Default for Cores {
         Self {
             all: Arc::new([Core::default()]),
             end: CancellationToken::new(),
+            placement: None,
         }
     }
 }
@@ -88,7 +94,28 @@ impl Cores {
         Ok(Self {
             all: all.collect::<io::Result<_>>()?,
             end,
+            placement: None,
         })
+    }
+
+    /// As [`Self::start`], but only the first thread serves connections until the [`Placement`] activates more.
+    pub(crate) fn start_adaptive(count: usize) -> io::Result<Self> {
+        Ok(Self {
+            placement: (count > 1).then(|| Arc::new(Placement::new(count))),
+            ..Self::start(count)?
+        })
+    }
+
+    pub(crate) fn placement(&self) -> Option<&Placement> {
+        self.placement.as_deref()
+    }
+
+    pub(crate) fn count(&self) -> usize {
+        self.all.len()
+    }
+
+    pub(super) fn get(&self, number: usize) -> &Core {
+        &self.all[number]
     }
 
     /// Ends the threads, and cuts off what still runs there.

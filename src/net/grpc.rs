@@ -5,6 +5,8 @@
 
 use std::time::Duration;
 
+use hyper::server::conn::http2;
+use hyper_util::rt::TokioTimer;
 use tonic::transport::Server;
 
 const MAX_LOCAL_RESETS: usize = 1024;
@@ -38,5 +40,21 @@ impl PerConnection {
             .http2_keepalive_timeout(Some(self.keepalive.1))
             .initial_stream_window_size(self.window_bytes.0)
             .initial_connection_window_size(self.window_bytes.1)
+    }
+
+    /// The same bounds for a connection whose streams run on `executor`. The caller must limit concurrent handlers.
+    pub(crate) fn http2<E>(self, executor: E) -> http2::Builder<E> {
+        let mut builder = http2::Builder::new(executor);
+        builder
+            .timer(TokioTimer::new())
+            .max_concurrent_streams(self.streams)
+            .max_local_error_reset_streams(MAX_LOCAL_RESETS)
+            .max_pending_accept_reset_streams(MAX_PENDING_RESETS)
+            .max_header_list_size(self.header_bytes)
+            .keep_alive_interval(self.keepalive.0)
+            .keep_alive_timeout(self.keepalive.1)
+            .initial_stream_window_size(self.window_bytes.0)
+            .initial_connection_window_size(self.window_bytes.1);
+        builder
     }
 }

@@ -2,6 +2,7 @@
 //! incoming connections are bounded, outgoing ones leave from the process's own address.
 
 mod accept;
+mod affinity;
 mod caller;
 mod connect;
 mod cores;
@@ -19,6 +20,7 @@ use socket2::{Domain, Protocol, Socket, Type};
 use tokio::net::TcpListener;
 
 pub use accept::{Accepted, Passing, incoming};
+pub(crate) use affinity::{Affinity, MobileStream, Placement};
 pub use caller::{
     Caller, ClusterName, Connection, DEFAULT_CLUSTER, Gate, Whom, is_other_name, speaks_for,
 };

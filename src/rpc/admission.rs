@@ -20,7 +20,7 @@ use tonic::metadata::{MetadataMap, MetadataValue};
 use tonic::{Code, Request, Status};
 
 pub(super) use self::capacity::Capacity;
-pub(super) use self::connection::{Limited, identify};
+pub(super) use self::connection::{Info, Limited, identify};
 use crate::metrics::{NODE_REFUSED_CALLS, Registry};
 
 /// The request header of a call that replaces one on another connection, which will then be closed.

@@ -1,9 +1,10 @@
 //! The gRPC server of a node: the cache service, standard health and reflection, and every limit.
 //!
-//! Connections are accepted in one place, and each is served whole by one core.
+//! Connections are accepted in one place, and each is served whole by one core at a time.
 
-use std::future::Future;
-use std::io;
+mod connection;
+
+use std::future::{Future, ready};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -13,13 +14,15 @@ use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
 use tonic::service::Routes;
 use tonic_health::ServingStatus;
 use tonic_health::pb::health_server::HealthServer;
 use tonic_health::server::HealthReporter;
-use tower::util::MapRequestLayer;
+use tower::Layer;
 
-use super::admission::{Admission, Capacity, Limited, identify};
+use self::connection::Server;
+use super::admission::{Admission, Capacity, Limited};
 use super::changes::wire::changes_server::{Changes, ChangesServer};
 use super::connect::{CONNECTION_WINDOW_BYTES, MAX_HEADER_LIST_BYTES, STREAM_WINDOW_BYTES};
 use super::control::MAX_CONTROL_BYTES;
@@ -31,8 +34,8 @@ use super::proto::DESCRIPTORS;
 use super::proto::cache_server::{Cache, CacheServer};
 use crate::metrics::Registry;
 use crate::net::{
-    Core, Cores, Passing, PerConnection, Unknown, answering_pings_of, incoming, open_file_limit,
-    secured,
+    Affinity, Core, Cores, Passing, PerConnection, Unknown, answering_pings_of, incoming,
+    open_file_limit, secured,
 };
 use crate::security::{Port, Security};
 
@@ -110,12 +113,8 @@ struct Services<C, K> {
 }
 
 impl<C: Cache, K: Control> Services<C, K> {
-    /// Serves the connections that come until `end`, then until their calls have ended.
-    async fn serve(
-        self,
-        accepted: impl Stream<Item = io::Result<Limited>> + Send,
-        end: CancellationToken,
-    ) -> Result<(), Failed> {
+    /// Returns the server of these services, which shuts down at `end`.
+    fn into_server(self, end: CancellationToken) -> Result<Server, Failed> {
         let limits = self.limits;
         let descriptors = [DESCRIPTORS, tonic_health::pb::FILE_DESCRIPTOR_SET];
         let builder = |()| {
@@ -130,12 +129,9 @@ impl<C: Cache, K: Control> Services<C, K> {
             window_bytes: (STREAM_WINDOW_BYTES, CONNECTION_WINDOW_BYTES),
             keepalive: (KEEPALIVE_EVERY, KEEPALIVE_TIMEOUT),
         };
-        bounds
-            .server()
-            .timeout(limits.call_timeout)
-            .layer(MapRequestLayer::new(identify))
-            .layer(self.counting)
-            .add_routes(self.optional.internal)
+        let mut routes = self
+            .optional
+            .internal
             .add_service(HealthServer::new(Reported::by(&self.health)))
             // Both versions: older clients know only the second.
             .add_service(builder(()).build_v1()?)
@@ -144,16 +140,35 @@ impl<C: Cache, K: Control> Services<C, K> {
                 CacheServer::new(self.cache)
                     .max_decoding_message_size(limits.max_message_bytes)
                     .max_encoding_message_size(limits.max_message_bytes),
-            )
-            .add_optional_service(self.optional.control.map(|control| {
+            );
+        if let Some(control) = self.optional.control {
+            routes = routes.add_service(
                 ControlServer::new(control)
                     .max_decoding_message_size(MAX_CONTROL_BYTES)
-                    .max_encoding_message_size(MAX_CONTROL_BYTES)
-            }))
-            .serve_with_incoming_shutdown(accepted, end.cancelled_owned())
-            .await?;
-        Ok(())
+                    .max_encoding_message_size(MAX_CONTROL_BYTES),
+            );
+        }
+        Ok(Server {
+            routes: self.counting.layer(routes.prepare()),
+            bounds,
+            call_timeout: limits.call_timeout,
+            end,
+        })
     }
+}
+
+/// Serves the connections that arrive until the server's shutdown, then until their calls have ended.
+async fn serve_connections(server: Server, accepted: impl Stream<Item = (Limited, Affinity)>) {
+    let connections = TaskTracker::new();
+    accepted
+        .take_until(server.end.cancelled())
+        .for_each(|(stream, affinity)| {
+            affinity.spawn(connections.track_future(server.serve(stream, affinity.clone())));
+            ready(())
+        })
+        .await;
+    connections.close();
+    connections.wait().await;
 }
 
 /// The limits of the port. Warns if the open file limit lowers them.
@@ -217,9 +232,16 @@ pub(crate) async fn serve_with<C: Cache, K: Control + Clone>(
         let (door, passed) = mpsc::channel(capacity.total);
         let accepted = ReceiverStream::new(passed).map(Passing::arrive);
         let admission = Arc::clone(&admission);
-        let accepted = secured(accepted, on.clone(), capacity.total)
-            .map(move |accepted| Ok(Limited::new(accepted?, &admission)));
-        servers.spawn_on(services.serve(accepted, end.clone()), &core.runtime());
+        let (all, home) = (cores.clone(), core.clone());
+        let accepted = secured(accepted, on.clone(), capacity.total).filter_map(move |accepted| {
+            ready(accepted.ok().map(|accepted| {
+                let affinity = Affinity::starting_on(&all, &home);
+                let stream = Limited::new(accepted.following(affinity.clone()), &admission);
+                (stream, affinity)
+            }))
+        });
+        let server = services.into_server(end.clone())?;
+        servers.spawn_on(serve_connections(server, accepted), &core.runtime());
         doors.push(door);
     }
     let connections = registry.gauge("gcache_grpc_connections", &[]);
@@ -231,6 +253,8 @@ pub(crate) async fn serve_with<C: Cache, K: Control + Clone>(
     ));
     let passing = async {
         while let Some(accepted) = accepted.next().await {
+            // Inactive cores count too. A connection keeps this core's services wherever it moves, and connections on
+            // different threads should not share them.
             let core = cores.freest();
             // One that is broken already is nobody's loss.
             if let Ok(passing) = accepted.and_then(|accepted| accepted.pass(core)) {
@@ -242,14 +266,14 @@ pub(crate) async fn serve_with<C: Cache, K: Control + Clone>(
         () = passing => {}
         () = stop => {}
         () = show::<C>(health.clone(), serving) => {}
-        Some(ended) = servers.join_next() => return ended?,
+        Some(ended) = servers.join_next() => return Ok(ended?),
     }
     // A watcher of the health service learns it before the connections end.
     set::<C>(&health, false).await;
     drop(accepted);
     end.cancel();
     while let Some(ended) = servers.join_next().await {
-        ended??;
+        ended?;
     }
     Ok(())
 }

@@ -141,6 +141,14 @@ impl Stream {
         }
     }
 
+    /// The socket, also below TLS. Reading or writing it would corrupt an encrypted stream.
+    pub(crate) fn socket_mut(&mut self) -> &mut TcpStream {
+        match &mut self.io {
+            Io::Plain(stream) => stream,
+            Io::Encrypted(stream) => stream.get_mut().0,
+        }
+    }
+
     /// Who is at the other end.
     #[must_use]
     pub fn peer(&self) -> &Peer {

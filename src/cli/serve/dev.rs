@@ -16,7 +16,7 @@ use crate::cli::setup::{Configured, checked_groups, enable_near_cache, faults, o
 use crate::clock::unix_ms;
 use crate::config::{Config, Flag, OriginUrl, SourceFile, read_groups};
 use crate::dev::{self, MAX_NODES};
-use crate::net::raise_open_files;
+use crate::net::{Cores, raise_open_files};
 use crate::raft::latch::Root;
 use crate::shutdown::{Shutdown, Signals};
 use crate::topology::model::group::GroupSpec;
@@ -181,6 +181,7 @@ pub(in crate::cli) async fn dev(
     nodes: u16,
     source: GroupSource,
     configured: Configured,
+    cores: Cores,
 ) -> Result<(), Failure> {
     let Configured {
         config,
@@ -193,6 +194,7 @@ pub(in crate::cli) async fn dev(
         resp: Some(resp),
         near_cache,
         frontend_host,
+        cores,
     };
     security::check_dev(&config)?;
     let mut own = Box::pin(source.load(&config)).await?;

@@ -35,6 +35,7 @@ impl Process {
         let shutdown = Shutdown::new();
         // Timers are late where requests are.
         machine::watch(&registry, &cores.everywhere(&shutdown));
+        machine::scale_workers(cores, &registry, &shutdown);
         Ok(Self {
             registry,
             admin,

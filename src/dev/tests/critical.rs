@@ -11,7 +11,7 @@ use crate::origin::memory::Faults;
 use crate::shutdown::drill::End;
 
 /// Those of two nodes and a frontend in one process. Discovery has one only for seeds that are names.
-const CRITICAL: [&str; 29] = [
+const CRITICAL: [&str; 30] = [
     "HTTP port",
     "RESP port",
     "Raft port",
@@ -41,6 +41,7 @@ const CRITICAL: [&str; 29] = [
     "sweeper",
     "origin connection maintenance",
     "timer lag monitor",
+    "worker scaler",
 ];
 
 /// How many processes are run at once.

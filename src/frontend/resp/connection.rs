@@ -2,6 +2,8 @@
 //!
 //! A full socket does not stop reading, because blocking clients write a whole pipeline before they read.
 
+mod worker;
+
 use std::future::poll_fn;
 use std::io::{self, IoSlice};
 use std::pin::Pin;
@@ -13,11 +15,14 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::task::coop::has_budget_remaining;
 use tokio::time::{Instant, Sleep, sleep};
 
+pub(super) use self::worker::Worker;
 use super::closing::{Close, Signals};
+use super::command::parse_read;
 use super::errors::ErrorReply;
 use super::executor::Executor;
 use super::input::Input;
 use super::parser::{Parser, ProtocolError};
+use super::schedule::Round;
 use super::session::{Action, Session};
 use crate::http::Limits;
 
@@ -59,6 +64,7 @@ pub(super) struct Connection<'a, S> {
     limits: &'a Limits,
     session: Session<'a>,
     executor: Executor<'a>,
+    worker: Worker<'a>,
     signals: Signals<'a>,
     input: Input,
     parser: Parser,
@@ -83,17 +89,19 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
     pub(super) fn new(
         stream: S,
         limits: &'a Limits,
-        session: Session<'a>,
-        executor: Executor<'a>,
+        id: u64,
+        worker: Worker<'a>,
         signals: Signals<'a>,
     ) -> Self {
+        let session = Session::new(worker.core(), id);
         let login_deadline = Instant::now() + limits.idle_timeout;
         Self {
             stream,
             limits,
             login_deadline: session.needs_login().then_some(login_deadline),
             session,
-            executor,
+            executor: worker.executor(),
+            worker,
             signals,
             input: Input::default(),
             parser: Parser::default(),
@@ -133,6 +141,7 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
             {
                 self.stop_reading();
             }
+            self.worker.follow(&mut self.executor, now);
             let mut has_progressed = self.receive(cx, now);
             has_progressed |= self.executor.poll(cx, now);
             has_progressed |= self.send(cx, now);
@@ -174,16 +183,18 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
 
     /// Handles commands for as long as the schedule has room. Returns whether it should be called again.
     fn receive(&mut self, cx: &mut Context<'_>, now: Instant) -> bool {
+        let mut round = None;
         for _ in 0..COMMANDS_PER_ROUND_MAX {
             if self.source == Source::None || !self.has_room() {
                 // The client is not to blame for this wait.
                 self.read_deadline = None;
                 return false;
             }
-            match self.handle_next(now) {
+            match self.handle_next(&mut round, now) {
                 Ok(true) => self.read_deadline = None,
                 Ok(false) if self.source == Source::Buffer => self.source = Source::None,
                 Ok(false) => {
+                    round = None;
                     if self.read(cx).is_pending() {
                         // A task that has used up its turn is told to wait even if input has arrived.
                         return has_budget_remaining() && self.enforce_read_deadline(now);
@@ -198,16 +209,31 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
     fn has_room(&mut self) -> bool {
         // A client without a token must not use up the memory of those that have one.
         self.executor.schedule.has_room()
+            && self.worker.paused_until.is_none()
             && (!self.session.needs_login() || self.executor.schedule.has_small_backlog())
     }
 
     /// Handles the first command in the input, and returns whether there was a complete one.
-    fn handle_next(&mut self, now: Instant) -> Result<bool, ProtocolError> {
+    #[inline]
+    fn handle_next(
+        &mut self,
+        round: &mut Option<Round<'a>>,
+        now: Instant,
+    ) -> Result<bool, ProtocolError> {
         let max_bytes = self.session.max_command_bytes();
         let Some(frame) = self.parser.parse(self.input.unparsed(), max_bytes)? else {
             return Ok(false);
         };
         let (len, mut queued) = (frame.len, None);
+        let (session, schedule) = (&self.session, &mut self.executor.schedule);
+        if !session.is_in_transaction()
+            && let Some(read) = parse_read(frame.args)
+            && schedule.push_plain(round, read, &session.credential, session.version, now)
+        {
+            self.input.consume(len);
+            return Ok(true);
+        }
+        *round = None;
         let action = (!frame.args.is_empty()).then(|| self.session.handle(frame.args));
         match action {
             None => {}
@@ -352,6 +378,7 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
             self.read_deadline,
             recheck,
             self.executor.resume_at,
+            self.worker.paused_until,
         ];
         let Some(earliest) = deadlines.into_iter().flatten().min() else {
             return Poll::Pending;

@@ -12,15 +12,13 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{sleep, timeout};
 
 use super::closing::Closing;
-use super::connection::Connection;
+use super::connection::{Connection, Worker};
 use super::errors::ErrorReply;
-use super::executor::Executor;
 use super::record::Recorder;
-use super::session::Session;
 use crate::frontend::request::Core;
 use crate::http::{ACCEPT_PAUSE, Limits, set_up};
-use crate::net::{Cores, Passed, Seat};
-use crate::security::{Front, Stream};
+use crate::net::{Affinity, Cores, MobileStream, Passed};
+use crate::security::Front;
 use crate::shutdown::Shutdown;
 
 /// Connections have no idle timeout. Keepalive finds dead clients, and keeps a load balancer's flow open.
@@ -60,11 +58,11 @@ impl Server {
                 accepted = listener.accept() => accepted,
                 () = server.shutdown.begun() => return,
             };
-            let core = cores.freest();
+            let affinity = Affinity::assign(&cores);
             let passed = accepted.and_then(|(stream, _)| {
                 // A client that has already left is noticed by the first read.
                 let _ignored = SockRef::from(&stream).set_tcp_keepalive(&KEEPALIVE);
-                core.take(stream)
+                affinity.core().take(stream)
             });
             let passed = match passed {
                 Ok(passed) => passed,
@@ -74,21 +72,22 @@ impl Server {
                     continue;
                 }
             };
-            let (server, tasks) = (Arc::clone(&server), core.of(&server.shutdown));
             if let Ok(place) = Arc::clone(&server.places).try_acquire_owned() {
-                tasks.spawn(server.serve_connection(passed, core.number(), id, place));
+                let serving =
+                    Arc::clone(&server).serve_connection(passed, affinity.clone(), id, place);
+                affinity.spawn(server.shutdown.track(serving));
             } else if let Ok(place) = Arc::clone(&refusals).try_acquire_owned() {
-                tasks.spawn(timeout(
-                    CLOSE_TIMEOUT,
-                    server.refuse(passed, core.number(), place),
-                ));
+                let refusing = Arc::clone(&server).refuse(passed, affinity.clone(), place);
+                affinity.spawn(server.shutdown.track(async {
+                    let _late = timeout(CLOSE_TIMEOUT, refusing).await;
+                }));
             }
         }
     }
 
-    async fn open(&self, passed: Passed) -> io::Result<(Stream, Seat)> {
+    async fn open(&self, passed: Passed, affinity: &Affinity) -> io::Result<MobileStream> {
         tokio::select! {
-            opened = set_up(passed, self.front.as_ref()) => opened,
+            opened = set_up(passed, affinity, self.front.as_ref()) => opened,
             () = self.shutdown.begun() => Err(io::ErrorKind::Interrupted.into()),
         }
     }
@@ -96,20 +95,19 @@ impl Server {
     async fn serve_connection(
         self: Arc<Self>,
         passed: Passed,
-        core: usize,
+        affinity: Affinity,
         id: u64,
         place: OwnedSemaphorePermit,
     ) {
         let signals = self.closing.signals(&self.shutdown);
-        let (stream, _seat) = match Box::pin(self.open(passed)).await {
+        let stream = match Box::pin(self.open(passed, &affinity)).await {
             Ok(opened) => opened,
             Err(error) => return tracing::debug!(%error, "failed to set up the connection"),
         };
         self.connections.increment(1.0);
-        let (core, client) = (&*self.request_cores[core], stream.peer().address);
-        let executor = Executor::new(Recorder { core, client }, self.read_timeout);
-        let session = Session::new(core, id);
-        let connection = Connection::new(stream, &self.limits, session, executor, signals);
+        let client = stream.peer().address;
+        let worker = Worker::new(&affinity, &self.request_cores, client, self.read_timeout);
+        let connection = Connection::new(stream, &self.limits, id, worker, signals);
         let mut stream = Box::pin(connection.run()).await;
         let _late = timeout(CLOSE_TIMEOUT, close(&mut stream)).await;
         drop(place);
@@ -119,11 +117,12 @@ impl Server {
     async fn refuse(
         self: Arc<Self>,
         passed: Passed,
-        core: usize,
+        affinity: Affinity,
         _place: OwnedSemaphorePermit,
     ) -> io::Result<()> {
-        let (mut stream, _seat) = self.open(passed).await?;
-        let (core, client) = (&*self.request_cores[core], stream.peer().address);
+        let mut stream = self.open(passed, &affinity).await?;
+        let core = &*self.request_cores[affinity.worker()];
+        let client = stream.peer().address;
         // Clients recognize Redis's exact wording.
         let mut error = ErrorReply::generic("max number of clients reached");
         error.status = http::StatusCode::SERVICE_UNAVAILABLE;
@@ -135,7 +134,7 @@ impl Server {
 
 /// Ends the output, and discards input until the client is silent. Closing with unread input would reset the connection,
 /// and the client could lose replies that it has yet to read.
-async fn close(stream: &mut Stream) -> io::Result<()> {
+async fn close(stream: &mut MobileStream) -> io::Result<()> {
     stream.shutdown().await?;
     let mut discarded = vec![0; 16 << 10];
     while timeout(CLOSE_SILENCE, stream.read(&mut discarded)).await?? > 0 {}

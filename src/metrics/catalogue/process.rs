@@ -33,6 +33,16 @@ pub(super) const PART: Part = Part {
             &[],
             "Open connections on the admin port",
         ),
+        gauge(
+            "gcache_process_active_workers",
+            &[],
+            "Worker threads that connections are assigned to. With `process.workers = 0`, it follows the load",
+        ),
+        counter(
+            "gcache_process_connection_moves_total",
+            &[],
+            "Times that an open connection moved to another worker thread",
+        ),
         latency(
             "gcache_process_late_wake_seconds",
             &[],

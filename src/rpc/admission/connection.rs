@@ -53,13 +53,11 @@ impl Connected for Limited {
 
 /// Records a request on its connection, and adds the extensions that authorization and admission read. Every request of a
 /// [`Limited`] connection must pass through here: a request without a [`Peer`] is treated as plaintext.
-pub(in crate::rpc) fn identify(mut request: http::Request<Body>) -> http::Request<Body> {
-    let info = request.extensions_mut().remove();
-    let Info { peer, connection } = info.expect("the server accepts only limited connections");
+pub(in crate::rpc) fn identify(request: &mut http::Request<Body>, info: &Info) {
+    let Info { peer, connection } = info.clone();
     connection.called(request.uri().path());
     request.extensions_mut().insert(peer);
     request.extensions_mut().insert(connection);
-    request
 }
 
 impl AsyncRead for Limited {

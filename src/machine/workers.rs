@@ -1,0 +1,166 @@
+//! Measures the worker threads and the machine's CPUs, and applies the decisions of the [scaling policy](super::scaling).
+
+use std::time::Duration;
+
+use nix::time::{ClockId, clock_gettime};
+use procfs::process::Process;
+use procfs::{CurrentSI, KernelStats};
+use tokio::time::{Instant, sleep};
+
+use super::scaling::{Cpus, SAMPLE_INTERVAL, Sample, Scaler};
+use crate::metrics::Registry;
+use crate::net::{Cores, Placement};
+use crate::shutdown::Shutdown;
+
+/// With this variable set, the number of active workers changes constantly whatever the load, so that tests see moves.
+const ROTATE_VARIABLE: &str = "GCACHE_TEST_ROTATE_WORKERS";
+const ROTATE_INTERVAL: Duration = Duration::from_millis(10);
+
+/// Whether a test has asked for connections to move constantly.
+pub(crate) fn rotates_workers() -> bool {
+    std::env::var_os(ROTATE_VARIABLE).is_some()
+}
+
+/// Exports the workers' metrics. If `cores` are adaptive, also scales them with the load until shutdown.
+pub(crate) fn scale_workers(cores: &Cores, registry: &Registry, shutdown: &Shutdown) {
+    let active = registry.gauge("gcache_process_active_workers", &[]);
+    let moves = registry.counter("gcache_process_connection_moves_total", &[]);
+    let scraped = cores.clone();
+    registry.on_scrape(move || {
+        let placement = scraped.placement();
+        active.set(placement.map_or(scraped.count(), Placement::active) as f64);
+        moves.absolute(placement.map_or(0, Placement::moves));
+        true
+    });
+    let (cores, stop) = (cores.clone(), shutdown.clone());
+    shutdown.spawn_critical("worker scaler", async move {
+        let scaling = async {
+            match cores.placement() {
+                Some(placement) if rotates_workers() => rotate(&cores, placement).await,
+                Some(placement) => scale(&cores, placement).await,
+                None => std::future::pending().await,
+            }
+        };
+        tokio::select! {
+            () = scaling => {}
+            () = stop.begun() => {}
+        }
+    });
+}
+
+async fn rotate(cores: &Cores, placement: &Placement) {
+    loop {
+        sleep(ROTATE_INTERVAL).await;
+        placement.redistribute(placement.active() % cores.count() + 1);
+    }
+}
+
+async fn scale(cores: &Cores, placement: &Placement) {
+    let mut scaler = Scaler::new(cores.count());
+    let allowed = allowed_cpus();
+    let mut previous = Reading::take(cores, &allowed);
+    loop {
+        sleep(SAMPLE_INTERVAL).await;
+        let (reading, before) = (Reading::take(cores, &allowed), placement.active());
+        if let Some(active) = scaler.observe(&reading.since(&previous, before)) {
+            placement.redistribute(active);
+            tracing::debug!(before, active, "redistributing connections over workers");
+        }
+        previous = reading;
+    }
+}
+
+/// The numbers of the CPUs that the process may run on. Empty if they are unknown.
+fn allowed_cpus() -> Vec<usize> {
+    let status = Process::myself().and_then(|process| process.status());
+    let ranges = status.ok().and_then(|status| status.cpus_allowed_list);
+    let ranges = ranges.into_iter().flatten();
+    let cpus = ranges.flat_map(|(first, last)| first..=last);
+    cpus.map(|cpu| cpu as usize).collect()
+}
+
+/// Cumulative times at one instant.
+struct Reading {
+    at: Instant,
+    /// For each worker, the time in which it had work. Unlike CPU time, it includes waiting for a CPU.
+    busy: Vec<Duration>,
+    cpus: Option<CpuTimes>,
+}
+
+#[derive(Clone, Copy)]
+struct CpuTimes {
+    count: usize,
+    /// The idle time of the allowed CPUs plus the CPU time of this process.
+    available: Duration,
+}
+
+impl Reading {
+    fn take(cores: &Cores, allowed: &[usize]) -> Self {
+        let busy = cores.iter().map(|core| {
+            let metrics = core.runtime().metrics();
+            metrics.worker_total_busy_duration(0)
+        });
+        Self {
+            at: Instant::now(),
+            busy: busy.collect(),
+            cpus: CpuTimes::read(allowed),
+        }
+    }
+
+    /// The sample of the first `active` workers for the time since `earlier`.
+    fn since(&self, earlier: &Self, active: usize) -> Sample {
+        let elapsed = self.at - earlier.at;
+        let share =
+            |now: Duration, then: Duration| now.saturating_sub(then).div_duration_f64(elapsed);
+        let busy = self.busy.iter().zip(&earlier.busy).take(active);
+        Sample {
+            utilization: busy
+                .map(|(now, then)| share(*now, *then).min(1.0))
+                .collect(),
+            cpus: self.cpus.zip(earlier.cpus).map(|(now, then)| Cpus {
+                count: now.count,
+                available: share(now.available, then.available),
+            }),
+        }
+    }
+}
+
+impl CpuTimes {
+    fn read(allowed: &[usize]) -> Option<Self> {
+        let stats = KernelStats::current().ok()?;
+        let cpus = || allowed.iter().filter_map(|cpu| stats.cpu_time.get(*cpu));
+        let idle_ms: u64 = cpus()
+            .map(|cpu| cpu.idle_ms() + cpu.iowait_ms().unwrap_or(0))
+            .sum();
+        let own = clock_gettime(ClockId::CLOCK_PROCESS_CPUTIME_ID).ok()?;
+        // Some sandboxes report zero for every CPU.
+        (idle_ms > 0).then(|| Self {
+            count: cpus().count(),
+            available: Duration::from_millis(idle_ms) + Duration::from(own),
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_worker_that_always_has_work_is_measured_as_busy() {
+        let cores = Cores::start_adaptive(2).unwrap();
+        let allowed = allowed_cpus();
+        let before = Reading::take(&cores, &allowed);
+        let work = cores.first().runtime().spawn(async {
+            let started = Instant::now();
+            while started.elapsed() < SAMPLE_INTERVAL / 4 {
+                tokio::task::yield_now().await;
+            }
+        });
+        work.await.unwrap();
+        let sample = Reading::take(&cores, &allowed).since(&before, 2);
+        assert!(sample.utilization[0] > sample.utilization[1], "{sample:?}");
+        let cpus = sample.cpus.unwrap();
+        assert!(cpus.count >= 1 && cpus.available > 0.0, "{sample:?}");
+        cores.end();
+    }
+}
