@@ -17,6 +17,17 @@ pub const MAX_KEY_BYTES: usize = 512;
 /// Name of the hash, as a log or an operator names it.
 pub const HASH_NAME: &str = "xxh3_64/seed0/group-le32";
 
+/// The hash of a value, from which HTTP's `ETag` is made.
+pub(crate) type ContentHash = [u8; 16];
+
+/// A larger value is stored with its [`ContentHash`]. Hashing a smaller one costs little beside an HTTP response.
+pub(crate) const UNHASHED_MAX_BYTES: usize = 4 << 10;
+
+/// Hashes a value. Every release must compute the same hash, because clients keep their `ETag`s across upgrades.
+pub(crate) fn content_hash(value: &[u8]) -> ContentHash {
+    xxhash_rust::xxh3::xxh3_128(value).to_be_bytes()
+}
+
 /// The 64-bit hash of a key within its group.
 ///
 /// The top 12 bits choose the partition and the low 8 bits the shard, so that the keys of one

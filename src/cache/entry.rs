@@ -14,7 +14,7 @@ use super::ahead::fetch;
 use super::load::{LoadError, LoadErrorKind};
 use super::request::Role;
 use super::terms::{Filler, Terms};
-use crate::hash::KeyHash;
+use crate::hash::{ContentHash, KeyHash, UNHASHED_MAX_BYTES, content_hash};
 use crate::ids::{Generation, GroupId, Millis, Partition, Tenure};
 use crate::topology::view::Stamps;
 
@@ -121,6 +121,8 @@ const LINE_BYTES: usize = 64;
 pub(super) const HEADER_BYTES: usize = size_of::<Meta>() + 2 * size_of::<usize>();
 
 /// A cached answer. Cloning is one atomic increment; the bytes are shared and never change.
+///
+/// The bytes are the key, the value and, after a large value, its content hash.
 #[derive(Clone)]
 pub struct Entry(ThinArc<Meta, u8>);
 
@@ -162,9 +164,11 @@ impl Entry {
             filled_high: (filled_at >> u32::BITS) as u8,
             marks: AtomicU8::new(0),
         };
+        let hash = (parts.value.len() > UNHASHED_MAX_BYTES).then(|| content_hash(parts.value));
+        let hash = hash.as_ref().map_or(&[][..], |hash| hash);
         // The crate takes one slice; building it byte by byte through an iterator would cost more
         // than this second copy.
-        let bytes = [parts.key, parts.value].concat();
+        let bytes = [parts.key, parts.value, hash].concat();
         Self(ThinArc::from_header_and_slice(meta, &bytes))
     }
 
@@ -222,8 +226,24 @@ impl Entry {
 
     /// The value: empty for a negative entry, the message for an error.
     #[must_use]
+    #[inline]
     pub fn value(&self) -> &[u8] {
-        &self.0.slice[usize::from(self.meta().key_len)..]
+        self.content().0
+    }
+
+    /// The hash of a large value, computed when the entry was made.
+    #[inline]
+    pub(crate) fn content_hash(&self) -> Option<ContentHash> {
+        self.content().1.copied()
+    }
+
+    #[inline]
+    fn content(&self) -> (&[u8], Option<&ContentHash>) {
+        let bytes = &self.0.slice[usize::from(self.meta().key_len)..];
+        match bytes.split_last_chunk() {
+            Some((value, hash)) if value.len() > UNHASHED_MAX_BYTES => (value, Some(hash)),
+            _ => (bytes, None),
+        }
     }
 
     /// Returns what the entry says.
@@ -417,7 +437,7 @@ impl Entry {
         self.tenure() > tenure || self.generation() > generation
     }
 
-    /// Length of key and value together.
+    /// Length of key, value and content hash together.
     pub(super) fn payload_bytes(&self) -> usize {
         self.0.slice.len()
     }
