@@ -20,9 +20,8 @@ use crate::topology::model::member::Member;
 
 /// A stream's share of unread bytes. A pipeline is one stream, so it gets nearly all of them.
 pub(super) const STREAM_WINDOW_BYTES: u32 = 4 << 20;
-/// The longest frame that a node may send. With HTTP/2's default of 16 KiB a long value comes in many, each with its own
-/// passage through all layers.
-const FRAME_BYTES: u32 = 256 << 10;
+/// The longest frame that a node may send. It holds any value that travels whole: a value that spans frames is copied.
+const FRAME_BYTES: u32 = 1 << 20;
 /// A connection's unread bytes.
 pub(super) const CONNECTION_WINDOW_BYTES: u32 = 8 << 20;
 /// Enough for the headers of any call here.

@@ -8,7 +8,9 @@ use http_body_util::BodyExt;
 use prost::Message;
 use tonic::codec::{Codec as _, EncodeBody};
 
+use super::body::Decoder;
 use super::codec::{Codec, Encoding};
+use super::etag::{self, Validator};
 use super::near_cache::wire::{LeaseRequest, LeaseUpdate};
 use super::parts::Gathering;
 use super::proto::{Answer, Call, HandOverBatch, PipelineReply, PipelineRequest, Trace};
@@ -117,7 +119,11 @@ fn reply_seeds() -> Vec<Vec<u8>> {
     };
     let message = PipelineReply {
         pong: 1,
-        answers: vec![answer(1, 3, ""), answer(2, 0, "error"), answer(1, 0, "")],
+        answers: vec![
+            answer(1, 3, ""),
+            answer(2, 0, &"0f".repeat(16)),
+            answer(1, 0, ""),
+        ],
         values: "630567589".into(),
         ..PipelineReply::default()
     };
@@ -212,21 +218,63 @@ fn request(input: &[u8]) {
     };
     let mut keys = Vec::new();
     for (index, (call, key, _)) in calls.enumerate() {
+        let (mut plain, mut plain_key) = (call, &key[..]);
+        Validator::detach(&mut plain, &mut plain_key);
+        assert!(key.starts_with(plain_key));
+        assert_eq!(
+            Validator::detach(&mut plain, &mut plain_key),
+            Validator::None
+        );
         assert_eq!(hashes[index], KeyHash::of(GroupId(call.group), &key));
         keys.extend_from_slice(&key);
     }
     assert_eq!(keys, message.keys);
 }
 
+fn fields(reply: wire::Reply) -> (Answer, Bytes) {
+    (reply.answer, reply.value)
+}
+
+/// The replies that a frontend decodes from a message that arrives in frames of this size.
+fn received(message: &[u8], frame_bytes: usize) -> Option<Vec<(Answer, Bytes)>> {
+    let len = u32::try_from(message.len()).expect("a short input");
+    let mut decoder = Decoder::new(message.len());
+    for frame in [&[0][..], &len.to_be_bytes(), message]
+        .concat()
+        .chunks(frame_bytes)
+    {
+        assert!(!decoder.decode().expect("the prefix is valid"));
+        decoder.push(Bytes::copy_from_slice(frame));
+    }
+    assert!(decoder.decode().ok()?);
+    let replies = decoder.message().replies().ok()?;
+    Some(replies.map(fields).collect())
+}
+
 /// The answers of an accepted reply use exactly its value bytes, and parts add up to the announced length.
 fn reply(input: &[u8]) {
-    let Some(message) = decode::<PipelineReply>(input) else {
+    let message = decode::<PipelineReply>(input);
+    let replies = message
+        .clone()
+        .and_then(|message| wire::replies(message).ok());
+    let replies: Option<Vec<_>> = replies.map(Iterator::collect);
+    for frame_bytes in [3, 70, usize::MAX] {
+        let expected = replies
+            .clone()
+            .map(|replies| replies.into_iter().map(fields).collect());
+        assert_eq!(received(input, frame_bytes), expected);
+    }
+    let (Some(message), Some(replies)) = (message, replies) else {
         return;
     };
-    let Ok(replies) = wire::replies(message.clone()) else {
-        return;
-    };
-    let replies: Vec<_> = replies.collect();
+    for reply in &replies {
+        if let Some(hash) = etag::hash_of(&reply.answer) {
+            assert_eq!(
+                format!("{:032x}", u128::from_be_bytes(hash)),
+                reply.answer.message
+            );
+        }
+    }
     assert!(
         replies
             .iter()

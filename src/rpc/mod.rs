@@ -31,6 +31,7 @@ pub mod control_proto {
 pub(crate) mod admission;
 pub(crate) mod after;
 pub(crate) mod behind;
+pub(crate) mod body;
 pub mod borrowing;
 pub(crate) mod changes;
 pub mod codec;
@@ -39,6 +40,7 @@ pub mod control;
 mod counted;
 pub mod crowded;
 pub(crate) mod departures;
+pub(crate) mod etag;
 pub mod explain;
 #[cfg(any(test, feature = "fuzz"))]
 pub(crate) mod fuzz;

@@ -20,9 +20,11 @@ use tonic_health::ServingStatus;
 use tonic_health::pb::health_server::HealthServer;
 use tonic_health::server::HealthReporter;
 use tower::Layer;
+use tower::util::MapResponse;
 
 use self::connection::Server;
 use super::admission::{Admission, Capacity, Limited};
+use super::body;
 use super::changes::wire::changes_server::{Changes, ChangesServer};
 use super::connect::{CONNECTION_WINDOW_BYTES, MAX_HEADER_LIST_BYTES, STREAM_WINDOW_BYTES};
 use super::control::MAX_CONTROL_BYTES;
@@ -149,7 +151,10 @@ impl<C: Cache, K: Control> Services<C, K> {
             );
         }
         Ok(Server {
-            routes: self.counting.layer(routes.prepare()),
+            routes: self.counting.layer(MapResponse::new(
+                routes.prepare(),
+                body::install as fn(_) -> _,
+            )),
             bounds,
             call_timeout: limits.call_timeout,
             end,

@@ -14,11 +14,12 @@ use metrics::Counter;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::{Instant, timeout};
-use tonic::Streaming;
+use tonic::metadata::MetadataMap;
 
 use self::listener::Listener;
 use super::admission::{is_refusal, mark_replacement};
 use super::behind;
+use super::body::{self, Replies};
 use super::borrowing::Borrowing;
 use super::connect::{Life, Target, connect, is_silence};
 use super::crowded::is_crowded;
@@ -29,8 +30,7 @@ use super::near_cache::Offer;
 use super::outbox::{Care, Outbox, Review, Sent, outbox};
 use super::parts::take_parts;
 use super::pending::Pending;
-use super::proto::cache_client::CacheClient;
-use super::proto::{PipelineReply, PipelineRequest};
+use super::proto::PipelineRequest;
 use super::replica_read;
 use super::settings::Settings;
 use super::shown::{Part, Shown};
@@ -127,7 +127,7 @@ pub(super) async fn keep(shared: Arc<Shared>, shutdown: Shutdown) {
     loop {
         let ended = tokio::select! {
             ended = converse(&shared, &shutdown) => ended,
-            () = shutdown.begun() => Ended::unopened("shutdown"),
+            () = when_woken(shutdown.begun()) => Ended::unopened("shutdown"),
         };
         // Ends our direction of the stream. Dropping it would not: hyper holds on to what it sends.
         if let Some(outbox) = shared.outbox.lock().take() {
@@ -224,22 +224,34 @@ async fn converse(shared: &Shared, shutdown: &Shutdown) -> Ended {
             &lease_failed
         ));
         let mut next = pin!(next(shared, until, &lease_failed));
-        current = loop {
-            tokio::select! {
-                reason = &mut listening => {
-                    let lasted = opened.elapsed();
-                    return Ended { reason, lasted };
+        let upkeep = async {
+            loop {
+                tokio::select! {
+                    never = &mut pings => match never {},
+                    never = &mut leasing => match never {},
+                    Some(_ended) = replaced.next() => {}
+                    next = &mut next => break next,
                 }
-                never = &mut pings => match never {},
-                never = &mut leasing => match never {},
-                Some(_ended) = replaced.next() => {}
-                next = &mut next => break next,
             }
+        };
+        current = tokio::select! {
+            reason = &mut listening => {
+                let lasted = opened.elapsed();
+                return Ended { reason, lasted };
+            }
+            next = when_woken(upkeep) => next,
         };
         tracing::debug!(peer = %shared.target, "pipeline replaced");
         outbox.close();
         replaced.push(timeout(REPLACED_PATIENCE, listening));
     }
+}
+
+/// Polls `future` only after its own wakeups. The task of a stream is woken for every message, and would otherwise poll
+/// all its timers and notifications each time.
+async fn when_woken<T>(future: impl Future<Output = T>) -> T {
+    let mut set = FuturesUnordered::from_iter([future]);
+    set.next().await.expect("the set holds one future")
 }
 
 /// Runs the lease stream until this is dropped, and notifies `failed` if it fails.
@@ -299,7 +311,7 @@ impl Drop for Unused {
 
 /// The receiving side of a stream.
 struct Inbound {
-    replies: Streaming<PipelineReply>,
+    replies: Replies,
     life: Life,
     /// `None` for a node of an older release.
     lease: Option<Ticket>,
@@ -353,18 +365,16 @@ async fn start_one(shared: &Shared, is_replacement: bool) -> Result<(Opened, boo
     let sent = shared.metrics.sent.clone();
     let (outbox, sending) = outbox(settings.batch(), sent, Care::Review(review));
     let unused = Unused(Some(outbox));
-    let mut client = CacheClient::new(channel.clone())
-        .max_decoding_message_size(settings.max_message_bytes)
-        .max_encoding_message_size(settings.max_message_bytes);
-    let mut request = tonic::Request::new(sending);
-    mean(&shared.cluster, request.metadata_mut());
-    take_parts(request.metadata_mut());
-    replica_read::accept(request.metadata_mut());
-    behind::accept(request.metadata_mut());
+    let mut metadata = MetadataMap::new();
+    mean(&shared.cluster, &mut metadata);
+    take_parts(&mut metadata);
+    replica_read::accept(&mut metadata);
+    behind::accept(&mut metadata);
     if is_replacement {
-        mark_replacement(request.metadata_mut());
+        mark_replacement(&mut metadata);
     }
-    let opened = client.pipeline(request).await;
+    let max_bytes = settings.max_message_bytes;
+    let opened = body::open(channel.clone(), metadata, sending, max_bytes).await;
     match &opened {
         Ok(_) => set_refusal(shared, None),
         // A refused replacement leaves the pipeline in use.
@@ -373,13 +383,12 @@ async fn start_one(shared: &Shared, is_replacement: bool) -> Result<(Opened, boo
         }
         Err(_) => {}
     }
-    let opened = opened.map_err(|status| status.to_string())?;
-    let is_crowded = is_crowded(opened.metadata());
-    let lease = Offer::read(opened.metadata()).map(|offer| Ticket {
+    let (metadata, replies) = opened.map_err(|status| status.to_string())?;
+    let is_crowded = is_crowded(&metadata);
+    let lease = Offer::read(&metadata).map(|offer| Ticket {
         connection: channel,
         offer,
     });
-    let replies = opened.into_inner();
     Ok((
         (
             unused,

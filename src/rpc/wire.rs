@@ -1,7 +1,7 @@
 //! Pipeline messages: many calls or answers with their bytes side by side in one buffer.
 //!
 //! Keys and values travel outside their records, so that a receiver slices them out of the frame
-//! without copying and a sender copies each just once.
+//! without copying. Frontends and nodes send the same messages without building them first: see `body`.
 
 use bytes::{Bytes, BytesMut};
 use tokio::time::Instant;
@@ -46,7 +46,8 @@ pub struct AnswerItem {
 
 impl AnswerItem {
     /// The bytes that go with the answer.
-    fn bytes(&self) -> &[u8] {
+    #[inline]
+    pub(super) fn bytes(&self) -> &[u8] {
         let value = self.value.as_ref().map_or(&[][..], Entry::value);
         match self.answer.value_bytes as usize {
             0 => value,
@@ -83,7 +84,7 @@ pub struct Malformed {
 }
 
 /// The span of the call at this place of a message.
-fn trace_of(place: usize, context: SpanContext) -> Trace {
+pub(super) fn trace_of(place: usize, context: SpanContext) -> Trace {
     let [high, low] = context.trace;
     let span = context.span.map_or(0, Into::into);
     let place = short(place);
@@ -95,7 +96,8 @@ fn trace_of(place: usize, context: SpanContext) -> Trace {
     }
 }
 
-fn context_of(trace: &Trace) -> SpanContext {
+/// The caller's span that a trace record names.
+pub(crate) fn context_of(trace: &Trace) -> SpanContext {
     SpanContext {
         trace: [trace.high, trace.low],
         span: trace.span.try_into().ok(),
@@ -192,7 +194,8 @@ impl Frame for PipelineReply {
     }
 }
 
-fn short(len: usize) -> u32 {
+#[inline]
+pub(super) fn short(len: usize) -> u32 {
     u32::try_from(len).expect("keys and values are bounded far below 4 GiB")
 }
 
@@ -201,12 +204,7 @@ fn short(len: usize) -> u32 {
 /// # Errors
 /// [`Malformed`]: nothing of the message is used.
 pub fn calls(message: PipelineRequest) -> Result<impl Iterator<Item = Came>, Malformed> {
-    let claimed = message
-        .calls
-        .iter()
-        .map(|call| call.key_bytes as usize)
-        .sum();
-    check(claimed, message.keys.len())?;
+    check_keys(&message)?;
     let mut keys = message.keys;
     let mut traces = message.traces.into_iter().peekable();
     let calls = message.calls.into_iter().enumerate();
@@ -215,6 +213,12 @@ pub fn calls(message: PipelineRequest) -> Result<impl Iterator<Item = Came>, Mal
         let trace = traces.next_if(|trace| trace.place as usize == place);
         (call, key, trace.as_ref().map(context_of))
     }))
+}
+
+/// Checks that the calls of a message use exactly its key bytes.
+pub(crate) fn check_keys(message: &PipelineRequest) -> Result<(), Malformed> {
+    let lengths = message.calls.iter().map(|call| call.key_bytes as usize);
+    check(lengths.sum(), message.keys.len())
 }
 
 /// The hashes of the keys that a message asks for.
@@ -232,17 +236,18 @@ pub fn hashes(message: &PipelineRequest) -> impl Iterator<Item = KeyHash> {
 /// # Errors
 /// [`Malformed`]: nothing of the message is used.
 pub fn replies(message: PipelineReply) -> Result<impl Iterator<Item = Reply>, Malformed> {
-    let claimed = message
-        .answers
-        .iter()
-        .map(|answer| answer.value_bytes as usize)
-        .sum();
-    check(claimed, message.values.len())?;
+    check_values(&message.answers, message.values.len())?;
     let mut values = message.values;
     Ok(message.answers.into_iter().map(move |answer| {
         let value = values.split_to(answer.value_bytes as usize);
         Reply { answer, value }
     }))
+}
+
+/// Checks that `answers` use exactly the `present` value bytes of their message.
+pub(super) fn check_values(answers: &[Answer], present: usize) -> Result<(), Malformed> {
+    let lengths = answers.iter().map(|answer| answer.value_bytes as usize);
+    check(lengths.sum(), present)
 }
 
 fn check(claimed: usize, present: usize) -> Result<(), Malformed> {

@@ -1,7 +1,7 @@
 //! The encoding of the messages of `proto/cache.proto`: protobuf by prost, but for the records of a pipeline, of which a
 //! message has hundreds. Those go another way to the same bytes (`records`).
 
-mod records;
+pub(super) mod records;
 
 use std::marker::PhantomData;
 use std::mem::take;
@@ -44,10 +44,10 @@ impl Encoding for HandOverMessage {}
 impl Encoding for HandOverReply {}
 
 /// The numbers of the fields `PipelineRequest.calls` and `PipelineReply.answers`.
-const RECORDS: u32 = 2;
+pub(super) const RECORDS: u32 = 2;
 
-/// The number of the field `PipelineReply.values`.
-const VALUES: u32 = 3;
+/// The numbers of the fields `PipelineRequest.keys` and `PipelineReply.values`.
+pub(super) const PAYLOAD: u32 = 3;
 
 /// Bytes that are copied by one call. A longer copy is one `rep movsb` in glibc, which takes five times as long on AMD's
 /// processors if its target lies some bytes behind its source within their pages (glibc bug 30994): the place of values
@@ -71,7 +71,8 @@ impl Encoding for PipelineReply {
         // At once: a buffer that grows is copied.
         buf.reserve(answers.len() * RECORD_BYTES + values.len());
         records::write(RECORDS, &answers, buf);
-        write_bytes(VALUES, &values, buf);
+        put_payload_header(values.len(), buf);
+        put_bytes(&values, buf);
         self.encode_raw(buf);
     }
 
@@ -80,13 +81,18 @@ impl Encoding for PipelineReply {
     }
 }
 
-/// Appends a field of bytes.
-fn write_bytes(field: u32, bytes: &[u8], buf: &mut impl BufMut) {
-    if bytes.is_empty() {
-        return;
+/// Appends what precedes `len` bytes of keys or values.
+#[inline]
+pub(super) fn put_payload_header(len: usize, buf: &mut impl BufMut) {
+    if len > 0 {
+        encode_key(PAYLOAD, WireType::LengthDelimited, buf);
+        encode_varint(len as u64, buf);
     }
-    encode_key(field, WireType::LengthDelimited, buf);
-    encode_varint(bytes.len() as u64, buf);
+}
+
+/// Appends bytes of any length.
+#[inline]
+pub(super) fn put_bytes(bytes: &[u8], buf: &mut impl BufMut) {
     for part in bytes.chunks(COPIED_AT_ONCE) {
         buf.put_slice(part);
     }
@@ -168,7 +174,8 @@ mod tests {
         for len in [0, 1, COPIED_AT_ONCE, COPIED_AT_ONCE + 1, 100_000] {
             let values: Vec<u8> = (0..len).map(|at| (at % 251) as u8).collect();
             let mut bytes = Vec::new();
-            write_bytes(VALUES, &values, &mut bytes);
+            put_payload_header(len, &mut bytes);
+            put_bytes(&values, &mut bytes);
             assert_eq!(PipelineReply::decode(&bytes[..]).unwrap().values, values);
         }
     }

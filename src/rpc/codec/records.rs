@@ -16,7 +16,7 @@ use crate::rpc::proto::{Answer, Call};
 type Numbers = [u64; 16];
 
 /// A message whose fields have numbers below 16 and are numbers, most of them.
-pub(super) trait Record: Message + Default {
+pub(in crate::rpc) trait Record: Message + Default {
     /// The number of the field that is text; 0 if none is.
     const TEXT: usize;
 
@@ -130,62 +130,80 @@ const fn key(field: u32, wire_type: u8) -> u8 {
     (field as u8) << 3 | wire_type
 }
 
-/// Bytes of the longest number.
-const VARINT_MAX: usize = 10;
+/// Room for any record and its prefix. A `u8` indexes it without a bounds check.
+type Window = [u8; 256];
 
-/// Room for every field of a record, and for what stands before it.
-const RECORD_MAX: usize = 2 + 16 * (1 + VARINT_MAX);
+/// Records are gathered on the stack, and appended once they have this many bytes.
+const BLOCK_BYTES: usize = 512;
 
 /// Appends `records` as so many fields with this number.
-pub(super) fn write(field: u32, records: &[impl Record], buf: &mut impl BufMut) {
+#[inline]
+pub(in crate::rpc) fn write<'a, R: Record + 'a>(
+    field: u32,
+    records: impl IntoIterator<Item = &'a R>,
+    buf: &mut impl BufMut,
+) {
+    let mut block = [0; BLOCK_BYTES + size_of::<Window>()];
+    let mut used = 0;
     for record in records {
-        let mut bytes = [0; RECORD_MAX];
-        let len = fill(&mut bytes, record);
-        if record.is_numbers() && len < 0x80 {
-            bytes[0] = key(field, LENGTH_DELIMITED);
-            bytes[1] = len as u8;
-            buf.put_slice(&bytes[..2 + len]);
-        } else {
+        let window: &mut Window = block[used..]
+            .first_chunk_mut()
+            .expect("a full block is flushed");
+        let len = fill(window, record);
+        let is_short = record.is_numbers() && len < 0x80;
+        if is_short {
+            window[0] = key(field, LENGTH_DELIMITED);
+            window[1] = len;
+            used += 2 + usize::from(len);
+        }
+        if !is_short || used > BLOCK_BYTES {
+            buf.put_slice(&block[..used]);
+            used = 0;
+        }
+        if !is_short {
             message::encode(field, record, buf);
         }
     }
+    buf.put_slice(&block[..used]);
 }
 
-/// Writes the numbers of a record behind the room for what stands before it, and returns how many bytes they take.
+/// Writes the numbers of a record after the two bytes of its prefix, and returns how many bytes they take. That is at most
+/// 11 for each of 15 fields.
 #[inline]
-fn fill(bytes: &mut [u8; RECORD_MAX], record: &impl Record) -> usize {
-    let mut at = 2;
+fn fill(window: &mut Window, record: &impl Record) -> u8 {
+    let mut at = 2u8;
+    let mut put = |byte| {
+        window[usize::from(at)] = byte;
+        at += 1;
+    };
     record.each(|field, number| {
         if number == 0 {
             return;
         }
-        bytes[at] = key(field, VARINT);
-        at += 1;
+        put(key(field, VARINT));
         let mut left = number;
         while left >= 0x80 {
-            bytes[at] = left as u8 | 0x80;
-            at += 1;
+            put(left as u8 | 0x80);
             left >>= 7;
         }
-        bytes[at] = left as u8;
-        at += 1;
+        put(left as u8);
     });
     at - 2
 }
 
 /// Reads the records with this number that `bytes` begin with, and returns how many bytes they take. It ends where there
 /// is anything else, or what only prost can judge.
-pub(super) fn read<R: Record>(field: u32, bytes: &[u8], records: &mut Vec<R>) -> usize {
+pub(in crate::rpc) fn read<R: Record>(field: u32, bytes: &[u8], records: &mut Vec<R>) -> usize {
     let next = |bytes| next(field, bytes);
-    if records.is_empty() {
-        // Once a message: they are looked through for it.
+    if records.capacity() == 0 {
+        // Counting them costs less than growing the list.
         records.reserve(successors(next(bytes), |(_, behind)| next(behind)).count());
     }
     let mut left = bytes;
     while let Some((record, behind)) = next(left)
-        && let Some(numbers) = parse::<R>(record)
+        && let Some(record) = parse(record)
     {
-        records.push(R::of(numbers));
+        records.push(record);
         left = behind;
     }
     bytes.len() - left.len()
@@ -203,22 +221,29 @@ fn next(field: u32, bytes: &[u8]) -> Option<(&[u8], &[u8])> {
 }
 
 /// The fields of a record; none if one is anything but a number, or nothing that protobuf allows.
-fn parse<R: Record>(mut record: &[u8]) -> Option<Numbers> {
+#[inline]
+fn parse<R: Record>(mut record: &[u8]) -> Option<R> {
     let mut numbers = Numbers::default();
-    while let [first, rest @ ..] = record {
+    while let [first, second, rest @ ..] = record {
         let field = usize::from(first >> 3);
-        if first & 7 != VARINT || !(1..numbers.len()).contains(&field) || field == R::TEXT {
+        // The highest bit is set in the key of a field above 15.
+        if first & 0x87 != VARINT || field == 0 || field == R::TEXT {
             return None;
         }
         record = rest;
-        numbers[field] = number(&mut record)?;
+        numbers[field] = if *second < 0x80 {
+            u64::from(*second)
+        } else {
+            number(*second, &mut record)?
+        };
     }
-    Some(numbers)
+    record.is_empty().then(|| R::of(numbers))
 }
 
+/// Reads the rest of a number whose `first` byte is not its last.
 #[inline]
-fn number(bytes: &mut &[u8]) -> Option<u64> {
-    let (mut number, mut shift) = (0, 0);
+fn number(first: u8, bytes: &mut &[u8]) -> Option<u64> {
+    let (mut number, mut shift) = (u64::from(first & 0x7f), 7);
     while let [byte, rest @ ..] = *bytes {
         *bytes = rest;
         number |= u64::from(byte & 0x7f) << shift;
@@ -270,7 +295,7 @@ mod tests {
     proptest! {
         #[test]
         fn prost_reads_what_is_written(
-            calls in prop::collection::vec(any_numbers().prop_map(Call::of), 0..9),
+            calls in prop::collection::vec(any_numbers().prop_map(Call::of), 0..40),
             answers in prop::collection::vec(any_answer(), 0..9),
         ) {
             let mut bytes = Vec::new();

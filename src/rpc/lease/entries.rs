@@ -5,28 +5,22 @@ use metrics::Counter;
 
 use crate::clock::Clock;
 use crate::config;
+use crate::hash::{ContentHash, UNHASHED_MAX_BYTES, content_hash};
 use crate::ids::{Millis, as_millis};
 use crate::metrics::Registry;
 use crate::near_cache::{Found, Key, Loan, Store};
+use crate::rpc::etag;
 use crate::rpc::proto::{Answer, Detail, Status, Via};
 use crate::rpc::wire::Reply;
 
-/// A larger value is stored with its hash. Hashing a smaller one costs little beside the rest of an HTTP response.
-const UNHASHED_MAX_BYTES: usize = 4 << 10;
-
 /// The reference count that a value gets at its first hit.
 const SHARING_BYTES: usize = 32;
-
-/// The hash of a value that HTTP's `ETag` is made of.
-pub(crate) fn content_hash(value: &[u8]) -> [u8; 16] {
-    xxhash_rust::xxh3::xxh3_128(value).to_be_bytes()
-}
 
 /// A value or an absent row, as the node described it when it was requested.
 pub(super) struct Stored {
     value: Bytes,
     is_absent: bool,
-    content_hash: Option<[u8; 16]>,
+    content_hash: Option<ContentHash>,
     age_ms: u64,
     ttl_ms: i64,
 }
@@ -59,7 +53,7 @@ impl Stored {
 pub(crate) struct LocalHit {
     pub(crate) reply: Reply,
     /// The [`content_hash`] of a large value.
-    pub(crate) content_hash: Option<[u8; 16]>,
+    pub(crate) content_hash: Option<ContentHash>,
 }
 
 /// The near cache of one frontend, shared by all its cores and pipelines.
@@ -105,6 +99,18 @@ impl NearCache {
         self.store.peek(key, now, Stored::serve)
     }
 
+    /// As [`peek`](Self::peek), but lends the value to `read`, which gets `None` for an absent row.
+    #[inline]
+    pub(crate) fn inspect<T>(
+        &self,
+        key: &Key<'_>,
+        now: Millis,
+        read: impl FnOnce(Option<&[u8]>) -> T,
+    ) -> Option<T> {
+        let lend = |stored: &Stored, _| read((!stored.is_absent).then_some(&stored.value[..]));
+        self.store.peek(key, now, lend)
+    }
+
     /// Copies a response that the node has lent and that fits.
     pub(super) fn loan(&self, Reply { answer, value }: &Reply) -> Option<Loan<Stored>> {
         let is_lent = answer.lent_ms != 0 && matches!(answer.status(), Status::Ok | Status::Absent);
@@ -112,11 +118,13 @@ impl NearCache {
         if !is_lent || answer.ttl_ms <= 0 || bytes > self.store.max_value_bytes() {
             return None;
         }
+        // An older node sends no hash.
+        let hash = || etag::hash_of(answer).unwrap_or_else(|| content_hash(value));
         let stored = Stored {
             // A slice would keep the node's whole message in memory.
             value: Bytes::copy_from_slice(value),
             is_absent: answer.status() == Status::Absent,
-            content_hash: (value.len() > UNHASHED_MAX_BYTES).then(|| content_hash(value)),
+            content_hash: (value.len() > UNHASHED_MAX_BYTES).then(hash),
             age_ms: answer.age_ms,
             ttl_ms: answer.ttl_ms,
         };

@@ -11,6 +11,7 @@ use super::entries::NearCache;
 use crate::hash::KeyHash;
 use crate::ids::Millis;
 use crate::near_cache::{self, Holder, Key};
+use crate::rpc::etag;
 use crate::rpc::near_cache::FILL;
 use crate::rpc::proto::Call;
 use crate::rpc::wire::Reply;
@@ -153,6 +154,7 @@ impl Fills<'_> {
             }
             Phase::Open(holder) => {
                 call.borrow_ms = FILL;
+                etag::request_hash(call);
                 Some(Fill {
                     stream: state.stream,
                     fill: holder.begin_fill(hash, now),

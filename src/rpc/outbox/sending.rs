@@ -15,9 +15,8 @@ use super::{Ahead, BatchLimits, Care, Frame, Sent, State};
 /// How long items that are reviewed may have waited without a pause until the newest go first.
 pub(super) const LATE: Duration = Duration::from_millis(100);
 
-/// The least part of a long item that goes in a message, however much else there is: one part in so many of what a
-/// message holds.
-const LEAST_PART: usize = 4;
+/// How many times the byte limit a message may hold when it includes a part. A value that travels whole is not copied.
+const PART_FACTOR: usize = 2;
 
 /// A stream of messages that ends once the outbox is closed and empty.
 pub struct Sending<F: Frame> {
@@ -31,6 +30,19 @@ impl<F: Frame> Stream for Sending<F> {
     type Item = F;
 
     fn poll_next(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<F>> {
+        let mut items = VecDeque::new();
+        let ahead = self.poll_batch(cx, &mut items);
+        ahead.map(|ahead| Some(F::assemble(ahead?, items.into())))
+    }
+}
+
+impl<F: Frame> Sending<F> {
+    /// Moves the items of the next message into `items`, which must be empty. Returns `None` at the end of the stream.
+    pub(in crate::rpc) fn poll_batch(
+        &self,
+        cx: &mut Context<'_>,
+        items: &mut VecDeque<F::Item>,
+    ) -> Poll<Option<Ahead>> {
         let review = self.care.review();
         loop {
             let mut state = self.state.lock();
@@ -45,7 +57,7 @@ impl<F: Frame> Stream for Sending<F> {
                 true => End::Back,
                 false => End::Front,
             };
-            let (mut items, mut bytes) = take::<F>(&mut state, self.limits, end);
+            let mut bytes = take::<F>(&mut state, self.limits, end, items);
             if let Some((part, part_bytes)) = next_part::<F>(&mut state, self.limits.bytes, bytes) {
                 items.push_back(part);
                 bytes += part_bytes;
@@ -60,7 +72,7 @@ impl<F: Frame> Stream for Sending<F> {
             drained.into_iter().for_each(Waker::wake);
             if let Some(review) = review {
                 let taken = items.len();
-                review(&mut items);
+                review(items);
                 if items.len() < taken {
                     bytes = items.iter().map(F::weight).sum();
                     if items.is_empty() && ahead == Ahead::default() {
@@ -72,7 +84,7 @@ impl<F: Frame> Stream for Sending<F> {
                 self.sent.items.record(items.len());
                 self.sent.bytes.increment(bytes as u64);
             }
-            return Poll::Ready(Some(F::assemble(ahead, items.into())));
+            return Poll::Ready(Some(ahead));
         }
     }
 }
@@ -96,12 +108,19 @@ enum End {
     Back,
 }
 
-/// Takes what fits in one message from one end, in the order in which it was pushed, with its weight.
+/// Moves what fits in one message from one end into the empty `taken`, in the order of pushing. Returns its weight.
 fn take<F: Frame>(
     state: &mut State<F::Item>,
     limits: BatchLimits,
     end: End,
-) -> (VecDeque<F::Item>, usize) {
+    taken: &mut VecDeque<F::Item>,
+) -> usize {
+    let is_all = state.waiting.len() <= limits.items && state.waiting_bytes <= limits.bytes;
+    if is_all && state.long.is_empty() {
+        std::mem::swap(&mut state.waiting, taken);
+        state.backlog_since = None;
+        return std::mem::take(&mut state.waiting_bytes);
+    }
     let most = limits.items.max(1).min(state.waiting.len());
     let mut bytes = 0;
     let mut count = 0;
@@ -118,15 +137,16 @@ fn take<F: Frame>(
         count += 1;
     }
     state.waiting_bytes -= bytes;
-    let taken = match end {
-        End::Front => state.waiting.drain(..count).collect(),
-        End::Back => state.waiting.split_off(state.waiting.len() - count),
+    let first = match end {
+        End::Front => 0,
+        End::Back => state.waiting.len() - count,
     };
+    taken.extend(state.waiting.drain(first..first + count));
     state.backlog_since = match state.waiting.is_empty() {
         true => None,
         false => state.backlog_since.or_else(|| Some(Instant::now())),
     };
-    (taken, bytes)
+    bytes
 }
 
 /// Takes the next part of the first long item, for a message of `max` bytes that has `taken` already.
@@ -137,7 +157,7 @@ fn next_part<F: Frame>(
 ) -> Option<(F::Item, usize)> {
     let first = state.long.front_mut()?;
     let before = F::weight(first);
-    let most = max.saturating_sub(taken).max(max / LEAST_PART).max(1);
+    let most = max.saturating_mul(PART_FACTOR).saturating_sub(taken).max(1);
     let (part, bytes) = match F::cut(first, most) {
         Some(part) => (part, before - F::weight(first)),
         None => (state.long.pop_front()?, before),

@@ -22,14 +22,18 @@ use tonic::service::Routes;
 use tonic::transport::server::Connected;
 use tonic::{Status, TimeoutExpired};
 use tower::ServiceExt;
+use tower::util::MapResponse;
 
 use crate::net::{Affinity, PerConnection};
 use crate::rpc::admission::{Info, Limited, identify};
 use crate::rpc::counted::Counted;
 
+/// The routes of the port, with their layers.
+type Services = Counted<MapResponse<Routes, fn(Response<Body>) -> Response<Body>>>;
+
 /// What the connections of a port share.
 pub(super) struct Server {
-    pub(super) routes: Counted<Routes>,
+    pub(super) routes: Services,
     pub(super) bounds: PerConnection,
     /// The longest time until a call's response headers.
     pub(super) call_timeout: Duration,
@@ -66,7 +70,7 @@ impl Server {
 
 /// The calls of one connection.
 struct Calls {
-    routes: Counted<Routes>,
+    routes: Services,
     info: Info,
     affinity: Affinity,
     /// Limits running handlers. HTTP/2's own limit no longer counts a stream that the client has reset.

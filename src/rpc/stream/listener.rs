@@ -1,20 +1,20 @@
 //! Receives on one pipeline stream: delivers answers, sends pings and judges reachability.
 
+use std::pin::pin;
 use std::sync::atomic::Ordering;
 
 use tokio::time::{MissedTickBehavior, interval};
-use tonic::Streaming;
 
-use super::{Shared, fail, open};
+use super::{Shared, fail, open, when_woken};
 use crate::hash::KeyHash;
 use crate::ownership::borrowed::Recalls;
+use crate::rpc::body::{Received, Replies};
 use crate::rpc::connect::Life;
 use crate::rpc::lane::Lane;
 use crate::rpc::liveness::{Verdict, Watch};
 use crate::rpc::outbox::Outbox;
 use crate::rpc::parts::Gathering;
-use crate::rpc::proto::{PipelineReply, PipelineRequest};
-use crate::rpc::wire;
+use crate::rpc::proto::PipelineRequest;
 
 /// Delivers answers and sends pings until the stream ends or stays silent for too long.
 pub(super) struct Listener<'a> {
@@ -49,27 +49,30 @@ impl<'a> Listener<'a> {
         }
     }
 
-    pub(super) async fn run(mut self, mut inbound: Streaming<PipelineReply>) -> String {
+    pub(super) async fn run(mut self, mut inbound: Replies) -> String {
         let mut ticks = interval(self.shared.settings.ping_interval);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
-            let ended = tokio::select! {
-                // Answers first: a tick that came late must not outrun the answer that came in time.
-                biased;
-                message = inbound.message() => match message {
-                    Ok(Some(message)) => self.hear(message),
-                    Ok(None) => Err("the node closed the stream".into()),
-                    Err(status) => Err(format!("{:?}: {}", status.code(), status.message())),
-                },
-                _ = ticks.tick() => self.tick(),
-            };
-            if let Err(reason) = ended {
+            let mut tick = pin!(when_woken(ticks.tick()));
+            loop {
+                let ended = tokio::select! {
+                    // Answers first: a tick that came late must not outrun the answer that came in time.
+                    biased;
+                    received = inbound.next() => received.and_then(|received| self.hear(received)),
+                    _ = &mut tick => break,
+                };
+                if let Err(reason) = ended {
+                    return reason;
+                }
+            }
+            if let Err(reason) = self.tick() {
                 return reason;
             }
         }
     }
 
-    fn hear(&mut self, message: PipelineReply) -> Result<(), String> {
+    fn hear(&mut self, received: &mut Received) -> Result<(), String> {
+        let message = &received.fields;
         self.heard();
         if message.draining {
             self.is_draining = true;
@@ -87,10 +90,12 @@ impl<'a> Listener<'a> {
             self.shared.borrowing.give_back(hash);
             self.outbox.returned(message.recall);
         }
-        let bytes = message.values.len() + message.answers.len() * wire::RECORD_BYTES;
+        let bytes = received.weight();
         self.shared.metrics.received_bytes.increment(bytes as u64);
-        let has_parts = self.gathering.concerns(&message);
-        let replies = wire::replies(message).map_err(|malformed| malformed.to_string())?;
+        let has_parts = self.gathering.concerns(message);
+        let replies = received
+            .replies()
+            .map_err(|malformed| malformed.to_string())?;
         match has_parts {
             false => self.shared.pending.deliver(replies),
             // Put together before the callers' table is locked: they are long.
