@@ -2,7 +2,7 @@
 //!
 //! Connections are accepted in one place, and each is served whole by one core at a time.
 
-mod connection;
+pub(super) mod connection;
 
 use std::future::{Future, ready};
 use std::sync::Arc;

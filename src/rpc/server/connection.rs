@@ -104,7 +104,7 @@ impl hyper::service::Service<Request<Incoming>> for Calls {
 }
 
 /// The `grpc-timeout` header: up to eight digits and a unit. An invalid one is ignored.
-fn client_timeout(headers: &HeaderMap) -> Option<Duration> {
+pub(in crate::rpc) fn client_timeout(headers: &HeaderMap) -> Option<Duration> {
     let text = headers.get("grpc-timeout")?.to_str().ok()?;
     let (digits, unit) = text.split_at_checked(text.len().checked_sub(1)?)?;
     let unit = match unit {
