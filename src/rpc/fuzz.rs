@@ -22,7 +22,7 @@ use crate::ids::{Epoch, Generation, GroupId, Millis, Partition, Tenure};
 use crate::near_cache::{Grant, Renewal, Tracker, Update, Validity};
 use crate::ownership::LeaseState;
 use crate::ownership::loans::{LOAN_MAX_MS, over_at};
-use crate::property::{Property, take};
+use crate::property::{Property, take, texts};
 
 pub(crate) const PROPERTIES: &[Property] = &[
     Property {
@@ -73,7 +73,23 @@ pub(crate) const PROPERTIES: &[Property] = &[
         },
         tokens: "",
     },
+    Property {
+        name: "timeout header",
+        check: timeout_header,
+        seeds: || texts(&["99999999H", "250m", "0n"]),
+        tokens: "H M S m u n",
+    },
 ];
+
+/// A valid `grpc-timeout` has one to eight digits and a unit.
+fn timeout_header(input: &[u8]) {
+    if let Ok(value) = http::HeaderValue::from_bytes(input) {
+        let mut headers = http::HeaderMap::new();
+        headers.insert("grpc-timeout", value);
+        let timeout = super::server::connection::client_timeout(&headers);
+        assert!(timeout.is_none() || (2..=9).contains(&input.len()));
+    }
+}
 
 /// Bytes before a message in a gRPC stream.
 const GRPC_HEADER_BYTES: usize = 5;
