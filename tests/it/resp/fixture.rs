@@ -45,6 +45,11 @@ pub(super) struct Fixture {
 impl Fixture {
     /// The embedded origin. `set` applies to all processes.
     pub(super) async fn memory(set: &[&str]) -> Self {
+        Self::memory_on(Grown::new(1), set).await
+    }
+
+    /// As [`Self::memory`], on a cluster of one node that has not been started.
+    pub(super) async fn memory_on(cluster: Grown, set: &[&str]) -> Self {
         let row = |key: &str, value: &str| format!("{}\n", json!({ "k": key, "v": value }));
         let rows = [
             Setup::default().all_rows(),
@@ -62,7 +67,6 @@ impl Fixture {
             group("small", ttl) + "max_value_bytes = '4KiB'\non_oversize = 'refuse'\n",
             group("broken", ttl).replace("'rows'", "'nowhere'"),
         ];
-        let cluster = Grown::new(1);
         cluster.write("rows.jsonl", &rows.concat());
         Self {
             cluster: start_node(cluster, &groups.concat(), set).await,

@@ -1,6 +1,7 @@
 //! The Redis protocol port, through a raw client. Tests that need the same settings share a cluster.
 
 mod commands;
+mod fast_path;
 mod fixture;
 mod follow;
 mod framing;
@@ -12,6 +13,7 @@ mod ordering;
 mod security;
 mod slow_clients;
 mod transactions;
+mod workers;
 
 use self::fixture::Fixture;
 use crate::harness::claims::claims;

@@ -223,7 +223,7 @@ async fn unauthenticated_connections_time_out(f: &Fixture) {
 }
 
 /// Writes a new self-signed certificate for the first frontend, and returns it.
-fn install_certificate(f: &Fixture) -> CertificateDer<'static> {
+pub(super) fn install_certificate(f: &Fixture) -> CertificateDer<'static> {
     let names = vec![f.cluster.http(0).ip().to_string()];
     let issued = rcgen::generate_simple_self_signed(names).unwrap();
     f.cluster
@@ -232,7 +232,7 @@ fn install_certificate(f: &Fixture) -> CertificateDer<'static> {
     issued.cert.der().clone()
 }
 
-async fn connect_tls(
+pub(super) async fn connect_tls(
     f: &Fixture,
     trusted: CertificateDer<'static>,
 ) -> Client<TlsStream<TcpStream>> {
