@@ -167,7 +167,7 @@ async fn ask_gcache(
     let keys: Arc<[Bytes]> = (0..ROWS.keys)
         .map(|number| ROWS.key(number).into())
         .collect();
-    let cluster = servers::cluster(&node.ip().to_string())?;
+    let cluster = servers::cluster(place, &node.ip().to_string())?;
     let mut pipelines = Vec::new();
     for _ in 0..connections {
         pipelines.push(node::connect((node, &cluster), place.client(), &shutdown).await?);

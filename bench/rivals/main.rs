@@ -7,16 +7,17 @@ mod ceiling;
 mod client;
 mod fill;
 mod goals;
+mod hits;
 mod hot;
 mod http;
 mod lookups;
+mod markdown;
 mod memory;
 mod misses;
 mod node;
 mod place;
 mod process;
 mod report;
-mod resp;
 mod results;
 mod rounds;
 mod servers;
@@ -31,6 +32,7 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use clap::builder::PossibleValuesParser;
 use clap::{Parser, ValueEnum};
 use tokio::time::Instant;
 
@@ -38,6 +40,7 @@ use crate::place::Place;
 use crate::process::find;
 use crate::report::Report;
 use crate::rounds::{Scale, note};
+use crate::testkit::process::GCACHE;
 
 /// The allocator of the `gcache` executable.
 #[global_allocator]
@@ -49,15 +52,21 @@ struct Args {
     /// Run only this part
     #[arg(long, value_enum)]
     only: Option<Part>,
+    /// Run only these cases of `--only hits`
+    #[arg(long, value_delimiter = ',', value_parser = PossibleValuesParser::new(hits::case_ids()))]
+    case: Vec<String>,
+    /// Executable to measure
+    #[arg(long, value_name = "PATH", default_value = GCACHE, value_parser = executable, overrides_with = "gcache")]
+    gcache: PathBuf,
     /// Run the main cases in short rounds, without cold misses, the stampede and the hot key: 6 minutes at most
     #[arg(long)]
     quick: bool,
-    /// Number of rounds [default: 5, with --quick 3]
+    /// Number of rounds [default: 5, for hits 7, with --quick 3]
     #[arg(long)]
     repeats: Option<usize>,
-    /// Seconds per server and round [default: 3, for resp 2, with --quick 1]
-    #[arg(long)]
-    seconds: Option<u64>,
+    /// Seconds per server and round; only hits uses a fraction [default: 3, with --quick 1, for hits 0.6]
+    #[arg(long, value_parser = seconds)]
+    seconds: Option<Duration>,
     /// Number of wrk threads
     #[arg(long, default_value_t = 1)]
     wrk_threads: usize,
@@ -96,8 +105,21 @@ enum Part {
     Stampede,
     /// One hot key, with and without the near cache
     Hot,
-    /// Hits over the Redis protocol; runs only when named, and has its own report
-    Resp,
+    /// Cost of hits over HTTP and RESP, with and without the near cache; runs only when named, and has its own report
+    Hits,
+}
+
+/// Servers run in their own directories, so the path is made absolute.
+fn executable(path: &str) -> anyhow::Result<PathBuf> {
+    let path = std::fs::canonicalize(path)?;
+    anyhow::ensure!(path.is_file(), "not a file");
+    Ok(path)
+}
+
+fn seconds(text: &str) -> anyhow::Result<Duration> {
+    let seconds = text.parse()?;
+    anyhow::ensure!((0.01..=3600.0).contains(&seconds), "expected 0.01 to 3600");
+    Ok(Duration::from_secs_f64(seconds))
 }
 
 /// After so long a run begins nothing more: it ends within 40 minutes, and a quick one within 6.
@@ -108,14 +130,16 @@ impl Args {
     fn scale(&self) -> Scale {
         let (repeats, seconds, limit) = if self.quick {
             (3, 1, QUICK)
-        } else if self.only == Some(Part::Resp) {
-            (5, 2, QUICK)
+        } else if self.only == Some(Part::Hits) {
+            (hits::ROUNDS, 1, WHOLE)
         } else {
             (5, 3, WHOLE)
         };
         Scale {
             repeats: self.repeats.unwrap_or(repeats),
-            seconds: self.seconds.unwrap_or(seconds),
+            seconds: self
+                .seconds
+                .map_or(seconds, |it| it.as_secs_f64().ceil() as u64),
             wrk_threads: self.wrk_threads,
             is_quick: self.quick,
             until: Instant::now() + limit,
@@ -146,15 +170,10 @@ async fn main() -> anyhow::Result<()> {
     if let Some(listen) = args.serve_node {
         return node::serve(listen).await;
     }
-    if args.only == Some(Part::Resp) {
-        let report = resp::measure(args.scale()).await?;
-        print(&report.markdown());
-        if let Some(folder) = args.folder(report.is_complete()) {
-            report.write(&folder)?;
-            note(&format!("written to {}", folder.display()));
-        }
-        return Ok(());
+    if args.only == Some(Part::Hits) {
+        return measure_hits(&args).await;
     }
+    anyhow::ensure!(args.case.is_empty(), "--case requires --only hits");
     let report = compare(&args).await?;
     print(&report.markdown());
     if let Some(folder) = args.folder(args.only.is_none() && report.failures.is_empty()) {
@@ -162,6 +181,29 @@ async fn main() -> anyhow::Result<()> {
         note(&format!("written to {}", folder.display()));
     }
     anyhow::ensure!(report.failures.is_empty(), "{}", report.failures.join("\n"));
+    Ok(())
+}
+
+/// Only a complete run with enough rounds replaces the results in the repository and the manual.
+async fn measure_hits(args: &Args) -> anyhow::Result<()> {
+    let options = hits::Options {
+        gcache: &args.gcache,
+        cases: &args.case,
+        scale: args.scale(),
+        duration: args.seconds.unwrap_or(hits::DURATION),
+    };
+    let results = hits::measure(&options).await?;
+    print(&hits::markdown(&results));
+    if let Some(folder) = &args.out {
+        hits::write(&results, folder)?;
+    } else if hits::is_complete(&results) {
+        hits::publish(&results)?;
+    }
+    anyhow::ensure!(
+        results.failures.is_empty(),
+        "{}",
+        results.failures.join("\n")
+    );
     Ok(())
 }
 
@@ -184,7 +226,7 @@ async fn compare(args: &Args) -> anyhow::Result<Report> {
         find(program)?;
     }
     let scale = args.scale();
-    let place = Place::claim()?;
+    let place = Place::claim(&args.gcache)?;
     let mut report = Report::new(scale.clone());
     if args.wants(Part::Lookups) {
         let measured = lookups::measure(&place, &scale).await;

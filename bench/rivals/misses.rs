@@ -22,7 +22,6 @@ use crate::place::Place;
 use crate::process::{Process, find};
 use crate::rounds::{Scale, median, note};
 use crate::testkit::postgres::Postgres;
-use crate::testkit::process::GCACHE;
 
 /// pgbench's scale: a million accounts.
 const PGBENCH_SCALE: &str = "10";
@@ -130,11 +129,11 @@ async fn ask(place: &Place, url: &str, set: &[&str], seconds: u64) -> anyhow::Re
         "4GiB",
     ];
     args.extend(set.iter().flat_map(|set| ["--set", set]));
-    let mut process = Process::start(place, "gcache node", GCACHE, &args)?;
+    let mut process = Process::gcache(place, "gcache node", &args);
     process.listens(address).await?;
     process.listens(admin).await?;
-    crate::servers::apply(&host, &groups)?;
-    let cluster = crate::servers::cluster(&host)?;
+    crate::servers::apply(place, &host, &groups)?;
+    let cluster = crate::servers::cluster(place, &host)?;
     let shutdown = Shutdown::new();
     let pipeline = node::connect((address, &cluster), place.client(), &shutdown).await?;
     // The first statements find the plan and open the connections; they are not counted.

@@ -141,8 +141,8 @@ pub(crate) async fn connect(
     Ok(pipeline)
 }
 
-/// Looks a key up that has a value.
-pub(crate) async fn look_up(pipeline: &Pipeline, key: Bytes) -> anyhow::Result<()> {
+/// Returns the value of a key that has one.
+pub(crate) async fn look_up(pipeline: &Pipeline, key: Bytes) -> anyhow::Result<Bytes> {
     let call = Call {
         group: 1,
         epoch: 1,
@@ -151,5 +151,5 @@ pub(crate) async fn look_up(pipeline: &Pipeline, key: Bytes) -> anyhow::Result<(
     let until = Instant::now() + PATIENCE;
     let reply = pipeline.call(call, key, (until, None)).await?;
     ensure!(reply.value.len() == ROWS.value_bytes, "{:?}", reply.answer);
-    Ok(())
+    Ok(reply.value)
 }

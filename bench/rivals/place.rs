@@ -12,15 +12,22 @@ use crate::testkit::address::Block;
 pub(crate) struct Place {
     block: Block,
     folder: TempDir,
+    gcache: PathBuf,
 }
 
 impl Place {
     /// Claims a block that is free: the tests can run beside this.
-    pub(crate) fn claim() -> anyhow::Result<Self> {
+    pub(crate) fn claim(gcache: &Path) -> anyhow::Result<Self> {
         Ok(Self {
             block: Block::claim(),
             folder: tempfile::tempdir().context("no temporary folder")?,
+            gcache: gcache.to_owned(),
         })
+    }
+
+    /// The absolute path of the executable that is measured.
+    pub(crate) fn gcache(&self) -> &Path {
+        &self.gcache
     }
 
     /// The address 127.N.`kind`.`index`: one per listening process, from 1.

@@ -34,7 +34,7 @@ pub(crate) fn find(name: &str) -> anyhow::Result<PathBuf> {
         format!(
             "{name} is missing: ./justw bench-rivals installs all on Debian; elsewhere install nginx, memcached, \
              redis (server and tools), wrk, Go and Debian's golang-github-golang-groupcache-dev, or for \
-             --only resp Valkey, twemproxy and Node.js"
+             --only hits also Valkey, twemproxy and Node.js"
         )
     })
 }
@@ -55,6 +55,13 @@ impl Process {
         let start = Start::new(name, place.folder()).bond(Bond::Thread(Signal::SIGTERM));
         let process = start.program(command, args);
         Ok(Self { name, process })
+    }
+
+    /// Starts the measured executable. It is killed at the end, because a graceful shutdown takes seconds.
+    pub(crate) fn gcache(place: &Place, name: &'static str, args: &[&str]) -> Self {
+        let start = Start::new(name, place.folder()).bond(Bond::Thread(Signal::SIGKILL));
+        let process = start.program(place.gcache(), args);
+        Self { name, process }
     }
 
     /// As reports call it.

@@ -7,6 +7,7 @@ use anyhow::Context;
 use serde::Serialize;
 
 use crate::goals::{self, Goal};
+use crate::markdown::table;
 use crate::process::find;
 use crate::results::Results;
 use crate::rounds::{Scale, note};
@@ -354,19 +355,6 @@ fn stampede_table(all: &[stampede::Measured]) -> String {
         stampede::LOAD.as_millis(),
         table(&columns, rows)
     )
-}
-
-/// A table in Markdown.
-pub(crate) fn table(columns: &[&str], rows: impl Iterator<Item = Vec<String>>) -> String {
-    let mut text = format!(
-        "| {} |\n|{}\n",
-        columns.join(" | "),
-        "---|".repeat(columns.len())
-    );
-    for row in rows {
-        text += &format!("| {} |\n", row.join(" | "));
-    }
-    text
 }
 
 /// What a program says about itself, on one line.

@@ -109,8 +109,15 @@ impl Contest {
     /// One setting over another.
     pub(crate) fn over(&self, one: usize, other: usize) -> Ratio {
         let rounds = self.numbers[one].iter().zip(&self.numbers[other]);
-        let ratios: Vec<f64> = rounds.map(|(one, other)| one / other).collect();
-        Ratio {
+        Ratio::of(rounds.map(|(one, other)| one / other))
+    }
+}
+
+impl Ratio {
+    /// The median and range of the ratios of all rounds.
+    pub(crate) fn of(ratios: impl Iterator<Item = f64>) -> Self {
+        let ratios: Vec<f64> = ratios.collect();
+        Self {
             median: median(ratios.iter().copied()),
             lowest: ratios.iter().copied().fold(f64::INFINITY, f64::min),
             highest: ratios.iter().copied().fold(0.0, f64::max),

@@ -16,13 +16,12 @@ use crate::place::Place;
 use crate::process::{Process, find};
 use crate::rounds::Setting;
 use crate::testkit::address::{ADMIN, GRPC, HTTP};
-use crate::testkit::process::GCACHE;
 use crate::workload::{Data, path};
 
 /// The kinds of address in a block. Those of one kind differ by their number of cores.
 pub(crate) mod kind {
-    pub(super) const NODE: u8 = 1;
-    pub(super) const FRONTEND: u8 = 2;
+    pub(crate) const NODE: u8 = 1;
+    pub(crate) const FRONTEND: u8 = 2;
     pub(super) const MEMCACHED: u8 = 3;
     pub(super) const NGINX: u8 = 4;
     pub(super) const GROUPCACHE: u8 = 5;
@@ -32,8 +31,7 @@ pub(crate) mod kind {
     /// 9 is for clients.
     pub(super) const CLUSTER: u8 = 10;
     pub(super) const ITS_FRONTENDS: u8 = 11;
-    pub(crate) const VALKEY: u8 = 12;
-    pub(crate) const TWEMPROXY: u8 = 13;
+    pub(crate) const TWEMPROXY: u8 = 12;
 }
 
 /// The one group.
@@ -109,17 +107,12 @@ pub(crate) async fn gcache_at(
         "--memory",
         "4GiB",
     ];
-    let mut node = Process::start(place, "gcache node", GCACHE, &[&own[..], &common].concat())?;
+    let mut node = Process::gcache(place, "gcache node", &[&own[..], &common].concat());
     node.listens(node_address(place, number)).await?;
-    apply(&host, &groups)?;
+    apply(place, &host, &groups)?;
     let host = place.host(kind::FRONTEND, number).to_string();
     let own = ["frontend", "--host", &host];
-    let mut frontend = Process::start(
-        place,
-        "gcache frontend",
-        GCACHE,
-        &[&own[..], &common].concat(),
-    )?;
+    let mut frontend = Process::gcache(place, "gcache frontend", &[&own[..], &common].concat());
     let address = place.address(kind::FRONTEND, number, HTTP);
     frontend.listens(address).await?;
     Ok(Server {
@@ -158,12 +151,12 @@ impl<'a> Cluster<'a> {
                 set,
             ];
             let args = [&own[..], &more].concat();
-            let mut node = Process::start(place, "gcache node", GCACHE, &args)?;
+            let mut node = Process::gcache(place, "gcache node", &args);
             node.listens(place.address(kind::CLUSTER, number, GRPC))
                 .await?;
             nodes.push(node);
         }
-        apply(&hosts[0], &place.write("groups.toml", GROUPS)?)?;
+        apply(place, &hosts[0], &place.write("groups.toml", GROUPS)?)?;
         Ok(Self {
             place,
             seeds,
@@ -179,7 +172,7 @@ impl<'a> Cluster<'a> {
             let mut args = vec!["frontend", "--host", &host, "--seeds", &self.seeds];
             let set = [ONE_CORE].into_iter().chain(set.iter().copied());
             args.extend(set.flat_map(|set| ["--set", set]));
-            let mut process = Process::start(self.place, "gcache frontend", GCACHE, &args)?;
+            let mut process = Process::gcache(self.place, "gcache frontend", &args);
             let address = self.place.address(kind::ITS_FRONTENDS, number, HTTP);
             process.listens(address).await?;
             frontends.push(Server {
@@ -194,8 +187,8 @@ impl<'a> Cluster<'a> {
 const ONE_CORE: &str = "process.workers=1";
 
 /// Makes the groups of a cluster with a node at `host` what `file` says, once it has a leader.
-pub(crate) fn apply(host: &str, file: &Path) -> anyhow::Result<()> {
-    let output = Command::new(GCACHE)
+pub(crate) fn apply(place: &Place, host: &str, file: &Path) -> anyhow::Result<()> {
+    let output = Command::new(place.gcache())
         .args(["group", "apply", "--seeds", host])
         .arg(file)
         .output()
@@ -206,8 +199,8 @@ pub(crate) fn apply(host: &str, file: &Path) -> anyhow::Result<()> {
 }
 
 /// The id of the cluster that the node at `host` belongs to.
-pub(crate) fn cluster(host: &str) -> anyhow::Result<String> {
-    let output = Command::new(GCACHE)
+pub(crate) fn cluster(place: &Place, host: &str) -> anyhow::Result<String> {
+    let output = Command::new(place.gcache())
         .args(["cluster", "status", "--json", "--seeds", host])
         .output()
         .context("gcache runs")?;
@@ -391,6 +384,15 @@ async fn own(
 
 /// Redis that saves nothing. One thread executes all commands; with more workers others read and write for it.
 pub(crate) async fn redis(place: &Place, workers: usize) -> anyhow::Result<Server> {
+    redis_compatible(place, "redis-server", workers).await
+}
+
+/// As [`redis`], with another program that takes the same options.
+pub(crate) async fn redis_compatible(
+    place: &Place,
+    program: &'static str,
+    workers: usize,
+) -> anyhow::Result<Server> {
     let address = place.address(kind::REDIS, workers, 6379);
     let (host, threads) = (address.ip().to_string(), workers.to_string());
     let args = [
@@ -400,6 +402,8 @@ pub(crate) async fn redis(place: &Place, workers: usize) -> anyhow::Result<Serve
         "6379",
         "--save",
         "",
+        "--protected-mode",
+        "no",
         "--appendonly",
         "no",
         "--dir",
@@ -409,7 +413,7 @@ pub(crate) async fn redis(place: &Place, workers: usize) -> anyhow::Result<Serve
         "--io-threads-do-reads",
         "yes",
     ];
-    let mut process = Process::start(place, "redis-server", "redis-server", &args)?;
+    let mut process = Process::start(place, program, program, &args)?;
     process.listens(address).await?;
     Ok(Server {
         address,

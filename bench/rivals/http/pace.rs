@@ -13,7 +13,6 @@ use super::matrix::CONNECTIONS;
 use crate::place::Place;
 use crate::rounds::{Contest, Ratio, Scale, Setting, median, note};
 use crate::servers::Contestant;
-use crate::testkit::process::GCACHE as EXECUTABLE;
 use crate::workload::Data;
 
 /// Rates are multiples of this.
@@ -122,7 +121,7 @@ fn ask(
 ) -> anyhow::Result<Sample> {
     let report = place.folder().join("pace.json");
     let url = format!("http://{}", contestant.server.address);
-    let output = Command::new(EXECUTABLE)
+    let output = Command::new(place.gcache())
         .args(["loadgen", "--url", &url, "--group", "rows"])
         .args(["--keys", &data.keys.to_string()])
         .args(["--key-format", &format!("{}{{}}", data.start)])

@@ -1,6 +1,8 @@
 // Reads random rows with node-redis or node-postgres, at their default settings, until stdin closes.
-// The first line of stdin is the task. Each further line is answered with the number of rows read so far.
+// The first line of stdin is the task. Each further line is answered with the number of rows read so far, and with
+// the p99 latency of one of the readers since the previous line.
 // CommonJS, because only require() finds packages through NODE_PATH.
+const { createHistogram } = require("node:perf_hooks");
 const { createInterface } = require("node:readline");
 const { Client } = require("pg");
 const { createClient } = require("redis");
@@ -30,6 +32,21 @@ async function connect({ url, inFlight, select, rows }) {
 }
 
 let rowsRead = 0;
+const latenciesUs = createHistogram();
+
+/**
+ * Records the latency of a reader's requests. Doing so for all readers would add to the client's CPU time.
+ * @param {Reader} read
+ * @returns {Reader}
+ */
+function timed(read) {
+  return async (id) => {
+    const began = performance.now();
+    const value = await read(id);
+    latenciesUs.record(Math.ceil((performance.now() - began) * 1000));
+    return value;
+  };
+}
 
 /**
  * @param {Reader} read
@@ -48,13 +65,15 @@ async function readForever(read, rows) {
 async function main() {
   for await (const line of createInterface({ input: process.stdin })) {
     if (line === "") {
-      console.log(String(rowsRead));
+      console.log(JSON.stringify({ rowsRead, p99Us: latenciesUs.percentile(99) }));
+      latenciesUs.reset();
       continue;
     }
     /** @type {Task} */
     const task = JSON.parse(line);
+    const [first, ...others] = await connect(task);
     // A rejection ends the process.
-    for (const read of await connect(task)) void readForever(read, task.rows);
+    for (const read of [timed(first), ...others]) void readForever(read, task.rows);
   }
   process.exit(0);
 }

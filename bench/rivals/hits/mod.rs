@@ -1,0 +1,197 @@
+//! The cost of a hit, against nginx with memcached, Valkey, twemproxy, Redis and PostgreSQL's prepared SELECT.
+//!
+//! The main measure is keys per CPU second, which depends less than throughput on how clients and servers share the cores.
+
+mod cases;
+mod chart;
+mod cluster;
+mod connection;
+mod invalidation;
+mod load;
+mod meter;
+mod plan;
+mod report;
+mod results;
+mod rows;
+mod systems;
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use anyhow::Context;
+use tokio::time::Instant;
+
+pub(crate) use self::cases::ids as case_ids;
+use self::plan::Case;
+pub(crate) use self::report::full as markdown;
+use self::results::{Comparison, Memory, Results};
+use self::systems::Systems;
+use crate::memory;
+use crate::place::Place;
+use crate::process::find;
+use crate::report::said;
+use crate::rounds::{Scale, note};
+use crate::servers::cores;
+
+/// The default number of rounds, and the fewest that are published.
+pub(crate) const ROUNDS: usize = 7;
+
+/// The default duration of a sample.
+pub(crate) const DURATION: Duration = Duration::from_millis(600);
+
+const PROGRAMS: [&str; 7] = [
+    "setpriv",
+    "nginx",
+    "memcached",
+    "valkey-server",
+    "redis-server",
+    "nutcracker",
+    "node",
+];
+
+const NODE_PACKAGES: &str = "[process.version, ...['redis', 'pg'].map(name => name + ' ' + require(name + '/package.json').version)].join(', ')";
+
+pub(crate) struct Options<'a> {
+    pub(crate) gcache: &'a Path,
+    /// All cases run if it is empty.
+    pub(crate) cases: &'a [String],
+    pub(crate) scale: Scale,
+    pub(crate) duration: Duration,
+}
+
+impl Options<'_> {
+    fn wants(&self, id: &str) -> bool {
+        self.cases.is_empty() || self.cases.iter().any(|case| case == id)
+    }
+}
+
+/// Measures the selected cases. One that fails is recorded, and the others still run.
+pub(crate) async fn measure(options: &Options<'_>) -> anyhow::Result<Results> {
+    for program in PROGRAMS {
+        find(program)?;
+    }
+    let mut systems = Systems::new(options.gcache)?;
+    let mut results = Results {
+        date: said("date", &["-u", "+%F"]),
+        machine: format!("{} cores, {}", cores(), said("uname", &["-sm"])),
+        versions: versions(options.gcache, systems.postgres_version()),
+        repeats: options.scale.repeats,
+        seconds: options.duration.as_secs_f64(),
+        ..Results::default()
+    };
+    let failures = &mut results.failures;
+    for case in cases::all().into_iter().filter(|it| options.wants(it.id)) {
+        let compared = attempt(case.id, failures, compare(&mut systems, case, options)).await;
+        results.comparisons.extend(compared);
+    }
+    systems.stop_all();
+    if options.wants(cases::INVALIDATION) {
+        let measuring = invalidation::measure(&mut systems, &options.scale, options.duration);
+        let measured = attempt(cases::INVALIDATION, failures, measuring).await;
+        results.invalidations = measured.unwrap_or_default();
+    }
+    if options.wants(cases::MEMORY) {
+        results.memory = attempt(cases::MEMORY, failures, memory(options.gcache)).await;
+    }
+    Ok(results)
+}
+
+async fn attempt<T>(
+    id: &str,
+    failures: &mut Vec<String>,
+    measuring: impl Future<Output = anyhow::Result<T>>,
+) -> Option<T> {
+    let began = Instant::now();
+    let measured = Box::pin(measuring).await;
+    if let Err(error) = &measured {
+        note(&format!("{id} failed: {error:#}"));
+        failures.push(format!("{id}: {error:#}"));
+    }
+    note(&format!("{id} took {:.0?}", began.elapsed()));
+    measured.ok()
+}
+
+async fn compare(
+    systems: &mut Systems,
+    case: Case,
+    options: &Options<'_>,
+) -> anyhow::Result<Comparison> {
+    systems.prepare(&case).await?;
+    let (scale, contestants) = (&options.scale, case.contestants());
+    let rounds = scale.in_turns(scale.repeats, contestants.len(), async |index| {
+        let contestant = contestants[index];
+        let sample = systems.sample(contestant, case.load, options.duration);
+        sample.await.with_context(|| contestant.label())
+    });
+    let samples = rounds.await?;
+    let comparison = Comparison::new(case, samples);
+    for verdict in comparison.verdicts() {
+        note(&format!(
+            "{} against {}, {:?}: {}, goal {}",
+            verdict.title(),
+            verdict.peer.contestant.label(),
+            verdict.goal.measure,
+            verdict.ratio,
+            verdict.goal.minimum
+        ));
+    }
+    Ok(comparison)
+}
+
+async fn memory(gcache: &Path) -> anyhow::Result<Memory> {
+    let measured = memory::measure(&Place::claim(gcache)?).await?;
+    let resident = |name| {
+        let found = measured.iter().find(|it| it.name == name);
+        found.map(|it| it.resident).context(name)
+    };
+    Ok(Memory {
+        gcache: resident("gcache")?,
+        redis: resident("Redis")?,
+        memcached: resident("memcached")?,
+    })
+}
+
+fn versions(gcache: &Path, postgres: String) -> Vec<(&'static str, String)> {
+    vec![
+        ("gcache", said(&gcache.to_string_lossy(), &["--version"])),
+        ("nginx", said("nginx", &["-v"])),
+        ("memcached", said("memcached", &["-V"])),
+        ("Valkey", said("valkey-server", &["--version"])),
+        ("Redis", said("redis-server", &["--version"])),
+        ("twemproxy", said("nutcracker", &["--version"])),
+        ("PostgreSQL", postgres),
+        ("Node.js", said("node", &["--print", NODE_PACKAGES])),
+    ]
+}
+
+/// Whether every case has been measured, in enough rounds.
+pub(crate) fn is_complete(results: &Results) -> bool {
+    let mut series = results.comparisons.iter().flat_map(|it| &it.series);
+    results.comparisons.len() == cases::all().len()
+        && series.all(|it| it.samples.len() >= ROUNDS)
+        && !results.invalidations.is_empty()
+        && results.memory.is_some()
+}
+
+/// Writes `hits.md`, `hits.json` and `hits.svg`.
+pub(crate) fn write(results: &Results, folder: &Path) -> anyhow::Result<()> {
+    std::fs::create_dir_all(folder)
+        .with_context(|| format!("cannot create {}", folder.display()))?;
+    let json = serde_json::to_string(results)? + "\n";
+    std::fs::write(folder.join("hits.json"), json)?;
+    std::fs::write(folder.join("hits.md"), markdown(results))?;
+    std::fs::write(folder.join("hits.svg"), chart::draw(&results.verdicts()))?;
+    note(&format!("written to {}", folder.display()));
+    Ok(())
+}
+
+/// Replaces the results in the repository, and their summary in the manual.
+pub(crate) fn publish(results: &Results) -> anyhow::Result<()> {
+    // Cargo sets it at run time too, which holds for a program that was built in another checkout.
+    let root = std::env::var_os("CARGO_MANIFEST_DIR");
+    let root = root.map_or(env!("CARGO_MANIFEST_DIR").into(), PathBuf::from);
+    write(results, &root.join("bench/results"))?;
+    let path = root.join("docs/performance.md");
+    let page = report::update_page(&std::fs::read_to_string(&path)?, results)?;
+    std::fs::write(&path, page).with_context(|| format!("cannot write {}", path.display()))
+}

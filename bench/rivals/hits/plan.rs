@@ -1,0 +1,234 @@
+//! The terms in which a case is described: its load, its contestants and its goals. Pure.
+
+use serde::Serialize;
+
+use crate::rounds::Setting;
+
+/// The `workers` of a gcache with default settings, and of PostgreSQL, which has no such setting.
+pub(crate) const DEFAULT_WORKERS: usize = 0;
+
+/// The rows that a system holds, and how a client chooses among them.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize)]
+pub(crate) struct Dataset {
+    pub(crate) keys: usize,
+    pub(crate) value_bytes: usize,
+    /// Zipf with exponent 0.99, or else uniform.
+    pub(crate) is_zipf: bool,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+pub(crate) enum Protocol {
+    Http,
+    Resp,
+    /// The gRPC stream from a frontend to a node.
+    Pipeline,
+    Postgres,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+pub(crate) enum Client {
+    /// One thread of this process.
+    Rust,
+    /// node-redis or node-postgres.
+    NodeJs,
+}
+
+/// PostgreSQL is never pipelined: it gets `connections` from the Rust client, and `depth` connections from Node.js.
+#[derive(Clone, Copy, Debug, Serialize)]
+pub(crate) struct Load {
+    pub(crate) dataset: Dataset,
+    /// The protocol of the contestants that have a choice.
+    pub(crate) protocol: Protocol,
+    pub(crate) client: Client,
+    pub(crate) connections: usize,
+    /// Commands in flight on each connection.
+    pub(crate) depth: usize,
+    /// More than one makes the command an MGET.
+    pub(crate) keys_per_command: usize,
+}
+
+/// What a contestant stands for in a comparison.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+pub(crate) enum Role {
+    Gcache,
+    FixedWorkers,
+    NearCache,
+    NearCacheHttp,
+    GcacheWithWrites,
+    NearCacheWithWrites,
+    ThreeNodes,
+    TwelveNodes,
+    TenTimesKeys,
+    Node,
+    Nginx,
+    Valkey,
+    Twemproxy,
+    Redis,
+    Postgres,
+}
+
+impl Role {
+    pub(crate) fn name(self) -> &'static str {
+        match self {
+            Self::Gcache => "gcache",
+            Self::FixedWorkers => "gcache with fixed workers",
+            Self::NearCache => "gcache, near cache",
+            Self::NearCacheHttp => "gcache, near cache over HTTP",
+            Self::GcacheWithWrites => "gcache, 1% writes",
+            Self::NearCacheWithWrites => "gcache, near cache, 1% writes",
+            Self::ThreeNodes => "gcache, 3 nodes",
+            Self::TwelveNodes => "gcache, 12 nodes",
+            Self::TenTimesKeys => "gcache, ten times the keys",
+            Self::Node => "gcache node",
+            Self::Nginx => "nginx → memcached",
+            Self::Valkey => "Valkey",
+            Self::Twemproxy => "twemproxy → Valkey",
+            Self::Redis => "Redis",
+            Self::Postgres => "PostgreSQL",
+        }
+    }
+
+    /// Whether one command in a hundred invalidates its key instead of reading it.
+    pub(crate) fn has_writes(self) -> bool {
+        matches!(self, Self::GcacheWithWrites | Self::NearCacheWithWrites)
+    }
+
+    /// The worker settings that are measured. The better one counts.
+    fn workers(self) -> &'static [usize] {
+        match self {
+            Self::FixedWorkers | Self::Nginx | Self::Valkey | Self::Twemproxy | Self::Redis => {
+                &crate::rounds::WORKERS
+            }
+            _ => &[DEFAULT_WORKERS],
+        }
+    }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+pub(crate) struct Contestant {
+    pub(crate) role: Role,
+    /// Threads per process.
+    pub(crate) workers: usize,
+}
+
+impl Contestant {
+    pub(crate) fn setting(self) -> Setting {
+        Setting {
+            name: self.role.name(),
+            workers: self.workers,
+        }
+    }
+
+    pub(crate) fn label(self) -> String {
+        match self.workers {
+            DEFAULT_WORKERS => self.role.name().to_owned(),
+            workers => format!("{} ({workers})", self.role.name()),
+        }
+    }
+
+    /// The load of a case, as this contestant receives it.
+    pub(crate) fn adapt(self, mut load: Load) -> Load {
+        match self.role {
+            Role::Nginx | Role::NearCacheHttp => load.protocol = Protocol::Http,
+            Role::Node => load.protocol = Protocol::Pipeline,
+            Role::Postgres => load.protocol = Protocol::Postgres,
+            Role::TenTimesKeys => load.dataset.keys *= 10,
+            _ => {}
+        }
+        load
+    }
+}
+
+/// What a goal compares. More is better.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+pub(crate) enum Measure {
+    /// Keys per CPU second of all server processes.
+    ServerCpu,
+    /// Keys per CPU second of the servers and the client.
+    TotalCpu,
+    /// Keys per second.
+    Throughput,
+    /// The relative gain in `ServerCpu` of the subject over the peer, as a share of that of `NearCache` over `Gcache`.
+    GainKept,
+}
+
+impl Measure {
+    pub(crate) fn name(self) -> &'static str {
+        match self {
+            Self::ServerCpu => "Keys per CPU second of the servers",
+            Self::TotalCpu => "Keys per CPU second of servers and client",
+            Self::Throughput => "Throughput",
+            Self::GainKept => "Share of the near cache's gain that remains with writes",
+        }
+    }
+}
+
+/// The lowest acceptable ratio of the subject's measure to the peer's.
+#[derive(Clone, Copy, Debug, Serialize)]
+pub(crate) struct Goal {
+    pub(crate) subject: Role,
+    pub(crate) peer: Role,
+    pub(crate) measure: Measure,
+    pub(crate) minimum: f64,
+}
+
+/// A load, and the systems that take turns under it.
+#[derive(Clone, Debug, Serialize)]
+pub(crate) struct Case {
+    /// Its name for `--case`.
+    pub(crate) id: &'static str,
+    pub(crate) title: &'static str,
+    pub(crate) load: Load,
+    pub(crate) roles: Vec<Role>,
+    pub(crate) goals: Vec<Goal>,
+}
+
+impl Case {
+    pub(crate) fn new(id: &'static str, title: &'static str, load: Load) -> Self {
+        Self {
+            id,
+            title,
+            load,
+            roles: Vec::new(),
+            goals: Vec::new(),
+        }
+    }
+
+    /// Measures these roles, whether or not a goal names them.
+    pub(crate) fn with(mut self, roles: &[Role]) -> Self {
+        for role in roles {
+            if !self.roles.contains(role) {
+                self.roles.push(*role);
+            }
+        }
+        self
+    }
+
+    /// Adds a goal, and the roles that it compares.
+    pub(crate) fn goal(
+        mut self,
+        subject: Role,
+        peer: Role,
+        measure: Measure,
+        minimum: f64,
+    ) -> Self {
+        self.goals.push(Goal {
+            subject,
+            peer,
+            measure,
+            minimum,
+        });
+        if measure == Measure::GainKept {
+            self = self.with(&[Role::NearCache, Role::Gcache]);
+        }
+        self.with(&[subject, peer])
+    }
+
+    pub(crate) fn contestants(&self) -> Vec<Contestant> {
+        let settings = |&role: &Role| {
+            let workers = role.workers().iter();
+            workers.map(move |&workers| Contestant { role, workers })
+        };
+        self.roles.iter().flat_map(settings).collect()
+    }
+}

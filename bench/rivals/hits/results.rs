@@ -1,0 +1,192 @@
+//! Samples, and the ratios and verdicts that follow from them. Pure.
+
+use serde::Serialize;
+
+use super::plan::{Case, Contestant, Goal, Measure, Role};
+use crate::rounds::{Contest, Ratio, median};
+
+/// One contestant in one round. CPU times are per key read.
+#[derive(Clone, Debug, Default, Serialize)]
+pub(crate) struct Sample {
+    pub(crate) keys_per_second: f64,
+    /// Of a round trip, which carries all commands that a connection has in flight.
+    pub(crate) p99_us: f64,
+    /// By kind of server process.
+    pub(crate) processes_cpu_us: Vec<(&'static str, f64)>,
+    pub(crate) client_cpu_us: f64,
+    /// PostgreSQL as gcache's origin. It is not among the server processes.
+    pub(crate) origin_cpu_us: Option<f64>,
+    /// The share of the keys that the frontend served from its near cache.
+    pub(crate) local_share: Option<f64>,
+    /// The mean number of calls in a message from the frontend to a node.
+    pub(crate) batch_calls: Option<f64>,
+    /// CPU time of unrelated processes, as a share of all cores.
+    pub(crate) other_cpu_percent: f64,
+}
+
+impl Sample {
+    pub(crate) fn servers_cpu_us(&self) -> f64 {
+        self.processes_cpu_us.iter().map(|(_, cpu_us)| cpu_us).sum()
+    }
+
+    fn measure(&self, measure: Measure) -> f64 {
+        match measure {
+            Measure::ServerCpu | Measure::GainKept => 1e6 / self.servers_cpu_us(),
+            Measure::TotalCpu => 1e6 / (self.servers_cpu_us() + self.client_cpu_us),
+            Measure::Throughput => self.keys_per_second,
+        }
+    }
+}
+
+/// The samples of one contestant, by round.
+#[derive(Debug, Serialize)]
+pub(crate) struct Series {
+    #[serde(flatten)]
+    pub(crate) contestant: Contestant,
+    pub(crate) samples: Vec<Sample>,
+}
+
+impl Series {
+    pub(crate) fn median(&self, number: impl Fn(&Sample) -> f64) -> f64 {
+        median(self.samples.iter().map(number))
+    }
+
+    /// The median of the rounds that have the number, if any has.
+    pub(crate) fn optional(&self, number: impl Fn(&Sample) -> Option<f64>) -> Option<f64> {
+        Some(median(self.samples.iter().filter_map(number))).filter(|median| !median.is_nan())
+    }
+}
+
+#[derive(Debug, Serialize)]
+pub(crate) struct Comparison {
+    #[serde(flatten)]
+    pub(crate) case: Case,
+    pub(crate) series: Vec<Series>,
+}
+
+/// A goal, with the contestants that count for it and their ratio.
+pub(crate) struct Verdict<'a> {
+    pub(crate) case: &'a Case,
+    pub(crate) goal: Goal,
+    pub(crate) subject: &'a Series,
+    pub(crate) peer: &'a Series,
+    pub(crate) ratio: Ratio,
+}
+
+impl Verdict<'_> {
+    pub(crate) fn is_met(&self) -> bool {
+        self.ratio.median >= self.goal.minimum
+    }
+
+    /// The load, with what sets the subject apart if the title does not say it.
+    pub(crate) fn title(&self) -> String {
+        let title = self.case.title;
+        match self.goal.subject {
+            Role::NearCacheHttp => format!("{title}, near cache over HTTP"),
+            Role::NearCache if !title.contains("near cache") => format!("{title}, near cache"),
+            _ => title.to_owned(),
+        }
+    }
+}
+
+impl Comparison {
+    /// `samples` is by contestant and then by round.
+    pub(crate) fn new(case: Case, samples: Vec<Vec<Sample>>) -> Self {
+        let series = case.contestants().into_iter().zip(samples);
+        let series = series.map(|(contestant, samples)| Series {
+            contestant,
+            samples,
+        });
+        Self {
+            series: series.collect(),
+            case,
+        }
+    }
+
+    /// The worker setting of a role that has the highest median of the measure.
+    pub(crate) fn best(&self, role: Role, measure: Measure) -> &Series {
+        let series = self.series.iter();
+        let settings: Vec<_> = series.clone().map(|it| it.contestant.setting()).collect();
+        let samples: Vec<_> = series.map(|it| it.samples.clone()).collect();
+        let contest = Contest::new(&settings, &samples, |sample| sample.measure(measure));
+        &self.series[contest.better(role.name())]
+    }
+
+    /// The ratio of two roles in each round.
+    fn ratios(&self, subject: Role, peer: Role, measure: Measure) -> impl Iterator<Item = f64> {
+        let [subject, peer] = [subject, peer].map(|role| &self.best(role, measure).samples);
+        let rounds = subject.iter().zip(peer);
+        rounds.map(move |(subject, peer)| subject.measure(measure) / peer.measure(measure))
+    }
+
+    pub(crate) fn verdicts(&self) -> impl Iterator<Item = Verdict<'_>> {
+        self.case.goals.iter().map(|&goal| {
+            let ratios = self.ratios(goal.subject, goal.peer, goal.measure);
+            let ratio = if goal.measure == Measure::GainKept {
+                let without_writes = self.ratios(Role::NearCache, Role::Gcache, goal.measure);
+                let rounds = ratios.zip(without_writes);
+                Ratio::of(rounds.map(|(with, without)| gain_kept(with, without)))
+            } else {
+                Ratio::of(ratios)
+            };
+            Verdict {
+                case: &self.case,
+                goal,
+                subject: self.best(goal.subject, goal.measure),
+                peer: self.best(goal.peer, goal.measure),
+                ratio,
+            }
+        })
+    }
+}
+
+/// The share of a speedup's excess over 1 that remains with writes. A loss on either side counts as nothing kept.
+fn gain_kept(with_writes: f64, without_writes: f64) -> f64 {
+    if without_writes <= 1.0 {
+        return 0.0;
+    }
+    ((with_writes - 1.0) / (without_writes - 1.0)).max(0.0)
+}
+
+/// The latency of a `DELETE` over all rounds.
+#[derive(Debug, Serialize)]
+pub(crate) struct Invalidation {
+    /// Frontends that have the key in their near cache.
+    pub(crate) holders: usize,
+    pub(crate) count: u64,
+    pub(crate) p50_us: u64,
+    pub(crate) p99_us: u64,
+}
+
+/// Resident bytes per entry, beyond its key and value.
+#[derive(Debug, Serialize)]
+pub(crate) struct Memory {
+    pub(crate) gcache: f64,
+    pub(crate) redis: f64,
+    pub(crate) memcached: f64,
+}
+
+/// One run.
+#[derive(Debug, Default, Serialize)]
+pub(crate) struct Results {
+    pub(crate) date: String,
+    pub(crate) machine: String,
+    pub(crate) versions: Vec<(&'static str, String)>,
+    pub(crate) repeats: usize,
+    pub(crate) seconds: f64,
+    pub(crate) comparisons: Vec<Comparison>,
+    pub(crate) invalidations: Vec<Invalidation>,
+    pub(crate) memory: Option<Memory>,
+    /// The cases that failed, with the cause.
+    pub(crate) failures: Vec<String>,
+}
+
+impl Results {
+    /// All verdicts by measure, with the comparisons of worker settings after the others.
+    pub(crate) fn verdicts(&self) -> Vec<Verdict<'_>> {
+        let verdicts = self.comparisons.iter().flat_map(Comparison::verdicts);
+        let mut verdicts: Vec<_> = verdicts.collect();
+        verdicts.sort_by_key(|it| (it.goal.measure as u8, it.goal.peer == Role::FixedWorkers));
+        verdicts
+    }
+}

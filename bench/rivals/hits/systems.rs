@@ -1,0 +1,292 @@
+//! Starts the systems that a case compares, each on its own addresses, and samples one of them under load.
+
+use std::collections::HashMap;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{Context, ensure};
+
+use super::cluster::{Cluster, Shape};
+use super::load::{self, Endpoint, Turn};
+use super::meter::Processes;
+use super::plan::{Case, Contestant, Dataset, Load, Protocol, Role};
+use super::results::Sample;
+use super::rows::{self, Rows, redis_key};
+use crate::fill;
+use crate::place::Place;
+use crate::process::Process;
+use crate::servers::{self, Server, kind};
+use crate::testkit::address::{GRPC, HTTP, RESP};
+use crate::testkit::postgres::Postgres;
+
+/// Room for the connections of all clusters and two samples, and no statistics that a production server may not collect.
+const POSTGRES_SETTINGS: [&str; 2] = ["max_connections=400", "pg_stat_statements.track=none"];
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Software {
+    Gcache(Shape),
+    Nginx,
+    Valkey,
+    Twemproxy,
+    Redis,
+    Postgres,
+}
+
+/// What identifies a running system. Contestants with the same one share it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct Spec {
+    software: Software,
+    workers: usize,
+    dataset: Dataset,
+}
+
+impl Spec {
+    fn of(contestant: Contestant, load: Load) -> Self {
+        let gcache = |nodes, has_near_cache| {
+            Software::Gcache(Shape {
+                nodes,
+                frontends: 1,
+                has_near_cache,
+            })
+        };
+        let software = match contestant.role {
+            Role::Gcache
+            | Role::FixedWorkers
+            | Role::GcacheWithWrites
+            | Role::TenTimesKeys
+            | Role::Node => gcache(1, false),
+            Role::NearCache | Role::NearCacheHttp | Role::NearCacheWithWrites => gcache(1, true),
+            Role::ThreeNodes => gcache(3, false),
+            Role::TwelveNodes => gcache(12, false),
+            Role::Nginx => Software::Nginx,
+            Role::Valkey => Software::Valkey,
+            Role::Twemproxy => Software::Twemproxy,
+            Role::Redis => Software::Redis,
+            Role::Postgres => Software::Postgres,
+        };
+        Self {
+            software,
+            workers: contestant.workers,
+            dataset: contestant.adapt(load).dataset,
+        }
+    }
+}
+
+enum System {
+    Gcache(Cluster),
+    Peer {
+        server: Server,
+        _place: Place,
+    },
+    /// The server that is also gcache's origin.
+    Postgres,
+}
+
+pub(super) struct Systems {
+    gcache: PathBuf,
+    running: Vec<(Spec, System)>,
+    /// The datasets that have a table.
+    rows: HashMap<Dataset, Arc<Rows>>,
+    postgres: Postgres,
+    _place: Place,
+}
+
+impl Systems {
+    /// Starts only PostgreSQL.
+    pub(super) fn new(gcache: &Path) -> anyhow::Result<Self> {
+        let place = Place::claim(gcache)?;
+        Ok(Self {
+            gcache: gcache.to_owned(),
+            running: Vec::new(),
+            rows: HashMap::new(),
+            postgres: Postgres::start(place.folder(), &POSTGRES_SETTINGS, None),
+            _place: place,
+        })
+    }
+
+    pub(super) fn postgres_version(&self) -> String {
+        self.postgres.sql("SHOW server_version")
+    }
+
+    /// Starts and fills the systems of a case, and stops all others.
+    pub(super) async fn prepare(&mut self, case: &Case) -> anyhow::Result<()> {
+        let contestants = case.contestants().into_iter();
+        let specs: Vec<_> = contestants.map(|it| Spec::of(it, case.load)).collect();
+        self.running.retain(|(spec, _)| specs.contains(spec));
+        for spec in specs {
+            if self.running.iter().all(|(running, _)| *running != spec) {
+                let started = self.start(spec).await;
+                let system = started.with_context(|| format!("cannot start {spec:?}"))?;
+                self.running.push((spec, system));
+            }
+        }
+        Ok(())
+    }
+
+    pub(super) fn stop_all(&mut self) {
+        self.running.clear();
+    }
+
+    /// The rows of a dataset, whose table this creates if needed. A `bigint` key is PostgreSQL's cheapest lookup.
+    pub(super) fn rows(&mut self, dataset: Dataset) -> anyhow::Result<Arc<Rows>> {
+        if let Some(rows) = self.rows.get(&dataset) {
+            return Ok(Arc::clone(rows));
+        }
+        let (table, data) = (rows::table(dataset), rows::data(dataset));
+        let (prefix, digits, last, bytes) = (data.start, data.digits, data.keys, data.value_bytes);
+        self.postgres.sql(&format!(
+            "CREATE TABLE IF NOT EXISTS {table} (id bigint PRIMARY KEY, k text NOT NULL UNIQUE, v text NOT NULL);
+             INSERT INTO {table} SELECT id, k, rpad('', {bytes}, k)
+             FROM generate_series(0, {last}) id, concat('{prefix}', lpad(id::text, {digits}, '0')) k
+             WHERE NOT EXISTS (SELECT FROM {table})"
+        ));
+        self.postgres
+            .sql(&format!("VACUUM (FREEZE, ANALYZE) {table}"));
+        let rows = Arc::new(Rows::new(dataset)?);
+        self.rows.insert(dataset, Arc::clone(&rows));
+        Ok(rows)
+    }
+
+    /// Starts an empty cluster. [`rows`](Self::rows) must have created the dataset's table.
+    pub(super) async fn cluster(
+        &self,
+        shape: Shape,
+        workers: usize,
+        dataset: Dataset,
+    ) -> anyhow::Result<Cluster> {
+        let place = Place::claim(&self.gcache)?;
+        Cluster::start(place, shape, workers, self.postgres.url(), dataset).await
+    }
+
+    async fn start(&mut self, spec: Spec) -> anyhow::Result<System> {
+        let rows = self.rows(spec.dataset)?;
+        let place = Place::claim(&self.gcache)?;
+        let server = match spec.software {
+            Software::Gcache(shape) => {
+                let cluster = self.cluster(shape, spec.workers, spec.dataset).await?;
+                cluster.fill(&rows).await?;
+                return Ok(System::Gcache(cluster));
+            }
+            Software::Postgres => return Ok(System::Postgres),
+            Software::Nginx => {
+                servers::nginx(&place, rows::data(spec.dataset), spec.workers).await?
+            }
+            Software::Valkey => filled(&place, "valkey-server", spec).await?,
+            Software::Redis => filled(&place, "redis-server", spec).await?,
+            Software::Twemproxy => {
+                twemproxy(&place, filled(&place, "valkey-server", spec).await?).await?
+            }
+        };
+        Ok(System::Peer {
+            server,
+            _place: place,
+        })
+    }
+
+    /// Measures one contestant of the case that was prepared last.
+    pub(super) async fn sample(
+        &self,
+        contestant: Contestant,
+        load: Load,
+        duration: Duration,
+    ) -> anyhow::Result<Sample> {
+        let spec = Spec::of(contestant, load);
+        let found = self.running.iter().find(|(running, _)| *running == spec);
+        let (_, system) = found.context("the case was not prepared")?;
+        let (load, has_writes) = (contestant.adapt(load), contestant.role.has_writes());
+        let turn = Turn {
+            load,
+            has_writes,
+            rows: Arc::clone(&self.rows[&spec.dataset]),
+            endpoint: self.endpoint(system, load.protocol),
+            processes: self.processes(system, contestant.role),
+            duration,
+        };
+        let System::Gcache(cluster) = system else {
+            return Ok(load::run(turn).await?.sample);
+        };
+        let before = cluster.counters().await?;
+        let outcome = load::run(turn).await?;
+        let after = cluster.counters().await?;
+        let keys = outcome.keys_read as f64;
+        // A key that an earlier sample invalidated may still have to be loaded.
+        let loaded = after.loaded_keys - before.loaded_keys;
+        ensure!(
+            has_writes || loaded <= keys / 100.0,
+            "{loaded} of {keys} reads were misses"
+        );
+        let messages = after.messages - before.messages;
+        let local_share = (after.local_hits - before.local_hits) / keys;
+        Ok(Sample {
+            local_share: cluster.shape.has_near_cache.then_some(local_share),
+            batch_calls: (messages > 0.0).then(|| (after.calls - before.calls) / messages),
+            ..outcome.sample
+        })
+    }
+
+    fn endpoint(&self, system: &System, protocol: Protocol) -> Endpoint {
+        match (system, protocol) {
+            (System::Gcache(cluster), Protocol::Http) => Endpoint::Http(cluster.frontend(1, HTTP)),
+            (System::Gcache(cluster), Protocol::Pipeline) => Endpoint::Pipeline {
+                node: cluster.place.address(kind::NODE, 1, GRPC),
+                cluster_id: cluster.id.clone(),
+                from: cluster.place.client(),
+            },
+            (System::Gcache(cluster), _) => Endpoint::Resp(cluster.frontend(1, RESP)),
+            (System::Peer { server, .. }, Protocol::Http) => Endpoint::Http(server.address),
+            (System::Peer { server, .. }, _) => Endpoint::Resp(server.address),
+            (System::Postgres, _) => Endpoint::Postgres(self.postgres.url().to_owned()),
+        }
+    }
+
+    fn processes(&self, system: &System, role: Role) -> Processes {
+        let postgres = self.postgres.server().as_raw().unsigned_abs();
+        let named = |processes: &[Process]| -> Vec<_> {
+            processes.iter().map(|it| (it.name(), it.id())).collect()
+        };
+        let servers = match system {
+            System::Gcache(cluster) if role == Role::Node => named(&cluster.nodes),
+            System::Gcache(cluster) => [named(&cluster.frontends), named(&cluster.nodes)].concat(),
+            System::Peer { server, .. } => named(&server.processes),
+            System::Postgres => vec![("postgres", postgres)],
+        };
+        Processes {
+            servers,
+            origin: role.has_writes().then_some(postgres),
+        }
+    }
+}
+
+/// Redis or Valkey with all rows.
+async fn filled(place: &Place, program: &'static str, spec: Spec) -> anyhow::Result<Server> {
+    let server = servers::redis_compatible(place, program, spec.workers).await?;
+    let rows = rows::data(spec.dataset).rows();
+    fill::redis(
+        server.address,
+        rows.map(|(key, value)| (redis_key(&key), value)),
+    )?;
+    Ok(server)
+}
+
+/// One connection to the server lets twemproxy pipeline the commands of all its clients.
+async fn twemproxy(place: &Place, valkey: Server) -> anyhow::Result<Server> {
+    let address = place.address(kind::TWEMPROXY, 1, RESP);
+    let config = format!(
+        "rows:\n  listen: {address}\n  redis: true\n  preconnect: true\n  server_connections: 1\n  servers:\n   - {}:1\n",
+        valkey.address
+    );
+    place.write("twemproxy.yml", &config)?;
+    let args = [
+        "--conf-file=twemproxy.yml",
+        "--pid-file=twemproxy.pid",
+        "--output=/dev/stderr",
+        &format!("--stats-addr={}", address.ip()),
+        &format!("--stats-port={}", address.port() + 1),
+    ];
+    let mut process = Process::start(place, "nutcracker", "nutcracker", &args)?;
+    process.listens(address).await?;
+    let mut processes = vec![process];
+    processes.extend(valkey.processes);
+    Ok(Server { address, processes })
+}
