@@ -10,8 +10,8 @@ COPY . .
 # The cache mounts, which require BuildKit, keep compiled dependencies between builds.
 RUN --mount=type=cache,target=/usr/local/cargo/registry \
     --mount=type=cache,target=/gcache/target,sharing=locked \
-    cargo build --locked --release \
-    && ecs/image/files target/release/gcache /image /volumes
+    cargo build --locked --profile dist \
+    && ecs/image/files target/dist/gcache /image /volumes
 
 FROM scratch
 COPY --from=build /image/ /

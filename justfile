@@ -14,6 +14,10 @@ target_directory := absolute_path(env("CARGO_TARGET_DIR", "target"))
 # The release executable with the test features. It is a copy, because `release` builds another one in the same place.
 tested_executable := target_directory / "tested/gcache"
 
+# Images and benchmarks use link-time optimization, which takes minutes. GCACHE_BUILD_PROFILE=release skips it, as CI does.
+dist_profile := env("GCACHE_BUILD_PROFILE", "dist")
+dist_executable := target_directory / dist_profile / "gcache"
+
 # List the recipes
 [private]
 default:
@@ -218,28 +222,29 @@ turns *ARGS:
     @exec bench/turns "$@"
 
 # Profile a GET in the frontend and the node, and write docs/images/get.svg
-profile: release
-    bench/profile "${CARGO_TARGET_DIR:-target}/release/gcache" docs/images/get.svg
+profile: dist-binary
+    bench/profile "{{ dist_executable }}" docs/images/get.svg
 
-# Benchmark against nginx with memcached, groupcache and Redis; takes 30 minutes, or 5 with --quick
+# Benchmark against other caches and PostgreSQL; takes 30 minutes, 5 with --quick, or 12 with --only hits
 bench-rivals *ARGS:
-    cargo bench --bench rivals -- "$@"
+    @case " $* " in *" --gcache"[\ =]* | *" --help "* | *" -h "*) cargo bench {{ optimized }} --bench rivals -- "$@" ;; \
+        *) just dist-binary && cargo bench {{ optimized }} --bench rivals -- --gcache "{{ dist_executable }}" "$@" ;; esac
 
 # Measure Raft commit latency and idle load on three nodes
-bench-control *ARGS:
-    cargo bench --bench cluster -- control "$@"
+bench-control *ARGS: dist-binary
+    GCACHE_TESTED="{{ dist_executable }}" cargo bench {{ optimized }} --bench cluster -- control "$@"
 
 # Measure bootstrap, failover and topology propagation times
-bench-faults *ARGS:
-    cargo bench --bench cluster -- faults "$@"
+bench-faults *ARGS: dist-binary
+    GCACHE_TESTED="{{ dist_executable }}" cargo bench {{ optimized }} --bench cluster -- faults "$@"
 
 # Measure latency, rate, failover and staleness of groups with `follow`; ARGS select parts
-bench-follow *ARGS:
-    cargo bench {{ optimized }} --bench cluster -- follow "$@"
+bench-follow *ARGS: dist-binary
+    GCACHE_TESTED="{{ dist_executable }}" cargo bench {{ optimized }} --bench cluster -- follow "$@"
 
 # Measure errors, hit ratio and latency while nodes join, leave and fail; ARGS select scenarios
-bench-moves *ARGS:
-    cargo bench --bench cluster -- moves "$@"
+bench-moves *ARGS: dist-binary
+    GCACHE_TESTED="{{ dist_executable }}" cargo bench {{ optimized }} --bench cluster -- moves "$@"
 
 # Format the code
 fmt:
@@ -274,14 +279,19 @@ build:
 release:
     cargo build --locked --release
 
+# Build the executable of images and benchmarks, with link-time optimization: target/dist/gcache
+dist-binary:
+    @case "{{ dist_profile }}" in dist | release) ;; *) echo "GCACHE_BUILD_PROFILE must be dist or release" >&2; exit 2 ;; esac
+    cargo build --locked --profile {{ dist_profile }}
+
 # Build the container image without Docker: target/image/gcache.tar
-image: release
-    @ecs/image/build "${CARGO_TARGET_DIR:-target}/release/gcache" "${CARGO_TARGET_DIR:-target}/image"
+image: dist-binary
+    @ecs/image/build "{{ dist_executable }}" "${CARGO_TARGET_DIR:-target}/image"
 
 # Smoke-test the image in Docker with a node, a frontend and an operator command
 image-try: image
     @ecs/image/try "${CARGO_TARGET_DIR:-target}/image/gcache.tar" \
-        "gcache:$("${CARGO_TARGET_DIR:-target}/release/gcache" --version | cut -d ' ' -f 2)"
+        "gcache:$("{{ dist_executable }}" --version | cut -d ' ' -f 2)"
 
 # Create or update a deployment on AWS: ENV [PARAMETER=VALUE ...] [--keep-images] [--groups FILE] [--dry-run]
 deploy *ARGS:
@@ -341,10 +351,11 @@ task-definitions ENV:
 destroy *ARGS:
     @just ecs-tool destroy "$@"
 
+# The tool needs an executable only for certificates and reports, so that of `release` will do.
 [private]
 ecs-tool *ARGS:
-    @target=${CARGO_TARGET_DIR:-target}; \
-        PYTHONPATH=ecs exec python3 -m local.launch --image "$target/image" --gcache "$target/release/gcache" "$@"
+    @target=${CARGO_TARGET_DIR:-target}; gcache="{{ dist_executable }}"; [ -x "$gcache" ] || gcache=$target/release/gcache; \
+        PYTHONPATH=ecs exec python3 -m local.launch --image "$target/image" --gcache "$gcache" "$@"
 
 # Check the CloudFormation stacks with cfn-lint and project rules; --bless regenerates their documentation
 infra-check *ARGS:
@@ -370,22 +381,22 @@ ecs-local *ARGS:
     @just ecs-python local "$@"
 
 # Run operational scenarios on the local ECS, or those that ARGS name, and write bench/results/ecs/
-ecs-week *ARGS: release
-    @just ecs-python check.week "$(realpath "${CARGO_TARGET_DIR:-target}")/release/gcache" "$@"
+ecs-week *ARGS: dist-binary
+    @just ecs-python check.week "$(realpath "{{ dist_executable }}")" "$@"
 
 # Run an experiment on the local ECS: scaling, stampede, fault, zone, zone-balancer, zone-primary, cost or all [--quick]
-experiment *ARGS: release
-    @release=$(realpath "${CARGO_TARGET_DIR:-target}")/release; executable=$release/gcache; \
-        case " $* " in *" --naive "*) just naive; executable=$release/gcache-naive ;; esac; \
+experiment *ARGS: dist-binary
+    @executable=$(realpath "{{ dist_executable }}"); \
+        case " $* " in *" --naive "*) just naive; executable=$executable-naive ;; esac; \
         just ecs-python check.experiment "$executable" "$@"
 
 # The executable that experiments are compared with: without singleflight and standbys
 [private]
 naive:
-    @cargo build --locked --quiet --release --features naive --bin gcache
-    @release=${CARGO_TARGET_DIR:-target}/release; cp "$release/gcache" "$release/gcache-naive"
-    @# Whoever asks for the release next finds that.
-    @cargo build --locked --quiet --release --bin gcache
+    @cargo build --locked --quiet --profile {{ dist_profile }} --features naive --bin gcache
+    @cp "{{ dist_executable }}" "{{ dist_executable }}-naive"
+    @# Restores the regular executable.
+    @cargo build --locked --quiet --profile {{ dist_profile }} --bin gcache
 
 [private]
 ecs-python *ARGS:

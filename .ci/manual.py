@@ -28,6 +28,9 @@ TIMEOUT = 1200
 # These locate the toolchain. No other variable is passed on.
 INHERITED = ("HOME", "PATH", "RUSTUP_HOME", "CARGO_HOME")
 
+# Link-time optimization would add minutes to the pages that build an image.
+SETTINGS = {"GCACHE_BUILD_PROFILE": "release"}
+
 BASH = ["bash", "--noprofile", "--norc", "-e", "-o", "pipefail"]
 TOKEN = re.compile(r"^ *<!-- test: (\S+) ?([^\n]*?) ?-->$|^ *```(\w*)\n(.*?)^ *```$", re.M | re.S)
 
@@ -76,7 +79,8 @@ class Session:
 
     def __init__(self, folder: Path, scratch: Path) -> None:
         self.folder, self.scratch = folder, scratch
-        self.env = {name: os.environ[name] for name in INHERITED if name in os.environ} | {"TMPDIR": str(scratch)}
+        self.env = {name: os.environ[name] for name in INHERITED if name in os.environ}
+        self.env |= SETTINGS | {"TMPDIR": str(scratch)}
         self.shell = subprocess.Popen(BASH, cwd=folder, env=self.env, stdin=subprocess.PIPE, bufsize=0)
         self.servers: list[subprocess.Popen[bytes]] = []
 
