@@ -224,7 +224,7 @@ async fn unauthenticated_connections_time_out(f: &Fixture) {
 
 /// Writes a new self-signed certificate for the first frontend, and returns it.
 pub(super) fn install_certificate(f: &Fixture) -> CertificateDer<'static> {
-    let names = vec![f.cluster.http(0).ip().to_string()];
+    let names = [0, 1].map(|frontend| f.cluster.http(frontend).ip().to_string());
     let issued = rcgen::generate_simple_self_signed(names).unwrap();
     f.cluster
         .write("key.pem", &issued.signing_key.serialize_pem());
