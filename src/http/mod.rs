@@ -8,6 +8,7 @@ mod explained;
 pub(crate) mod fuzz;
 mod patience;
 mod serve;
+mod timer;
 
 use std::time::Duration;
 
@@ -17,6 +18,7 @@ use http_body_util::Full;
 
 pub(crate) use self::serve::{ACCEPT_PAUSE, Places, serve_within, set_up};
 pub use self::serve::{Client, Port, Service, serve, why_refused};
+pub(crate) use self::timer::RequestTimer;
 
 /// What every handler answers with.
 pub type Reply = Response<Full<Bytes>>;

@@ -5,9 +5,7 @@
 //! connection with all three. Bytes that are no head, such as the rest of a body that nobody wanted, count
 //! as the beginning of one: then the connection has the shorter time.
 //!
-//! A busy connection sets no timer: one is registered when a read has to wait, for the time that applied
-//! then, and when it fires it looks at the time that applies now. Registering and removing one for each
-//! request cost a twentieth of the frontend's processor time.
+//! A busy connection sets no timer, and reads the clock once per request: see `timer`.
 
 use std::io;
 use std::pin::Pin;
@@ -19,6 +17,8 @@ use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::{Instant, Sleep, sleep_until};
 
+use super::timer::LazyTimer;
+
 /// Counts the beginnings and ends of a connection's requests: odd while one is being handled.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Turns(Arc<AtomicU64>);
@@ -26,7 +26,8 @@ pub(super) struct Turns(Arc<AtomicU64>);
 impl Turns {
     /// A request begins or ends.
     pub(super) fn next(&self) {
-        self.0.fetch_add(1, Ordering::Relaxed);
+        // Only the connection's own task counts.
+        self.0.store(self.now() + 1, Ordering::Relaxed);
     }
 
     fn now(&self) -> u64 {
@@ -50,12 +51,42 @@ pub(super) struct Patient<T> {
     inner: T,
     turns: Turns,
     patience: Patience,
-    /// The turn that reads were last seen in, when that was first seen, and whether a byte of it came.
-    seen: (u64, Instant, bool),
-    /// Registered when a read first had to wait. It may fire early, never late.
-    read: Option<Timer>,
+    wait: Wait,
+    read: LazyTimer,
     /// Runs while the client takes nothing.
     write: Option<Timer>,
+}
+
+/// The wait for one request.
+struct Wait {
+    /// The even turn that precedes the request.
+    turn: u64,
+    /// Whether a byte of the request has arrived.
+    has_begun: bool,
+    /// The end of the idle timeout, or of the header timeout if the request has begun. It is computed on first use,
+    /// because most headers arrive in one read and never need it.
+    deadline: Option<Instant>,
+}
+
+impl Wait {
+    fn new(turn: u64, has_begun: bool) -> Self {
+        Self {
+            turn,
+            has_begun,
+            deadline: None,
+        }
+    }
+
+    fn deadline(&mut self, patience: &Patience) -> Instant {
+        let timeout = if self.has_begun {
+            patience.head
+        } else {
+            patience.idle
+        };
+        *self
+            .deadline
+            .get_or_insert_with(|| Instant::now() + timeout)
+    }
 }
 
 type Timer = Pin<Box<Sleep>>;
@@ -75,8 +106,8 @@ impl<T> Patient<T> {
             inner,
             turns: turns.clone(),
             patience,
-            seen: (0, Instant::now(), false),
-            read: None,
+            wait: Wait::new(0, false),
+            read: LazyTimer::default(),
             write: None,
         };
         (patient, turns)
@@ -84,24 +115,19 @@ impl<T> Patient<T> {
 
     /// Whether a read that waits has waited too long; if not, the task is woken by then.
     fn is_out_of_time(&mut self, cx: &mut Context<'_>) -> bool {
-        let (_, since, has_begun) = self.seen;
-        let due = since
-            + if has_begun {
-                self.patience.head
-            } else {
-                self.patience.idle
-            };
-        let timer = self.read.get_or_insert_with(|| Box::pin(sleep_until(due)));
-        if timer.deadline() > due {
-            timer.as_mut().reset(due);
-        }
-        while timer.as_mut().poll(cx).is_ready() {
-            if Instant::now() >= due {
-                return true;
+        let deadline = self.wait.deadline(&self.patience);
+        self.read.poll_until(deadline, cx).is_ready()
+    }
+
+    /// Starts the idle timeout if a response has just been sent. hyper does not read again until it is woken.
+    fn start_idle_timeout(&mut self, cx: &mut Context<'_>) {
+        let turn = self.turns.now();
+        if turn.is_multiple_of(2) && turn != self.wait.turn {
+            self.wait = Wait::new(turn, false);
+            if self.is_out_of_time(cx) {
+                cx.waker().wake_by_ref();
             }
-            timer.as_mut().reset(due);
         }
-        false
     }
 
     /// Fails a write that has been waiting for too long.
@@ -138,17 +164,16 @@ impl<T: AsyncRead + Unpin> AsyncRead for Patient<T> {
             return read;
         }
         let has_come = buf.filled().len() > before;
-        let (seen, _, has_begun) = self.seen;
-        if seen != turn || (has_come && !has_begun) {
-            self.seen = (turn, Instant::now(), has_come);
-        }
-        // More of a head that had begun: a client which never lets a read wait has no more time either.
-        let is_late = has_come
-            && has_begun
-            && seen == turn
-            && Instant::now() >= self.seen.1 + self.patience.head;
+        let this = &mut *self;
+        let is_late = if this.wait.turn != turn || (has_come && !this.wait.has_begun) {
+            this.wait = Wait::new(turn, has_come);
+            false
+        } else {
+            // More of a head that had begun: a client which never lets a read wait has no more time either.
+            has_come && Instant::now() >= this.wait.deadline(&this.patience)
+        };
         if is_late || (read.is_pending() && self.is_out_of_time(cx)) {
-            let what = if self.seen.2 {
+            let what = if self.wait.has_begun {
                 "timed out reading the request headers"
             } else {
                 "idle connection timed out"
@@ -171,6 +196,9 @@ impl<T: AsyncWrite + Unpin> AsyncWrite for Patient<T> {
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         let flushed = Pin::new(&mut self.inner).poll_flush(cx);
+        if flushed.is_ready() {
+            self.start_idle_timeout(cx);
+        }
         self.bounded(cx, flushed)
     }
 
@@ -251,6 +279,20 @@ mod tests {
             "{:?}",
             began.elapsed()
         );
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_idle_timeout_starts_when_a_response_is_flushed_not_at_the_next_read() {
+        let (_client, mut patient, turns) = pair();
+        turns.next();
+        turns.next();
+        patient.flush().await.unwrap();
+        let flushed = Instant::now();
+        advance(Duration::from_secs(70)).await;
+        patient.flush().await.unwrap();
+        let error = patient.read_exact(&mut [0]).await.unwrap_err();
+        assert_eq!(error.kind(), io::ErrorKind::TimedOut);
+        assert_eq!(flushed.elapsed(), PATIENCE.idle);
     }
 
     #[tokio::test(start_paused = true)]
