@@ -5,11 +5,10 @@
 
 use bytes::Bytes;
 use http::{StatusCode, header};
-use serde::Serialize;
 use tokio::task::spawn_blocking;
 
 use super::caching::NO_STORE;
-use super::json::Value;
+use super::json::{self, Value};
 use super::keys::Name;
 use crate::frontend::request::{Marks, NoAnswer, Operation, Outcome, Problem};
 use crate::frontend::unread::Reservation;
@@ -27,26 +26,18 @@ const RESULT_BYTES: usize = 32;
 /// Upper bound of the JSON of a result's marks.
 const MARKS_BYTES: usize = 48;
 
-#[derive(Serialize)]
 struct Body {
     results: Vec<KeyResult>,
-    #[serde(skip_serializing_if = "Option::is_none")]
     failed: Option<usize>,
 }
 
-#[derive(Serialize)]
 struct KeyResult {
-    #[serde(flatten)]
     name: Name,
     /// Zero until the key has a result.
     status: u16,
-    #[serde(flatten)]
     value: Option<Value>,
-    #[serde(skip_serializing_if = "Option::is_none")]
     detail: Option<&'static str>,
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
     stale: bool,
-    #[serde(skip_serializing_if = "Option::is_none")]
     problem: Option<Box<Problem>>,
 }
 
@@ -88,6 +79,31 @@ impl KeyResult {
         (self.status, self.detail, self.stale) = (status.as_u16(), marks.detail, marks.is_stale);
         let encoded = encoded + MARKS_BYTES * usize::from(marks != Marks::default());
         Size { held, encoded }
+    }
+
+    /// Appends it as a JSON object. serde would escape each field name again for every key.
+    fn write(&self, out: &mut Vec<u8>) {
+        out.push(b'{');
+        self.name.write_field(out);
+        out.extend_from_slice(b",\"status\":");
+        json::write(out, &self.status);
+        if let Some(value) = &self.value {
+            value.write_fields(out);
+        }
+        if let Some(detail) = self.detail {
+            // One of the fixed words of `Cache-Status`, which need no escapes.
+            out.extend_from_slice(b",\"detail\":\"");
+            out.extend_from_slice(detail.as_bytes());
+            out.push(b'"');
+        }
+        if self.stale {
+            out.extend_from_slice(b",\"stale\":true");
+        }
+        if let Some(problem) = &self.problem {
+            out.extend_from_slice(b",\"problem\":");
+            json::write(out, problem);
+        }
+        out.push(b'}');
     }
 }
 
@@ -207,10 +223,20 @@ impl<'a> Batch<'a> {
 
 fn encode(body: Body, capacity: usize) -> Vec<u8> {
     let mut bytes = Vec::with_capacity(capacity);
-    serde_json::to_writer(&mut bytes, &body).expect("strings and numbers always serialize");
-    // The values must be freed before their reservation is.
-    drop(body);
-    bytes.push(b'\n');
+    bytes.extend_from_slice(b"{\"results\":[");
+    // This frees the values, which must happen before their reservation shrinks.
+    for (index, result) in body.results.into_iter().enumerate() {
+        if index > 0 {
+            bytes.push(b',');
+        }
+        result.write(&mut bytes);
+    }
+    bytes.push(b']');
+    if let Some(failed) = body.failed {
+        bytes.extend_from_slice(b",\"failed\":");
+        json::write(&mut bytes, &failed);
+    }
+    bytes.extend_from_slice(b"}\n");
     bytes
 }
 
@@ -220,6 +246,46 @@ mod tests {
 
     use super::*;
     use crate::frontend::http::query::Format;
+
+    #[test]
+    fn a_response_has_every_field_in_its_released_order() {
+        let result = |name, outcome, marks| {
+            let mut result = KeyResult::pending(name);
+            result.complete(outcome, marks);
+            result
+        };
+        let value = |bytes| Ok(Some(Value::new(Bytes::from_static(bytes), Format::Both)));
+        let (plain, detail) = (Marks::default(), Some("standby"));
+        let results = vec![
+            result(
+                Name::Plain(json!("a\"")),
+                value(b"[\"x\"]"),
+                Marks {
+                    detail,
+                    is_stale: true,
+                },
+            ),
+            result(Name::Plain(json!(-7.0)), value(b"\xff\xfe"), plain),
+            result(Name::Base64("AA==".into()), Ok(None), plain),
+            result(Name::Plain(json!(1)), Err(Problem::no_topology()), plain),
+        ];
+        let problem = serde_json::to_string(&Problem::no_topology()).unwrap();
+        let expected = [
+            r#"{"results":[{"key":"a\"","status":200,"value":"[\"x\"]","value_json":["x"],"#,
+            r#""detail":"standby","stale":true},{"key":-7.0,"status":200,"value_base64":"//4="},"#,
+            r#"{"key_base64":"AA==","status":204},{"key":1,"status":503,"problem":"#,
+            &problem,
+            "}],\"failed\":1}\n",
+        ];
+        let encoded = encode(
+            Body {
+                results,
+                failed: Some(1),
+            },
+            0,
+        );
+        assert_eq!(String::from_utf8(encoded).unwrap(), expected.concat());
+    }
 
     #[test]
     fn a_response_is_no_larger_than_what_was_reserved_for_it() {
@@ -247,7 +313,9 @@ mod tests {
                     let mut result = KeyResult::pending(name.clone());
                     let bound =
                         result.base_size().encoded + result.complete(outcome, marks).encoded;
-                    let encoded = serde_json::to_string(&result).unwrap();
+                    let mut encoded = Vec::new();
+                    result.write(&mut encoded);
+                    let encoded = String::from_utf8(encoded).unwrap();
                     assert!(
                         encoded.len() < bound,
                         "{encoded} and a comma exceed {bound}"

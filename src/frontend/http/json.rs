@@ -1,10 +1,9 @@
 //! Values as JSON fields, and upper bounds of their encoded size. Pure.
 
-use base64::display::Base64Display;
+use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
-use serde::ser::SerializeMap;
-use serde::{Serialize, Serializer};
+use serde::Serialize;
 use serde_json::value::RawValue;
 
 use super::query::Format;
@@ -22,6 +21,11 @@ pub(super) fn escaped_len(text: &str) -> usize {
     text.len() + chunks.iter().map(|chunk| sum(chunk)).sum::<usize>() + sum(rest)
 }
 
+/// Appends `value` as JSON.
+pub(super) fn write(out: &mut Vec<u8>, value: &(impl Serialize + ?Sized)) {
+    serde_json::to_writer(out, value).expect("strings and numbers always serialize");
+}
+
 /// The requested format if values of this content type are JSON, and text otherwise.
 pub(super) fn format_for(content_type: &str, requested: Format) -> Format {
     let kind = content_type.split(';').next().unwrap_or_default().trim();
@@ -32,7 +36,12 @@ pub(super) fn format_for(content_type: &str, requested: Format) -> Format {
 
 /// A value, held once however many fields it is written to.
 pub(super) enum Value {
-    Text(String, Format),
+    Text {
+        text: String,
+        /// Its [`escaped_len`].
+        escaped_len: usize,
+        format: Format,
+    },
     Binary(Vec<u8>),
 }
 
@@ -43,7 +52,11 @@ impl Value {
         // The last slice of a message inherits its buffer.
         bytes.shrink_to_fit();
         match String::from_utf8(bytes) {
-            Ok(text) => Self::Text(text, format),
+            Ok(text) => Self::Text {
+                escaped_len: escaped_len(&text),
+                text,
+                format,
+            },
             Err(error) => Self::Binary(error.into_bytes()),
         }
     }
@@ -51,7 +64,7 @@ impl Value {
     /// Returns the size of the value itself.
     pub(super) fn raw_len(&self) -> usize {
         match self {
-            Self::Text(text, _) => text.len(),
+            Self::Text { text, .. } => text.len(),
             Self::Binary(bytes) => bytes.len(),
         }
     }
@@ -59,37 +72,55 @@ impl Value {
     /// Returns an upper bound of the size of its fields.
     pub(super) fn encoded_len(&self) -> usize {
         let contents = match self {
-            Self::Text(text, Format::Both) => escaped_len(text) + text.len(),
-            Self::Text(text, Format::Text | Format::Json) => escaped_len(text),
+            Self::Text {
+                text,
+                escaped_len,
+                format: Format::Both,
+            } => escaped_len + text.len(),
+            Self::Text { escaped_len, .. } => *escaped_len,
             Self::Binary(bytes) => bytes.len().div_ceil(3) * 4,
         };
         FIELD_NAMES_BYTES + contents
     }
-}
 
-impl Serialize for Value {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let mut fields = serializer.serialize_map(None)?;
-        match self {
-            Self::Binary(bytes) => {
-                let base64 = Base64Display::new(bytes, &STANDARD);
-                fields.serialize_entry("value_base64", &format_args!("{base64}"))?;
-            }
-            Self::Text(text, format) => {
-                let json = match format {
-                    Format::Text => None,
-                    Format::Json | Format::Both => serde_json::from_str::<&RawValue>(text).ok(),
-                };
-                if json.is_none() || *format == Format::Both {
-                    fields.serialize_entry("value", text)?;
-                }
-                if let Some(json) = json {
-                    fields.serialize_entry("value_json", json)?;
-                }
+    /// Appends its fields, each after a comma.
+    pub(super) fn write_fields(&self, out: &mut Vec<u8>) {
+        let (text, escaped_len, format) = match self {
+            Self::Text {
+                text,
+                escaped_len,
+                format,
+            } => (text, *escaped_len, *format),
+            Self::Binary(bytes) => return write_base64_field(out, bytes),
+        };
+        let json = match format {
+            Format::Text => None,
+            Format::Json | Format::Both => serde_json::from_str::<&RawValue>(text).ok(),
+        };
+        if json.is_none() || format == Format::Both {
+            out.extend_from_slice(b",\"value\":");
+            if escaped_len == text.len() {
+                out.push(b'"');
+                out.extend_from_slice(text.as_bytes());
+                out.push(b'"');
+            } else {
+                write(out, text);
             }
         }
-        fields.end()
+        if let Some(json) = json {
+            out.extend_from_slice(b",\"value_json\":");
+            out.extend_from_slice(json.get().as_bytes());
+        }
     }
+}
+
+fn write_base64_field(out: &mut Vec<u8>, bytes: &[u8]) {
+    out.extend_from_slice(b",\"value_base64\":\"");
+    let start = out.len();
+    out.resize(start + bytes.len().div_ceil(3) * 4, 0);
+    let encoded = STANDARD.encode_slice(bytes, &mut out[start..]);
+    encoded.expect("three bytes take four characters");
+    out.push(b'"');
 }
 
 #[cfg(test)]
@@ -117,8 +148,10 @@ mod tests {
             (b"\xff", JSON, Both, r#""value_base64":"/w==""#),
         ] {
             let value = Value::new(Bytes::from_static(value), format_for(content_type, format));
-            let encoded = serde_json::to_string(&value).unwrap();
-            assert_eq!(encoded, format!("{{{written}}}"));
+            let mut encoded = Vec::new();
+            value.write_fields(&mut encoded);
+            let encoded = String::from_utf8(encoded).unwrap();
+            assert_eq!(encoded, format!(",{written}"));
             assert!(encoded.len() <= value.encoded_len(), "{encoded}");
         }
     }
@@ -129,6 +162,9 @@ mod tests {
             let text = character.to_string().repeat(35);
             let encoded = serde_json::to_string(&text).unwrap();
             assert!(encoded.len() - 2 <= escaped_len(&text), "{character:?}");
+            let mut field = Vec::new();
+            Value::new(text.into(), Format::Text).write_fields(&mut field);
+            assert_eq!(field, format!(",\"value\":{encoded}").as_bytes());
         }
         assert_eq!(escaped_len("plain"), 5);
     }

@@ -7,11 +7,11 @@ use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use http_body_util::BodyExt;
 use hyper::body::{Body, Incoming};
-use serde::{Deserialize, Deserializer, Serialize};
+use serde::{Deserialize, Deserializer};
 use serde_json::{Number, Value};
 use tokio::time::timeout;
 
-use super::json::escaped_len;
+use super::json::{self, escaped_len};
 use crate::frontend::request::{Core, Problem};
 
 /// So much of a body that is too large is read for the sake of its client.
@@ -35,27 +35,25 @@ fn given<'de, T: Deserialize<'de>, D: Deserializer<'de>>(from: D) -> Result<Opti
     T::deserialize(from).map(Some)
 }
 
-/// Returns the digits of a whole number, however it is written: 1.0 is one, too.
-fn digits(number: &Number) -> Option<String> {
+/// Returns the value of a whole number, however it is written: 1.0 is one, too.
+fn integer(number: &Number) -> Option<i128> {
     // Larger ones may have lost digits when they were read.
     const BOUND: f64 = 9_007_199_254_740_992.0;
-    if number.is_i64() || number.is_u64() {
-        return Some(number.to_string());
+    if let Some(integer) = number.as_i128() {
+        return Some(integer);
     }
     let number = number
         .as_f64()
         .filter(|it| it.fract() == 0.0 && it.abs() < BOUND)?;
-    Some((number as i64).to_string())
+    Some(number as i128)
 }
 
 /// A key as its client wrote it, which stands beside its answer.
-#[derive(Clone, Debug, PartialEq, Serialize)]
+#[derive(Clone, Debug, PartialEq)]
 pub(super) enum Name {
     /// Text, or a whole number.
-    #[serde(rename = "key")]
     Plain(Value),
     /// Any bytes.
-    #[serde(rename = "key_base64")]
     Base64(String),
 }
 
@@ -71,13 +69,29 @@ impl Name {
         }
     }
 
+    /// Appends its JSON field.
+    pub(super) fn write_field(&self, out: &mut Vec<u8>) {
+        match self {
+            Self::Plain(value) => {
+                out.extend_from_slice(b"\"key\":");
+                json::write(out, value);
+            }
+            Self::Base64(text) => {
+                out.extend_from_slice(b"\"key_base64\":");
+                json::write(out, text);
+            }
+        }
+    }
+
     /// Decodes the key, which is not yet validated.
     pub(super) fn key(&self) -> Result<Bytes, Problem> {
         match self {
             Self::Plain(Value::String(text)) => Ok(Bytes::copy_from_slice(text.as_bytes())),
             Self::Plain(value) => {
-                let digits = value.as_number().and_then(digits);
-                Ok(digits.expect("no other is taken").into())
+                let integer = value.as_number().and_then(integer);
+                let mut digits = itoa::Buffer::new();
+                let digits = digits.format(integer.expect("no other is taken"));
+                Ok(Bytes::copy_from_slice(digits.as_bytes()))
             }
             Self::Base64(text) => match STANDARD.decode(text) {
                 Ok(bytes) => Ok(bytes.into()),
@@ -180,7 +194,7 @@ pub(super) fn names(body: &[u8]) -> Result<Vec<Name>, String> {
     }
     let (keys, encoded) = (keys.unwrap_or_default(), encoded.unwrap_or_default());
     let is_key = |value: &Value| {
-        value.is_string() || value.as_number().is_some_and(|it| digits(it).is_some())
+        value.is_string() || value.as_number().is_some_and(|it| integer(it).is_some())
     };
     if let Some(place) = keys.iter().position(|value| !is_key(value)) {
         return Err(format!(
