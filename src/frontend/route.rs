@@ -13,20 +13,23 @@
 //!
 //! An isolated frontend repeats all of this until the deadline: see `hold`.
 
+mod attempt;
 mod failover;
 mod hold;
 mod lookups;
 mod near;
 
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::future::{Either, select};
 use metrics::Counter;
 use tokio::sync::watch;
-use tokio::time::error::Elapsed;
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, sleep_until, timeout_at};
 
+use self::attempt::attempt;
 use self::failover::Failover;
 pub(super) use self::hold::{Hold, Progress};
 pub(super) use self::lookups::Lookups;
@@ -38,16 +41,17 @@ use super::isolation::Isolation;
 use super::nodes::Routing;
 use super::request::{NoAnswer, ReadMode};
 use crate::clock::Clock;
-use crate::hash::KeyHash;
-use crate::ids::{Epoch, Millis, SpanContext};
+use crate::hash::{ContentHash, KeyHash};
+use crate::ids::{Epoch, Millis};
 use crate::metrics::Registry;
+use crate::rpc::etag::{self, Validator};
 use crate::rpc::lease::NearCache;
 use crate::rpc::pipeline::CallError;
 use crate::rpc::proto::{Answer, Call, Op, Role, Status, Via};
 use crate::rpc::wire::Reply;
 use crate::topology::model::group::Group;
 use crate::topology::view::MemberIndex;
-use crate::trace::{Span, SpanKind};
+use crate::trace::Span;
 
 /// How long a request waits for the view that a node says it lacks.
 const REFRESH_WAIT: Duration = Duration::from_millis(200);
@@ -57,19 +61,30 @@ const REFRESH_WAIT: Duration = Duration::from_millis(200);
 pub(super) struct Routed {
     pub(super) reply: Reply,
     pub(super) role: Role,
-    /// The value's [`content_hash`](crate::rpc::lease::content_hash), if it is known.
-    pub(super) content_hash: Option<[u8; 16]>,
+    /// The value's [`content_hash`](crate::hash::content_hash), if it is known.
+    pub(super) content_hash: Option<ContentHash>,
 }
 
 impl Routed {
     #[inline]
     pub(super) fn new(reply: Reply, role: Role) -> Self {
         Self {
+            content_hash: etag::hash_of(&reply.answer),
             reply,
             role,
-            content_hash: None,
         }
     }
+}
+
+/// What a read has computed by the time that the near cache could not serve it.
+pub(super) struct LocalMiss {
+    began: Millis,
+    hash: KeyHash,
+    fill_mode: FillMode,
+    /// Whether an isolated frontend holds the read if it fails.
+    may_hold: bool,
+    /// What to ask the node about the value's hash. A held read asks nothing.
+    pub(super) validator: Validator,
 }
 
 #[derive(Clone)]
@@ -179,11 +194,27 @@ impl Router {
         asked: Asking<'_>,
         may_hold: bool,
     ) -> Result<Routed, NoAnswer> {
+        let miss = match self.read_near(mode, group, &key) {
+            Ok(routed) => return Ok(routed),
+            Err(miss) => LocalMiss { may_hold, ..miss },
+        };
+        self.get_remote((mode, group), &key, &miss, asked, sleep_until(asked.0))
+            .await
+    }
+
+    /// The first half of [`get`](Self::get): serves and counts a near-cache hit.
+    #[inline]
+    pub(super) fn read_near(
+        &self,
+        mode: ReadMode,
+        group: &Group,
+        key: &[u8],
+    ) -> Result<Routed, LocalMiss> {
         let began = self.clock.now();
-        let hash = KeyHash::of(group.id, &key);
+        let hash = KeyHash::of(group.id, key);
         let mut fill_mode = FillMode::None;
         if self.uses_near_cache(mode, group) {
-            let key = key_of(group, &key, hash);
+            let key = key_of(group, key, hash);
             let loan = |fill_mode| self.read_loan(&self.routing.borrow(), &key, began, fill_mode);
             match self.read_locally(&key, began).or_else(loan) {
                 Ok(routed) => {
@@ -193,17 +224,40 @@ impl Router {
                 Err(missed) => fill_mode = missed,
             }
         }
-        let _place = self.gate.enter(group)?;
-        self.budget.first_attempt(began);
-        let find = || self.find((mode, group), (&key, hash, fill_mode), asked);
-        let routed = find().await;
-        if may_hold && self.holds(&routed) {
+        Err(LocalMiss {
+            began,
+            hash,
+            fill_mode,
+            may_hold: true,
+            validator: Validator::None,
+        })
+    }
+
+    /// The second half of [`get`](Self::get). `expired` must resolve at the deadline in `asked`. Cancel-safe.
+    pub(super) async fn get_remote(
+        &self,
+        target: (ReadMode, &Group),
+        key: &Bytes,
+        miss: &LocalMiss,
+        asked: Asking<'_>,
+        expired: impl Future<Output = ()>,
+    ) -> Result<Routed, NoAnswer> {
+        let _place = self.gate.enter_up_to(target.1, 1)?;
+        self.budget.first_attempt(miss.began);
+        let key = (key, miss.hash, miss.fill_mode);
+        let failover = Failover::new(self.routing());
+        let routed = self
+            .ask_members(failover, target, key, asked, miss.validator, expired)
+            .await;
+        if miss.may_hold && self.holds(&routed) {
             // Its time is not that of a load.
+            let find = || self.find(target, key, asked);
             return Box::pin(self.hold(routed, asked.0, find)).await;
         }
-        let routed = routed?;
-        self.note_load_time(group, &routed.reply.answer, began);
-        Ok(routed)
+        if let Ok(routed) = &routed {
+            self.note_load_time(target.1, &routed.reply.answer, miss.began);
+        }
+        routed
     }
 
     /// Notes how long a lookup took, if it waited for a load.
@@ -227,13 +281,34 @@ impl Router {
     }
 
     /// As [`find`](Self::find), after the attempts in `failover`.
-    async fn resume_find(
+    fn resume_find(
+        &self,
+        failover: Failover,
+        target: (ReadMode, &Group),
+        key: (&Bytes, KeyHash, FillMode),
+        asking: Asking<'_>,
+    ) -> impl Future<Output = Result<Routed, NoAnswer>> {
+        self.ask_members(
+            failover,
+            target,
+            key,
+            asking,
+            Validator::None,
+            sleep_until(asking.0),
+        )
+    }
+
+    /// As [`resume_find`](Self::resume_find), with a validator and the caller's timer for the deadline.
+    async fn ask_members(
         &self,
         mut failover: Failover,
         (mut mode, group): (ReadMode, &Group),
         (key, hash, fill_mode): (&Bytes, KeyHash, FillMode),
         (until, span): Asking<'_>,
+        validator: Validator,
+        expired: impl Future<Output = ()>,
     ) -> Result<Routed, NoAnswer> {
+        let mut expired = pin!(expired);
         while let Some((member, role)) = failover.next(hash) {
             let (routing, tried) = (&*failover.routing, &mut failover.tried);
             if tried.iter().any(|(_, role)| *role != Role::Owner) && !self.spend() {
@@ -254,14 +329,25 @@ impl Router {
             };
             let fill = self.begin_fill(fill_mode, pipeline, &mut call, group, hash);
             let sent_key = mode.attach(&mut call, key.clone());
-            let asked = pipeline.call(call, sent_key, (until, attempt.context()));
-            let answer = timeout_at(until, asked).await;
-            attempt.ends(&answer);
-            match answer {
-                Err(_) => return Err(NoAnswer::Deadline),
-                Ok(Err(CallError::Unreachable | CallError::Lost)) => failover.lose((member, role)),
-                Ok(Err(CallError::Overloaded(full))) => return Err(self.gate.refused(group, full)),
-                Ok(Ok(mut reply)) if reply.answer.status() != Status::NotOwner => {
+            let sent_key = validator.attach(&mut call, sent_key);
+            let answer = match pipeline.begin(call, sent_key, (until, attempt.context())) {
+                Ok(begun) => match select(begun, expired.as_mut()).await {
+                    Either::Left((answer, _)) => Some(answer),
+                    Either::Right(_) => None,
+                },
+                Err(error) => Some(Err(error)),
+            };
+            attempt.ends(answer.as_ref());
+            let epoch = match answer {
+                None => return Err(NoAnswer::Deadline),
+                Some(Err(CallError::Unreachable | CallError::Lost)) => {
+                    failover.lose((member, role));
+                    continue;
+                }
+                Some(Err(CallError::Overloaded(full))) => {
+                    return Err(self.gate.refused(group, full));
+                }
+                Some(Ok(mut reply)) if reply.answer.status() != Status::NotOwner => {
                     if !mode.allows_cached()
                         && let node = routing.view.at(member).id
                         && let Some(stricter) = mode.check(node, asked_as, &mut reply)
@@ -274,11 +360,10 @@ impl Router {
                     }
                     return Ok(Routed::new(reply, asked_as));
                 }
-                Ok(Ok(reply)) => {
-                    let epoch = Epoch(reply.answer.epoch);
-                    failover.reject(self, (member, role), epoch, until).await;
-                }
-            }
+                Some(Ok(reply)) => Epoch(reply.answer.epoch),
+            };
+            // Boxed, to keep the future of every read small.
+            Box::pin(failover.reject(self, (member, role), epoch, until)).await;
         }
         Err(failover.failure())
     }
@@ -329,7 +414,7 @@ impl Router {
             let call = call((op, Role::Owner), group, &routing);
             let asked = pipeline.call(call, key.clone(), (until, attempt.context()));
             let answer = timeout_at(until, asked).await;
-            attempt.ends(&answer);
+            attempt.ends(answer.as_ref().ok());
             let reply = match answer {
                 Err(_) | Ok(Err(CallError::Lost)) => return Err(NoAnswer::Unknown),
                 Ok(Err(CallError::Unreachable)) => return Err(NoAnswer::Unreachable),
@@ -385,45 +470,6 @@ fn waited_for_a_load(answer: &Answer) -> bool {
         Status::OriginTimeout | Status::Deadline => true,
         // An overloaded node may have refused at once: that is no time that a load takes.
         _ => false,
-    }
-}
-
-/// The span of asking one member.
-struct Attempt(Span);
-
-#[inline]
-fn attempt(span: &Span, routing: &Routing, (member, role): Candidate) -> Attempt {
-    let mut attempt = span.part("ask", SpanKind::Client);
-    if attempt.is_traced() {
-        let name = routing.view.at(member).name.to_string();
-        attempt.set("gcache.node", name);
-        let role = match role {
-            Role::Owner => "owner",
-            Role::Standby => "standby",
-            Role::LastResort => "last-resort",
-        };
-        attempt.set("gcache.role", role);
-    }
-    Attempt(attempt)
-}
-
-impl Attempt {
-    fn context(&self) -> Option<SpanContext> {
-        self.0.context()
-    }
-
-    /// Ends it with what came of the question.
-    #[inline]
-    fn ends(&mut self, answer: &Result<Result<Reply, CallError>, Elapsed>) {
-        if !self.0.is_traced() {
-            return;
-        }
-        match answer {
-            Ok(Ok(_)) => {}
-            Ok(Err(error)) => self.0.fail(error.to_string()),
-            Err(_) => self.0.fail("no response before the request deadline"),
-        }
-        self.0 = Span::default();
     }
 }
 

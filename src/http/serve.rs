@@ -7,8 +7,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
+use futures_util::{FutureExt, StreamExt};
 use http::{HeaderValue, Request, StatusCode, header};
 use hyper::body::Incoming;
 use hyper::server::conn::http1;
@@ -23,7 +23,7 @@ use tokio::time::timeout;
 
 use super::explained::Explained;
 use super::patience::{Patience, Patient};
-use super::{Limits, MIN_HEADER_BYTES, Reply, text};
+use super::{Limits, MIN_HEADER_BYTES, Reply, RequestTimer, text};
 use crate::net::{Affinity, Cores, MobileStream, Passed, open_file_limit};
 use crate::security::{Front, Stream};
 use crate::shutdown::Shutdown;
@@ -69,6 +69,18 @@ pub trait Service: Clone + Send + Sync + 'static {
         request: Request<Incoming>,
         client: Client,
     ) -> impl Future<Output = Reply> + Send + 'static;
+
+    /// Answers a request of a connection that owns `timer`. Unlike [`answer`](Self::answer), it borrows the service. Not
+    /// a stable API.
+    #[doc(hidden)]
+    fn respond<'a>(
+        &'a self,
+        request: Request<Incoming>,
+        client: Client,
+        _timer: &'a RequestTimer,
+    ) -> impl Future<Output = Reply> + Send + 'a {
+        self.clone().answer(request, client)
+    }
 
     /// Whether a request is answered although all places are taken.
     fn is_urgent(_request: &Request<Incoming>) -> bool {
@@ -325,6 +337,21 @@ fn patience(limits: &Limits, place: &Place) -> Patience {
     }
 }
 
+/// Answers a request of a parked connection, if it gets a usual place within `wait`.
+async fn answer_parked<S: Service>(
+    service: &S,
+    place: &Place,
+    wait: Duration,
+    request: Request<Incoming>,
+    client: Client,
+) -> Reply {
+    if timeout(wait, place.upgrade()).await == Ok(true) {
+        service.clone().answer(request, client).await
+    } else {
+        service.full()
+    }
+}
+
 async fn converse<S: Service>(
     passed: Passed,
     affinity: Affinity,
@@ -341,35 +368,29 @@ async fn converse<S: Service>(
         address: stream.peer().address,
     };
     let (stream, turns) = Patient::new(stream, patience(limits, &place));
-    let answering = Arc::clone(&common);
     // It has less time than others to stay idle, so that it ends with its answer.
     let was_parked = place.is_parked.load(Ordering::Relaxed);
-    let place = Arc::new(place);
+    let timer = RequestTimer::default();
+    let (common, place, turns, timer) = (&*common, &place, &turns, &timer);
     let affinity = &affinity;
     let handler = service_fn(move |request| {
-        let turns = turns.clone();
         turns.next();
-        let is_last = was_parked || answering.is_draining.load(Ordering::Relaxed);
-        let waits = place.is_parked.load(Ordering::Relaxed) && !S::is_urgent(&request);
-        let place = waits.then(|| Arc::clone(&place));
-        let service = answering.services[affinity.worker()].clone();
-        let patience = answering.limits.header_timeout;
-        async move {
-            let is_placed = match place {
-                None => true,
-                Some(place) => timeout(patience, place.upgrade()).await == Ok(true),
-            };
-            let mut reply = match is_placed {
-                true => service.answer(request, client).await,
-                false => service.full(),
-            };
+        let is_last = was_parked || common.is_draining.load(Ordering::Relaxed);
+        let service = &common.services[affinity.worker()];
+        let reply = if place.is_parked.load(Ordering::Relaxed) && !S::is_urgent(&request) {
+            let wait = common.limits.header_timeout;
+            Box::pin(answer_parked(service, place, wait, request, client)).left_future()
+        } else {
+            service.respond(request, client, timer).right_future()
+        };
+        reply.map(move |mut reply| {
             turns.next();
             if is_last {
                 let close = HeaderValue::from_static("close");
                 reply.headers_mut().insert(header::CONNECTION, close);
             }
             Ok::<_, Infallible>(reply)
-        }
+        })
     });
     let stream = Explained::new(stream, |status| {
         common.services[affinity.worker()].refused(status)

@@ -50,12 +50,13 @@ pub(super) fn restrict_followed(headers: &mut HeaderMap, must_be_current: bool) 
 /// may keep it, and ask each time whether it still is the value: a delete counts at once.
 pub(super) fn of_value(max_age: Duration, age_ms: u64) -> HeaderValue {
     if max_age.is_zero() {
-        return HeaderValue::from_static("no-cache");
+        return const { HeaderValue::from_static("no-cache") };
     }
     // Caches take the Age off.
     let seconds = max_age.as_secs() + age_ms / 1000;
     // Without `public`, a shared cache must not reuse the response if the client sent `Authorization`.
-    HeaderValue::try_from(format!("public, max-age={seconds}")).expect("words and a number")
+    let text = ["public, max-age=", itoa::Buffer::new().format(seconds)].concat();
+    HeaderValue::try_from(text).expect("words and a number")
 }
 
 /// Keeps shared caches from storing the response to a read that needs a token. Some ignore `Authorization` by default.

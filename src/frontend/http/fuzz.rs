@@ -7,7 +7,7 @@ use percent_encoding::{NON_ALPHANUMERIC, percent_decode_str, percent_encode};
 use serde_json::json;
 
 use super::path::{self, Path};
-use super::{auth, caching, keys, query, respond, service};
+use super::{auth, caching, keys, query, respond};
 use crate::hash::MAX_KEY_BYTES;
 use crate::property::{Property, texts};
 
@@ -202,7 +202,7 @@ fn host(input: &[u8]) {
         for _ in 0..count {
             head.headers.append(header::HOST, value.clone());
         }
-        service::has_host(&head)
+        super::host::has_host(&head)
     };
     if input
         .iter()

@@ -7,6 +7,9 @@ mod caching;
 mod delete_many;
 #[cfg(any(test, feature = "fuzz"))]
 pub(crate) mod fuzz;
+// Extends `Service`, which calls it first for every request.
+mod get;
+mod host;
 mod json;
 mod keys;
 mod list;

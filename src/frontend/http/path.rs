@@ -2,7 +2,6 @@
 
 use std::borrow::Cow;
 
-use bytes::Bytes;
 use percent_encoding::percent_decode_str;
 
 use crate::frontend::request::{KeyError, check_key};
@@ -12,7 +11,10 @@ use crate::hash::MAX_KEY_BYTES;
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Path<'a> {
     /// `/v1/{group}/{key}`.
-    Key { group: Cow<'a, str>, key: Bytes },
+    Key {
+        group: Cow<'a, str>,
+        key: Cow<'a, [u8]>,
+    },
     /// `/v1/{group}`.
     Group(Cow<'a, str>),
     /// Anything else.
@@ -38,11 +40,14 @@ pub(super) fn parse(path: &str) -> Result<Path<'_>, BadKey> {
     let Some(rest) = path.strip_prefix("/v1/") else {
         return Ok(Path::Other(path));
     };
-    match rest.split_once('/') {
-        None => Ok(Path::Group(name(rest))),
-        Some((_, "")) => Err(BadKey::Missing),
-        Some((group, key)) => Ok(Path::Key {
-            group: name(group),
+    // Names are short: a plain loop beats the setup of a string search.
+    let Some(slash) = rest.bytes().position(|byte| byte == b'/') else {
+        return Ok(Path::Group(name(rest)));
+    };
+    match &rest[slash + 1..] {
+        "" => Err(BadKey::Missing),
+        key => Ok(Path::Key {
+            group: name(&rest[..slash]),
             key: decode(key)?,
         }),
     }
@@ -50,12 +55,19 @@ pub(super) fn parse(path: &str) -> Result<Path<'_>, BadKey> {
 
 /// A group's name. Whatever is malformed in it is left as it is: no group is named so.
 fn name(encoded: &str) -> Cow<'_, str> {
+    if !encoded.as_bytes().contains(&b'%') {
+        return Cow::Borrowed(encoded);
+    }
     percent_decode_str(encoded).decode_utf8_lossy()
 }
 
 /// The bytes of a percent-encoded key: every byte is allowed, slashes too, encoded or not.
-fn decode(encoded: &str) -> Result<Bytes, BadKey> {
+fn decode(encoded: &str) -> Result<Cow<'_, [u8]>, BadKey> {
     let bytes = encoded.as_bytes();
+    if !bytes.contains(&b'%') {
+        check_key(bytes)?;
+        return Ok(Cow::Borrowed(bytes));
+    }
     let mut key = Vec::with_capacity(bytes.len().min(MAX_KEY_BYTES));
     let mut at = 0;
     while let Some(&byte) = bytes.get(at) {
@@ -81,11 +93,13 @@ fn hex(digit: u8) -> Option<u8> {
 
 #[cfg(test)]
 mod tests {
+    use bytes::Bytes;
+
     use super::*;
 
     fn key(path: &str) -> Result<Bytes, BadKey> {
         parse(path).map(|path| match path {
-            Path::Key { key, .. } => key,
+            Path::Key { key, .. } => key.into_owned().into(),
             other => panic!("{other:?} is not a key"),
         })
     }

@@ -1,58 +1,83 @@
 //! From a node's answer to an HTTP response: `Cache-Status` (RFC 9211), `Age`, `ETag` and 304. Pure.
 
-use std::fmt::Write;
 use std::time::Duration;
 
-use bytes::{Bytes, BytesMut};
-use http::{HeaderMap, HeaderValue, Method, Response, StatusCode, header};
+use bytes::Bytes;
+use http::header::GetAll;
+use http::{HeaderMap, HeaderValue, Response, StatusCode, header};
 use http_body_util::Full;
 
 use super::caching::of_value;
 use super::list::{Quoted, members};
 use crate::frontend::request::{Marks, Problem, cache_status, tells_of_the_cache};
 use crate::frontend::route::Routed;
+use crate::hash::{ContentHash, content_hash};
 use crate::http::Reply;
 use crate::rpc::behind;
-use crate::rpc::lease::content_hash;
+use crate::rpc::etag::Validator;
 use crate::rpc::proto::Status;
 use crate::topology::model::group::Group;
 
-/// Room for the header values that are made for one answer. They share a buffer: an allocation for each cost more than its
-/// text.
-const TEXT_BYTES: usize = 256;
+/// More than the longest `Cache-Status`.
+const CACHE_STATUS_BYTES: usize = 128;
 
-/// What was written, as a value of its own.
-fn taken(text: &mut BytesMut) -> HeaderValue {
-    let written = text.split().freeze();
-    HeaderValue::from_maybe_shared(written).expect("made of visible ASCII")
+/// What a request adds to the read of its key. The default is a plain `GET`.
+#[derive(Default)]
+pub(super) struct ValueRequest<'a> {
+    pub(super) is_head: bool,
+    /// Whether it has `Gcache-After`.
+    pub(super) has_after: bool,
+    pub(super) if_none_match: Option<GetAll<'a, HeaderValue>>,
 }
 
-/// The response to a GET or HEAD that a node answered. `busy`: how long a load of the group takes these
-/// days.
+impl ValueRequest<'_> {
+    /// Asks the node for a large value's hash, and to omit the value if the client's first entity tag of ours matches.
+    pub(super) fn validator(&self) -> Validator {
+        let lists = self.if_none_match.iter().flatten();
+        let mut tags = lists.flat_map(|list| members(list.as_bytes(), Quoted::EntityTags));
+        let hash = tags.find_map(|tag| {
+            let quoted = tag.strip_prefix(b"W/").unwrap_or(tag);
+            crate::rpc::etag::parse(quoted.strip_prefix(b"\"")?.strip_suffix(b"\"")?)
+        });
+        hash.map_or(Validator::Hash, Validator::IfNoneMatch)
+    }
+}
+
+fn ascii(text: &[u8]) -> HeaderValue {
+    HeaderValue::from_bytes(text).expect("made of visible ASCII")
+}
+
+/// The response to a GET or HEAD that a node answered. The empty map `headers` is reused if there is a value. `busy`
+/// returns how long a load of the group currently takes.
 pub(super) fn respond(
-    routed: &Routed,
+    mut routed: Routed,
     group: &Group,
-    request: &HeaderMap,
-    method: &Method,
+    request: &ValueRequest<'_>,
+    headers: HeaderMap,
     busy: impl FnOnce() -> Duration,
 ) -> Reply {
+    let body = std::mem::take(&mut routed.reply.value);
     let answer = &routed.reply.answer;
-    let mut text = BytesMut::with_capacity(TEXT_BYTES);
-    let mut reply = match Problem::of_answer(answer, &group.name, busy) {
-        Some(problem) => problem.reply(),
-        None => value(routed, group, (request, method), &mut text),
+    let mut reply = if let Some(problem) = Problem::of_answer(answer, &group.name, busy) {
+        problem.reply()
+    } else {
+        let hash = routed.content_hash.unwrap_or_else(|| content_hash(&body));
+        value(body, &etag(hash), group, request, headers)
     };
     let headers = reply.headers_mut();
     if tells_of_the_cache(answer.status()) {
-        cache_status(answer, routed.role, &mut text);
-        headers.insert(header::CACHE_STATUS, taken(&mut text));
+        let mut text = [0; CACHE_STATUS_BYTES];
+        let mut rest = &mut text[..];
+        cache_status(answer, routed.role, &mut rest);
+        let len = CACHE_STATUS_BYTES - rest.len();
+        headers.insert(header::CACHE_STATUS, ascii(&text[..len]));
     }
     if matches!(answer.status(), Status::Ok | Status::Absent) {
-        write!(text, "{}", answer.age_ms / 1000).expect(GROWS);
-        headers.insert(header::AGE, taken(&mut text));
+        let age = ascii(itoa::Buffer::new().format(answer.age_ms / 1000).as_bytes());
+        headers.insert(header::AGE, age);
     }
     if answer.status() == Status::Ok {
-        let allowed = of_value(max_age(routed, group.spec.max_age), answer.age_ms);
+        let allowed = of_value(max_age(&routed, group.spec.max_age), answer.age_ms);
         headers.insert(header::CACHE_CONTROL, allowed);
     }
     reply
@@ -74,52 +99,56 @@ fn max_age(routed: &Routed, configured: Duration) -> Duration {
     configured.min(Duration::from_secs(seconds))
 }
 
-/// Why writing to a buffer does not fail.
-const GROWS: &str = "the buffer grows";
-
 fn value(
-    routed: &Routed,
+    mut body: Bytes,
+    etag: &[u8],
     group: &Group,
-    (request, method): (&HeaderMap, &Method),
-    text: &mut BytesMut,
+    request: &ValueRequest<'_>,
+    mut headers: HeaderMap,
 ) -> Reply {
-    let value = &routed.reply.value;
-    let etag = etag(routed.content_hash.unwrap_or_else(|| content_hash(value)));
-    let is_known = request
-        .get_all(header::IF_NONE_MATCH)
-        .iter()
-        .any(|tags| matches(tags.as_bytes(), &etag));
-    let (status, body) = if is_known {
-        (StatusCode::NOT_MODIFIED, Bytes::new())
-    } else if method == Method::HEAD {
-        (StatusCode::OK, Bytes::new())
-    } else {
-        (StatusCode::OK, value.clone())
-    };
-    let mut reply = Response::new(Full::new(body));
-    *reply.status_mut() = status;
-    let headers = reply.headers_mut();
-    text.extend_from_slice(&etag);
-    headers.insert(header::ETAG, taken(text));
-    if status == StatusCode::OK {
-        text.extend_from_slice(group.spec.media_type().as_bytes());
-        // Checked when the group was read; a value that is no header after all is left out.
-        if let Ok(content_type) = HeaderValue::from_maybe_shared(text.split().freeze()) {
+    let names_it = |tags: &HeaderValue| matches(tags.as_bytes(), etag);
+    let lists = request.if_none_match.as_ref();
+    let is_known = lists.is_some_and(|lists| lists.iter().any(names_it));
+    headers.insert(header::ETAG, ascii(etag));
+    if !is_known {
+        if let Some(content_type) = content_type(group.spec.media_type()) {
             headers.insert(header::CONTENT_TYPE, content_type);
         }
-        if method == Method::HEAD {
+        if request.is_head {
             // Elsewhere the library takes it from the body.
-            headers.insert(header::CONTENT_LENGTH, value.len().into());
+            headers.insert(header::CONTENT_LENGTH, body.len().into());
         }
     }
+    if is_known || request.is_head {
+        body = Bytes::new();
+    }
+    let mut reply = Response::new(Full::new(body));
+    *reply.headers_mut() = headers;
+    if is_known {
+        *reply.status_mut() = StatusCode::NOT_MODIFIED;
+    }
     reply
+}
+
+/// The header for a group's media type; the usual ones need no allocation. The type was validated with the group, but
+/// one that is no header value after all is left out.
+fn content_type(media_type: &str) -> Option<HeaderValue> {
+    const JSON: &str = "application/json";
+    const TEXT: &str = "text/plain; charset=utf-8";
+    const BINARY: &str = "application/octet-stream";
+    match media_type {
+        JSON => Some(const { HeaderValue::from_static(JSON) }),
+        TEXT => Some(const { HeaderValue::from_static(TEXT) }),
+        BINARY => Some(const { HeaderValue::from_static(BINARY) }),
+        other => HeaderValue::from_str(other).ok(),
+    }
 }
 
 /// The bytes of an etag: a hash in hexadecimal between quotes.
 const ETAG_BYTES: usize = 34;
 
 /// A strong validator: the content's hash, so that it is the same on every node and after a reload.
-fn etag(hash: [u8; 16]) -> [u8; ETAG_BYTES] {
+fn etag(hash: ContentHash) -> [u8; ETAG_BYTES] {
     const DIGITS: &[u8; 16] = b"0123456789abcdef";
     let mut etag = [b'"'; ETAG_BYTES];
     for (pair, byte) in etag[1..ETAG_BYTES - 1].chunks_exact_mut(2).zip(hash) {

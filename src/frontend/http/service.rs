@@ -4,24 +4,29 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::FutureExt;
+use futures_util::future::ready;
 use http::request::Parts;
-use http::{HeaderValue, Method, Request, StatusCode, Version, header};
+use http::{HeaderMap, HeaderValue, Method, Request, StatusCode, header};
 use hyper::body::{Body, Incoming};
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep_until};
 
 use super::access_log::{self, REQUEST_ID};
 use super::caching::{self, AFTER, NO_STORE};
+use super::get::Begun;
+use super::host::has_host;
 use super::path::{self, Path};
-use super::respond::respond;
+use super::respond::{ValueRequest, respond};
 use super::{auth, delete_many, keys, many, query};
 use crate::admin::{DEV_PATH, Probe};
 use crate::changes::After;
 use crate::config::Scope;
 use crate::frontend::request::{
-    Admitted, Core, Counted, Op as Asked, Operation, Outcome, Problem, ReadMode, finish_span,
+    Admitted, Core, Counted, NoAnswer, Op as Asked, Operation, Outcome, Problem, ReadMode,
+    finish_span,
 };
-use crate::frontend::route::Asking;
-use crate::http::{Client, Reply, empty, text, with_type};
+use crate::frontend::route::{Asking, Routed};
+use crate::http::{Client, Reply, RequestTimer, empty, text, with_type};
 use crate::rpc::after;
 use crate::rpc::proto::{Op, Status};
 use crate::topology::model::group::Group;
@@ -43,12 +48,24 @@ pub(in crate::frontend) struct Service {
 pub(in crate::frontend) struct Door(pub(in crate::frontend) Arc<Service>);
 
 impl crate::http::Service for Door {
-    fn answer(
-        self,
-        request: Request<Incoming>,
+    async fn answer(self, request: Request<Incoming>, client: Client) -> Reply {
+        self.0.answer(request, client).await
+    }
+
+    fn respond<'a>(
+        &'a self,
+        mut request: Request<Incoming>,
         client: Client,
-    ) -> impl Future<Output = Reply> + Send + 'static {
-        self.0.answer(request, client)
+        timer: &'a RequestTimer,
+    ) -> impl Future<Output = Reply> + Send + 'a {
+        match self.0.begin_plain_get(&mut request) {
+            Some(Begun::Done(reply)) => ready(reply).left_future().left_future(),
+            Some(Begun::Remote(read)) => self.0.read_remote(read, timer).right_future(),
+            // Boxed, because hyper moves the future of every request.
+            None => Box::pin(self.0.answer(request, client))
+                .right_future()
+                .left_future(),
+        }
     }
 
     fn is_urgent(request: &Request<Incoming>) -> bool {
@@ -113,12 +130,8 @@ fn trace(span: &mut Span, counted: &Counted, status: StatusCode) {
 }
 
 impl Service {
-    /// Answers one request.
-    pub(super) async fn answer(
-        self: Arc<Self>,
-        request: Request<Incoming>,
-        client: Client,
-    ) -> Reply {
+    /// Answers any request. A header that changes the response to a `GET` must also be known to the fast path in `get`.
+    async fn answer(&self, request: Request<Incoming>, client: Client) -> Reply {
         let began = Instant::now();
         let (head, body) = request.into_parts();
         let traceparent = || head.headers.get(TRACEPARENT);
@@ -135,17 +148,7 @@ impl Service {
             true => self.dispatch(&head, body, asked).await,
             false => of_status(Asked::Other, Problem::bad_host().reply()),
         };
-        let headers = reply.headers_mut();
-        if let Some(id) = id {
-            headers.insert(REQUEST_ID, id);
-        }
-        if reply.status() == StatusCode::SERVICE_UNAVAILABLE {
-            // What is no problem, such as not being ready, may have changed at the next question.
-            let headers = reply.headers_mut();
-            headers.entry(header::RETRY_AFTER).or_insert(1.into());
-        }
-        let took = began.elapsed();
-        self.count(&counted, &reply, took);
+        let took = self.finish(&mut reply, id, &counted, began);
         if core.log.wants(reply.status().as_u16()) {
             let fields = access_log::Fields {
                 client,
@@ -160,6 +163,27 @@ impl Service {
         reply
     }
 
+    /// Adds the headers that any response may have, counts the request, and returns how long it took.
+    pub(super) fn finish(
+        &self,
+        reply: &mut Reply,
+        request_id: Option<HeaderValue>,
+        counted: &Counted,
+        began: Instant,
+    ) -> Duration {
+        if let Some(id) = request_id {
+            reply.headers_mut().insert(REQUEST_ID, id);
+        }
+        if reply.status() == StatusCode::SERVICE_UNAVAILABLE {
+            // What is no problem, such as not being ready, may have changed at the next question.
+            let headers = reply.headers_mut();
+            headers.entry(header::RETRY_AFTER).or_insert(1.into());
+        }
+        let took = began.elapsed();
+        self.count(counted, reply, took);
+        took
+    }
+
     fn count(&self, counted: &Counted, reply: &Reply, took: Duration) {
         let (status, bytes) = (reply.status().as_u16(), reply.body().size_hint().lower());
         self.core.count(counted, status, bytes, took);
@@ -167,7 +191,7 @@ impl Service {
 
     async fn dispatch(&self, head: &Parts, body: Incoming, asking: Asking<'_>) -> Came<'_> {
         let (name, mut key) = match path::parse(head.uri.path()) {
-            Ok(Path::Key { group, key }) => (group, Some(key)),
+            Ok(Path::Key { group, key }) => (group, Some(Bytes::from(key.into_owned()))),
             Ok(Path::Group(group)) => (group, None),
             Ok(Path::Other(path)) => {
                 let reply = self.fixed(path, &head.method, head.uri.query());
@@ -193,7 +217,7 @@ impl Service {
             (_, Some(_)) => return self.no_method(head, &name, "GET, HEAD, DELETE"),
             (_, None) => return self.no_method(head, &name, "POST"),
         };
-        let Admitted { group, token } = match self.enter(head, scope, &name) {
+        let Admitted { group, token } = match self.enter(&head.headers, scope, &name) {
             Ok(entered) => entered,
             Err(refused) => return of_status(op, *refused),
         };
@@ -224,15 +248,20 @@ impl Service {
 
     /// The answer to another method than `allowed`, if there is such a group.
     fn no_method(&self, head: &Parts, group: &str, allowed: &'static str) -> Came<'_> {
-        match self.enter(head, Scope::Read, group) {
+        match self.enter(&head.headers, Scope::Read, group) {
             Ok(_) => of_status(Asked::Other, Problem::method(allowed)),
             Err(refused) => of_status(Asked::Other, *refused),
         }
     }
 
     /// Admits a request to a group. The error is the response.
-    fn enter(&self, head: &Parts, scope: Scope, group: &str) -> Result<Admitted<'_>, Box<Reply>> {
-        let credential = auth::credential(&self.core.guard, &head.headers, scope);
+    pub(super) fn enter(
+        &self,
+        headers: &HeaderMap,
+        scope: Scope,
+        group: &str,
+    ) -> Result<Admitted<'_>, Box<Reply>> {
+        let credential = auth::credential(&self.core.guard, headers, scope);
         self.core
             .admit(&credential, scope, group)
             .map_err(|problem| {
@@ -246,7 +275,7 @@ impl Service {
     }
 
     /// Makes the response private if it is that of a read which needed a token.
-    fn restrict_caching(&self, reply: &mut Reply, scope: Scope) {
+    pub(super) fn restrict_caching(&self, reply: &mut Reply, scope: Scope) {
         if scope == Scope::Read && self.core.guard.needs(scope) {
             caching::make_private(reply.headers_mut());
         }
@@ -280,31 +309,48 @@ impl Service {
         if mode == ReadMode::Reload {
             mode = operation.prepare_reload(key.clone()).await?;
         }
+        let request = ValueRequest {
+            is_head: head.method == Method::HEAD,
+            has_after: after.is_some(),
+            if_none_match: Some(head.headers.get_all(header::IF_NONE_MATCH)),
+        };
+        let (router, asking) = (operation.router, operation.asking);
+        let routed = match router.read_near(mode, group, &key) {
+            Ok(routed) => Ok(routed),
+            Err(mut miss) => {
+                miss.validator = request.validator();
+                router
+                    .get_remote((mode, group), &key, &miss, asking, sleep_until(asking.0))
+                    .await
+            }
+        };
+        Self::value_reply(operation, routed, &request, HeaderMap::new())
+    }
+
+    /// Turns the result of a single-key read into its response, whose headers go into the empty map `headers`.
+    #[inline]
+    pub(super) fn value_reply(
+        operation: Operation<'_>,
+        routed: Result<Routed, NoAnswer>,
+        request: &ValueRequest<'_>,
+        headers: HeaderMap,
+    ) -> Handled {
+        let (router, group) = (operation.router, operation.group);
         let unanswered = |reason| operation.unanswered(reason);
-        let routed = operation
-            .router
-            .get((mode, group), key, operation.asking)
-            .await;
         let mut routed = routed.map_err(unanswered)?;
-        if head.method != Method::HEAD {
+        if !request.is_head {
             let value = std::mem::take(&mut routed.reply.value);
-            routed.reply.value = operation
-                .router
-                .gate()
-                .hold(group, value)
-                .map_err(unanswered)?;
+            routed.reply.value = router.gate().hold(group, value).map_err(unanswered)?;
         }
-        let busy = || operation.retry_after();
-        let mut reply = respond(&routed, group, &head.headers, &head.method, busy);
+        let outcome = operation.record(&routed);
         let is_reusable =
             !group.spec.max_age.is_zero() && routed.reply.answer.status() == Status::Ok;
+        let mut reply = respond(routed, group, request, headers, || operation.retry_after());
         if is_reusable && group.spec.is_followed() {
-            caching::restrict_followed(
-                reply.headers_mut(),
-                after.is_some() || operation.router.is_strict(group),
-            );
+            let must_be_current = request.has_after || router.is_strict(group);
+            caching::restrict_followed(reply.headers_mut(), must_be_current);
         }
-        Ok((reply, operation.record(&routed)))
+        Ok((reply, outcome))
     }
 
     async fn delete(
@@ -415,50 +461,5 @@ fn invalidation(head: &Parts) -> Result<Op, Problem> {
         Ok(false) => Ok(Op::Delete),
         Ok(true) => Ok(Op::Expire),
         Err(shown) => Err(Problem::not_expire(&shown)),
-    }
-}
-
-/// Whether a request names one host, as HTTP/1.1 demands (RFC 9112, 3.2): else two servers may take it for different
-/// requests.
-pub(super) fn has_host(head: &Parts) -> bool {
-    if head.version < Version::HTTP_11 {
-        return true;
-    }
-    let mut hosts = head.headers.get_all(header::HOST).iter();
-    let is_sound = |host: &HeaderValue| {
-        let mut bytes = host.as_bytes().iter();
-        bytes.all(|byte| byte.is_ascii_graphic() && !b"/@,?#\\".contains(byte))
-    };
-    hosts.next().is_some_and(is_sound) && hosts.next().is_none()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_request_names_one_host() {
-        let head = |version: Version, hosts: &[&'static str]| {
-            let mut request = Request::new(());
-            *request.version_mut() = version;
-            let headers = request.headers_mut();
-            for host in hosts {
-                headers.append(header::HOST, HeaderValue::from_static(host));
-            }
-            has_host(&request.into_parts().0)
-        };
-        for (hosts, is_sound) in [
-            (&["a.example:9999"][..], true),
-            (&["[::1]:9999"], true),
-            (&[""], true),
-            (&[], false),
-            (&["a", "b"], false),
-            (&["a b"], false),
-            (&["a/b"], false),
-            (&["u@a"], false),
-        ] {
-            assert_eq!(head(Version::HTTP_11, hosts), is_sound, "{hosts:?}");
-        }
-        assert!(head(Version::HTTP_10, &[]));
     }
 }

@@ -1,8 +1,6 @@
 //! How a value was obtained and how outdated it may be: the text of `Cache-Status` (RFC 9211) and its marks. Pure.
 
-use std::fmt::Write;
-
-use bytes::BytesMut;
+use bytes::BufMut;
 
 use crate::frontend::route::Routed;
 use crate::rpc::proto::{Answer, Detail, Role, Status, Via};
@@ -79,27 +77,27 @@ fn ttl_seconds(answer: &Answer) -> i64 {
     }
 }
 
-/// Writes what `Cache-Status` says of an answer.
-pub(in crate::frontend) fn cache_status(answer: &Answer, role: Role, text: &mut BytesMut) {
-    text.extend_from_slice(b"gcache; ");
-    text.extend_from_slice(match answer.via() {
+/// Writes what `Cache-Status` says of an answer: at most 90 bytes.
+pub(in crate::frontend) fn cache_status(answer: &Answer, role: Role, text: &mut impl BufMut) {
+    text.put_slice(b"gcache; ");
+    text.put_slice(match answer.via() {
         Via::Hit | Via::Stale => &b"hit"[..],
         Via::Miss => b"fwd=miss",
         Via::Expired | Via::StaleIfError => b"fwd=stale",
     });
     if matches!(answer.status(), Status::Ok | Status::Absent) {
-        let seconds = ttl_seconds(answer);
-        write!(text, "; ttl={seconds}").expect("the buffer grows");
+        text.put_slice(b"; ttl=");
+        text.put_slice(itoa::Buffer::new().format(ttl_seconds(answer)).as_bytes());
     }
     if answer.stored {
-        text.extend_from_slice(b"; stored");
+        text.put_slice(b"; stored");
     }
     if answer.collapsed {
-        text.extend_from_slice(b"; collapsed");
+        text.put_slice(b"; collapsed");
     }
     if let Some(detail) = detail(answer, role) {
-        text.extend_from_slice(b"; detail=");
-        text.extend_from_slice(detail.as_bytes());
+        text.put_slice(b"; detail=");
+        text.put_slice(detail.as_bytes());
     }
 }
 
@@ -114,9 +112,9 @@ mod tests {
             ..Answer::default()
         };
         change(&mut answer);
-        let mut text = BytesMut::new();
+        let mut text = Vec::new();
         cache_status(&answer, role, &mut text);
-        String::from_utf8(text.into()).unwrap()
+        String::from_utf8(text).unwrap()
     }
 
     #[test]

@@ -1,9 +1,13 @@
 //! A request has one deadline; a load outlives the requests that wait for it.
 
+use std::time::{Duration, Instant};
+
+use nix::sys::signal::Signal;
+
 use crate::harness::cluster::Cluster;
 use crate::harness::setup::Setup;
 use crate::testkit::http::{Connection, get};
-use crate::testkit::wait::until;
+use crate::testkit::wait::{in_time, until};
 
 const TOM: &str = "/v1/scores/Tom";
 
@@ -30,6 +34,46 @@ async fn a_request_whose_deadline_passes_is_504_and_its_load_fills_the_cache() {
     })
     .await;
     assert_eq!(cluster.loaded_keys().await, 1.0);
+}
+
+/// The requests of a connection share one timer, which is still armed for an earlier request.
+#[tokio::test]
+async fn each_request_of_a_connection_gets_its_whole_deadline_from_a_frozen_node() {
+    const DEADLINE: Duration = Duration::from_millis(200);
+    let cluster = Cluster::start(Setup {
+        nodes: 1,
+        frontends: 1,
+        ..Setup::with(&["frontend.deadline=200ms", "pipeline.ping_timeout=1m"])
+    })
+    .await;
+    let mut connection = Connection::open(cluster.http(0)).await.unwrap();
+    let mut status = async || {
+        let began = Instant::now();
+        let answer = in_time("a response", connection.ask("GET", TOM))
+            .await
+            .unwrap();
+        (answer.status, began.elapsed())
+    };
+    for _ in 0..2 {
+        in_time("the node serves", async {
+            while status().await.0 != 200 {}
+        })
+        .await;
+        cluster.process(0).signal(Signal::SIGSTOP);
+        let first = in_time("the node is frozen", async {
+            loop {
+                let response = status().await;
+                if response.0 != 200 {
+                    break response;
+                }
+            }
+        });
+        for (status, took) in [first.await, status().await] {
+            assert_eq!(status, 504);
+            assert!(took >= DEADLINE, "{took:?}");
+        }
+        cluster.process(0).signal(Signal::SIGCONT);
+    }
 }
 
 pub(super) async fn a_load_goes_on_when_all_its_callers_have_left(cluster: &Cluster) {

@@ -16,7 +16,7 @@ fn usual(names: &[&str]) -> String {
 
 #[tokio::test]
 async fn values_keys_many_keys_bodies_protocol_grpc_with_defaults() {
-    let values = usual(&["once", "deleted", "head", "etag", "missing"]);
+    let values = usual(&["once", "deleted", "head", "etag", "plain", "missing"]);
     let others = usual(&["scores", "thousand", "unary"]);
     let groups = [
         values,
@@ -38,6 +38,7 @@ async fn values_keys_many_keys_bodies_protocol_grpc_with_defaults() {
         values::an_expired_key_is_served_stale_while_it_is_refreshed,
         values::head_tells_of_the_value_without_it,
         values::a_known_etag_is_answered_304_without_a_body,
+        values::a_plain_get_has_the_response_of_the_general_path,
         values::what_is_missing_says_what_it_is,
         keys::a_key_may_hold_every_byte,
         keys::keys_that_differ_in_one_byte_are_different_keys,

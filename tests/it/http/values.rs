@@ -152,6 +152,53 @@ pub(super) async fn a_known_etag_is_answered_304_without_a_body(cluster: &Cluste
     connection.answer().await.unwrap().assert_value("630");
 }
 
+/// An ignored cache directive keeps a request off the fast path.
+pub(super) async fn a_plain_get_has_the_response_of_the_general_path(cluster: &Cluster) {
+    const COMPARED: [&str; 7] = [
+        "etag",
+        "content-type",
+        "content-length",
+        "cache-control",
+        "vary",
+        "retry-after",
+        "x-request-id",
+    ];
+    let mut connection = Connection::open(cluster.http(0)).await.unwrap();
+    for (path, status) in [
+        ("/v1/plain/Tom", 200),
+        ("/v1/pl%61in/T%6fm", 200),
+        ("/v1/plain/nobody", 404),
+        ("/v1/none/Tom", 404),
+        ("/v1/plain/%", 400),
+    ] {
+        assert_eq!(connection.ask("GET", path).await.unwrap().status, status);
+        let mut responses = Vec::new();
+        let headers = [
+            ("x-request-id", "7"),
+            ("x-other", "secret"),
+            ("cache-control", "no-transform"),
+        ];
+        for headers in [&headers[..2], &headers] {
+            connection
+                .send(&request("GET", path, headers, b""))
+                .await
+                .unwrap();
+            let answer = connection.answer().await.unwrap();
+            assert_eq!(answer.header("x-request-id"), Some("7"));
+            assert_eq!(
+                (answer.header("x-other"), answer.header("host")),
+                (None, None)
+            );
+            // Their numbers change with time.
+            let timed = ["age", "cache-status"].map(|name| answer.header(name).is_some());
+            let compared = COMPARED.map(|name| answer.header(name).map(str::to_owned));
+            responses.push((answer.status, compared, timed, answer.text()));
+        }
+        assert_eq!(responses[0], responses[1], "{path}");
+        assert_eq!(responses[0].0, status);
+    }
+}
+
 pub(super) async fn what_is_missing_says_what_it_is(cluster: &Cluster) {
     let http = cluster.http(0);
     for (path, problem) in [

@@ -1,0 +1,151 @@
+//! The fast path for a plain `GET` of one key: no query, body, conditional or cache header, trace or access log.
+//!
+//! It runs as soon as the request is parsed and keeps no part of it, so that hyper can reuse its read buffer. A
+//! near-cache hit needs no future, and a remote read no timer of its own. The response is that of the general path.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use http::{HeaderMap, HeaderValue, Method, Request, header};
+use hyper::body::{Body, Incoming};
+use tokio::time::Instant;
+
+use super::access_log::{self, REQUEST_ID};
+use super::caching::AFTER;
+use super::host::is_host;
+use super::path::{self, Path};
+use super::respond::ValueRequest;
+use super::service::Service;
+use crate::config::Scope;
+use crate::frontend::request::{Counted, NoAnswer, Op, Outcome, ReadMode};
+use crate::frontend::route::{LocalMiss, Routed};
+use crate::http::{Reply, RequestTimer};
+use crate::rpc::etag::Validator;
+use crate::topology::model::group::Group;
+use crate::trace::Span;
+
+/// How far the fast path got without waiting.
+pub(super) enum Begun {
+    Done(Reply),
+    Remote(RemoteRead),
+}
+
+/// An admitted plain `GET`.
+struct PlainGet {
+    began: Instant,
+    group: Arc<Group>,
+    request_id: Option<HeaderValue>,
+    /// The request's header map, emptied, for the response.
+    headers: HeaderMap,
+}
+
+/// A plain `GET` that a node must answer.
+pub(super) struct RemoteRead {
+    get: PlainGet,
+    key: Bytes,
+    miss: LocalMiss,
+}
+
+/// Returns whether there is a request ID, or `None` if the headers need the general path.
+fn scan(headers: &HeaderMap) -> Option<bool> {
+    let (mut hosts, mut has_id) = (0, false);
+    for (name, value) in headers {
+        if name == header::HOST && is_host(value) {
+            hosts += 1;
+        } else if name == header::HOST
+            || name == header::CACHE_CONTROL
+            || name == header::IF_NONE_MATCH
+            || name == AFTER
+        {
+            return None;
+        } else {
+            has_id |= name == REQUEST_ID;
+        }
+    }
+    (hosts == 1).then_some(has_id)
+}
+
+impl Service {
+    /// Starts a plain `GET`, which takes its headers. Returns `None` and has no effect for any other request.
+    pub(super) fn begin_plain_get(&self, request: &mut Request<Incoming>) -> Option<Begun> {
+        let core = &*self.core;
+        if request.method() != Method::GET
+            || request.uri().query().is_some()
+            || !request.body().is_end_stream()
+            || core.tracer.is_on()
+            || core.log.is_on()
+        {
+            return None;
+        }
+        let has_id = scan(request.headers())?;
+        let Ok(Path::Key { group, mut key }) = path::parse(request.uri().path()) else {
+            return None;
+        };
+        let began = Instant::now();
+        let request_id = has_id.then(|| access_log::request_id(&core.log, request.headers()));
+        let request_id = request_id.flatten();
+        let group = match self.enter(request.headers(), Scope::Read, &group) {
+            Ok(admitted) => admitted.group,
+            Err(mut refusal) => {
+                let counted = Counted {
+                    op: Op::Get,
+                    outcome: Outcome::of_status(refusal.status()),
+                    group: None,
+                };
+                self.finish(&mut refusal, request_id, &counted, began);
+                return Some(Begun::Done(*refusal));
+            }
+        };
+        if let Some(normalized) = core.normalized(&group, &key) {
+            key = normalized.into();
+        }
+        let read = core.router.read_near(ReadMode::Normal, &group, &key);
+        let read = read.map_err(|miss| (Bytes::copy_from_slice(&key), miss));
+        let mut headers = std::mem::take(request.headers_mut());
+        headers.clear();
+        let get = PlainGet {
+            began,
+            group,
+            request_id,
+            headers,
+        };
+        Some(match read {
+            Ok(routed) => Begun::Done(self.finish_plain_get(get, Ok(routed))),
+            Err((key, mut miss)) => {
+                miss.validator = Validator::Hash;
+                Begun::Remote(RemoteRead { get, key, miss })
+            }
+        })
+    }
+
+    /// Reads the key from a node, by the request's deadline. Cancel-safe.
+    pub(super) async fn read_remote(&self, read: RemoteRead, timer: &RequestTimer) -> Reply {
+        let (deadline, span) = (read.get.began + self.core.limits.deadline, Span::default());
+        let routed = self.core.router.get_remote(
+            (ReadMode::Normal, &read.get.group),
+            &read.key,
+            &read.miss,
+            (deadline, &span),
+            timer.sleep_until(deadline),
+        );
+        let routed = routed.await;
+        self.finish_plain_get(read.get, routed)
+    }
+
+    fn finish_plain_get(&self, get: PlainGet, routed: Result<Routed, NoAnswer>) -> Reply {
+        let span = Span::default();
+        let asking = (get.began + self.core.limits.deadline, &span);
+        let operation = self.core.operation(&get.group, asking);
+        let (mut reply, outcome) =
+            Self::value_reply(operation, routed, &ValueRequest::default(), get.headers)
+                .unwrap_or_else(|problem| (problem.reply(), Outcome::of_status(problem.status())));
+        self.restrict_caching(&mut reply, Scope::Read);
+        let counted = Counted {
+            op: Op::Get,
+            outcome,
+            group: Some(get.group),
+        };
+        self.finish(&mut reply, get.request_id, &counted, get.began);
+        reply
+    }
+}
