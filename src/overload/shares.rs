@@ -57,7 +57,7 @@ impl Shares {
 
     /// Takes as many of `wanted` places as that many calls of [`Shares::enter`] would, and returns their number.
     #[inline]
-    fn enter_up_to(&mut self, group: GroupId, wanted: usize) -> Result<usize, Full> {
+    pub(crate) fn enter_up_to(&mut self, group: GroupId, wanted: usize) -> Result<usize, Full> {
         debug_assert!(wanted > 0);
         let own = self.by_group.entry(group.0.into()).or_default();
         let free = self.bounds.in_all - self.taken;
@@ -85,8 +85,9 @@ impl Shares {
         self.leave_many(group, 1);
     }
 
+    /// Gives back `count` places that `group` took.
     #[inline]
-    fn leave_many(&mut self, group: GroupId, count: usize) {
+    pub(crate) fn leave_many(&mut self, group: GroupId, count: usize) {
         let own = self.by_group.get_mut(&group.0.into());
         let own = own.expect("a group that leaves has entered");
         *own -= count;
@@ -169,8 +170,19 @@ pub(crate) struct Places<'a> {
 impl Places<'_> {
     /// Moves one place into a value of its own, if any is left.
     pub(crate) fn split_one(&mut self) -> Option<Self> {
-        self.count = self.count.checked_sub(1)?;
-        Some(Self { count: 1, ..*self })
+        self.split(1)
+    }
+
+    /// Moves `count` places into a value of their own, if so many are left.
+    #[inline]
+    pub(crate) fn split(&mut self, count: usize) -> Option<Self> {
+        self.count = self.count.checked_sub(count)?;
+        Some(Self { count, ..*self })
+    }
+
+    /// The number of places.
+    pub(crate) fn count(&self) -> usize {
+        self.count
     }
 
     /// Adds these places to `released`, so that they are given back together. Those of another group there are given

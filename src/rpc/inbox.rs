@@ -41,9 +41,11 @@ struct State {
 }
 
 impl Inbox {
-    pub(super) fn push(&self, tag: u64, result: Result<Reply, CallError>) {
+    /// Adds results under one lock, and wakes the task once.
+    #[inline]
+    pub(super) fn extend(&self, fill: impl FnOnce(&mut Vec<Delivery>)) {
         let mut state = self.0.lock();
-        state.deliveries.push(Delivery { tag, result });
+        fill(&mut state.deliveries);
         let waker = state.waker.take();
         drop(state);
         if let Some(waker) = waker {

@@ -1,8 +1,10 @@
 //! The calls of one pipeline that wait for their answers.
+//!
+//! The table has one entry for a single call or a whole batch. A call's id is the number of its entry, followed by
+//! [`INDEX_BITS`] for its index in the batch.
 
 use std::collections::{HashMap, VecDeque};
 use std::hash::BuildHasherDefault;
-use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -11,10 +13,32 @@ use parking_lot::Mutex;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
-use super::inbox::{CallError, Inbox};
+use super::inbox::{CallError, Delivery, Inbox};
 use super::wire::{CallItem, Reply};
 use crate::ids::{GroupId, as_millis};
 use crate::overload::shares::{Bounds, NumberHasher, Shares};
+
+const INDEX_BITS: u32 = 6;
+
+/// The most calls in one batch.
+pub(crate) const BATCH_MAX: usize = 1 << INDEX_BITS;
+
+/// One of so many calls is timed: two clock reads cost more than all other accounting of a call.
+const TIMED_ONE_OF: u64 = 16;
+
+/// A set of a batch's calls: bit `i` stands for the call at index `i`.
+pub(super) type Mask = u64;
+
+/// The entry number and the mask of a call.
+#[inline]
+fn locate(id: u64) -> (u64, Mask) {
+    (id >> INDEX_BITS, 1 << (id % BATCH_MAX as u64))
+}
+
+/// The mask of the first `count` calls.
+fn first_calls(count: usize) -> Mask {
+    Mask::MAX.unbounded_shr((BATCH_MAX - count) as u32)
+}
 
 struct Table {
     /// Whether the node is reachable. Kept under the same lock as the calls, so that no call can
@@ -22,44 +46,148 @@ struct Table {
     open: bool,
     /// Whether it was ever judged.
     judged: bool,
-    next_id: u64,
+    next_entry: u64,
+    /// The number of calls that have been entered, and how many of them still wait.
+    entered: u64,
+    len: usize,
     shares: Shares,
     waiting: HashMap<u64, Waiting, BuildHasherDefault<NumberHasher>>,
 }
 
-/// A call that waits for its answer, and the group that it has its place of.
-type Waiting = (Caller, GroupId);
-
-/// Where the result of a call goes.
-enum Caller {
-    Single(oneshot::Sender<Reply>),
-    Batched { inbox: Arc<Inbox>, tag: u64 },
+/// A call or a batch that waits for answers.
+struct Waiting {
+    caller: Caller,
+    /// The group whose places the calls have.
+    group: GroupId,
+    unanswered: Mask,
 }
 
-impl Caller {
+/// Where the results of an entry go.
+enum Caller {
+    Single(oneshot::Sender<Reply>),
+    /// The result of the call at index `i` gets the tag `first_tag + i`.
+    Batched {
+        inbox: Arc<Inbox>,
+        first_tag: u64,
+    },
+}
+
+impl Waiting {
     fn fail(self, error: CallError) {
-        match self {
+        match self.caller {
             // Dropping the sender is the failure.
-            Self::Single(_) => {}
-            Self::Batched { inbox, tag } => inbox.push(tag, Err(error)),
+            Caller::Single(_) => {}
+            Caller::Batched { inbox, first_tag } => {
+                fail_all(&inbox, first_tag, self.unanswered, error);
+            }
         }
     }
+}
+
+#[cold]
+fn fail_all(inbox: &Inbox, first_tag: u64, calls: Mask, error: CallError) {
+    let indexes = (0..BATCH_MAX as u64).filter(|index| calls >> index & 1 == 1);
+    let failures = indexes.map(|index| Delivery {
+        tag: first_tag + index,
+        result: Err(error),
+    });
+    inbox.extend(|deliveries| deliveries.extend(failures));
+}
+
+/// Calls that have been entered together.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Entered {
+    /// The ids of the others follow it.
+    pub(super) first_id: u64,
+    pub(super) count: usize,
+    /// The calls whose latency is to be recorded.
+    pub(super) timed: Mask,
 }
 
 impl Table {
-    /// Takes a place for a call of `group`.
-    fn admit(&mut self, group: GroupId) -> Result<(), CallError> {
+    /// Takes between one and `wanted` places for calls of `group`.
+    fn admit(&mut self, group: GroupId, wanted: usize) -> Result<usize, CallError> {
         if !self.open {
             return Err(CallError::Unreachable);
         }
-        self.shares.enter(group).map_err(CallError::Overloaded)
+        let granted = self.shares.enter_up_to(group, wanted);
+        granted.map_err(CallError::Overloaded)
     }
 
-    /// Gives the place of a call back, if it still has one.
-    fn leave(&mut self, id: u64) -> Option<Caller> {
-        let (caller, group) = self.waiting.remove(&id)?;
-        self.shares.leave(group);
-        Some(caller)
+    /// Adds the entry of `count` admitted calls.
+    fn insert(&mut self, caller: Caller, group: GroupId, count: usize) -> Entered {
+        const EVERY_SIXTEENTH: Mask = Mask::MAX / ((1 << TIMED_ONE_OF) - 1);
+        let (entry, unanswered) = (self.next_entry, first_calls(count));
+        let timed = EVERY_SIXTEENTH << (self.entered.wrapping_neg() % TIMED_ONE_OF);
+        self.next_entry += 1;
+        self.entered += count as u64;
+        self.len += count;
+        let waiting = Waiting {
+            caller,
+            group,
+            unanswered,
+        };
+        self.waiting.insert(entry, waiting);
+        Entered {
+            first_id: entry << INDEX_BITS,
+            count,
+            timed: timed & unanswered,
+        }
+    }
+
+    /// Removes the entry of a call, if it still has one, and gives its places back.
+    fn remove(&mut self, id: u64) -> Option<Waiting> {
+        let waiting = self.waiting.remove(&locate(id).0)?;
+        self.release(waiting.group, waiting.unanswered);
+        Some(waiting)
+    }
+
+    fn release(&mut self, group: GroupId, calls: Mask) {
+        let count = calls.count_ones() as usize;
+        if count > 0 {
+            self.shares.leave_many(group, count);
+            self.len -= count;
+        }
+    }
+
+    /// Delivers `first` and the replies of the same batch that follow it. Returns the first other reply.
+    #[inline]
+    fn deliver_run(
+        &mut self,
+        first: Reply,
+        rest: &mut impl Iterator<Item = Reply>,
+    ) -> Option<Reply> {
+        let (id, (entry, call)) = (first.answer.id, locate(first.answer.id));
+        let waiting = self.waiting.get_mut(&entry);
+        let Some(waiting) = waiting.filter(|waiting| waiting.unanswered & call != 0) else {
+            return rest.next();
+        };
+        let Caller::Batched { inbox, first_tag } = &waiting.caller else {
+            if let Some(Caller::Single(sender)) = self.remove(id).map(|single| single.caller) {
+                drop(sender.send(first));
+            }
+            return rest.next();
+        };
+        let (before, mut next) = (waiting.unanswered, Some(first));
+        inbox.extend(|deliveries| {
+            while let Some(reply) = next.take_if(|reply| locate(reply.answer.id).0 == entry) {
+                let call = locate(reply.answer.id).1;
+                if waiting.unanswered & call != 0 {
+                    waiting.unanswered &= !call;
+                    deliveries.push(Delivery {
+                        tag: first_tag + reply.answer.id % BATCH_MAX as u64,
+                        result: Ok(reply),
+                    });
+                }
+                next = rest.next();
+            }
+        });
+        let (group, unanswered) = (waiting.group, waiting.unanswered);
+        if unanswered == 0 {
+            self.waiting.remove(&entry);
+        }
+        self.release(group, before & !unanswered);
+        next
     }
 }
 
@@ -83,6 +211,8 @@ pub(super) struct Pending {
 pub(super) struct Ticket<'a> {
     pending: &'a Pending,
     pub(super) id: u64,
+    /// Whether the call's latency is to be recorded.
+    pub(super) is_timed: bool,
     pub(super) answer: oneshot::Receiver<Reply>,
 }
 
@@ -99,7 +229,9 @@ impl Pending {
         let table = Table {
             open: false,
             judged: false,
-            next_id: 0,
+            next_entry: 0,
+            entered: 0,
+            len: 0,
             shares: Shares::new(bounds),
             waiting: HashMap::default(),
         };
@@ -112,62 +244,64 @@ impl Pending {
     /// Enters a call of `group`.
     pub(super) fn enter(&self, group: GroupId) -> Result<Ticket<'_>, CallError> {
         let mut table = self.table.lock();
-        table.admit(group)?;
-        let id = table.next_id;
-        table.next_id += 1;
-        let (tx, rx) = oneshot::channel();
-        table.waiting.insert(id, (Caller::Single(tx), group));
+        table.admit(group, 1)?;
+        let (sender, answer) = oneshot::channel();
+        let entered = table.insert(Caller::Single(sender), group, 1);
         Ok(Ticket {
             pending: self,
-            id,
-            answer: rx,
+            id: entered.first_id,
+            is_timed: entered.timed != 0,
+            answer,
         })
     }
 
-    /// Enters calls whose results go to `inbox`, and replaces the tag in each `call.id` with the call's id. A refused
-    /// call is removed and its error delivered. Returns the ids in order, including those of refused calls.
-    pub(super) fn enter_all(&self, inbox: &Arc<Inbox>, calls: &mut Vec<CallItem>) -> Range<u64> {
+    /// Enters as many as possible of `count` calls, at most [`BATCH_MAX`]. Their results go to `inbox` with the tags from
+    /// `first_tag`, and so do the errors of the last ones, if those are refused.
+    pub(super) fn enter_all(
+        &self,
+        inbox: &Arc<Inbox>,
+        first_tag: u64,
+        group: GroupId,
+        count: usize,
+    ) -> Option<Entered> {
+        assert!((1..=BATCH_MAX).contains(&count));
         let mut table = self.table.lock();
-        let first_id = table.next_id;
-        calls.retain_mut(|CallItem { call, .. }| {
-            let tag = std::mem::replace(&mut call.id, table.next_id);
-            table.next_id += 1;
-            let group = GroupId(call.group);
-            if let Err(error) = table.admit(group) {
-                inbox.push(tag, Err(error));
-                return false;
+        let mut admitted = 0;
+        while admitted < count {
+            match table.admit(group, count - admitted) {
+                Ok(granted) => admitted += granted,
+                Err(error) => {
+                    let refused = first_calls(count) & !first_calls(admitted);
+                    fail_all(inbox, first_tag, refused, error);
+                    break;
+                }
             }
+        }
+        (admitted > 0).then(|| {
             let inbox = Arc::clone(inbox);
-            table
-                .waiting
-                .insert(call.id, (Caller::Batched { inbox, tag }, group));
-            true
-        });
-        first_id..table.next_id
+            table.insert(Caller::Batched { inbox, first_tag }, group, admitted)
+        })
     }
 
-    /// Fails calls that were entered but could not be queued.
-    pub(super) fn fail_unsent(&self, ids: Range<u64>) {
-        let mut table = self.table.lock();
-        for caller in ids.filter_map(|id| table.leave(id)) {
-            caller.fail(CallError::Unreachable);
+    /// Fails a batch that was entered but could not be queued.
+    pub(super) fn fail_unsent(&self, first_id: u64) {
+        let waiting = self.table.lock().remove(first_id);
+        if let Some(waiting) = waiting {
+            waiting.fail(CallError::Unreachable);
         }
     }
 
-    /// Forgets a call, if it still waits.
+    /// Forgets a call with the rest of its batch, if they still wait.
     pub(super) fn cancel(&self, id: u64) {
-        self.table.lock().leave(id);
+        self.table.lock().remove(id);
     }
 
-    /// Hands a reply to its caller. A caller that left is not missed.
-    pub(super) fn deliver(&self, replies: impl Iterator<Item = Reply>) {
+    /// Hands each reply to its caller. A caller that left is not missed.
+    pub(super) fn deliver(&self, mut replies: impl Iterator<Item = Reply>) {
         let mut table = self.table.lock();
-        for reply in replies {
-            match table.leave(reply.answer.id) {
-                Some(Caller::Single(sender)) => drop(sender.send(reply)),
-                Some(Caller::Batched { inbox, tag }) => inbox.push(tag, Ok(reply)),
-                None => {}
-            }
+        let mut next = replies.next();
+        while let Some(reply) = next {
+            next = table.deliver_run(reply, &mut replies);
         }
     }
 
@@ -193,18 +327,18 @@ impl Pending {
         table.judged = true;
         self.is_open.store(false, Ordering::Release);
         let was_open = std::mem::take(&mut table.open);
-        let failed = std::mem::take(&mut table.waiting);
-        for (_, group) in failed.values() {
-            table.shares.leave(*group);
-        }
-        drop(table);
         let closed = Closed {
             was_open,
-            failed: failed.len(),
+            failed: table.len,
         };
+        let failed = std::mem::take(&mut table.waiting);
+        for waiting in failed.values() {
+            table.release(waiting.group, waiting.unanswered);
+        }
+        drop(table);
         // Outside the lock, since it wakes the callers.
-        for (caller, _) in failed.into_values() {
-            caller.fail(CallError::Lost);
+        for waiting in failed.into_values() {
+            waiting.fail(CallError::Lost);
         }
         closed
     }
@@ -222,14 +356,25 @@ impl Pending {
     pub(super) fn review(&self, calls: &mut VecDeque<CallItem>) {
         let now = Instant::now();
         let table = self.table.lock();
+        // The calls of a batch are adjacent, and share their entry and deadline.
+        let (mut last_entry, mut unanswered) = (None, 0);
+        let (mut last_until, mut deadline_ms) = (None, 0);
         calls.retain_mut(|item| {
-            item.call.deadline_ms = time_left(item.until, now);
-            table.waiting.contains_key(&item.call.id)
+            if last_until.replace(item.until) != Some(item.until) {
+                deadline_ms = time_left(item.until, now);
+            }
+            item.call.deadline_ms = deadline_ms;
+            let (entry, call) = locate(item.call.id);
+            if last_entry.replace(entry) != Some(entry) {
+                let waiting = table.waiting.get(&entry);
+                unanswered = waiting.map_or(0, |waiting| waiting.unanswered);
+            }
+            unanswered & call != 0
         });
     }
 
     pub(super) fn len(&self) -> usize {
-        self.table.lock().waiting.len()
+        self.table.lock().len
     }
 }
 
@@ -320,20 +465,6 @@ mod tests {
         );
     }
 
-    fn tagged(tags: Range<u64>) -> Vec<CallItem> {
-        let item = |id| CallItem {
-            call: Call {
-                id,
-                group: GROUP.0,
-                ..Call::default()
-            },
-            key: Bytes::new(),
-            trace: None,
-            until: Instant::now(),
-        };
-        tags.map(item).collect()
-    }
-
     /// Each delivery's tag, with its call's id or its error.
     fn taken(inbox: &Inbox) -> Vec<(u64, Result<u64, CallError>)> {
         let mut deliveries = Vec::new();
@@ -347,26 +478,49 @@ mod tests {
     #[test]
     fn each_call_of_a_batch_gets_one_result_unless_it_is_cancelled() {
         let (pending, inbox) = (open(4), Arc::default());
-        let mut calls = tagged(10..15);
-        assert_eq!(pending.enter_all(&inbox, &mut calls), 0..5);
-        assert!(calls.iter().map(|item| item.call.id).eq(0..4));
+        let entered = pending.enter_all(&inbox, 10, GROUP, 5).unwrap();
+        assert_eq!((entered.first_id, entered.count), (0, 4));
         assert_eq!(
             taken(&inbox),
             [(14, Err(CallError::Overloaded(Full::PerGroup)))]
         );
 
-        pending.cancel(0);
-        pending.deliver([reply(0), reply(2), reply(2)].into_iter());
-        assert_eq!(taken(&inbox), [(12, Ok(2))]);
-        pending.fail_unsent(2..5);
-        assert_eq!(taken(&inbox), [(13, Err(CallError::Unreachable))]);
-        assert_eq!(pending.close().failed, 1);
-        assert_eq!(taken(&inbox), [(11, Err(CallError::Lost))]);
+        pending.deliver([2, 2, 4, 64, 0].map(reply).into_iter());
+        assert_eq!(taken(&inbox), [(12, Ok(2)), (10, Ok(0))]);
+        assert_eq!(pending.len(), 2);
 
-        let mut calls = tagged(15..16);
-        pending.enter_all(&inbox, &mut calls);
-        assert!(calls.is_empty());
-        assert_eq!(taken(&inbox), [(15, Err(CallError::Unreachable))]);
+        let unsent = pending.enter_all(&inbox, 20, GROUP, 2).unwrap();
+        pending.fail_unsent(unsent.first_id);
+        let unreachable = Err(CallError::Unreachable);
+        assert_eq!(taken(&inbox), [(20, unreachable), (21, unreachable)]);
+
+        let cancelled = pending.enter_all(&inbox, 30, GROUP, 2).unwrap();
+        pending.cancel(cancelled.first_id);
+        pending.deliver([reply(cancelled.first_id + 1)].into_iter());
+        assert_eq!(pending.close().failed, 2);
+        let lost = Err(CallError::Lost);
+        assert_eq!(taken(&inbox), [(11, lost), (13, lost)]);
+
+        assert_eq!(pending.enter_all(&inbox, 40, GROUP, 1), None);
+        assert_eq!(taken(&inbox), [(40, unreachable)]);
+        assert_eq!(pending.len(), 0);
+    }
+
+    #[test]
+    fn one_of_sixteen_calls_is_timed_whatever_the_batch_sizes() {
+        let pending = Pending::new(Bounds {
+            in_all: 10_000,
+            per_group: 10_000,
+        });
+        pending.open();
+        let (inbox, mut timed, mut calls) = (Arc::default(), Vec::new(), 0);
+        for count in 1..=BATCH_MAX {
+            let entered = pending.enter_all(&inbox, 0, GROUP, count).unwrap();
+            let indexes = (0..BATCH_MAX).filter(|index| entered.timed >> index & 1 == 1);
+            timed.extend(indexes.map(|index| calls + index));
+            calls += count;
+        }
+        assert!(timed.into_iter().eq((0..calls).step_by(16)));
     }
 
     #[tokio::test]

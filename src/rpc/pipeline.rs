@@ -19,7 +19,8 @@ pub use super::connect::Target;
 pub use super::inbox::CallError;
 use super::inbox::Inbox;
 use super::lease::{Lessee, NearCache};
-use super::pending::{Pending, Ticket};
+pub(crate) use super::pending::BATCH_MAX;
+use super::pending::{Mask, Pending, Ticket};
 use super::proto::Call;
 pub use super::settings::Settings;
 pub use super::stream::Metrics;
@@ -28,9 +29,6 @@ use super::wire::{CallItem, Reply};
 use crate::ids::{GroupId, SpanContext};
 use crate::metrics::Histogram;
 use crate::shutdown::Shutdown;
-
-/// One call of so many is timed: two looks at the clock cost more than all else that is counted of a call.
-const TIMED_ONE_OF: u64 = 16;
 
 /// A pipeline to one node. Clones share it; it ends with the shutdown it was opened under.
 #[derive(Clone)]
@@ -147,7 +145,7 @@ impl Pipeline {
     ) -> Result<Begun<'_>, CallError> {
         let ticket = self.shared.pending.enter(GroupId(call.group))?;
         call.id = ticket.id;
-        let timed = ticket.id.is_multiple_of(TIMED_ONE_OF).then(Instant::now);
+        let timed = ticket.is_timed.then(Instant::now);
         let sent = match &*self.shared.outbox.lock() {
             Some(outbox) => outbox.push(CallItem {
                 call,
@@ -167,61 +165,80 @@ impl Pipeline {
         })
     }
 
-    /// Sends `calls` with one acquisition of each lock, empties the buffer, and returns a handle for each call in order.
+    /// Sends between one and [`BATCH_MAX`] calls of `group` with one acquisition of each lock; `call.id` is chosen here.
     ///
-    /// Each `call.id` holds the caller's tag. The call's reply or error, including a refusal to send it, arrives in
-    /// `inbox` under that tag. As with [`call`](Self::call), the caller enforces the deadline.
-    pub(crate) fn begin_all<'a>(
-        &'a self,
+    /// The reply or error of the call at index `i`, including a refusal to send it, arrives in `inbox` with the tag
+    /// `first_tag + i`. As with [`call`](Self::call), the caller enforces the deadline. `calls` is consumed under a lock.
+    #[inline]
+    pub(crate) fn begin_all(
+        &self,
         inbox: &Arc<Inbox>,
-        calls: &mut Vec<CallItem>,
-    ) -> impl Iterator<Item = BatchedCall> + use<'a> {
-        let ids = self.shared.pending.enter_all(inbox, calls);
+        first_tag: u64,
+        group: GroupId,
+        calls: impl ExactSizeIterator<Item = CallItem>,
+    ) -> Batch {
+        let mut batch = Batch {
+            shared: Arc::clone(&self.shared),
+            first_id: None,
+            timed: None,
+        };
+        let pending = &self.shared.pending;
+        let Some(entered) = pending.enter_all(inbox, first_tag, group, calls.len()) else {
+            return batch;
+        };
+        batch.first_id = Some(entered.first_id);
+        batch.timed = (entered.timed != 0).then(|| (entered.timed, Instant::now()));
+        let ids = entered.first_id..entered.first_id + entered.count as u64;
+        let calls = ids.zip(calls).map(|(id, mut item)| {
+            item.call.id = id;
+            item
+        });
         let is_queued = match &*self.shared.outbox.lock() {
-            Some(outbox) => outbox.push_all(calls.drain(..)),
+            Some(outbox) => outbox.push_all(calls),
             None => false,
         };
         if !is_queued {
-            calls.clear();
-            self.shared.pending.fail_unsent(ids.clone());
+            pending.fail_unsent(entered.first_id);
         }
-        ids.map(|id| BatchedCall {
-            shared: Arc::clone(&self.shared),
-            id,
-            timed: id.is_multiple_of(TIMED_ONE_OF).then(Instant::now),
-            is_answered: false,
-        })
+        batch
     }
 }
 
-/// A call whose result goes to an [`Inbox`]. Dropping it cancels the call, but does not remove a delivered result.
-pub(crate) struct BatchedCall {
+/// Calls whose results go to an [`Inbox`]. Dropping it cancels those that wait, but removes no delivered result.
+pub(crate) struct Batch {
     shared: Arc<Shared>,
-    id: u64,
-    /// When it began, if it is timed.
-    timed: Option<Instant>,
-    is_answered: bool,
+    /// `None` if no call can be waiting.
+    first_id: Option<u64>,
+    /// The calls that are timed, and when they began.
+    timed: Option<(Mask, Instant)>,
 }
 
-impl BatchedCall {
-    /// That of the call's pipeline.
+impl Batch {
+    /// That of the calls' pipeline.
     pub(crate) fn lessee(&self) -> &Lessee {
         &self.shared.lessee
     }
 
-    /// Records that the node's reply has been delivered.
-    pub(crate) fn answered(mut self) {
-        self.is_answered = true;
-        if let Some(began) = self.timed {
+    /// Records that the node's reply to the call at `index` has been delivered.
+    #[inline]
+    pub(crate) fn answered(&self, index: usize) {
+        if let Some((timed, began)) = self.timed
+            && timed >> index & 1 == 1
+        {
             self.shared.metrics.calls.record(began.elapsed());
         }
     }
+
+    /// Notes that every call has had its result, so that there is nothing to cancel.
+    pub(crate) fn complete(&mut self) {
+        self.first_id = None;
+    }
 }
 
-impl Drop for BatchedCall {
+impl Drop for Batch {
     fn drop(&mut self) {
-        if !self.is_answered {
-            self.shared.pending.cancel(self.id);
+        if let Some(first_id) = self.first_id {
+            self.shared.pending.cancel(first_id);
         }
     }
 }

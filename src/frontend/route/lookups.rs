@@ -4,6 +4,7 @@
 //! takes each lock once per group or node, all replies arrive in one inbox, and one timer covers the oldest read. Only a
 //! key that its owner does not simply serve gets a future of its own: see `fallback`.
 
+mod batch;
 mod fallback;
 #[cfg(test)]
 mod tests;
@@ -13,27 +14,35 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 use futures_util::future::BoxFuture;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use tokio::time::{Instant, Sleep, sleep_until};
 
+use self::batch::{Batch, Pushed, Reads};
 use self::fallback::{Cause, Read, Run};
-use super::{FillMode, Routed, Router, call, key_of};
+use super::{FillMode, Routed, Router, key_of};
+use crate::frontend::nodes::Routing;
 use crate::frontend::request::{NoAnswer, ReadMode};
 use crate::hash::KeyHash;
-use crate::ids::Epoch;
+use crate::ids::{Epoch, Millis};
 use crate::overload::shares::Places;
 use crate::rpc::inbox::{Delivery, Inbox};
-use crate::rpc::lease::Fill;
-use crate::rpc::pipeline::{BatchedCall, CallError, Pipeline};
+use crate::rpc::pipeline::{BATCH_MAX, CallError};
 use crate::rpc::proto::{Role, Status};
-use crate::rpc::wire::CallItem;
+use crate::rpc::wire::Reply;
 use crate::topology::model::group::Group;
 use crate::topology::view::MemberIndex;
 
 /// The most entries that each buffer keeps allocated while no read is in flight, since idle connections are many.
 const IDLE_CAPACITY: usize = 128;
+const IDLE_BATCHES: usize = 32;
+
+/// The size of the allocations that the keys of consecutive flushes share.
+const KEY_BUFFER_BYTES: usize = 1_024;
+
+/// How many of the latest groups a pushed read can join.
+const RECENT_CLASSES: usize = 8;
 
 type Outcome = Result<Routed, NoAnswer>;
 
@@ -44,11 +53,12 @@ type Outcome = Result<Routed, NoAnswer>;
 /// cancels the reads and frees their places.
 pub(in crate::frontend) struct Lookups<'a> {
     router: &'a Router,
-    queued: Vec<Queued>,
-    /// Divides `queued` into runs.
-    queued_runs: Vec<QueuedRun>,
-    /// The reads sent to their owners, in deadline order. Finished ones are `None`; the first never is.
-    sent: VecDeque<Option<Sent<'a>>>,
+    /// The reads of the next flush, each with its index in `classes`.
+    queued: Vec<(usize, Pushed)>,
+    keys: BytesMut,
+    classes: Vec<Class<'a>>,
+    /// The batches in flight, in deadline order. Complete ones are `None`; the first never is.
+    sent: VecDeque<Option<Batch<'a>>>,
     /// The sequence number of the first entry of `sent`. Numbers are not reused, so a late delivery matches no read.
     first_sequence: u64,
     inbox: Arc<Inbox>,
@@ -57,30 +67,30 @@ pub(in crate::frontend) struct Lookups<'a> {
     /// Results known at the flush: near-cache hits and refusals.
     finished: Vec<(u64, Outcome)>,
     fallbacks: Option<FuturesUnordered<BoxFuture<'a, (u64, Outcome)>>>,
-    /// The owner and index in `sent` of each read of the current flush.
-    outgoing: Vec<(MemberIndex, usize)>,
-    calls: Vec<CallItem>,
+    /// The reads of the current flush that have a place.
+    outgoing: Vec<Outgoing>,
     deliveries: Vec<Delivery>,
 }
 
-struct Queued {
-    tag: u64,
-    key: Bytes,
-}
-
-/// Consecutive queued reads of one group and mode.
-struct QueuedRun {
+/// The queued reads of one group and mode.
+struct Class<'a> {
     group: Arc<Group>,
     mode: ReadMode,
-    len: usize,
+    /// How many of them the flush has yet to look at.
+    remaining: usize,
+    /// The places that the flush has taken, and how many of those it has assigned to a read.
+    places: Option<Places<'a>>,
+    assigned: usize,
 }
 
-struct Sent<'a> {
-    read: Read<'a>,
-    owner: MemberIndex,
-    /// `None` only during the flush.
-    call: Option<BatchedCall>,
-    fill: Option<Fill>,
+/// Sorts into batches.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Outgoing {
+    class: usize,
+    /// `None` if the read cannot be batched.
+    owner: Option<MemberIndex>,
+    /// In `queued`.
+    index: usize,
 }
 
 impl<'a> Lookups<'a> {
@@ -88,7 +98,8 @@ impl<'a> Lookups<'a> {
         Self {
             router,
             queued: Vec::new(),
-            queued_runs: Vec::new(),
+            keys: BytesMut::new(),
+            classes: Vec::new(),
             sent: VecDeque::new(),
             first_sequence: 0,
             inbox: Arc::default(),
@@ -96,7 +107,6 @@ impl<'a> Lookups<'a> {
             finished: Vec::new(),
             fallbacks: None,
             outgoing: Vec::new(),
-            calls: Vec::new(),
             deliveries: Vec::new(),
         }
     }
@@ -104,34 +114,61 @@ impl<'a> Lookups<'a> {
     /// Allocates for `keys` reads in one flush.
     pub(in crate::frontend) fn reserve(&mut self, keys: usize) {
         self.queued.reserve(keys);
-        self.sent.reserve(keys);
         self.outgoing.reserve(keys);
     }
 
     /// Queues the read of a normalized key until the next flush. `mode` must allow cached values.
+    #[inline]
     pub(in crate::frontend) fn push(
         &mut self,
         tag: u64,
         group: &Arc<Group>,
-        key: Bytes,
+        key: impl AsRef<[u8]>,
         mode: ReadMode,
     ) {
         debug_assert!(mode.allows_cached());
-        self.queued.push(Queued { tag, key });
-        match self.queued_runs.last_mut() {
-            Some(run) if Arc::ptr_eq(&run.group, group) && run.mode == mode => run.len += 1,
-            _ => {
-                let group = Arc::clone(group);
-                self.queued_runs.push(QueuedRun {
-                    group,
-                    mode,
-                    len: 1,
-                });
+        let class = match self.classes.last() {
+            Some(last) if Arc::ptr_eq(&last.group, group) && last.mode == mode => {
+                self.classes.len() - 1
             }
+            _ => self.class(group, mode),
+        };
+        let key = key.as_ref();
+        self.classes[class].remaining += 1;
+        let start = self.keys.len();
+        if self.keys.capacity() - start < key.len() {
+            self.keys.reserve(KEY_BUFFER_BYTES.max(key.len()));
         }
+        self.keys.extend_from_slice(key);
+        let read = Pushed {
+            tag,
+            hash: KeyHash::of(group.id, key),
+            key: start..start + key.len(),
+            fill_mode: FillMode::None,
+        };
+        self.queued.push((class, read));
     }
 
-    /// Starts the queued reads, in order for each node. `deadline` must not be earlier than that of a previous flush.
+    /// Finds or adds a class. A read never joins one from before a change of mode, which keeps a key's reads in order.
+    fn class(&mut self, group: &Arc<Group>, mode: ReadMode) -> usize {
+        let recent = self.classes.iter().enumerate().rev().take(RECENT_CLASSES);
+        let mut same_mode = recent.take_while(|(_, class)| class.mode == mode);
+        if let Some((index, class)) = same_mode.find(|(_, class)| class.group.id == group.id)
+            && Arc::ptr_eq(&class.group, group)
+        {
+            return index;
+        }
+        self.classes.push(Class {
+            group: Arc::clone(group),
+            mode,
+            remaining: 0,
+            places: None,
+            assigned: 0,
+        });
+        self.classes.len() - 1
+    }
+
+    /// Starts the queued reads, those of one key in order. `deadline` must not be earlier than that of a previous flush.
     ///
     /// This wakes nobody: poll afterwards.
     pub(in crate::frontend) fn flush(&mut self, deadline: Instant) {
@@ -139,133 +176,91 @@ impl<'a> Lookups<'a> {
             return;
         }
         let (routing, began) = (self.router.routing(), self.router.clock.now());
-        let mut queued = std::mem::take(&mut self.queued);
-        let mut runs = std::mem::take(&mut self.queued_runs);
-        let mut reads = queued.drain(..);
-        let mut attempts = 0;
-        for QueuedRun { group, mode, len } in runs.drain(..) {
-            let routing = Arc::clone(&routing);
-            let run = Arc::new(Run {
-                group,
-                mode,
-                routing,
-                began,
-                deadline,
-            });
-            attempts += self.admit(&run, reads.by_ref().take(len));
-        }
-        drop(reads);
-        (self.queued, self.queued_runs) = (queued, runs);
-        self.router.budget.count_first_attempts(began, attempts);
-
+        let keys = self.keys.split().freeze();
+        self.admit(&keys, &routing, began);
         let mut outgoing = std::mem::take(&mut self.outgoing);
+        let attempts = outgoing.len() as u64;
+        self.router.budget.count_first_attempts(began, attempts);
         outgoing.sort_unstable();
-        for of_owner in outgoing.chunk_by(|one, other| one.0 == other.0) {
-            let indexes = of_owner.iter().map(|(_, index)| *index);
-            match routing.reachable(of_owner[0].0) {
-                Some(pipeline) => self.send(pipeline, indexes),
-                None => self.reroute(indexes),
-            }
+        let runs =
+            outgoing.chunk_by(|one, next| (one.class, one.owner) == (next.class, next.owner));
+        for batch in runs.flat_map(|run| run.chunks(BATCH_MAX)) {
+            let class = &mut self.classes[batch[0].class];
+            let places = class.places.as_mut().and_then(|all| all.split(batch.len()));
+            let reads = Reads {
+                run: Run {
+                    group: Arc::clone(&class.group),
+                    mode: class.mode,
+                    routing: Arc::clone(&routing),
+                    began,
+                    deadline,
+                },
+                keys: keys.clone(),
+                reads: batch
+                    .iter()
+                    .map(|read| self.queued[read.index].1.clone())
+                    .collect(),
+                places: places.expect("each outgoing read has a place"),
+            };
+            self.send(reads, batch[0].owner, &routing);
         }
         outgoing.clear();
         self.outgoing = outgoing;
-        self.pop_finished();
+        self.queued.clear();
+        self.classes.clear();
     }
 
-    /// Serves the reads of a run from the near cache, or gives each a place and an owner. Returns how many got a place.
-    fn admit(&mut self, run: &Arc<Run>, mut reads: impl ExactSizeIterator<Item = Queued>) -> u64 {
-        let router = self.router;
-        let uses_near_cache = router.uses_near_cache(run.mode, &run.group);
-        let (mut places, mut admitted, mut hits): (Option<Places<'a>>, _, _) = (None, 0, 0);
-        while let Some(Queued { tag, key }) = reads.next() {
-            let hash = KeyHash::of(run.group.id, &key);
-            let mut fill_mode = FillMode::None;
-            if uses_near_cache {
-                let key = key_of(&run.group, &key, hash);
-                let loan = |fill_mode| router.read_loan(&run.routing, &key, run.began, fill_mode);
-                match router.read_locally(&key, run.began).or_else(loan) {
+    /// Serves each queued read from the near cache, refuses it, or gives it a place and adds it to `outgoing`.
+    fn admit(&mut self, keys: &Bytes, routing: &Routing, began: Millis) {
+        let (router, mut hits) = (self.router, 0);
+        for (index, (class_index, read)) in self.queued.iter_mut().enumerate() {
+            let class = &mut self.classes[*class_index];
+            let wanted = class.remaining;
+            class.remaining -= 1;
+            if router.uses_near_cache(class.mode, &class.group) {
+                let key = key_of(&class.group, &keys[read.key.clone()], read.hash);
+                let loan = |fill_mode| router.read_loan(routing, &key, began, fill_mode);
+                match router.read_locally(&key, began).or_else(loan) {
                     Ok(routed) => {
                         hits += 1;
-                        self.finished.push((tag, Ok(routed)));
+                        self.finished.push((read.tag, Ok(routed)));
                         continue;
                     }
-                    Err(missed) => fill_mode = missed,
+                    Err(missed) => read.fill_mode = missed,
                 }
             }
-            let place = match places.as_mut().and_then(Places::split_one) {
-                Some(place) => place,
-                None => match router.gate.enter_up_to(&run.group, reads.len() + 1) {
-                    Ok(granted) => places
-                        .insert(granted)
-                        .split_one()
-                        .expect("a place was granted"),
+            if class.assigned == class.places.as_ref().map_or(0, Places::count) {
+                match router.gate.enter_up_to(&class.group, wanted) {
+                    Ok(granted) => granted.release_with(&mut class.places),
                     Err(refusal) => {
-                        self.finished.push((tag, Err(refusal)));
+                        self.finished.push((read.tag, Err(refusal)));
                         continue;
                     }
-                },
-            };
-            admitted += 1;
-            let owner = run.routing.view.route(hash).owner;
-            let run = Arc::clone(run);
-            let read = Read {
-                tag,
-                key,
-                hash,
-                fill_mode,
-                run,
-                place,
-            };
-            match owner {
-                Some(owner) if fill_mode != FillMode::Loan => {
-                    self.outgoing.push((owner, self.sent.len()));
-                    self.sent.push_back(Some(Sent {
-                        read,
-                        owner,
-                        call: None,
-                        fill: None,
-                    }));
                 }
-                _ => self.fall_back(read, Cause::Unsent),
             }
+            class.assigned += 1;
+            let owner = routing.view.route(read.hash).owner;
+            self.outgoing.push(Outgoing {
+                class: *class_index,
+                owner: owner.filter(|_| read.fill_mode != FillMode::Loan),
+                index,
+            });
         }
         router.count_local_hits(hits);
-        admitted
     }
 
-    /// Sends the reads at these indexes of `sent` to their owner.
-    fn send(&mut self, pipeline: &Pipeline, indexes: impl Iterator<Item = usize> + Clone) {
-        let mut fills = None;
-        let calls = indexes.clone().map(|index| {
-            let sent = self.sent[index].as_mut().expect("the flush has added it");
-            let Read { key, hash, run, .. } = &sent.read;
-            let mut call = call(run.mode.call(Role::Owner), &run.group, &run.routing);
-            if sent.read.fill_mode == FillMode::Lease {
-                let fills = fills.get_or_insert_with(|| pipeline.lessee().fills());
-                sent.fill = fills.begin(&mut call, &run.group, *hash, run.began);
+    fn send(&mut self, mut reads: Reads<'a>, owner: Option<MemberIndex>, routing: &Routing) {
+        match owner.and_then(|owner| Some((owner, routing.reachable(owner)?))) {
+            Some((owner, pipeline)) => {
+                let first_tag = (self.first_sequence + self.sent.len() as u64) * BATCH_MAX as u64;
+                let batch = Batch::send(reads, owner, pipeline, &self.inbox, first_tag);
+                self.sent.push_back(Some(batch));
             }
-            call.id = self.first_sequence + index as u64;
-            let key = run.mode.attach(&mut call, key.clone());
-            CallItem {
-                call,
-                key,
-                trace: None,
-                until: run.deadline,
+            None => {
+                for index in 0..reads.reads.len() {
+                    self.fall_back(reads.detach(index), Cause::Unsent);
+                }
             }
-        });
-        self.calls.extend(calls);
-        drop(fills);
-        for (index, call) in indexes.zip(pipeline.begin_all(&self.inbox, &mut self.calls)) {
-            let sent = self.sent[index].as_mut();
-            sent.expect("the flush has added it").call = Some(call);
-        }
-    }
-
-    /// Takes the reads of an unreachable owner out of `sent`.
-    fn reroute(&mut self, indexes: impl Iterator<Item = usize>) {
-        for index in indexes {
-            let sent = self.sent[index].take().expect("the flush has added it");
-            self.fall_back(sent.read, Cause::Unsent);
         }
     }
 
@@ -314,51 +309,34 @@ impl<'a> Lookups<'a> {
         let mut deliveries = std::mem::take(&mut self.deliveries);
         self.inbox.take(&mut deliveries, cx.waker());
         let mut released = None;
-        for Delivery {
-            tag: sequence,
-            result,
-        } in deliveries.drain(..)
-        {
-            let index = sequence.checked_sub(self.first_sequence);
-            let entry = index.and_then(|index| self.sent.get_mut(index as usize));
-            let Some(Sent {
-                read,
-                owner,
-                call,
-                fill,
-            }) = entry.and_then(Option::take)
-            else {
+        for Delivery { tag, result } in deliveries.drain(..) {
+            let (sequence, index) = (tag / BATCH_MAX as u64, tag as usize % BATCH_MAX);
+            let position = sequence.checked_sub(self.first_sequence);
+            let Some(entry) = position.and_then(|at| self.sent.get_mut(at as usize)) else {
                 continue;
             };
-            if let (Ok(reply), Some(call)) = (&result, call) {
-                if let Some(fill) = fill {
-                    let key = key_of(&read.run.group, &read.key, read.hash);
-                    call.lessee().finish(fill, &key, reply);
-                }
-                call.answered();
-            }
-            let outcome = match result {
-                Ok(reply) if reply.answer.status() == Status::NotOwner => {
-                    let epoch = Epoch(reply.answer.epoch);
-                    self.fall_back(read, Cause::NotOwner { owner, epoch });
-                    continue;
-                }
-                Ok(reply) => Ok(Routed::new(reply, Role::Owner)),
-                Err(CallError::Overloaded(full)) => Err(router.gate.refused(&read.run.group, full)),
-                Err(CallError::Unreachable | CallError::Lost) => {
-                    self.fall_back(read, Cause::Lost { owner });
-                    continue;
-                }
-            };
-            if router.holds(&outcome) {
-                self.fall_back(read, Cause::Held(Box::new(outcome)));
+            let Some(batch) = entry else {
                 continue;
+            };
+            batch.answer(index, result.as_ref().ok());
+            let Reads {
+                run, reads, places, ..
+            } = &mut batch.reads;
+            let mut unfinished = None;
+            match settle(router, run, batch.owner, result) {
+                Ok(outcome) => {
+                    let place = places.split_one().expect("each read has a place");
+                    place.release_with(&mut released);
+                    report(reads[index].tag, outcome);
+                }
+                Err(cause) => unfinished = Some((batch.reads.detach(index), cause)),
             }
-            if let Ok(routed) = &outcome {
-                router.note_load_time(&read.run.group, &routed.reply.answer, read.run.began);
+            if batch.is_complete() {
+                *entry = None;
             }
-            read.place.release_with(&mut released);
-            report(read.tag, outcome);
+            if let Some((read, cause)) = unfinished {
+                self.fall_back(read, cause);
+            }
         }
         self.deliveries = deliveries;
         self.pop_finished();
@@ -367,7 +345,7 @@ impl<'a> Lookups<'a> {
     /// Fails the reads whose deadline has passed, and leaves the timer armed if any remain.
     fn expire(&mut self, cx: &mut Context<'_>, report: &mut impl FnMut(u64, Outcome)) {
         while let Some(Some(oldest)) = self.sent.front() {
-            let deadline = oldest.read.run.deadline;
+            let deadline = oldest.reads.run.deadline;
             let timer = self
                 .timer
                 .get_or_insert_with(|| Box::pin(sleep_until(deadline)));
@@ -380,12 +358,13 @@ impl<'a> Lookups<'a> {
             }
             let fired_at = timer.deadline();
             while let Some(Some(oldest)) = self.sent.front()
-                && oldest.read.run.deadline <= fired_at
+                && oldest.reads.run.deadline <= fired_at
             {
-                let tag = oldest.read.tag;
+                oldest
+                    .unanswered()
+                    .for_each(|tag| report(tag, Err(NoAnswer::Deadline)));
                 self.sent[0] = None;
                 self.pop_finished();
-                report(tag, Err(NoAnswer::Deadline));
             }
         }
     }
@@ -399,7 +378,8 @@ impl<'a> Lookups<'a> {
 
     /// Frees what an unusually large batch has allocated.
     fn shrink(&mut self) {
-        if self.sent.capacity().max(self.queued.capacity()) > IDLE_CAPACITY
+        let largest = self.queued.capacity().max(self.deliveries.capacity());
+        if (largest > IDLE_CAPACITY || self.sent.capacity() > IDLE_BATCHES)
             && self.queued.is_empty()
         {
             let fresh = Self::new(self.router);
@@ -409,4 +389,30 @@ impl<'a> Lookups<'a> {
             };
         }
     }
+}
+
+/// Returns the outcome of a read that its owner has settled, or why it must continue on its own.
+#[inline]
+fn settle(
+    router: &Router,
+    run: &Run,
+    owner: MemberIndex,
+    result: Result<Reply, CallError>,
+) -> Result<Outcome, Cause> {
+    let outcome = match result {
+        Ok(reply) if reply.answer.status() == Status::NotOwner => {
+            let epoch = Epoch(reply.answer.epoch);
+            return Err(Cause::NotOwner { owner, epoch });
+        }
+        Ok(reply) => Ok(Routed::new(reply, Role::Owner)),
+        Err(CallError::Overloaded(full)) => Err(router.gate.refused(&run.group, full)),
+        Err(CallError::Unreachable | CallError::Lost) => return Err(Cause::Lost { owner }),
+    };
+    if router.holds(&outcome) {
+        return Err(Cause::Held(Box::new(outcome)));
+    }
+    if let Ok(routed) = &outcome {
+        router.note_load_time(&run.group, &routed.reply.answer, run.began);
+    }
+    Ok(outcome)
 }

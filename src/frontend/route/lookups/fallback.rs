@@ -18,7 +18,8 @@ use crate::topology::model::group::Group;
 use crate::topology::view::MemberIndex;
 use crate::trace::Span;
 
-/// What consecutive reads of one flush have in common.
+/// What the reads of one batch have in common.
+#[derive(Clone)]
 pub(super) struct Run {
     pub(super) group: Arc<Group>,
     pub(super) mode: ReadMode,
@@ -33,8 +34,8 @@ pub(super) struct Read<'a> {
     pub(super) key: Bytes,
     pub(super) hash: KeyHash,
     pub(super) fill_mode: FillMode,
-    pub(super) run: Arc<Run>,
-    pub(super) place: Places<'a>,
+    pub(super) run: Run,
+    pub(super) _place: Places<'a>,
 }
 
 /// Why a read left its batch.
@@ -51,7 +52,7 @@ pub(super) enum Cause {
 
 /// Returns the read's tag and result, by its deadline. Cancel-safe.
 pub(super) async fn finish(router: &Router, read: Read<'_>, cause: Cause) -> (u64, Outcome) {
-    let (run, span) = (&*read.run, Span::default());
+    let (run, span) = (&read.run, Span::default());
     let (target, asking) = ((run.mode, &*run.group), (run.deadline, &span));
     let key = (&read.key, read.hash, read.fill_mode);
     let find = || router.find(target, key, asking);

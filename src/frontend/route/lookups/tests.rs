@@ -320,8 +320,9 @@ async fn replies_in_any_order_reach_their_tags_and_a_slow_key_holds_only_its_own
     }
     let mut calls = cluster.received(&mut lookups, 300).await;
     assert_eq!(cluster.router.gate.taken(), 300);
-    for node in 0..3 {
+    for (node, group) in (0..3).flat_map(|node| [(node, 0), (node, 1)]) {
         let own = calls.iter().filter(|received| received.node == node);
+        let own = own.filter(|received| received.call.group == cluster.group(group).id.0);
         assert!(own.map(|received| &received.key).is_sorted());
     }
     calls.sort_by_key(|received| received.key.clone());
@@ -338,7 +339,7 @@ async fn replies_in_any_order_reach_their_tags_and_a_slow_key_holds_only_its_own
     calls[0].serve();
     assert_eq!(results(&mut lookups, 1).await, expected[..1]);
     assert_eq!(cluster.router.gate.taken(), 0);
-    assert!(lookups.sent.capacity() <= IDLE_CAPACITY);
+    assert!(lookups.deliveries.capacity() <= IDLE_CAPACITY);
 }
 
 #[tokio::test]

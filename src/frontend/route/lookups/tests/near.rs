@@ -2,8 +2,8 @@
 
 use super::*;
 use crate::changes::After;
+use crate::hash::content_hash;
 use crate::near_cache::{Grant, Update};
-use crate::rpc::lease::content_hash;
 use crate::rpc::near_cache::wire::near_cache_server::NearCache as Service;
 use crate::rpc::near_cache::wire::{LeaseRequest, LeaseUpdate};
 use crate::rpc::near_cache::{FILL, LeaseId, RELEASED};

@@ -1,0 +1,137 @@
+//! The reads of one group that were sent to one owner together.
+
+use std::ops::Range;
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+use super::fallback::{Read, Run};
+use crate::frontend::route::{FillMode, call, key_of};
+use crate::hash::KeyHash;
+use crate::overload::shares::Places;
+use crate::rpc::inbox::Inbox;
+use crate::rpc::lease::Fill;
+use crate::rpc::pipeline::{self, Pipeline};
+use crate::rpc::proto::Role;
+use crate::rpc::wire::{CallItem, Reply};
+use crate::topology::view::MemberIndex;
+
+/// A read, from its push until its result.
+#[derive(Clone)]
+pub(super) struct Pushed {
+    pub(super) tag: u64,
+    pub(super) hash: KeyHash,
+    /// Its position among the keys of its flush.
+    pub(super) key: Range<usize>,
+    pub(super) fill_mode: FillMode,
+}
+
+/// Reads that have their places and share a run.
+pub(super) struct Reads<'a> {
+    pub(super) run: Run,
+    /// The keys of the whole flush.
+    pub(super) keys: Bytes,
+    pub(super) reads: Vec<Pushed>,
+    /// One for each read that has not left the batch.
+    pub(super) places: Places<'a>,
+}
+
+impl<'a> Reads<'a> {
+    /// Moves the read at `index` out of the batch.
+    pub(super) fn detach(&mut self, index: usize) -> Read<'a> {
+        let pushed = &self.reads[index];
+        Read {
+            tag: pushed.tag,
+            key: self.keys.slice(pushed.key.clone()),
+            hash: pushed.hash,
+            fill_mode: pushed.fill_mode,
+            run: self.run.clone(),
+            _place: self.places.split_one().expect("each read has a place"),
+        }
+    }
+}
+
+/// Reads in flight. Dropping it cancels them and frees their places.
+pub(super) struct Batch<'a> {
+    pub(super) reads: Reads<'a>,
+    pub(super) owner: MemberIndex,
+    /// Bit `i` is set while the read at index `i` has no result.
+    unanswered: u64,
+    /// By index; empty if no read asks for a fill.
+    fills: Vec<Option<Fill>>,
+    calls: pipeline::Batch,
+}
+
+impl<'a> Batch<'a> {
+    /// Sends at most [`pipeline::BATCH_MAX`] reads. Their results arrive in `inbox` with the tags from `first_tag`.
+    pub(super) fn send(
+        reads: Reads<'a>,
+        owner: MemberIndex,
+        pipeline: &Pipeline,
+        inbox: &Arc<Inbox>,
+        first_tag: u64,
+    ) -> Self {
+        let (run, pushed) = (&reads.run, &reads.reads);
+        let plain = call(run.mode.call(Role::Owner), &run.group, &run.routing);
+        let (mut filling, mut fills) = (plain, Vec::new());
+        let wants_fill = |read: &Pushed| read.fill_mode == FillMode::Lease;
+        if pushed.iter().any(wants_fill) {
+            let mut lessee = pipeline.lessee().fills();
+            fills.extend(pushed.iter().map(|read| {
+                let begin = || lessee.begin(&mut filling, &run.group, read.hash, run.began);
+                wants_fill(read).then(begin).flatten()
+            }));
+        }
+        let calls = pushed.iter().enumerate().map(|(index, read)| {
+            let has_fill = fills.get(index).is_some_and(Option::is_some);
+            let mut call = if has_fill { filling } else { plain };
+            let key = reads.keys.slice(read.key.clone());
+            CallItem {
+                key: run.mode.attach(&mut call, key),
+                call,
+                trace: None,
+                until: run.deadline,
+            }
+        });
+        let calls = pipeline.begin_all(inbox, first_tag, run.group.id, calls);
+        Self {
+            unanswered: u64::MAX >> (pipeline::BATCH_MAX - pushed.len()),
+            reads,
+            owner,
+            fills,
+            calls,
+        }
+    }
+
+    /// Notes that the read at `index` has its result, and stores a reply that fills the near cache.
+    #[inline]
+    pub(super) fn answer(&mut self, index: usize, reply: Option<&Reply>) {
+        self.unanswered &= !(1 << index);
+        if self.is_complete() {
+            self.calls.complete();
+        }
+        let Some(reply) = reply else {
+            return;
+        };
+        if let Some(Some(fill)) = self.fills.get(index) {
+            let Reads {
+                run, keys, reads, ..
+            } = &self.reads;
+            let key = &keys[reads[index].key.clone()];
+            let key = key_of(&run.group, key, reads[index].hash);
+            self.calls.lessee().finish(*fill, &key, reply);
+        }
+        self.calls.answered(index);
+    }
+
+    pub(super) fn is_complete(&self) -> bool {
+        self.unanswered == 0
+    }
+
+    /// The tags of the reads that have no result.
+    pub(super) fn unanswered(&self) -> impl Iterator<Item = u64> {
+        let reads = self.reads.reads.iter().enumerate();
+        let waiting = reads.filter(|(index, _)| self.unanswered >> index & 1 == 1);
+        waiting.map(|(_, read)| read.tag)
+    }
+}
