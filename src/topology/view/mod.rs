@@ -38,7 +38,7 @@ pub struct View {
     moving: Box<[Moving]>,
     /// In ascending order of their ids.
     groups: Box<[Arc<Group>]>,
-    groups_by_name: HashMap<Arc<str>, Arc<Group>>,
+    groups_by_name: HashMap<Arc<str>, Arc<Group>, foldhash::fast::RandomState>,
     normalizes_uuids: bool,
     changes: ChangesState,
     /// In ascending order of the group ids.
