@@ -115,10 +115,18 @@ impl Histogram {
 
     /// Records a duration where the histogram is of seconds, else a number.
     pub fn record(&self, amount: impl Into<Amount>) {
+        self.record_many(amount, 1);
+    }
+
+    /// Records the same amount `count` times.
+    #[inline]
+    pub(crate) fn record_many(&self, amount: impl Into<Amount>, count: u64) {
         let Amount(amount) = amount.into();
         let place = self.0.bounds.partition_point(|bound| *bound < amount);
-        self.0.counts[place].fetch_add(1, Ordering::Relaxed);
-        self.0.sum.fetch_add(amount, Ordering::Relaxed);
+        self.0.counts[place].fetch_add(count, Ordering::Relaxed);
+        self.0
+            .sum
+            .fetch_add(amount.saturating_mul(count), Ordering::Relaxed);
     }
 
     /// Shows what was counted elsewhere: so many `counts` up to each bound, and above all, and their `sum`.

@@ -94,6 +94,13 @@ struct Counts {
     refused: [Counter; Refusal::ALL.len()],
 }
 
+/// The permission to read a group, not yet counted as a request.
+#[derive(Clone, Copy)]
+pub(in crate::frontend) struct Grant {
+    /// The index of the token's entry, if a token is needed.
+    entry: Option<usize>,
+}
+
 /// [`Access`] that is counted.
 pub(in crate::frontend) struct Guard {
     access: Arc<Access>,
@@ -242,8 +249,25 @@ impl Guard {
         group: &str,
     ) -> Result<Option<&str>, Refusal> {
         let entry = self.authorize(credential, scope, group)?;
-        let entry = entry.inspect(|index| self.counts.accepted[*index].increment(1));
-        Ok(entry.map(|index| self.name(index)))
+        Ok(self.count(Grant { entry }))
+    }
+
+    /// Authorizes reads of `group`, and counts nothing.
+    pub(in crate::frontend) fn grant_read(
+        &self,
+        credential: &Credential,
+        group: &str,
+    ) -> Option<Grant> {
+        let entry = self.access.check(credential, Scope::Read, group).ok()?;
+        Some(Grant { entry })
+    }
+
+    /// Counts an authorized request. Returns the name of its token if it needs one.
+    #[inline]
+    pub(in crate::frontend) fn count(&self, grant: Grant) -> Option<&str> {
+        let index = grant.entry?;
+        self.counts.accepted[index].increment(1);
+        Some(self.name(index))
     }
 
     /// As [`admit`](Self::admit), but counts only a refusal.

@@ -52,6 +52,11 @@ impl AccessLog {
         self.which != Which::Off
     }
 
+    /// Whether a successful request or an absent row may be logged.
+    pub(in crate::frontend) fn wants_successes(&self) -> bool {
+        matches!(self.which, Which::Sampled | Which::All)
+    }
+
     /// Whether keys may be logged.
     pub(in crate::frontend) fn has_keys(&self) -> bool {
         self.has_keys

@@ -197,11 +197,24 @@ impl Metrics {
     }
 
     pub(super) fn count(&self, counted: &Counted, status: u16, sent_bytes: u64, took: Duration) {
+        self.count_many(1, counted, status, sent_bytes, took);
+    }
+
+    /// Counts `requests` that had the same result and latency, and `sent_bytes` in all.
+    #[inline]
+    pub(in crate::frontend) fn count_many(
+        &self,
+        requests: u64,
+        counted: &Counted,
+        status: u16,
+        sent_bytes: u64,
+        took: Duration,
+    ) {
         let class = usize::from(status / 100).clamp(1, CLASSES.len()) - 1;
-        self.by_class[class].increment(1);
+        self.by_class[class].increment(requests);
         // The discriminants are the places in ALL, which a test holds.
         if let Some(seconds) = &self.seconds[counted.op as usize][counted.outcome as usize] {
-            seconds.record(took);
+            seconds.record_many(took, requests);
         }
         if let Some(group) = &counted.group {
             let make = |name: &str| {
@@ -210,7 +223,7 @@ impl Metrics {
                 self.registry.histogram(name, &labels)
             };
             self.of_groups
-                .with(group, make, |seconds| seconds.record(took));
+                .with(group, make, |seconds| seconds.record_many(took, requests));
         }
         self.sent_bytes.increment(sent_bytes);
     }

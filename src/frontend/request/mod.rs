@@ -19,7 +19,7 @@ use std::time::Duration;
 use bytes::Bytes;
 
 pub use self::access::{Access, TokenError};
-pub(super) use self::access::{Credential, Guard, Refusal};
+pub(super) use self::access::{Credential, Grant, Guard, Refusal};
 pub(super) use self::access_log::{AccessLog, LogLine, MAX_LOGGED_CHARS, MAX_LOGGED_KEY_CHARS};
 pub(super) use self::key::{KeyError, check_key};
 pub(super) use self::marks::{Marks, cache_status, tells_of_the_cache};
@@ -33,6 +33,7 @@ use crate::changes::After;
 use crate::config::{self, Scope};
 use crate::ids::Epoch;
 use crate::metrics::Registry;
+use crate::rpc::outbox::note_request;
 use crate::rpc::proto::{Answer, Status};
 use crate::rpc::{after, proto};
 use crate::topology::model::group::Group;
@@ -88,6 +89,7 @@ impl Core {
         scope: Scope,
         group: &str,
     ) -> Result<Admitted<'_>, Problem> {
+        note_request();
         let token = self
             .guard
             .admit(credential, scope, group)
@@ -115,12 +117,17 @@ impl Core {
     /// in for one that is being recovered.
     #[inline]
     fn group(&self, name: &str) -> Result<Arc<Group>, Problem> {
+        let group = self.router.with_group(name, Arc::clone);
+        group.ok_or_else(|| self.missing_group(name))
+    }
+
+    #[cold]
+    fn missing_group(&self, name: &str) -> Problem {
         let routing = self.router.routing();
-        match routing.view.group_by_name(name) {
-            Some(group) => Ok(Arc::clone(group)),
-            None if routing.view.epoch() == Epoch(0) => Err(Problem::no_topology()),
-            None if routing.view.groups().len() == 0 => Err(Problem::no_groups()),
-            None => Err(Problem::no_such_group(name)),
+        match routing.view.epoch() {
+            Epoch(0) => Problem::no_topology(),
+            _ if routing.view.groups().len() == 0 => Problem::no_groups(),
+            _ => Problem::no_such_group(name),
         }
     }
 
@@ -146,11 +153,16 @@ impl Core {
     /// Replaces a valid key with that of its cache entry. Must precede routing, which hashes the key.
     #[inline]
     pub(super) fn normalize(&self, group: &Group, key: &mut Bytes) {
-        if let Some(lowercase) = lowercase_uuids(key, || group.spec.uuid_parts())
-            && self.router.routing().view.normalizes_uuids()
-        {
-            *key = lowercase.into();
+        if let Some(normalized) = self.normalized(group, key) {
+            *key = normalized.into();
         }
+    }
+
+    /// The key of a valid key's cache entry, if it is a different one.
+    #[inline]
+    pub(super) fn normalized(&self, group: &Group, key: &[u8]) -> Option<Vec<u8>> {
+        let lowercase = lowercase_uuids(key, || group.spec.uuid_parts());
+        lowercase.filter(|_| self.router.routing().view.normalizes_uuids())
     }
 
     /// Parses the commits that a read of `group` must reflect: a token or `now`.
@@ -241,8 +253,9 @@ impl Core {
         });
     }
 
+    /// Counts a response to a read if it is degraded, and returns its outcome.
     #[inline]
-    fn record(&self, routed: &Routed) -> Outcome {
+    pub(super) fn record(&self, routed: &Routed) -> Outcome {
         if let Some(detail) = marks::detail(&routed.reply.answer, routed.role) {
             self.metrics.degraded(detail);
         }

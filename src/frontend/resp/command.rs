@@ -110,6 +110,18 @@ pub(super) fn needs_no_login(name: &[u8]) -> bool {
     names.iter().any(|known| name.eq_ignore_ascii_case(known))
 }
 
+/// Recognizes a valid `GET` or `MGET`, more cheaply than [`parse`].
+#[inline]
+pub(super) fn parse_read(request: Args<'_>) -> Option<KeyCommand<'_>> {
+    let verb = match (request.at(0), request.len()) {
+        (b"GET" | b"get", 2) => Verb::Get,
+        (b"MGET" | b"mget", 2..) => Verb::MultiGet,
+        _ => return None,
+    };
+    let (keys, after) = (request.rest(), None);
+    Some(KeyCommand { verb, keys, after })
+}
+
 /// Parses a request that has at least a name.
 ///
 /// # Errors
@@ -297,6 +309,7 @@ fn client_name(name: &[u8]) -> Result<&[u8], ErrorReply> {
 }
 
 /// Splits `group:key` at the first colon, which no group name contains.
+#[inline]
 pub(super) fn split_key(name: &[u8]) -> Option<(&[u8], &[u8])> {
     let colon = name.iter().position(|&byte| byte == b':')?;
     Some((&name[..colon], &name[colon + 1..]))

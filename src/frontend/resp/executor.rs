@@ -13,7 +13,7 @@ use tokio::time::Instant;
 use super::command::Verb;
 use super::record::Recorder;
 use super::schedule::Schedule;
-use crate::frontend::request::{Core, NoAnswer, Problem};
+use crate::frontend::request::{Core, NoAnswer, Problem, ReadMode};
 use crate::frontend::route::{Lookups, Routed};
 use crate::rpc::proto::Op;
 use crate::trace::Span;
@@ -59,7 +59,9 @@ impl<'a> Executor<'a> {
         let waiting = self.schedule.unadmitted();
         self.schedule.admit();
         let has_admitted = self.schedule.unadmitted() < waiting;
-        let mut has_started = false;
+        let lookups = &mut self.lookups;
+        let start = |tag, group: &_, key: &[u8]| lookups.push(tag, group, key, ReadMode::Normal);
+        let mut has_started = self.schedule.start_plain(start) > 0;
         while let Some(tag) = self.schedule.next_ready() {
             self.start(tag, now);
             has_started = true;

@@ -20,7 +20,7 @@ const KEY_BUFFER_BYTES: usize = 1_024;
 pub(super) struct KeyBuffer(BytesMut);
 
 impl KeyBuffer {
-    fn copy(&mut self, key: &[u8]) -> Bytes {
+    pub(super) fn copy(&mut self, key: &[u8]) -> Bytes {
         if !self.0.try_reclaim(key.len()) {
             self.0 = BytesMut::with_capacity(KEY_BUFFER_BYTES.max(key.len()));
         }

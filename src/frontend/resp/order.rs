@@ -71,14 +71,23 @@ impl Order {
         hash: impl FnOnce() -> KeyHash,
     ) -> Ticket {
         if access == Access::Read && self.admits_all_reads() {
-            self.untracked_reads += 1;
             self.ready.push_back(tag);
-            return Ticket { access, hash: None };
+            return self.adopt_read();
         }
         let hash = hash();
         self.update(hash, |key| key.blocked.push_back((tag, access)));
         let hash = Some(hash);
         Ticket { access, hash }
+    }
+
+    /// Admits a read that has already started, while [all reads may](Self::admits_all_reads).
+    pub(super) fn adopt_read(&mut self) -> Ticket {
+        debug_assert!(self.admits_all_reads());
+        self.untracked_reads += 1;
+        Ticket {
+            access: Access::Read,
+            hash: None,
+        }
     }
 
     /// Whether any read may start at once.

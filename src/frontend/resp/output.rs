@@ -42,8 +42,18 @@ pub(super) fn map(out: &mut Vec<u8>, version: Version, len: usize) {
     }
 }
 
+#[inline]
 pub(super) fn bulk(out: &mut Vec<u8>, value: &[u8]) {
-    header(out, b'$', value.len());
+    // A header of constant size is written without a call to memcpy.
+    let (len, digit) = (value.len(), |number: usize| b'0' + (number % 10) as u8);
+    match len {
+        10..100 => out.extend_from_slice(&[b'$', digit(len / 10), digit(len), b'\r', b'\n']),
+        100..1_000 => {
+            let digits = [digit(len / 100), digit(len / 10), digit(len)];
+            out.extend_from_slice(&[b'$', digits[0], digits[1], digits[2], b'\r', b'\n']);
+        }
+        _ => header(out, b'$', len),
+    }
     out.extend_from_slice(value);
     out.extend_from_slice(b"\r\n");
 }
@@ -148,6 +158,15 @@ impl Output {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_bulk_string_has_its_length_in_decimal() {
+        for len in 0..1_100 {
+            let (value, mut out) = ("v".repeat(len), Vec::new());
+            bulk(&mut out, value.as_bytes());
+            assert_eq!(out, format!("${len}\r\n{value}\r\n").as_bytes());
+        }
+    }
 
     #[test]
     fn partial_writes_send_every_byte_once_and_in_order() {

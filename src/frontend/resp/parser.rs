@@ -107,6 +107,7 @@ impl Parser {
     ///
     /// # Errors
     /// The input is malformed or too large. The parser must not be used again.
+    #[inline]
     pub(super) fn parse<'a>(
         &'a mut self,
         input: &'a [u8],
@@ -114,9 +115,11 @@ impl Parser {
     ) -> Result<Option<Frame<'a>>, ProtocolError> {
         if self.offset == 0 {
             self.spans.clear();
-            self.spans.shrink_to(RETAINED_MAX);
             self.words.clear();
-            self.words.shrink_to(RETAINED_MAX);
+            if self.spans.capacity().max(self.words.capacity()) > RETAINED_MAX {
+                self.spans.shrink_to(RETAINED_MAX);
+                self.words.shrink_to(RETAINED_MAX);
+            }
         }
         let data = match input.first() {
             Some(b'*') if self.array(input, max_bytes)? => input,
@@ -156,6 +159,7 @@ impl Parser {
     }
 
     /// Returns whether the line is complete.
+    #[cold]
     fn inline(&mut self, input: &[u8], max_bytes: usize) -> Result<bool, ProtocolError> {
         // A TLS or PostgreSQL handshake may contain no line ending, and its client would wait for a timeout.
         if !input[0].is_ascii_graphic() && !input[0].is_ascii_whitespace() {
@@ -191,6 +195,7 @@ fn is_http(args: Args<'_>) -> bool {
 }
 
 /// Returns the position of the contents of the bulk string at `start`, once it is complete.
+#[inline]
 fn bulk(
     input: &[u8],
     start: usize,
@@ -217,7 +222,25 @@ fn bulk(
 }
 
 /// Reads the decimal number and CRLF at `start`, and returns the number and the position after them.
+#[inline]
 fn length(
+    input: &[u8],
+    start: usize,
+    invalid: ProtocolError,
+) -> Result<Option<(i64, usize)>, ProtocolError> {
+    let digit = |byte: u8| i64::from(byte - b'0');
+    match *input.get(start..).unwrap_or_default() {
+        [ones @ b'0'..=b'9', b'\r', b'\n', ..] => Ok(Some((digit(ones), start + 3))),
+        [tens @ b'1'..=b'9', ones @ b'0'..=b'9', b'\r', b'\n', ..] => {
+            Ok(Some((10 * digit(tens) + digit(ones), start + 4)))
+        }
+        _ => any_length(input, start, invalid),
+    }
+}
+
+/// As [`length`], without its shortcut for one or two digits.
+#[inline(never)]
+fn any_length(
     input: &[u8],
     start: usize,
     invalid: ProtocolError,

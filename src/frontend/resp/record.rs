@@ -1,6 +1,7 @@
 //! Records a connection's commands in the metrics, the access log and traces.
 
 use std::net::SocketAddr;
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -12,6 +13,7 @@ use super::command::{KeyCommand, split_key};
 use super::errors::ErrorReply;
 use super::reply::{Progress, Slot, op};
 use crate::frontend::request::{Core, Counted, LogLine, Op, Outcome, finish_span};
+use crate::topology::model::group::Group;
 use crate::trace::Span;
 
 /// The logged name of a command without keys. Its real name is the client's text, and may be anything.
@@ -120,5 +122,71 @@ impl<'a> Recorder<'a> {
             client: self.client,
             token: None,
         }
+    }
+}
+
+/// Counts consecutive commands that were neither logged nor traced. Equal ones are counted together, at the latest when
+/// this is dropped.
+pub(super) struct Tally<'a> {
+    core: &'a Core,
+    run: Option<Run>,
+}
+
+struct Run {
+    counted: Counted,
+    status: StatusCode,
+    time: Range<Instant>,
+    commands: u64,
+    bytes: u64,
+}
+
+impl<'a> Tally<'a> {
+    pub(super) fn new(core: &'a Core) -> Self {
+        Self { core, run: None }
+    }
+
+    /// Adds a command with a reply of `bytes`. `group` is that of a single read.
+    #[inline]
+    pub(super) fn add(
+        &mut self,
+        op: Op,
+        outcome: Outcome,
+        status: StatusCode,
+        group: Option<&Arc<Group>>,
+        time: Range<Instant>,
+        bytes: usize,
+    ) {
+        if let Some(run) = &mut self.run
+            && (run.counted.op, run.counted.outcome, run.status) == (op, outcome, status)
+            && run.counted.group.as_ref().map(Arc::as_ptr) == group.map(Arc::as_ptr)
+            && run.time == time
+        {
+            run.commands += 1;
+            run.bytes += bytes as u64;
+            return;
+        }
+        self.flush();
+        let group = group.cloned();
+        self.run = Some(Run {
+            counted: Counted { op, outcome, group },
+            status,
+            time,
+            commands: 1,
+            bytes: bytes as u64,
+        });
+    }
+
+    fn flush(&mut self) {
+        if let Some(run) = self.run.take() {
+            let took = run.time.end.saturating_duration_since(run.time.start);
+            let (metrics, status) = (&self.core.metrics, run.status.as_u16());
+            metrics.count_many(run.commands, &run.counted, status, run.bytes, took);
+        }
+    }
+}
+
+impl Drop for Tally<'_> {
+    fn drop(&mut self) {
+        self.flush();
     }
 }

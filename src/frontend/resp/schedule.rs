@@ -4,6 +4,9 @@
 //! A key waits for room in the [`Window`], then for its turn in the [`Order`]. The window trusts an estimate of value
 //! sizes. A much larger value that exceeds the connection's limit is dropped and read again once it fits.
 
+mod plain;
+mod queue;
+
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,6 +14,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::time::Instant;
 
+pub(super) use self::plain::Round;
+use self::queue::Queue;
 use super::backlog::Backlog;
 use super::command::{KeyCommand, Verb};
 use super::errors::ErrorReply;
@@ -38,6 +43,10 @@ enum Entry<'a> {
 pub(super) struct Schedule<'a> {
     core: &'a Core,
     recorder: Recorder<'a>,
+    /// Plain reads. It is empty unless `entries` is, and shares its sequence numbers and tags.
+    queue: Queue<'a>,
+    /// No successful read is logged or traced, and replies are still sent.
+    allows_plain: bool,
     entries: VecDeque<Entry<'a>>,
     /// The sequence number of the first entry.
     first_entry: u64,
@@ -63,6 +72,8 @@ impl<'a> Schedule<'a> {
         Self {
             core: recorder.core,
             recorder,
+            queue: Queue::default(),
+            allows_plain: !recorder.core.log.wants_successes() && !recorder.core.tracer.is_on(),
             entries: VecDeque::new(),
             first_entry: 0,
             slots: VecDeque::new(),
@@ -81,14 +92,17 @@ impl<'a> Schedule<'a> {
 
     /// Whether every reply has been encoded and taken from the output.
     pub(super) fn is_idle(&self) -> bool {
-        self.entries.is_empty() && self.backlog.output.is_empty()
+        self.queue.is_empty() && self.entries.is_empty() && self.backlog.output.is_empty()
     }
 
     /// Whether another command may be added.
     pub(super) fn has_room(&mut self) -> bool {
-        self.unadmitted() == 0
-            && self.slots.len().max(self.entries.len()) < IN_FLIGHT_MAX
-            && self.backlog.has_room(0)
+        let has_room = if self.queue.is_empty() {
+            self.unadmitted() == 0 && self.slots.len().max(self.entries.len()) < IN_FLIGHT_MAX
+        } else {
+            !self.window.is_full() && self.queue.keys.len() < IN_FLIGHT_MAX
+        };
+        has_room && self.backlog.has_room(0)
     }
 
     /// The number of keys that wait for room in the window.
@@ -106,6 +120,7 @@ impl<'a> Schedule<'a> {
 
     /// Adds the encoded reply of a command without keys.
     pub(super) fn push_reply(&mut self, reply: Vec<u8>) {
+        self.expand();
         if reply.len() < BACKLOG_MIN_BYTES {
             self.backlog.hold(reply.len());
         } else if !self.backlog.try_hold(reply.len(), self.is_idle()) {
@@ -118,6 +133,7 @@ impl<'a> Schedule<'a> {
 
     /// Adds the reply of a rejected command.
     pub(super) fn push_error(&mut self, command: Option<KeyCommand<'_>>, error: &ErrorReply) {
+        self.expand();
         let reply = error.as_bytes();
         self.recorder.rejected(command, error);
         self.backlog.hold(reply.len());
@@ -135,6 +151,7 @@ impl<'a> Schedule<'a> {
         if self.is_abandoned && !command.verb.is_invalidation() {
             return;
         }
+        self.expand();
         let (number, before) = (
             self.first_entry + self.entries.len() as u64,
             self.slots.len(),
@@ -161,7 +178,8 @@ impl<'a> Schedule<'a> {
 
     /// Discards all replies from now on, and starts no more reads. Invalidations are still carried out.
     pub(super) fn abandon(&mut self) {
-        self.is_abandoned = true;
+        self.expand();
+        (self.is_abandoned, self.allows_plain) = (true, false);
         self.backlog.output = Output::default();
         while let Some((tag, _)) = self.deferred.pop_first() {
             self.finish(tag, Outcome::Ok, None);
@@ -298,7 +316,20 @@ impl<'a> Schedule<'a> {
     }
 
     /// Takes the result of a read.
+    #[inline]
     pub(super) fn on_read(&mut self, tag: u64, result: Result<Routed, NoAnswer>) {
+        if !self.queue.is_empty()
+            && result
+                .as_ref()
+                .is_ok_and(|routed| self.keep_plain(tag, routed))
+        {
+            return;
+        }
+        self.expand();
+        self.on_slot_read(tag, result);
+    }
+
+    fn on_slot_read(&mut self, tag: u64, result: Result<Routed, NoAnswer>) {
         let core = self.core;
         let (slot, progress, _) = self.find(tag);
         let is_uncached = |routed: &Routed| routed.reply.answer.status() == Status::NotCached;
@@ -381,6 +412,8 @@ impl<'a> Schedule<'a> {
     /// Encodes the replies of the finished commands at the front, and returns whether there were any.
     pub(super) fn encode_finished(&mut self, now: Instant) -> bool {
         let before = self.first_entry;
+        self.encode_plain(now);
+        self.queue.tidy(RETAINED_MAX);
         let is_finished = |entry: &mut Entry<'_>| match entry {
             Entry::Ready(_) => true,
             Entry::Keys(progress, _) => progress.pending == 0,

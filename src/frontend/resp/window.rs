@@ -64,9 +64,19 @@ impl Window {
         self.expected_bytes
     }
 
+    /// Whether `keys` more may start.
+    pub(super) fn has_room(&self, keys: usize) -> bool {
+        self.keys + keys <= IN_FLIGHT_MAX && self.burst + keys <= BURST_MAX
+    }
+
     pub(super) fn enter(&mut self, expected_bytes: usize) {
-        self.keys += 1;
-        self.burst += 1;
+        self.enter_many(1, expected_bytes);
+    }
+
+    /// Adds `keys` whose values are expected to have `expected_bytes` in all.
+    pub(super) fn enter_many(&mut self, keys: usize, expected_bytes: usize) {
+        self.keys += keys;
+        self.burst += keys;
         self.expected_bytes += expected_bytes;
     }
 
@@ -79,19 +89,35 @@ impl Window {
 
 /// The sizes of the values that a connection has read, by group.
 #[derive(Debug, Default)]
-pub(super) struct Sizes(HashMap<u64, usize, BuildHasherDefault<NumberHasher>>);
+pub(super) struct Sizes {
+    /// The estimate that changed last. It supersedes the group's entry in `others`.
+    latest: Option<(GroupId, usize)>,
+    others: HashMap<u64, usize, BuildHasherDefault<NumberHasher>>,
+}
 
 impl Sizes {
     /// Returns the expected size of the group's next value.
+    #[inline]
     pub(super) fn expected(&self, group: GroupId) -> usize {
-        let known = self.0.get(&group.0.into());
-        known.copied().unwrap_or(UNKNOWN_VALUE_BYTES)
+        match self.latest {
+            Some((latest, estimate)) if latest == group => estimate,
+            _ => *self
+                .others
+                .get(&group.0.into())
+                .unwrap_or(&UNKNOWN_VALUE_BYTES),
+        }
     }
 
     /// Notes the size of a response. The estimate rises at once and falls slowly, also from the assumed size.
+    #[inline]
     pub(super) fn observe(&mut self, group: GroupId, bytes: usize) {
-        let estimate = self.0.entry(group.0.into()).or_insert(UNKNOWN_VALUE_BYTES);
-        *estimate = bytes.max(*estimate - estimate.saturating_sub(bytes) / DECAY_DIVISOR);
+        let estimate = self.expected(group);
+        let estimate = bytes.max(estimate - estimate.saturating_sub(bytes) / DECAY_DIVISOR);
+        if let Some((other, estimate)) = self.latest.replace((group, estimate))
+            && other != group
+        {
+            self.others.insert(other.0.into(), estimate);
+        }
     }
 }
 

@@ -1,10 +1,12 @@
 //! Serves reads from the near cache, and asks owners for the entries that it wants.
 
+use std::sync::Arc;
+
 use super::{Routed, Router};
 use crate::frontend::nodes::Routing;
 use crate::frontend::request::ReadMode;
 use crate::hash::KeyHash;
-use crate::ids::Millis;
+use crate::ids::{GroupId, Millis};
 use crate::near_cache::{Found, Key};
 use crate::ownership::borrowed::{self, Look};
 use crate::rpc::borrowing;
@@ -82,6 +84,29 @@ impl LocalReads<'_> {
             hit.into()
         })
     }
+
+    /// Passes the local value of a normalized key to `read`, or `None` if the row is absent. The group must
+    /// [use the near cache](Router::uses_near_cache). `read` runs under a lock, and the hit is not counted.
+    #[inline]
+    pub(in crate::frontend) fn inspect<T>(
+        &mut self,
+        group: GroupId,
+        key: &[u8],
+        read: impl FnOnce(Option<&[u8]>) -> T,
+    ) -> Option<T> {
+        let router = self.router;
+        let now = *self.now.get_or_insert_with(|| router.clock.now());
+        let hash = KeyHash::of(group, key);
+        router
+            .near_cache
+            .inspect(&Key { group, key, hash }, now, read)
+    }
+
+    /// Counts inspected values that are served.
+    #[inline]
+    pub(in crate::frontend) fn count_hits(&mut self, hits: usize) {
+        self.hits += hits as u64;
+    }
 }
 
 impl Drop for LocalReads<'_> {
@@ -105,10 +130,20 @@ impl Router {
 
     /// Whether such a read may be served by the near cache, and fill it.
     #[inline]
-    pub(super) fn uses_near_cache(&self, mode: ReadMode, group: &Group) -> bool {
+    pub(in crate::frontend) fn uses_near_cache(&self, mode: ReadMode, group: &Group) -> bool {
         let is_enabled = group.spec.uses_near_cache()
             || self.near_cache.covers_all_groups() && !self.is_strict(group);
         is_enabled && mode.allows_near_cache()
+    }
+
+    /// Passes the group of this name to `read`, if there is one. `read` runs under a lock.
+    #[inline]
+    pub(in crate::frontend) fn with_group<T>(
+        &self,
+        name: &str,
+        read: impl FnOnce(&Arc<Group>) -> T,
+    ) -> Option<T> {
+        self.routing.borrow().view.group_by_name(name).map(read)
     }
 
     /// Whether the group has `consistency = "strict"`.

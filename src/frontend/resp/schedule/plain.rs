@@ -1,0 +1,365 @@
+//! The fast path of a schedule: valid `GET`s and `MGET`s of small values, while nothing else is in flight.
+//!
+//! Such reads need no order, no error reply and no log line, so they wait in a compact [`Queue`](super::queue::Queue).
+//! Anything else, whether a command, a failure or a limit, first [expands](Schedule::expand) the queue into the general
+//! form, which alone handles it. At most one of the two forms is in use at a time.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use http::StatusCode;
+use tokio::time::Instant;
+
+use super::queue::{Command, Key, State};
+use super::{Entry, Schedule};
+use crate::frontend::request::{Core, Credential, Grant, Op, Outcome, ReadMode, check_key};
+use crate::frontend::resp::command::{KeyCommand, Verb, split_key};
+use crate::frontend::resp::order::Access;
+use crate::frontend::resp::output::{self, Version};
+use crate::frontend::resp::record::{Started, Tally};
+use crate::frontend::resp::reply::{Progress, Slot};
+use crate::frontend::resp::window::IN_FLIGHT_MAX;
+use crate::frontend::route::{LocalReads, Routed};
+use crate::rpc::outbox::note_request;
+use crate::rpc::proto::{Answer, Role, Status};
+use crate::rpc::wire::Reply;
+use crate::topology::model::group::Group;
+
+/// The largest value that is copied through the queue.
+const VALUE_MAX_BYTES: usize = 8 << 10;
+
+/// How many groups a round remembers.
+const ROUND_GROUPS: usize = 4;
+
+/// What consecutive commands that have all arrived can share: the time for leases, and the authorization of groups.
+///
+/// Drop it before reading more input, and before any command that is not a plain read.
+pub(in crate::frontend::resp) struct Round<'a> {
+    local_reads: LocalReads<'a>,
+    /// The latest first.
+    groups: [Option<Allowed>; ROUND_GROUPS],
+}
+
+/// A group that the connection may read.
+#[derive(Clone, Copy)]
+struct Allowed {
+    /// In the queue.
+    index: u8,
+    grant: Grant,
+    uses_near_cache: bool,
+    expected_bytes: usize,
+}
+
+impl<'a> Round<'a> {
+    fn new(core: &'a Core) -> Self {
+        note_request();
+        Self {
+            local_reads: core.router.local_reads(),
+            groups: [None; ROUND_GROUPS],
+        }
+    }
+}
+
+/// The keys of a command that may yet be declined.
+#[derive(Default)]
+struct Tentative {
+    /// That of the first key.
+    grant: Option<Grant>,
+    pending: usize,
+    expected_bytes: usize,
+    value_bytes: usize,
+}
+
+impl<'a> Schedule<'a> {
+    /// Adds a `GET` or `MGET` if it is a plain read. Otherwise it changes and counts nothing, and returns `false`.
+    #[inline]
+    pub(in crate::frontend::resp) fn push_plain(
+        &mut self,
+        round: &mut Option<Round<'a>>,
+        command: KeyCommand<'_>,
+        credential: &Credential,
+        version: Version,
+        now: Instant,
+    ) -> bool {
+        let keys = command.keys.len();
+        if !self.allows_plain || !self.entries.is_empty() || keys > self.plain_keys_max() {
+            return false;
+        }
+        let round = round.get_or_insert_with(|| Round::new(self.core));
+        let before = (
+            self.queue.keys.len(),
+            self.queue.unsent.len(),
+            self.queue.bytes.len(),
+        );
+        let number = self.first_entry + self.queue.commands.len() as u64;
+        let mut added = Tentative::default();
+        let mut names = command.keys.iter();
+        let is_plain = names.all(|name| {
+            self.add_key(round, credential, number, name, &mut added)
+                .is_some()
+        });
+        if !(is_plain && self.reserve(number, &added)) {
+            self.queue.keys.truncate(before.0);
+            self.queue.unsent.truncate(before.1);
+            self.queue.bytes.truncate(before.2);
+            return false;
+        }
+        round.local_reads.count_hits(keys - added.pending);
+        self.queue.commands.push_back(Command {
+            verb: command.verb,
+            version,
+            keys,
+            pending: added.pending,
+            value_bytes: added.value_bytes,
+            at: now,
+            token: added.grant.and_then(|grant| self.core.guard.count(grant)),
+        });
+        true
+    }
+
+    fn plain_keys_max(&self) -> usize {
+        let room = IN_FLIGHT_MAX.saturating_sub(self.queue.keys.len());
+        room.min(self.core.limits.max_keys)
+    }
+
+    /// Appends a key, with its value if the near cache has it. Returns `None` if it needs the general form.
+    #[inline]
+    fn add_key(
+        &mut self,
+        round: &mut Round<'a>,
+        credential: &Credential,
+        command: u64,
+        name: &[u8],
+        added: &mut Tentative,
+    ) -> Option<()> {
+        let (group_name, key) = split_key(name)?;
+        let allowed = match round.groups[0] {
+            Some(last) if self.queue.group(last.index).name.as_bytes() == group_name => last,
+            _ => self.allow(round, credential, group_name)?,
+        };
+        added.grant.get_or_insert(allowed.grant);
+        check_key(key).ok()?;
+        let group = self.queue.group(allowed.index);
+        let (group_id, normalized) = (group.id, self.core.normalized(group, key));
+        let key = normalized.as_deref().unwrap_or(key);
+        let copy = |value: Option<&[u8]>| match value {
+            Some(value) if value.len() > VALUE_MAX_BYTES => None,
+            Some(value) => Some((State::Row(Outcome::Hit), self.queue.store(value))),
+            None => Some((State::Absent(Outcome::Hit), 0..0)),
+        };
+        let local = allowed
+            .uses_near_cache
+            .then(|| round.local_reads.inspect(group_id, key, copy));
+        let (state, bytes) = match local.flatten() {
+            Some(copied) => copied.inspect(|(_, bytes)| added.value_bytes += bytes.len())?,
+            None if allowed.expected_bytes > VALUE_MAX_BYTES => return None,
+            None => {
+                let expected_bytes = allowed.expected_bytes;
+                added.pending += 1;
+                added.expected_bytes += expected_bytes;
+                self.queue.unsent.push(self.queue.keys.len());
+                (State::Pending { expected_bytes }, self.queue.store(key))
+            }
+        };
+        self.queue.keys.push_back(Key {
+            command,
+            group: allowed.index,
+            state,
+            bytes,
+        });
+        Some(())
+    }
+
+    /// Finds and authorizes a group, and makes it the round's latest.
+    fn allow(
+        &mut self,
+        round: &mut Round<'a>,
+        credential: &Credential,
+        name: &[u8],
+    ) -> Option<Allowed> {
+        let is_named = |known: &Allowed| self.queue.group(known.index).name.as_bytes() == name;
+        let mut known = round.groups.iter();
+        if let Some(position) = known.position(|known| known.as_ref().is_some_and(is_named)) {
+            round.groups.swap(0, position);
+            return round.groups[0];
+        }
+        let (core, name) = (self.core, str::from_utf8(name).ok()?);
+        let grant = core.guard.grant_read(credential, name)?;
+        let index = core
+            .router
+            .with_group(name, |group| self.queue.add_group(group))??;
+        let group = self.queue.group(index);
+        round.groups.rotate_right(1);
+        round.groups[0] = Some(Allowed {
+            index,
+            grant,
+            uses_near_cache: core.router.uses_near_cache(ReadMode::Normal, group),
+            expected_bytes: self.sizes.expected(group.id),
+        });
+        round.groups[0]
+    }
+
+    /// Counts the keys and values of a command against the connection's limits, if all of them fit.
+    #[inline]
+    fn reserve(&mut self, command: u64, added: &Tentative) -> bool {
+        let bytes = added.expected_bytes + added.value_bytes;
+        let fits = added.value_bytes as u64 <= self.core.limits.max_value_bytes
+            && self.window.has_room(added.pending)
+            && if added.pending == 1 && added.value_bytes == 0 {
+                self.fits(command, bytes)
+            } else {
+                self.has_room_for(bytes)
+            }
+            && (added.value_bytes == 0 || self.backlog.try_hold(added.value_bytes, false));
+        if fits {
+            self.window.enter_many(added.pending, added.expected_bytes);
+        }
+        fits
+    }
+
+    /// Passes the tag, group and key of each plain read that must be started now to `start`. Returns their number.
+    #[inline]
+    pub(in crate::frontend::resp) fn start_plain(
+        &mut self,
+        mut start: impl FnMut(u64, &Arc<Group>, &[u8]),
+    ) -> usize {
+        let queue = &mut self.queue;
+        for &position in &queue.unsent {
+            let key = &queue.keys[position];
+            let tag = self.first_tag + position as u64;
+            start(tag, queue.group(key.group), &queue.bytes[key.bytes.clone()]);
+        }
+        queue.unsent.drain(..).len()
+    }
+
+    /// Takes the response to a key of the queue, unless it needs the general form.
+    #[inline]
+    pub(super) fn keep_plain(&mut self, tag: u64, routed: &Routed) -> bool {
+        let (position, value) = ((tag - self.first_tag) as usize, &routed.reply.value);
+        let (status, key) = (routed.reply.answer.status(), &self.queue.keys[position]);
+        let State::Pending { expected_bytes } = key.state else {
+            unreachable!("a key has one result");
+        };
+        let group = self.queue.group(key.group).id;
+        let command = &mut self.queue.commands[(key.command - self.first_entry) as usize];
+        let is_plain = matches!(status, Status::Ok | Status::Absent)
+            && value.len() <= VALUE_MAX_BYTES
+            && (command.value_bytes + value.len()) as u64 <= self.core.limits.max_value_bytes
+            && self.backlog.has_room(value.len())
+            && (value.is_empty() || self.backlog.try_hold(value.len(), false));
+        if !is_plain {
+            return false;
+        }
+        command.pending -= 1;
+        command.value_bytes += value.len();
+        self.sizes.observe(group, value.len());
+        self.window.leave(expected_bytes);
+        let (outcome, bytes) = (self.core.record(routed), self.queue.store(value));
+        let key = &mut self.queue.keys[position];
+        key.bytes = bytes;
+        key.state = if status == Status::Ok {
+            State::Row(outcome)
+        } else {
+            State::Absent(outcome)
+        };
+        true
+    }
+
+    /// Encodes the replies of the finished commands at the front of the queue, whose keys must all have been started.
+    pub(super) fn encode_plain(&mut self, now: Instant) {
+        let (queue, mut tally) = (&mut self.queue, Tally::new(self.core));
+        debug_assert!(queue.unsent.is_empty());
+        while let Some(command) = queue.commands.pop_front_if(|command| command.pending == 0) {
+            let (output, first) = (&mut self.backlog.output, queue.keys[0].clone());
+            let before = output.len();
+            if command.verb == Verb::MultiGet {
+                output::array(output.tail(), command.keys);
+            }
+            for _ in 0..command.keys {
+                let key = queue.keys.pop_front().expect("the command has its keys");
+                match key.state {
+                    State::Row(_) => output::bulk(output.tail(), &queue.bytes[key.bytes]),
+                    _ => output::null(output.tail(), command.version),
+                }
+            }
+            let bytes = output.len() - before;
+            let (op, outcome, status) = match (command.verb, first.state) {
+                (Verb::Get, State::Row(outcome)) => (Op::Get, outcome, StatusCode::OK),
+                (Verb::Get, State::Absent(outcome)) => (Op::Get, outcome, StatusCode::NOT_FOUND),
+                _ => (Op::GetMany, Outcome::Ok, StatusCode::OK),
+            };
+            let group = (op == Op::Get).then(|| queue.group(first.group));
+            tally.add(op, outcome, status, group, command.at..now, bytes);
+            self.backlog.release(command.value_bytes);
+            self.first_entry += 1;
+            self.first_tag += command.keys as u64;
+        }
+    }
+
+    /// Moves the queue's commands into the general form. Their keys keep their tags, and stay in the window.
+    #[inline]
+    pub(super) fn expand(&mut self) {
+        while let Some(command) = self.queue.commands.pop_front() {
+            self.expand_command(command);
+        }
+        self.queue.unsent.clear();
+    }
+
+    #[cold]
+    fn expand_command(&mut self, command: Command<'a>) {
+        let mut progress = Progress::new(
+            command.verb,
+            ReadMode::Normal,
+            command.version,
+            command.keys,
+        );
+        progress.value_bytes = command.value_bytes;
+        for _ in 0..command.keys {
+            let key = self
+                .queue
+                .keys
+                .pop_front()
+                .expect("the command has its keys");
+            let (position, group) = (self.slots.len(), Arc::clone(self.queue.group(key.group)));
+            let mut slot = Slot::new(key.command, group, Bytes::new());
+            let bytes = self.key_buffer.copy(&self.queue.bytes[key.bytes]);
+            match key.state {
+                State::Pending { expected_bytes } => {
+                    let tag = self.first_tag + position as u64;
+                    slot.ticket = Some(if self.queue.unsent.binary_search(&position).is_ok() {
+                        self.order
+                            .admit(tag, Access::Read, || unreachable!("no key is tracked"))
+                    } else {
+                        self.order.adopt_read()
+                    });
+                    (slot.key, slot.expected_bytes) = (bytes, expected_bytes);
+                }
+                State::Row(outcome) => {
+                    slot.response = Some(response(Status::Ok, bytes));
+                    progress.complete(outcome);
+                }
+                State::Absent(outcome) => {
+                    slot.response = Some(response(Status::Absent, bytes));
+                    progress.complete(outcome);
+                }
+            }
+            self.slots.push_back(slot);
+        }
+        self.admitted = self.slots.len();
+        let started = Started {
+            at: command.at,
+            token: command.token,
+            span: None,
+        };
+        self.entries.push_back(Entry::Keys(progress, started));
+    }
+}
+
+/// As much of a response as the reply to a `GET` or `MGET` needs. Only the access log would need more.
+fn response(status: Status, value: Bytes) -> Routed {
+    let answer = Answer {
+        status: status.into(),
+        ..Answer::default()
+    };
+    Routed::new(Reply { answer, value }, Role::Owner)
+}
