@@ -58,6 +58,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize};
 
 use parking_lot::{Mutex, MutexGuard, RwLock};
 
+pub(crate) use self::ahead::{PREFETCH_KEYS, Probe};
 pub use self::arrivals::{ARRIVAL_VOIDS_MAX, StreamId};
 pub use self::demand::{AtSize, Estimate, HOTTEST, HotKey, SIZES};
 pub use self::deprecated::*;
@@ -86,7 +87,7 @@ pub use self::taps::{PartitionSet, Walk};
 use self::arrivals::Arrivals;
 use self::budget::Budget;
 use self::demand::Demand;
-use self::entries::Lessons;
+use self::entries::{IndexHint, Lessons};
 use self::flight::Flight;
 use self::shard::Shard;
 use self::taps::Taps;
@@ -103,6 +104,8 @@ pub struct Cache {
 
 struct Inner {
     shards: Box<[Mutex<Shard>]>,
+    /// By shard.
+    index_hints: Box<[IndexHint; SHARDS]>,
     budget: Budget,
     waiters: Arc<Waiters>,
     /// Which members hear what happens to which partitions.
@@ -130,6 +133,7 @@ impl Cache {
         Self {
             inner: Arc::new(Inner {
                 shards,
+                index_hints: Box::new(std::array::from_fn(|_| IndexHint::default())),
                 budget: Budget::new(limits.memory_bytes),
                 waiters: Arc::new(waiters),
                 taps: Taps::default(),
@@ -161,6 +165,24 @@ impl Cache {
         let found = self.find(&mut shard, request, retention);
         self.inner.demand.asked(request, &found, sampling);
         found
+    }
+
+    /// The owner's usual case of [`get_or_join`](Self::get_or_join): a fresh value of at most `max_bytes`. In any other
+    /// case it counts nothing and changes no entry, so `get_or_join` can follow.
+    #[inline(always)]
+    pub(crate) fn get_fresh_value(
+        &self,
+        request: &Request<'_>,
+        probe: Probe,
+        max_bytes: usize,
+    ) -> Option<Entry> {
+        debug_assert_eq!(request.role, Role::Owner);
+        let mut shard = self.shard(request.hash);
+        let entry = shard.fresh_value(request, probe.slot, max_bytes)?;
+        self.inner.taps.used(&entry, request.hash, request.now);
+        let sampling = shard.stride.advance(request.now);
+        self.inner.demand.hit(request, &entry, sampling);
+        Some(entry)
     }
 
     #[inline(always)]

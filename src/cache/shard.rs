@@ -9,7 +9,7 @@ use std::sync::Arc;
 use super::budget::{Budget, charge};
 use super::demand::Stride;
 use super::entries::{Cursor, Entrance, Entries, Held, History, Lessons, Tour};
-use super::entry::{Entry, Phase};
+use super::entry::{Entry, Kind, Phase};
 use super::flight::Flights;
 use super::request::{Request, Role};
 use super::retained::Retention;
@@ -99,6 +99,26 @@ impl Shard {
                 None
             }
         }
+    }
+
+    /// The fresh value for `request`, if it has at most `max_bytes`. Only then it counts as a use. `hint` is the slot
+    /// that is tried first.
+    #[inline(always)]
+    pub(super) fn fresh_value(
+        &mut self,
+        request: &Request<'_>,
+        hint: usize,
+        max_bytes: usize,
+    ) -> Option<Entry> {
+        let is_hit = |entry: &Entry| {
+            entry.is_for(request.group, request.key)
+                && entry.kind() == Kind::Value
+                && entry.value().len() <= max_bytes
+                && entry.is_valid(&request.stamps, request.role)
+                && entry.phase(request.now) == Phase::Fresh
+        };
+        self.now = request.now;
+        self.entries.get_near(request.hash, hint, is_hit).cloned()
     }
 
     /// The key's entry, servable or not. Does not count as a use.

@@ -221,6 +221,14 @@ impl Demand {
         }
     }
 
+    /// As [`asked`](Self::asked), for a lookup that has found `entry` fresh.
+    #[inline(always)]
+    pub(super) fn hit(&self, request: &Request<'_>, entry: &Entry, sampling: Sampling) {
+        if sampling.weight > 0 || self.has(request.hash) {
+            self.asked(request, &Found::Fresh(entry.clone()), sampling);
+        }
+    }
+
     /// Notes that an entry is stored.
     #[inline]
     pub(super) fn stored(&self, hash: KeyHash, entry: &Entry) {

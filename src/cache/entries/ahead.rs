@@ -1,17 +1,25 @@
 //! What a look-up reads, fetched in three steps before it: `cache/ahead` takes them for many keys at once.
 
-use super::{Entries, Held, tag};
+use super::{Entries, Held, IndexHint, tag};
 use crate::cache::ahead::fetch;
 use crate::hash::KeyHash;
 
-impl<V: Held> Entries<V> {
-    /// Has the processor fetch the hash's place in the index.
+impl IndexHint {
+    /// Has the processor fetch the hash's bucket of the index.
     #[inline]
-    pub(in crate::cache) fn fetch_place(&self, hash: KeyHash) {
-        self.index.fetch(tag(hash));
+    pub(in crate::cache) fn fetch_bucket(&self, hash: KeyHash) {
+        self.fetch(tag(hash));
+    }
+}
+
+impl<V: Held> Entries<V> {
+    /// Makes `hint` describe the index as it is now.
+    #[inline]
+    pub(in crate::cache) fn update_hint(&self, hint: &IndexHint) {
+        self.index.update_hint(hint);
     }
 
-    /// Has it fetch the slot that the index names, and returns its number.
+    /// Has the processor fetch the slot that the index names, and returns its number.
     #[inline]
     pub(in crate::cache) fn fetch_slot(&self, hash: KeyHash) -> Option<usize> {
         let slot = self.index.find(tag(hash), |_| true)?;

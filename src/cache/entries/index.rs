@@ -4,6 +4,8 @@
 //! Each tag has two buckets of one cache line, and lies in one of them. So nothing has to move when an entry goes, and a
 //! look-up reads two lines at most. (hashbrown's table takes 6 to 12 bytes per entry, for it doubles.)
 
+use std::sync::atomic::{AtomicPtr, AtomicU32, Ordering::Relaxed};
+
 use crate::cache::ahead::fetch;
 
 /// Places of a bucket.
@@ -34,6 +36,29 @@ impl Default for Index {
     }
 }
 
+/// Where an [`Index`] was in memory when it was last seen, so that a bucket can be prefetched without the shard's lock.
+/// The address is never dereferenced: an outdated or torn hint only prefetches the wrong line.
+#[derive(Default)]
+pub(in crate::cache) struct IndexHint {
+    buckets: AtomicPtr<[u32; WAYS]>,
+    len: AtomicU32,
+    factor: AtomicU32,
+}
+
+impl IndexHint {
+    /// Has the processor fetch the bucket in which the tag lies, most probably.
+    #[inline]
+    pub(super) fn fetch(&self, tag: u32) {
+        let (factor, len) = (self.factor.load(Relaxed), self.len.load(Relaxed));
+        let bucket = bucket_of(tag, factor, len.into());
+        fetch(self.buckets.load(Relaxed).wrapping_add(bucket));
+    }
+}
+
+fn bucket_of(tag: u32, factor: u32, buckets: u64) -> usize {
+    ((u64::from(tag.wrapping_mul(factor)) * buckets) >> u32::BITS) as usize
+}
+
 fn place(tag: u32, slot: usize) -> u32 {
     (slot as u32 + 1) << HINT_BITS | tag & ((1 << HINT_BITS) - 1)
 }
@@ -41,15 +66,17 @@ fn place(tag: u32, slot: usize) -> u32 {
 impl Index {
     fn buckets_of(&self, tag: u32) -> [usize; 2] {
         let buckets = self.buckets.len() as u64;
-        self.factors
-            .map(|odd| ((u64::from(tag.wrapping_mul(odd)) * buckets) >> u32::BITS) as usize)
+        self.factors.map(|factor| bucket_of(tag, factor, buckets))
     }
 
-    /// Has the processor fetch the bucket in which the tag lies, most probably.
+    /// Writes to `hint` only after a rebuild, because all cores read it.
     #[inline]
-    pub(super) fn fetch(&self, tag: u32) {
-        if !self.buckets.is_empty() {
-            fetch(&self.buckets[self.buckets_of(tag)[0]]);
+    pub(super) fn update_hint(&self, hint: &IndexHint) {
+        let (buckets, len) = (self.buckets.as_ptr().cast_mut(), self.buckets.len() as u32);
+        if hint.buckets.load(Relaxed) != buckets || hint.len.load(Relaxed) != len {
+            hint.buckets.store(buckets, Relaxed);
+            hint.len.store(len, Relaxed);
+            hint.factor.store(self.factors[0], Relaxed);
         }
     }
 

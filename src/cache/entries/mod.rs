@@ -35,6 +35,7 @@ use self::evict::Suspects;
 use self::ghosts::Ghosts;
 pub use self::heat::History;
 use self::heat::{Heat, Tick};
+pub(super) use self::index::IndexHint;
 use self::index::{Index, SLOTS_MAX};
 pub(super) use self::lessons::Lessons;
 use self::mark::{Mark, Segment};
@@ -192,7 +193,23 @@ impl<V: Held> Entries<V> {
         Some(&self.slots[slot].held)
     }
 
-    /// The same, and nothing is noted.
+    /// As [`get`](Self::get), but it tries the slot `hint` before the index.
+    #[inline(always)]
+    pub(super) fn get_near(
+        &mut self,
+        hash: KeyHash,
+        hint: usize,
+        is_it: impl Fn(&V) -> bool,
+    ) -> Option<&V> {
+        let slot = match self.slots.get(hint) {
+            Some(slot) if slot.tag == tag(hash) && is_it(&slot.held) => hint,
+            _ => self.find(tag(hash), |slot| is_it(&slot.held))?,
+        };
+        self.note_use(slot);
+        Some(&self.slots[slot].held)
+    }
+
+    /// As [`get`](Self::get), and nothing is noted.
     #[must_use]
     pub(super) fn peek(&self, hash: KeyHash, is_it: impl Fn(&V) -> bool) -> Option<&V> {
         let slot = self.find(tag(hash), |slot| is_it(&slot.held))?;

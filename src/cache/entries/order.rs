@@ -21,7 +21,10 @@ impl Order {
     }
 
     pub(super) fn used(&mut self, tag: u32) {
-        self.0.get(&tag);
+        // A small shard's window has one entry, and the lookup would hash the tag for nothing.
+        if self.0.len() > 1 {
+            self.0.get(&tag);
+        }
     }
 
     pub(super) fn remove(&mut self, tag: u32) {

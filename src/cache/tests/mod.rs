@@ -12,6 +12,7 @@ mod invalidation;
 mod merging;
 mod model;
 mod moving;
+mod prefetch;
 mod retained;
 mod roles;
 mod storing;
