@@ -40,7 +40,7 @@ const ENABLED: &str = "near_cache = true";
 const TERM_MS: u64 = 500;
 
 /// The view of one member and one group with these options. All partitions are owned since `epoch`.
-fn view_with(options: &str, epoch: u64) -> Arc<View> {
+pub(super) fn view_with(options: &str, epoch: u64) -> Arc<View> {
     let text = &format!(
         "[groups.g]\ntable = 't'\nkey_column = 'k'\nvalue_column = 'v'\nttl = '60s'\n{options}"
     );
@@ -404,6 +404,22 @@ async fn a_bulk_change_waits_for_a_frozen_frontend_without_failing_a_key() {
         assert_eq!(rest, [(vec![], vec![])]);
         assert!(is_one_term(node.inside.clock.now().since(began)));
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_bulk_change_yields_between_many_streams_and_acknowledges_nothing_early() {
+    let node = Node::new(ENABLED).await;
+    let _others: Vec<Frontend> = (0..8).map(|_| node.connect()).collect();
+    let mut last = node.holder().await;
+    let others = (1..MAX_BATCH_KEYS).map(|key| changed(&key.to_string()));
+    let keys = [changed("Tom")].into_iter().chain(others).collect();
+    let mut batch = node.invalidator().invalidate(7, keys);
+    assert_eq!(node.inside.path.trackers().count(hash("Tom")), 1);
+    assert_eq!(batch.next().await.unwrap().late.len(), MAX_BATCH_KEYS);
+    assert_eq!(batch.next().await.unwrap().late, [0]);
+    assert_eq!(last.confirm_after(10).await.keys, [hash("Tom")]);
+    let rest: Vec<_> = batch.map(|it| (it.failed, it.late)).collect().await;
+    assert_eq!(rest, [(vec![], vec![])]);
 }
 
 #[tokio::test(start_paused = true)]

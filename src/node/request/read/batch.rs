@@ -4,6 +4,7 @@
 //! from near caches are made and awaited per batch, so that a frozen frontend does not make each key occupy a waiting delete.
 
 use std::collections::{BTreeSet, HashSet, VecDeque};
+use std::convert::identity;
 use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
@@ -93,50 +94,62 @@ impl Invalidator {
                 waiting.push(delete);
             }
         }
-        if let Some(recall) = self.recall(&keys, &mut progress.recalling) {
-            waiting.push(recall);
-        }
+        let recall = self.recall(keys, &mut progress);
         let immediate = (is_empty || !outcomes.is_empty()).then_some(outcomes);
-        let outcomes = stream::iter(immediate).chain(waiting.ready_chunks(MAX_BATCH_KEYS));
+        let later = stream::select(waiting, stream::iter(recall).flatten());
+        let outcomes = stream::iter(immediate).chain(later.ready_chunks(MAX_BATCH_KEYS));
         outcomes
             .map(move |outcomes| progress.acknowledge(outcomes))
             .boxed()
     }
 
-    /// Recalls dropped keys from the lease streams. Adds the indexes of those that must wait to `recalling`, and returns
-    /// the wait. It ends by reloading the keys that frontends report as hot.
+    /// Recalls dropped keys from the lease streams, and notes in `progress` which must wait. Returns the rest of the
+    /// recall, if there is any. It ends by reloading the keys that frontends report as hot.
     fn recall(
         &self,
-        keys: &[ChangedKey],
-        recalling: &mut BTreeSet<u32>,
-    ) -> Option<BoxFuture<'static, Outcome>> {
+        keys: Vec<ChangedKey>,
+        progress: &mut Progress,
+    ) -> Option<BoxStream<'static, Outcome>> {
         let (view, trackers) = (self.0.path.view(), self.0.path.trackers());
         let (indexes, hashes): (Vec<u32>, Vec<KeyHash>) = (0..)
-            .zip(keys)
+            .zip(&keys)
             .filter(|(_, changed)| trackers.may_be_held(&view, changed.group))
             .map(|(index, changed)| (index, KeyHash::of(changed.group, &changed.key)))
             .unzip();
         if hashes.is_empty() {
             return None;
         }
-        let mut must_wait = vec![false; hashes.len()];
-        let revocations = trackers.recall(&hashes, |place| must_wait[place] = true);
-        if revocations.is_empty() {
-            return None;
+        let (shared, candidates) = (Arc::clone(&self.0), indexes.clone());
+        let mut search = Box::pin(async move {
+            let mut must_wait = vec![false; hashes.len()];
+            let trackers = shared.path.trackers();
+            let recall = trackers.recall_batch(&hashes, |place| must_wait[place] = true);
+            let revocations = recall.await;
+            let held = indexes.into_iter().zip(must_wait);
+            let held: BTreeSet<u32> = held
+                .filter_map(|(index, must_wait)| must_wait.then_some(index))
+                .collect();
+            let refreshed: Vec<ChangedKey> = (held.iter().map(|index| &keys[*index as usize]))
+                .filter(|changed| refreshes(&view, changed.group))
+                .cloned()
+                .collect();
+            let wait = (!revocations.is_empty()).then_some(async move {
+                shared.path.trackers().wait(revocations).await;
+                shared.reload_reported(&refreshed);
+                Outcome::Recalled
+            });
+            (held, wait)
+        });
+        if let Some((held, wait)) = (&mut search).now_or_never() {
+            progress.recalling = held;
+            return wait.map(|wait| wait.into_stream().boxed());
         }
-        let recalled = indexes.into_iter().zip(must_wait);
-        recalling.extend(recalled.filter_map(|(index, must_wait)| must_wait.then_some(index)));
-        let recalled = recalling.iter().map(|index| &keys[*index as usize]);
-        let refreshed: Vec<ChangedKey> = recalled
-            .filter(|changed| refreshes(&view, changed.group))
-            .cloned()
-            .collect();
-        let shared = Arc::clone(&self.0);
-        Some(Box::pin(async move {
-            shared.path.trackers().wait(revocations).await;
-            shared.reload_reported(&refreshed);
-            Outcome::Recalled
-        }))
+        // Until all streams are searched, any of the keys may be held.
+        progress.recalling.extend(candidates);
+        let rest = search.map(|(held, wait)| {
+            stream::iter([Outcome::Searched { held }]).chain(stream::iter(wait).then(identity))
+        });
+        Some(rest.flatten_stream().boxed())
     }
 }
 
@@ -145,6 +158,10 @@ enum Outcome {
     Deleted {
         index: u32,
         is_done: bool,
+    },
+    /// The keys are recalled from all lease streams, and only these must wait.
+    Searched {
+        held: BTreeSet<u32>,
     },
     /// No frontend serves a key of `Progress::recalling` any more.
     Recalled,
@@ -170,6 +187,7 @@ impl Progress {
                         failed.push(index);
                     }
                 }
+                Outcome::Searched { held } => self.recalling.retain(|index| held.contains(index)),
                 Outcome::Recalled => self.recalling.clear(),
             }
         }

@@ -138,7 +138,7 @@ impl Parts {
             )
         };
         let revocations = if !std::mem::take(defers_recall) && may_be_held {
-            trackers.recall(&[judged.hash], |_| ())
+            trackers.recall(judged.hash)
         } else {
             Revocations::default()
         };

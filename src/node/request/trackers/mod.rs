@@ -14,6 +14,7 @@ use std::time::Duration;
 
 use metrics::Counter;
 use parking_lot::{Mutex, RwLock};
+use tokio::task::yield_now;
 
 use self::service::Slot;
 pub(in crate::node) use self::service::{LeaseService, PipelineLease};
@@ -21,7 +22,7 @@ pub(in crate::node) use self::stream::LeaseStream;
 pub(in crate::node) use self::validity::ValiditySource;
 use crate::clock::Clock;
 use crate::hash::KeyHash;
-use crate::ids::{Epoch, GroupId, as_millis};
+use crate::ids::{Epoch, GroupId, Millis, as_millis};
 use crate::metrics::Registry;
 use crate::near_cache::{Revocation, Tracker};
 use crate::rpc::near_cache::{LeaseId, MAX_HOT_KEYS};
@@ -30,6 +31,9 @@ use crate::topology::view::View;
 
 /// The most keys that are remembered as hot. Nothing takes those that a client has deleted, so all are then forgotten.
 const MAX_REPORTED_KEYS: usize = 8 * MAX_HOT_KEYS;
+
+/// The lookups in the streams' trackers after which the recall of a batch yields: about a millisecond of work.
+const LOOKUPS_PER_YIELD: usize = 4_096;
 
 /// The value of `Shared::clean_epoch` while a reset is in progress.
 const RESETTING: u64 = u64::MAX;
@@ -81,6 +85,27 @@ struct PendingRevocation {
     stream: Arc<LeaseStream>,
     revocation: Revocation,
     keys: u64,
+}
+
+impl PendingRevocation {
+    /// Recalls keys from one stream. Calls `on_wait` with the index of each that must wait.
+    fn recall(
+        stream: &Arc<LeaseStream>,
+        hashes: &[KeyHash],
+        now: Millis,
+        mut on_wait: impl FnMut(usize),
+    ) -> Option<Self> {
+        let mut keys = 0;
+        let revocation = stream.recall(hashes, now, |index| {
+            keys += 1;
+            on_wait(index);
+        })?;
+        Some(Self {
+            stream: Arc::clone(stream),
+            revocation,
+            keys,
+        })
+    }
 }
 
 impl Revocations {
@@ -205,29 +230,35 @@ impl Trackers {
             > 0
     }
 
-    /// Recalls keys whose values have been dropped. Calls `on_wait` with the index of each key that must wait, once for
-    /// each stream and under its lock. Allocates nothing if none must.
-    pub(in crate::node) fn recall(
+    /// Recalls a key whose value has been dropped. Allocates nothing if there is nothing to wait for.
+    pub(in crate::node) fn recall(&self, hash: KeyHash) -> Revocations {
+        let streams = self.0.streams.read();
+        let now = self.0.clock.now();
+        let recall = |stream| PendingRevocation::recall(stream, &[hash], now, |_| ());
+        Revocations(streams.all.iter().filter_map(recall).collect())
+    }
+
+    /// Recalls keys whose values have been dropped, and yields between streams if there are many. Calls `on_wait` with
+    /// the index of each key that must wait, once for each stream and under its lock. If it is cancelled, some frontends
+    /// keep the keys, so their invalidation must be repeated.
+    pub(in crate::node) async fn recall_batch(
         &self,
         hashes: &[KeyHash],
         mut on_wait: impl FnMut(usize),
     ) -> Revocations {
-        let streams = self.0.streams.read();
-        let now = self.0.clock.now();
-        let pending = streams.all.iter().filter_map(|stream| {
-            let mut keys = 0;
-            let revocation = stream.recall(hashes, now, |index| {
-                keys += 1;
-                on_wait(index);
-            })?;
-            let stream = Arc::clone(stream);
-            Some(PendingRevocation {
-                stream,
-                revocation,
-                keys,
-            })
-        });
-        Revocations(pending.collect())
+        // A stream that opens later cannot be lent a dropped value.
+        let streams = self.0.streams.read().all.clone();
+        let (mut pending, mut lookups) = (Vec::new(), 0);
+        for stream in &streams {
+            if lookups >= LOOKUPS_PER_YIELD {
+                lookups = 0;
+                yield_now().await;
+            }
+            let now = self.0.clock.now();
+            pending.extend(PendingRevocation::recall(stream, hashes, now, &mut on_wait));
+            lookups += hashes.len();
+        }
+        Revocations(pending)
     }
 
     /// Recalls everything, and lends by the view of `epoch` from now on. Resolves when no frontend serves what was lent
