@@ -184,9 +184,14 @@ impl ReadMetrics {
 
     /// Counts a call of `group`.
     pub(in crate::node) fn count(&self, group: &Group, outcome: CallOutcome) {
+        self.count_many(group, outcome, 1);
+    }
+
+    /// Counts `calls` calls of `group`.
+    pub(in crate::node) fn count_many(&self, group: &Group, outcome: CallOutcome, calls: u64) {
         // The discriminant is the index in ALL, which a test checks.
         self.of(group, |counters| {
-            counters.by_outcome[outcome as usize].increment(1);
+            counters.by_outcome[outcome as usize].increment(calls);
         });
     }
 

@@ -55,6 +55,21 @@ impl Provenance {
     }
 }
 
+/// [`of_entry`] for a fresh value without a mark.
+#[inline(always)]
+pub(in crate::node) fn of_hit(id: u64, entry: Entry, now: Millis) -> AnswerItem {
+    let answer = Answer {
+        id,
+        status: Status::Ok.into(),
+        via: Via::Hit.into(),
+        age_ms: entry.age_ms(now),
+        ttl_ms: entry.ttl_left_ms(now),
+        ..Answer::default()
+    };
+    let value = Some(entry);
+    AnswerItem { answer, value }
+}
+
 /// The answer that an entry gives: a value, the absence of one, or the reason why it could not be loaded.
 pub(in crate::node) fn of_entry(
     id: u64,

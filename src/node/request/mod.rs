@@ -1,6 +1,7 @@
 //! The request path: the gRPC service, reads, invalidations and loads.
 
 pub(super) mod answers;
+mod calls;
 pub(super) mod fencing;
 pub(super) mod lending;
 pub(super) mod loader;

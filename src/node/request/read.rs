@@ -9,6 +9,7 @@ mod told;
 mod batch;
 mod delete;
 mod followed;
+mod hits;
 mod lend;
 mod loaded;
 mod lookup;
@@ -34,7 +35,6 @@ use super::loader::Loader;
 use super::trackers::Trackers;
 use crate::cache::{Cache, Entry, Lead, Request, Wait};
 use crate::clock::Clock;
-use crate::hash::KeyHash;
 use crate::ids::{Epoch, GroupId, Millis, as_millis};
 use crate::node::changes::ChangeTracker;
 use crate::node::diagnostics::metrics::ReadMetrics;
@@ -131,11 +131,6 @@ struct Load {
 }
 
 impl ReadPath {
-    /// Says that these keys are asked for next.
-    pub(in crate::node) fn fetch_ahead(&self, keys: impl Iterator<Item = KeyHash>) {
-        self.parts().cache.fetch_ahead(keys);
-    }
-
     /// A read path for the member of `state`.
     #[must_use]
     pub(in crate::node) fn new(

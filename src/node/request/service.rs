@@ -1,33 +1,32 @@
 //! The node's gRPC service: pipelines and unary look-ups, both served by the read path.
 
+mod conversation;
+
 use std::pin::Pin;
-use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::Stream;
 use tokio::runtime::Handle;
-use tokio::time::Instant;
 use tokio_util::task::TaskTracker;
 use tonic::metadata::{Ascii, MetadataMap, MetadataValue};
 use tonic::{Code, Request, Response, Status, Streaming};
 
+use self::conversation::Conversation;
 use super::lending::Borrower;
 use super::meant::Meant;
-use super::read::{Begun, Caller, Later, ReadPath, lent};
+use super::read::{Begun, Caller, ReadPath};
 use super::startup::StartupGate;
 use super::trackers::PipelineLease;
 use crate::hash::KeyHash;
-use crate::ids::{Epoch, GroupId};
-use crate::net::{Carried, Core, Gate as ClusterGate, Whom};
+use crate::ids::Epoch;
+use crate::net::{Affinity, Core, Gate as ClusterGate, Whom};
 use crate::node::diagnostics::explain::Explainer;
 use crate::node::diagnostics::metrics::Batches;
 use crate::node::moves::Moves;
-use crate::overload::shares::{Bounds, Full, Gate, Place};
+use crate::overload::shares::{Bounds, Gate};
 use crate::rpc::admission::{Purpose, Ticket};
 use crate::rpc::crowded::say_crowded;
 use crate::rpc::meant::meant;
-use crate::rpc::near_cache::FILL;
 use crate::rpc::outbox::{BatchLimits, Care, Outbox, Sending, outbox};
 use crate::rpc::parts::takes_parts;
 use crate::rpc::proto::cache_server::Cache;
@@ -37,8 +36,8 @@ use crate::rpc::proto::{
 };
 use crate::rpc::status::to_grpc;
 use crate::rpc::unsent::Unsent;
-use crate::rpc::wire::{self, AnswerItem, Came};
-use crate::rpc::{after, behind, replica_read};
+use crate::rpc::wire::AnswerItem;
+use crate::rpc::{after, behind, body, replica_read};
 use crate::shutdown::Shutdown;
 use crate::topology::model::group::Group;
 use crate::topology::view::View;
@@ -175,9 +174,14 @@ impl Cache for Service {
             meant,
             _carried: self.core.pipeline(),
         };
-        self.shutdown.spawn(conversation.run(request.into_inner()));
-        let replies = futures_util::StreamExt::map(sending, Ok);
-        let mut response = Response::new(Box::pin(replies) as Replies);
+        let affinity = request.extensions().get::<Affinity>().cloned();
+        let running = conversation.run(request.into_inner());
+        match affinity {
+            // It moves to another worker together with its connection.
+            Some(affinity) => affinity.spawn(self.shutdown.track(running)),
+            None => drop(self.shutdown.spawn(running)),
+        }
+        let mut response = body::respond(sending);
         offer.write(response.metadata_mut());
         if self.core.is_crowded() {
             say_crowded(response.metadata_mut());
@@ -290,184 +294,4 @@ fn owner(view: &View, group: &Group, key: &[u8]) -> Option<MetadataValue<Ascii>>
         false => owner.host.to_string(),
     };
     format!("{host}:{}", owner.grpc_port).parse().ok()
-}
-
-/// How long a frontend may take to end its direction of the stream, once all its calls are answered and the
-/// stop of the node was announced to it.
-const DRAIN_PATIENCE: Duration = Duration::from_secs(2);
-
-/// One pipeline, from its first message to its last.
-struct Conversation {
-    caller: Caller,
-    /// Whether the frontend knows the mark `behind`.
-    knows_behind: bool,
-    service: Service,
-    borrower: Borrower,
-    lease: PipelineLease,
-    outbox: Outbox<PipelineReply>,
-    /// The tasks of calls that wait for loads.
-    waiting: TaskTracker,
-    /// Bounds their number.
-    places: Gate,
-    meant: Meant,
-    _carried: Carried,
-}
-
-impl Conversation {
-    /// Answers until the frontend ends its direction of the stream, and then until all waiting calls are
-    /// answered; at once no more when the node belongs to another cluster than the frontend means. When the node stops, it announces that, and ends the pipeline of a frontend that does not
-    /// end it.
-    async fn run(self, mut inbound: Streaming<PipelineRequest>) {
-        let stop = &self.service.shutdown;
-        let reported = async {
-            stop.begun().await;
-            self.outbox.drain();
-            self.waiting.close();
-            // Pings are answered as long as a call waits: a node that stops is not dead.
-            self.waiting.wait().await;
-            tokio::time::sleep(DRAIN_PATIENCE).await;
-            true
-        };
-        let has_reader = tokio::select! {
-            ended_well = self.listen(&mut inbound) => ended_well,
-            left = reported => left,
-            () = self.is_elsewhere() => false,
-        };
-        if has_reader {
-            self.waiting.close();
-            self.waiting.wait().await;
-        }
-        self.outbox.close();
-    }
-
-    /// Waits until the node belongs to another cluster than the frontend means: the numbers in its calls mean
-    /// something else there.
-    async fn is_elsewhere(&self) {
-        let mut views = self.service.path.views();
-        loop {
-            let view = Arc::clone(&views.borrow_and_update());
-            if let Err(status) = self.meant.check(&view) {
-                return tracing::info!(reason = status.message(), "pipeline ended");
-            }
-            if views.changed().await.is_err() {
-                // No other view will come.
-                return std::future::pending().await;
-            }
-        }
-    }
-
-    /// Serves messages. True if the frontend ended its direction and may still read ours.
-    async fn listen(&self, inbound: &mut Streaming<PipelineRequest>) -> bool {
-        loop {
-            let message = match inbound.message().await {
-                Ok(Some(message)) => message,
-                Ok(None) => return true,
-                Err(_) => return false,
-            };
-            // The pong goes first: it never waits behind the calls of its message.
-            if message.ping != 0 {
-                self.outbox.ping(message.ping);
-            }
-            if message.returned != 0 {
-                self.borrower.has_returned(message.returned);
-            }
-            self.service.path.fetch_ahead(wire::hashes(&message));
-            match wire::calls(message) {
-                Ok(calls) => {
-                    let view = self.service.path.view();
-                    if self.meant.check(&view).is_err() {
-                        return false;
-                    }
-                    self.answer(&view, calls);
-                }
-                Err(malformed) => {
-                    tracing::warn!(%malformed, "pipeline ended");
-                    return false;
-                }
-            }
-            self.outbox.room().await;
-        }
-    }
-
-    fn answer(&self, view: &Arc<View>, calls: impl Iterator<Item = Came>) {
-        let began = Instant::now();
-        let mut ready = Vec::with_capacity(calls.size_hint().0);
-        let mut barrier = None;
-        for (call, key, trace) in calls {
-            let span = self.service.tracer.goes_on(trace, "look up");
-            let term_ms = match call.borrow_ms {
-                0 => 0,
-                FILL => self
-                    .service
-                    .path
-                    .track(&call, &key, view, self.lease.stream()),
-                _ => self.service.path.lends(&call, &key, view, &self.borrower),
-            };
-            match self.service.path.begin(call, key, view, span) {
-                Begun::Now(mut item) => {
-                    if term_ms > 0 {
-                        lent(&mut item, term_ms);
-                    }
-                    ready.push(item);
-                }
-                Begun::Later(mut later) => match self.places.enter(GroupId(call.group)) {
-                    Ok(place) => {
-                        later.share_barrier(&mut barrier);
-                        self.wait_for(&call, later, place);
-                    }
-                    Err(full) => {
-                        let (limit, why) = limit_of(full);
-                        let call = (call.id, GroupId(call.group));
-                        ready.push(self.service.path.limited(call, view, limit, why));
-                    }
-                },
-            }
-        }
-        if !self.knows_behind {
-            for item in &mut ready {
-                behind::downgrade(&mut item.answer);
-            }
-        }
-        if ready.is_empty() {
-            // Thousands of misses may come at once, with a ping behind them: a sign of life for each message
-            // that was read shows that the node is busy and not dead.
-            self.outbox.show_life();
-        }
-        self.outbox.push_all(ready);
-        self.service.batches.served.record(began.elapsed());
-    }
-
-    fn wait_for(&self, call: &Call, later: Later, place: Place) {
-        let outbox = self.outbox.clone();
-        let path = self.service.path.clone();
-        let call = (call.id, GroupId(call.group));
-        let (caller, knows_behind) = (self.caller, self.knows_behind);
-        let waiting = async move {
-            let mut item = later.answer(caller).await;
-            if !knows_behind {
-                behind::downgrade(&mut item.answer);
-            }
-            // Loads end even if the frontend does not read: their values are bounded here.
-            if outbox.push_in_turn(item).await.is_err() {
-                let why = "the frontend is not reading its responses (node.max_unsent)";
-                outbox.push(path.limited(call, &path.view(), "max_unsent", why));
-            }
-            drop(place);
-        };
-        self.waiting.spawn_on(waiting, &self.service.waits_on);
-    }
-}
-
-/// The setting whose bound is reached, as the metric's label has it, and the reason for the caller.
-fn limit_of(full: Full) -> (&'static str, &'static str) {
-    match full {
-        Full::InAll => (
-            "max_in_flight",
-            "too many requests on this pipeline are waiting for loads",
-        ),
-        Full::PerGroup => (
-            "max_in_flight_per_group",
-            "too many requests on this pipeline are waiting for loads of this group",
-        ),
-    }
 }

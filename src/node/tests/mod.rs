@@ -2,6 +2,7 @@
 
 mod batches;
 mod checking;
+mod hits;
 mod inspecting;
 mod leases;
 mod lending;
@@ -164,6 +165,7 @@ struct Inside {
     lending: Lending,
     changes: ChangeTracker,
     clock: Clock,
+    registry: Registry,
 }
 
 pub(super) fn members(count: u64) -> Vec<Member> {
@@ -288,6 +290,7 @@ fn lender(
         lending,
         changes,
         clock,
+        registry,
     }
 }
 

@@ -3,6 +3,8 @@
 //! A node looks at its view once for each call ([`View::standing`]). [`Stamps`] are made here and nowhere else, so
 //! that a read, the load that it begins and an operator's question never differ about what is valid.
 
+use branches::prefetch_read_data;
+
 use super::{Role, Route, View};
 use crate::ids::{Generation, NodeId, Partition, Tenure};
 use crate::topology::model::group::Group;
@@ -68,6 +70,14 @@ impl View {
             copies: self.copies_of(partition),
             role: self.role_by(node, &route),
         }
+    }
+
+    /// Has the processor fetch what [`standing`](Self::standing) reads. Both tables together exceed its L1 cache.
+    #[inline]
+    pub(crate) fn prefetch_standing(&self, partition: Partition) {
+        let index = usize::from(partition.0);
+        prefetch_read_data::<_, 0>(self.slots.as_ptr().wrapping_add(index));
+        prefetch_read_data::<_, 0>(self.copies.as_ptr().wrapping_add(index));
     }
 
     /// What is valid of `group` in `partition`, for any member; panics as [`route_of`](Self::route_of) does.

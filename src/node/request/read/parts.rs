@@ -125,7 +125,8 @@ impl Parts {
 }
 
 /// As what a call asks this node.
-fn asked(role: proto::Role) -> Role {
+#[inline]
+pub(super) fn asked(role: proto::Role) -> Role {
     match role {
         proto::Role::Owner => Role::Owner,
         proto::Role::Standby => Role::Standby,

@@ -1,0 +1,172 @@
+//! The fast path for the ordinary hits of one message: fresh values of keys that this node serves as their owner.
+//!
+//! It reads the clock and the lease once for a run of hits, and counts the run once. It has no effect on a call that it
+//! declines, which [`ReadPath::begin`] then handles.
+//!
+//! A read may take effect at any moment between its arrival and its response. So a time and a lease that are read after
+//! the message has arrived are as valid for its last key as for its first.
+
+// A cycle with the parent module: this file holds more methods of its types.
+use super::ReadPath;
+use super::parts::asked;
+use crate::cache::{PREFETCH_KEYS, Probe, Request, Role};
+use crate::hash::KeyHash;
+use crate::ids::{GroupId, Millis, NodeId};
+use crate::node::diagnostics::metrics::CallOutcome;
+use crate::node::request::answers;
+use crate::ownership::LeaseState;
+use crate::ownership::answer::{self, Answer, Detail, may_answer};
+use crate::rpc::proto::{Call, Op};
+use crate::rpc::wire::AnswerItem;
+use crate::topology::model::group::Group;
+use crate::topology::view::View;
+
+/// Serves the hits of one message. Pass every call, in order, to [`serve`](Self::serve) or [`skip`](Self::skip). Its
+/// last hits are counted when it is dropped.
+pub(in crate::node) struct Hits<'a, H> {
+    path: &'a ReadPath,
+    view: &'a View,
+    /// Those of the keys after `probes`.
+    hashes: H,
+    /// The prefetched keys, of which `next..end` are still to come.
+    probes: [Probe; PREFETCH_KEYS],
+    next: usize,
+    end: usize,
+    snapshot: Option<Snapshot>,
+    /// The group of the last read, and its hits that are not counted yet.
+    group: Option<&'a Group>,
+    uncounted: u64,
+}
+
+/// The node's state for a run of at most [`PREFETCH_KEYS`] hits.
+#[derive(Clone, Copy)]
+struct Snapshot {
+    me: NodeId,
+    now: Millis,
+    lease: LeaseState,
+}
+
+impl ReadPath {
+    /// The fast path for a message that has arrived, whose keys have these `hashes`.
+    pub(in crate::node) fn hits<'a, H>(&'a self, view: &'a View, hashes: H) -> Hits<'a, H> {
+        Hits {
+            path: self,
+            view,
+            hashes,
+            probes: [Probe::new(KeyHash(0)); PREFETCH_KEYS],
+            next: 0,
+            end: 0,
+            snapshot: None,
+            group: None,
+            uncounted: 0,
+        }
+    }
+}
+
+impl<'a, H: Iterator<Item = KeyHash>> Hits<'a, H> {
+    /// The answer to the next call, if it is an ordinary hit.
+    #[inline(always)]
+    pub(in crate::node) fn serve(&mut self, call: &Call, key: &[u8]) -> Option<AnswerItem> {
+        let probe = self.next_probe()?;
+        let item = self.look_up(call, key, probe);
+        if item.is_none() {
+            self.end_run();
+        }
+        item
+    }
+
+    /// Declines the next call.
+    pub(in crate::node) fn skip(&mut self) {
+        self.next_probe();
+        self.end_run();
+    }
+
+    /// A declined call may expire a key at a later time than the snapshot's, by which that key would still be fresh.
+    fn end_run(&mut self) {
+        self.snapshot = None;
+    }
+
+    #[inline(always)]
+    fn next_probe(&mut self) -> Option<Probe> {
+        if self.next == self.end {
+            self.prefetch();
+        }
+        let probe = *self.probes[..self.end].get(self.next)?;
+        self.next += 1;
+        Some(probe)
+    }
+
+    #[inline(never)]
+    fn prefetch(&mut self) {
+        (self.next, self.end) = (0, 0);
+        for (probe, hash) in self.probes.iter_mut().zip(&mut self.hashes) {
+            self.view.prefetch_standing(hash.partition());
+            *probe = Probe::new(hash);
+            self.end += 1;
+        }
+        let cache = &self.path.parts().cache;
+        cache.prefetch(&mut self.probes[..self.end]);
+        self.end_run();
+    }
+
+    #[inline(always)]
+    fn look_up(&mut self, call: &Call, key: &[u8], probe: Probe) -> Option<AnswerItem> {
+        let (path, view, parts) = (self.path, self.view, self.path.parts());
+        if call.op != i32::from(Op::Get) || call.epoch > view.epoch().0 {
+            return None;
+        }
+        let group = self.group(GroupId(call.group))?;
+        let Snapshot { me, now, lease } = *self.snapshot.get_or_insert_with(|| Snapshot {
+            me: parts.me.get(),
+            now: parts.clock.now(),
+            lease: parts.held.state(),
+        });
+        let standing = view.standing(me, probe.hash.partition());
+        let role = may_answer(asked(call.role()), standing.role)?;
+        let duty = lease.duty(role, &standing.route, now);
+        let allowed = answer::answer(duty, role, group.spec.on_isolated);
+        if allowed != Answer::LookUp(Role::Owner, Detail::Ordinary) {
+            return None;
+        }
+        let request = Request {
+            group: group.id,
+            key,
+            hash: probe.hash,
+            role: Role::Owner,
+            stamps: standing.stamps(group),
+            now,
+        };
+        if group.spec.is_followed() && path.plain_retention(&request, view).is_none() {
+            return None;
+        }
+        let max_bytes = path.shared.settings.max_value_bytes;
+        let entry = parts.cache.get_fresh_value(&request, probe, max_bytes)?;
+        self.uncounted += 1;
+        Some(answers::of_hit(call.id, entry, now))
+    }
+
+    #[inline(always)]
+    fn group(&mut self, id: GroupId) -> Option<&'a Group> {
+        if self.group.is_none_or(|group| group.id != id) {
+            self.count();
+            self.group = self.view.group(id).map(|group| &**group);
+        }
+        self.group
+    }
+}
+
+impl<H> Hits<'_, H> {
+    fn count(&mut self) {
+        let hits = std::mem::take(&mut self.uncounted);
+        if let Some(group) = self.group.filter(|_| hits > 0) {
+            let metrics = &self.path.parts().metrics;
+            metrics.count_many(group, CallOutcome::Hit, hits);
+        }
+    }
+}
+
+impl<H> Drop for Hits<'_, H> {
+    fn drop(&mut self) {
+        self.count();
+    }
+}

@@ -1,0 +1,247 @@
+//! Serves one pipeline: reads its messages, answers what it can at once, and waits for the rest in tasks.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
+use tokio::time::Instant;
+use tokio_util::task::TaskTracker;
+use tonic::Streaming;
+
+// A cycle with the parent module, which starts conversations and holds what they share.
+use super::Service;
+use crate::ids::GroupId;
+use crate::net::Carried;
+use crate::node::request::calls::{Calls, Incoming};
+use crate::node::request::lending::Borrower;
+use crate::node::request::meant::Meant;
+use crate::node::request::read::{Begun, Caller, Later, lent};
+use crate::node::request::trackers::PipelineLease;
+use crate::overload::shares::{Full, Gate, Place};
+use crate::rpc::behind;
+use crate::rpc::near_cache::FILL;
+use crate::rpc::outbox::Outbox;
+use crate::rpc::proto::{PipelineReply, PipelineRequest};
+use crate::rpc::wire::AnswerItem;
+use crate::topology::view::View;
+
+/// How long a frontend may take to end its direction of the stream, once all its calls are answered and the
+/// stop of the node was announced to it.
+const DRAIN_PATIENCE: Duration = Duration::from_secs(2);
+
+/// One pipeline, from its first message to its last.
+pub(super) struct Conversation {
+    pub(super) caller: Caller,
+    /// Whether the frontend knows the mark `behind`.
+    pub(super) knows_behind: bool,
+    pub(super) service: Service,
+    pub(super) borrower: Borrower,
+    pub(super) lease: PipelineLease,
+    pub(super) outbox: Outbox<PipelineReply>,
+    /// The tasks of calls that wait for loads.
+    pub(super) waiting: TaskTracker,
+    /// Bounds their number.
+    pub(super) places: Gate,
+    pub(super) meant: Meant,
+    pub(super) _carried: Carried,
+}
+
+impl Conversation {
+    /// Answers until the frontend ends its direction of the stream, and then until all waiting calls are
+    /// answered; at once no more when the node belongs to another cluster than the frontend means. When the node stops, it announces that, and ends the pipeline of a frontend that does not
+    /// end it.
+    pub(super) async fn run(self, mut inbound: Streaming<PipelineRequest>) {
+        let stop = &self.service.shutdown;
+        let drained = async {
+            stop.begun().await;
+            self.outbox.drain();
+            self.waiting.close();
+            // Pings are answered as long as a call waits: a node that stops is not dead.
+            self.waiting.wait().await;
+            tokio::time::sleep(DRAIN_PATIENCE).await;
+            true
+        };
+        let interrupted = async {
+            tokio::select! {
+                left = drained => left,
+                () = self.is_elsewhere() => false,
+            }
+        };
+        // The set polls it only when it was woken. Otherwise each message would take locks that all pipelines share.
+        let mut interrupted = FuturesUnordered::from_iter([interrupted]);
+        let has_reader = tokio::select! {
+            biased;
+            Some(has_reader) = interrupted.next() => has_reader,
+            ended_well = self.listen(&mut inbound) => ended_well,
+        };
+        drop(interrupted);
+        if has_reader {
+            self.waiting.close();
+            self.waiting.wait().await;
+        }
+        self.outbox.close();
+    }
+
+    /// Waits until the node belongs to another cluster than the frontend means: the numbers in its calls mean
+    /// something else there.
+    async fn is_elsewhere(&self) {
+        let mut views = self.service.path.views();
+        loop {
+            let view = Arc::clone(&views.borrow_and_update());
+            if let Err(status) = self.meant.check(&view) {
+                return tracing::info!(reason = status.message(), "pipeline ended");
+            }
+            if views.changed().await.is_err() {
+                // No other view will come.
+                return std::future::pending().await;
+            }
+        }
+    }
+
+    /// Serves messages. True if the frontend ended its direction and may still read ours.
+    async fn listen(&self, inbound: &mut Streaming<PipelineRequest>) -> bool {
+        loop {
+            let message = match inbound.message().await {
+                Ok(Some(message)) => message,
+                Ok(None) => return true,
+                Err(_) => return false,
+            };
+            // The pong goes first: it never waits behind the calls of its message.
+            if message.ping != 0 {
+                self.outbox.ping(message.ping);
+            }
+            if message.returned != 0 {
+                self.borrower.has_returned(message.returned);
+            }
+            match Calls::new(&message) {
+                Ok(calls) => {
+                    let view = self.service.path.view();
+                    if self.meant.check(&view).is_err() {
+                        return false;
+                    }
+                    self.answer(&view, &message, calls);
+                }
+                Err(malformed) => {
+                    tracing::warn!(%malformed, "pipeline ended");
+                    return false;
+                }
+            }
+            drop(message);
+            self.outbox.room().await;
+        }
+    }
+
+    fn answer(&self, view: &Arc<View>, message: &PipelineRequest, calls: Calls<'_>) {
+        let (path, began) = (&self.service.path, Instant::now());
+        let mut ready = Vec::with_capacity(message.calls.len());
+        let mut hits = path.hits(view, calls.hashes());
+        let mut barrier = None;
+        for incoming in calls {
+            let Incoming { call, key, .. } = incoming;
+            let term_ms = match call.borrow_ms {
+                0 => 0,
+                FILL => path.track(&call, key, view, self.lease.stream()),
+                _ => path.lends(&call, key, view, &self.borrower),
+            };
+            let hit = if incoming.trace.is_none() {
+                hits.serve(&call, key)
+            } else {
+                hits.skip();
+                None
+            };
+            if let Some(hit) = hit {
+                ready.push(hit);
+            } else if let Some(item) = self.begin(view, message, incoming, &mut barrier) {
+                ready.push(item);
+            } else {
+                continue;
+            }
+            // In place, because moving an answer costs more than all of this.
+            let item = ready.last_mut().expect("an answer was pushed");
+            if term_ms > 0 {
+                lent(item, term_ms);
+            }
+            incoming.validator.apply(item);
+        }
+        // A client that has its response finds it in the metrics.
+        drop(hits);
+        if ready.is_empty() {
+            // Thousands of misses may come at once, with a ping behind them: a sign of life for each message
+            // that was read shows that the node is busy and not dead.
+            self.outbox.show_life();
+        }
+        self.outbox.push_all(ready);
+        self.service.batches.served.record(began.elapsed());
+    }
+
+    /// Begins a call that is no ordinary hit. Returns its answer, unless a task waits for that.
+    #[inline(never)]
+    fn begin(
+        &self,
+        view: &View,
+        message: &PipelineRequest,
+        incoming: Incoming<'_>,
+        barrier: &mut Option<u64>,
+    ) -> Option<AnswerItem> {
+        let (path, call) = (&self.service.path, incoming.call);
+        let span = self.service.tracer.goes_on(incoming.trace, "look up");
+        match path.begin(call, message.keys.slice_ref(incoming.key), view, span) {
+            Begun::Now(mut item) => {
+                if !self.knows_behind {
+                    behind::downgrade(&mut item.answer);
+                }
+                Some(item)
+            }
+            Begun::Later(mut later) => match self.places.enter(GroupId(call.group)) {
+                Ok(place) => {
+                    later.share_barrier(barrier);
+                    self.wait_for(&incoming, later, place);
+                    None
+                }
+                Err(full) => {
+                    let (limit, why) = limit_of(full);
+                    Some(path.limited((call.id, GroupId(call.group)), view, limit, why))
+                }
+            },
+        }
+    }
+
+    fn wait_for(&self, incoming: &Incoming<'_>, later: Later, place: Place) {
+        let Incoming {
+            call, validator, ..
+        } = *incoming;
+        let outbox = self.outbox.clone();
+        let path = self.service.path.clone();
+        let call = (call.id, GroupId(call.group));
+        let (caller, knows_behind) = (self.caller, self.knows_behind);
+        let waiting = async move {
+            let mut item = later.answer(caller).await;
+            if !knows_behind {
+                behind::downgrade(&mut item.answer);
+            }
+            validator.apply(&mut item);
+            // Loads end even if the frontend does not read: their values are bounded here.
+            if outbox.push_in_turn(item).await.is_err() {
+                let why = "the frontend is not reading its responses (node.max_unsent)";
+                outbox.push(path.limited(call, &path.view(), "max_unsent", why));
+            }
+            drop(place);
+        };
+        self.waiting.spawn_on(waiting, &self.service.waits_on);
+    }
+}
+
+/// The setting whose bound is reached, as the metric's label has it, and the reason for the caller.
+fn limit_of(full: Full) -> (&'static str, &'static str) {
+    match full {
+        Full::InAll => (
+            "max_in_flight",
+            "too many requests on this pipeline are waiting for loads",
+        ),
+        Full::PerGroup => (
+            "max_in_flight_per_group",
+            "too many requests on this pipeline are waiting for loads of this group",
+        ),
+    }
+}
