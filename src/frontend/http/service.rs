@@ -58,13 +58,11 @@ impl crate::http::Service for Door {
         client: Client,
         timer: &'a RequestTimer,
     ) -> impl Future<Output = Reply> + Send + 'a {
+        // Futures that wait are boxed, because hyper copies the result several times for every request.
         match self.0.begin_plain_get(&mut request) {
-            Some(Begun::Done(reply)) => ready(reply).left_future().left_future(),
-            Some(Begun::Remote(read)) => self.0.read_remote(read, timer).right_future(),
-            // Boxed, because hyper moves the future of every request.
-            None => Box::pin(self.0.answer(request, client))
-                .right_future()
-                .left_future(),
+            Some(Begun::Done(reply)) => ready(reply).left_future(),
+            Some(Begun::Remote(read)) => self.0.read_remote(read, timer).boxed().right_future(),
+            None => self.0.answer(request, client).boxed().right_future(),
         }
     }
 

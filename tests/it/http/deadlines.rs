@@ -1,8 +1,9 @@
 //! A request has one deadline; a load outlives the requests that wait for it.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use nix::sys::signal::Signal;
+use tokio::time::Instant;
 
 use crate::harness::cluster::Cluster;
 use crate::harness::setup::Setup;
