@@ -6,6 +6,7 @@ mod fixture;
 mod follow;
 mod hits;
 mod invalidation;
+mod large_values;
 mod limits;
 mod partitions;
 mod topology;
