@@ -146,19 +146,25 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_worker_that_always_has_work_is_measured_as_busy() {
+    async fn the_time_in_which_a_worker_runs_a_task_counts_as_busy() {
+        const WORK: Duration = Duration::from_millis(20);
         let cores = Cores::start_adaptive(2).unwrap();
         let allowed = allowed_cpus();
         let before = Reading::take(&cores, &allowed);
         let work = cores.first().runtime().spawn(async {
             let started = Instant::now();
-            while started.elapsed() < SAMPLE_INTERVAL / 4 {
-                tokio::task::yield_now().await;
+            while started.elapsed() < WORK {
+                std::hint::spin_loop();
             }
+            // The runtime publishes its metrics before it resumes a task that has yielded.
+            tokio::task::yield_now().await;
         });
         work.await.unwrap();
-        let sample = Reading::take(&cores, &allowed).since(&before, 2);
-        assert!(sample.utilization[0] > sample.utilization[1], "{sample:?}");
+        let after = Reading::take(&cores, &allowed);
+        let sample = after.since(&before, 1);
+        assert_eq!(sample.utilization.len(), 1);
+        let busy = (after.at - before.at).mul_f64(sample.utilization[0]);
+        assert!(busy >= WORK.mul_f64(0.99), "{sample:?}");
         let cpus = sample.cpus.unwrap();
         assert!(cpus.count >= 1 && cpus.available > 0.0, "{sample:?}");
         cores.end();
