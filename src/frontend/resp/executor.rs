@@ -53,7 +53,8 @@ impl<'a> Executor<'a> {
     /// Starts the keys that may start, takes results, and encodes the replies that are next. Returns whether it made
     /// progress, after which more commands may be accepted or started.
     pub(super) fn poll(&mut self, cx: &mut Context<'_>, now: Instant) -> bool {
-        if self.resume_at.take_if(|at| *at <= now).is_some() {
+        let has_resumed = self.resume_at.take_if(|at| *at <= now).is_some();
+        if has_resumed {
             self.schedule.window.end_burst();
         }
         let waiting = self.schedule.unadmitted();
@@ -84,7 +85,7 @@ impl<'a> Executor<'a> {
         }
         let resume_at = || self.resume_at.unwrap_or(now + BURST_PAUSE);
         self.resume_at = schedule.window.is_burst_complete().then(resume_at);
-        schedule.encode_finished(now) || results > 0 || has_admitted
+        schedule.encode_finished(now) || results > 0 || has_admitted || has_resumed
     }
 
     fn start(&mut self, tag: u64, now: Instant) {
