@@ -20,7 +20,6 @@ use crate::frontend::resp::record::{Started, Tally};
 use crate::frontend::resp::reply::{Progress, Slot};
 use crate::frontend::resp::window::IN_FLIGHT_MAX;
 use crate::frontend::route::{LocalReads, Routed};
-use crate::rpc::outbox::note_request;
 use crate::rpc::proto::{Answer, Role, Status};
 use crate::rpc::wire::Reply;
 use crate::topology::model::group::Group;
@@ -52,7 +51,6 @@ struct Allowed {
 
 impl<'a> Round<'a> {
     fn new(core: &'a Core) -> Self {
-        note_request();
         Self {
             local_reads: core.router.local_reads(),
             groups: [None; ROUND_GROUPS],
@@ -276,7 +274,7 @@ impl<'a> Schedule<'a> {
                 output::array(output.tail(), command.keys);
             }
             for _ in 0..command.keys {
-                let key = queue.keys.pop_front().expect("the command has its keys");
+                let key = queue.pop_key();
                 match key.state {
                     State::Row(_) => output::bulk(output.tail(), &queue.bytes[key.bytes]),
                     _ => output::null(output.tail(), command.version),
@@ -315,11 +313,7 @@ impl<'a> Schedule<'a> {
         );
         progress.value_bytes = command.value_bytes;
         for _ in 0..command.keys {
-            let key = self
-                .queue
-                .keys
-                .pop_front()
-                .expect("the command has its keys");
+            let key = self.queue.pop_key();
             let (position, group) = (self.slots.len(), Arc::clone(self.queue.group(key.group)));
             let mut slot = Slot::new(key.command, group, Bytes::new());
             let bytes = self.key_buffer.copy(&self.queue.bytes[key.bytes]);

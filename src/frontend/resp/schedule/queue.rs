@@ -57,8 +57,8 @@ pub(super) struct Queue<'a> {
     /// The positions in `keys` that have not been started.
     pub(super) unsent: Vec<usize>,
     pub(super) bytes: Vec<u8>,
-    /// The length of `bytes` after it was last compacted.
-    compacted_len: usize,
+    /// At most the bytes that keys refer to: those at the last compaction, less those of the keys removed since.
+    live_bytes: usize,
     groups: Vec<Arc<Group>>,
 }
 
@@ -90,6 +90,14 @@ impl Queue<'_> {
         start..self.bytes.len()
     }
 
+    /// Removes the first key, which must exist. Its bytes stay valid until the queue is [tidied](Self::tidy).
+    #[inline]
+    pub(super) fn pop_key(&mut self) -> Key {
+        let key = self.keys.pop_front().expect("a command has its keys");
+        self.live_bytes = self.live_bytes.saturating_sub(key.bytes.len());
+        key
+    }
+
     /// Frees what removed keys have used. An empty queue keeps room for `retained` keys.
     pub(super) fn tidy(&mut self, retained: usize) {
         if self.is_empty() {
@@ -99,8 +107,8 @@ impl Queue<'_> {
             self.commands.shrink_to(retained);
             self.keys.shrink_to(retained);
             self.unsent.shrink_to(retained);
-            self.compacted_len = 0;
-        } else if self.bytes.len() > 2 * self.compacted_len + SLACK_BYTES {
+            self.live_bytes = 0;
+        } else if self.bytes.len() > 2 * self.live_bytes + SLACK_BYTES {
             self.compact();
         }
     }
@@ -113,7 +121,7 @@ impl Queue<'_> {
             self.bytes.extend_from_slice(&old[key.bytes.clone()]);
             key.bytes = start..self.bytes.len();
         }
-        self.compacted_len = live;
+        self.live_bytes = live;
     }
 }
 
@@ -141,12 +149,13 @@ mod tests {
                 state: State::Row(Outcome::Hit),
                 bytes,
             });
-            if queue.keys.len() > 32 {
-                let oldest = queue.keys.pop_front().unwrap();
+            // A slow key holds the first 1,000 back.
+            while command >= 1_000 && queue.keys.len() > 32 {
+                let oldest = queue.pop_key();
                 assert_eq!(queue.bytes[oldest.bytes], [oldest.command as u8; 100]);
             }
             queue.tidy(0);
-            assert!(queue.bytes.len() <= 2 * 3_200 + SLACK_BYTES);
+            assert!(queue.bytes.len() <= 2 * 100 * queue.keys.len() + SLACK_BYTES);
         }
     }
 }
