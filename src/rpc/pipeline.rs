@@ -256,7 +256,8 @@ impl Future for Begun<'_> {
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
         let answer = ready!(Pin::new(&mut self.ticket.answer).poll(cx));
-        let answer = answer.map_err(|_| CallError::Lost)?;
+        let mut answer = answer.map_err(|_| CallError::Lost)?;
+        super::body::release_frame(&mut answer.value);
         if let Some(began) = self.timed {
             self.times.record(began.elapsed());
         }

@@ -14,6 +14,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll, ready};
 
+use bytes::Bytes;
 use futures_util::stream::{self, BoxStream};
 use http::{HeaderValue, Method, StatusCode, Uri, Version, header};
 use hyper::body::Body as _;
@@ -25,7 +26,7 @@ use tonic::service::interceptor::ResponseBody;
 use tower::ServiceExt;
 
 pub(super) use self::decode::{Decoder, Received};
-use self::encode::{Answers, Calls, Encoded};
+use self::encode::{Answers, CHUNK_BYTES, Calls, Encoded};
 use super::etag;
 use super::outbox::Sending;
 use super::proto::{PipelineReply, PipelineRequest};
@@ -98,6 +99,15 @@ pub(super) async fn open(
     has_validators.store(etag::is_offered(&metadata), Ordering::Relaxed);
     let decoder = Decoder::new(max_message_bytes);
     Ok((metadata, Replies { body, decoder }))
+}
+
+/// Copies a received value that shares its frame with others. A client that stalls would otherwise keep the whole frame
+/// in memory, which no limit counts.
+#[inline]
+pub(super) fn release_frame(value: &mut Bytes) {
+    if value.len() < CHUNK_BYTES {
+        *value = Bytes::copy_from_slice(value);
+    }
 }
 
 /// The messages that a node sends on a pipeline.

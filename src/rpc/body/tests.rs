@@ -1,13 +1,13 @@
 //! The bodies agree with prost, and large values are not copied.
 
-use bytes::{Buf, Bytes};
+use bytes::Buf;
 use futures_util::{FutureExt, StreamExt};
 use http_body_util::BodyExt;
 use proptest::prelude::*;
 use prost::Message;
 use tokio::time::Instant;
 
-use super::encode::{CHUNK_BYTES, Encode};
+use super::encode::Encode;
 use super::*;
 use crate::cache::{Entry, EntryParts, Kind};
 use crate::hash::{KeyHash, content_hash};
@@ -116,10 +116,17 @@ proptest! {
 }
 
 #[test]
-fn a_large_value_is_copied_by_neither_end() {
+fn a_large_value_is_never_copied_and_a_small_one_releases_its_frame() {
     let items = [answer(1, 9), answer(2, CHUNK_BYTES), answer(3, 9)];
     let sending = filled(|outbox| assert!(outbox.push_all(items.clone())));
-    let replies = decoded(chunks(sending, Answers));
+    let frames = chunks(sending, Answers);
+    let mut replies = decoded(frames.clone());
+    let is_in_frame = |value: &Bytes| frames[0].as_ptr_range().contains(&value.as_ptr());
+    assert!(is_in_frame(&replies[0].1));
+    replies
+        .iter_mut()
+        .for_each(|(_, value)| release_frame(value));
+    assert!(!is_in_frame(&replies[0].1));
     assert_eq!(replies[1].1.as_ptr(), items[1].bytes().as_ptr());
 }
 

@@ -77,7 +77,8 @@ pub struct Recall {
 pub struct BatchLimits {
     /// Items.
     pub items: usize,
-    /// Summed weight, in bytes, beyond which no further item is added. One item always goes.
+    /// Summed weight, in bytes, beyond which no further item is added. One item always goes, and a part of a long item
+    /// may have twice this size.
     pub bytes: usize,
 }
 

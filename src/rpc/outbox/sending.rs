@@ -15,8 +15,11 @@ use super::{Ahead, BatchLimits, Care, Frame, Sent, State};
 /// How long items that are reviewed may have waited without a pause until the newest go first.
 pub(super) const LATE: Duration = Duration::from_millis(100);
 
-/// How many times the byte limit a message may hold when it includes a part. A value that travels whole is not copied.
-const PART_FACTOR: usize = 2;
+/// The smallest part, however full its message is, is the byte limit divided by this.
+const MIN_PART_DIVISOR: usize = 4;
+
+/// Other items of at most the byte limit divided by this leave a message nearly empty.
+const NEARLY_EMPTY_DIVISOR: usize = 16;
 
 /// A stream of messages that ends once the outbox is closed and empty.
 pub struct Sending<F: Frame> {
@@ -157,8 +160,14 @@ fn next_part<F: Frame>(
 ) -> Option<(F::Item, usize)> {
     let first = state.long.front_mut()?;
     let before = F::weight(first);
-    let most = max.saturating_mul(PART_FACTOR).saturating_sub(taken).max(1);
-    let (part, bytes) = match F::cut(first, most) {
+    // A value that travels whole is not copied. Only a nearly empty message takes a double part, so that it fits any
+    // reader that accepts the value itself.
+    let most = if taken <= max / NEARLY_EMPTY_DIVISOR {
+        max.saturating_mul(2)
+    } else {
+        max.saturating_sub(taken).max(max / MIN_PART_DIVISOR)
+    };
+    let (part, bytes) = match F::cut(first, most.max(1)) {
         Some(part) => (part, before - F::weight(first)),
         None => (state.long.pop_front()?, before),
     };

@@ -154,11 +154,11 @@ async fn long_items_go_one_after_the_other_in_parts_beside_whatever_is_short() {
     let (outbox, mut sending) = counted((10, 100), MAX, true);
     outbox.push_all([525, 1, 220, 99, 2, 200]);
     outbox.ping(7);
-    assert_eq!(sending.next().await, Some(Message(7, vec![1, 99, 100])));
-    assert_eq!(sending.next().await, Some(Message(0, vec![2, 198])));
+    assert_eq!(sending.next().await, Some(Message(7, vec![1, 99, 25])));
+    assert_eq!(sending.next().await, Some(Message(0, vec![2, 200])));
     outbox.push_all([3]);
-    assert_eq!(sending.next().await, Some(Message(0, vec![3, 197])));
-    assert_eq!(sending.next().await, Some(Message(0, vec![30])));
+    assert_eq!(sending.next().await, Some(Message(0, vec![3, 200])));
+    assert_eq!(sending.next().await, Some(Message(0, vec![100])));
     assert_eq!(sending.next().await, Some(Message(0, vec![200])));
     assert_eq!(sending.next().await, Some(Message(0, vec![20])));
     assert_eq!(sending.next().await, Some(Message(0, vec![200])), "whole");
