@@ -22,7 +22,10 @@ pub(crate) struct Dev {
 /// Starts one that may fail, with its output in `folder`.
 pub(crate) fn spawn(folder: &TempDir, env: &[(&str, &str)], args: &[&str]) -> Process {
     let args = [&["dev", "--port", "0", "--admin-port", "0"], args].concat();
-    let start = Start::new("dev", folder.path()).env(env);
+    // A killed `dev` cannot remove its temporary data directory.
+    let temporary = folder.path().to_str().expect("the path is UTF-8");
+    let env = [&[("TMPDIR", temporary)], env].concat();
+    let start = Start::new("dev", folder.path()).env(&env);
     start.gcache(&args)
 }
 
