@@ -1,8 +1,8 @@
 //! Records that have hardly anything but small numbers, in protobuf's encoding.
 //!
 //! prost reads and writes byte by byte through traits of buffers, which took 1,500 of the 4,700 instructions of a look-up.
-//! Here the fields of a record are an array on their way in, and a few instructions each on their way out. Whatever is
-//! not a number is left to prost.
+//! Here each field takes a few instructions. A record with text, or with fields that are unknown or out of order, is left
+//! to prost.
 
 use std::iter::successors;
 
@@ -12,33 +12,25 @@ use prost::encoding::message;
 
 use crate::rpc::proto::{Answer, Call};
 
-/// The fields of a record by their numbers; 0 stands for none, as in protobuf.
-type Numbers = [u64; 16];
-
 /// A message whose fields have numbers below 16 and are numbers, most of them.
 pub(in crate::rpc) trait Record: Message + Default {
-    /// The number of the field that is text; 0 if none is.
-    const TEXT: usize;
-
     /// Whether its text, if it has any, is empty.
     fn is_numbers(&self) -> bool;
 
     /// Gives `put` its fields, each with its number, in their order. Inlined, so that each becomes a few instructions.
     fn each(&self, put: impl FnMut(u32, u64));
 
-    /// The record with these fields. What protobuf has in fewer bits is cut.
-    fn of(numbers: Numbers) -> Self;
+    /// Builds a record from the fields that `get` returns, in their order. Narrower types are truncated, as in protobuf.
+    fn of(get: impl FnMut(u32) -> u64) -> Self;
 }
 
 impl Record for Call {
-    const TEXT: usize = 0;
-
     #[inline]
     fn is_numbers(&self) -> bool {
         true
     }
 
-    #[inline]
+    #[inline(always)]
     fn each(&self, mut put: impl FnMut(u32, u64)) {
         put(1, self.id);
         put(2, signed(self.op));
@@ -50,30 +42,28 @@ impl Record for Call {
         put(8, self.borrow_ms.into());
     }
 
-    #[inline]
-    fn of(numbers: Numbers) -> Self {
+    #[inline(always)]
+    fn of(mut get: impl FnMut(u32) -> u64) -> Self {
         Self {
-            id: numbers[1],
-            op: numbers[2] as i32,
-            role: numbers[3] as i32,
-            group: numbers[4] as u32,
-            key_bytes: numbers[5] as u32,
-            epoch: numbers[6],
-            deadline_ms: numbers[7] as u32,
-            borrow_ms: numbers[8] as u32,
+            id: get(1),
+            op: get(2) as i32,
+            role: get(3) as i32,
+            group: get(4) as u32,
+            key_bytes: get(5) as u32,
+            epoch: get(6),
+            deadline_ms: get(7) as u32,
+            borrow_ms: get(8) as u32,
         }
     }
 }
 
 impl Record for Answer {
-    const TEXT: usize = 9;
-
     #[inline]
     fn is_numbers(&self) -> bool {
         self.message.is_empty()
     }
 
-    #[inline]
+    #[inline(always)]
     fn each(&self, mut put: impl FnMut(u32, u64)) {
         put(1, self.id);
         put(2, signed(self.status));
@@ -89,22 +79,22 @@ impl Record for Answer {
         put(13, self.lent_ms.into());
     }
 
-    #[inline]
-    fn of(numbers: Numbers) -> Self {
+    #[inline(always)]
+    fn of(mut get: impl FnMut(u32) -> u64) -> Self {
         Self {
-            id: numbers[1],
-            status: numbers[2] as i32,
-            value_bytes: numbers[3] as u32,
-            via: numbers[4] as i32,
-            age_ms: numbers[5],
-            ttl_ms: (numbers[6] >> 1) as i64 ^ -((numbers[6] & 1) as i64),
-            stored: numbers[7] != 0,
-            collapsed: numbers[8] != 0,
+            id: get(1),
+            status: get(2) as i32,
+            value_bytes: get(3) as u32,
+            via: get(4) as i32,
+            age_ms: get(5),
+            ttl_ms: unzigzag(get(6)),
+            stored: get(7) != 0,
+            collapsed: get(8) != 0,
             message: String::new(),
-            epoch: numbers[10],
-            detail: numbers[11] as i32,
-            rest_bytes: numbers[12] as u32,
-            lent_ms: numbers[13] as u32,
+            epoch: get(10),
+            detail: get(11) as i32,
+            rest_bytes: get(12) as u32,
+            lent_ms: get(13) as u32,
         }
     }
 }
@@ -117,6 +107,10 @@ fn signed(value: i32) -> u64 {
 /// An `sint64`.
 fn zigzag(value: i64) -> u64 {
     (value << 1 ^ value >> 63) as u64
+}
+
+fn unzigzag(number: u64) -> i64 {
+    (number >> 1) as i64 ^ -((number & 1) as i64)
 }
 
 /// The type of fields that are numbers of seven bits a byte, the lowest first, the last byte below 128.
@@ -169,25 +163,28 @@ pub(in crate::rpc) fn write<'a, R: Record + 'a>(
 
 /// Writes the numbers of a record after the two bytes of its prefix, and returns how many bytes they take. That is at most
 /// 11 for each of 15 fields.
-#[inline]
+#[inline(always)]
 fn fill(window: &mut Window, record: &impl Record) -> u8 {
     let mut at = 2u8;
     let mut put = |byte| {
         window[usize::from(at)] = byte;
         at += 1;
     };
-    record.each(|field, number| {
-        if number == 0 {
-            return;
-        }
-        put(key(field, VARINT));
-        let mut left = number;
-        while left >= 0x80 {
-            put(left as u8 | 0x80);
-            left >>= 7;
-        }
-        put(left as u8);
-    });
+    record.each(
+        #[inline(always)]
+        |field, number| {
+            if number == 0 {
+                return;
+            }
+            put(key(field, VARINT));
+            let mut left = number;
+            while left >= 0x80 {
+                put(left as u8 | 0x80);
+                left >>= 7;
+            }
+            put(left as u8);
+        },
+    );
     at - 2
 }
 
@@ -220,43 +217,35 @@ fn next(field: u32, bytes: &[u8]) -> Option<(&[u8], &[u8])> {
     }
 }
 
-/// The fields of a record; none if one is anything but a number, or nothing that protobuf allows.
-#[inline]
-fn parse<R: Record>(mut record: &[u8]) -> Option<R> {
-    let mut numbers = Numbers::default();
-    while let [first, second, rest @ ..] = record {
-        let field = usize::from(first >> 3);
-        // The highest bit is set in the key of a field above 15.
-        if first & 0x87 != VARINT || field == 0 || field == R::TEXT {
-            return None;
-        }
-        record = rest;
-        numbers[field] = if *second < 0x80 {
-            u64::from(*second)
-        } else {
-            number(*second, &mut record)?
-        };
-    }
-    record.is_empty().then(|| R::of(numbers))
+/// Parses a record, unless it needs prost.
+#[inline(always)]
+fn parse<R: Record>(mut bytes: &[u8]) -> Option<R> {
+    let record = R::of(
+        #[inline(always)]
+        |field| take_field(field, &mut bytes),
+    );
+    bytes.is_empty().then_some(record)
 }
 
-/// Reads the rest of a number whose `first` byte is not its last.
-#[inline]
-fn number(first: u8, bytes: &mut &[u8]) -> Option<u64> {
-    let (mut number, mut shift) = (u64::from(first & 0x7f), 7);
-    while let [byte, rest @ ..] = *bytes {
-        *bytes = rest;
-        number |= u64::from(byte & 0x7f) << shift;
+/// Takes this field if it is the next one and has at most 63 bits. Otherwise returns 0, the value of an absent field.
+#[inline(always)]
+fn take_field(field: u32, bytes: &mut &[u8]) -> u64 {
+    let all = *bytes;
+    if all.first() != Some(&key(field, VARINT)) {
+        return 0;
+    }
+    let mut number = 0;
+    for index in 0..9 {
+        let Some(byte) = all.get(1 + index) else {
+            break;
+        };
+        number |= u64::from(byte & 0x7f) << (7 * index);
         if *byte < 0x80 {
-            // The tenth has one bit left.
-            return (shift < 63 || *byte < 2).then_some(number);
-        }
-        shift += 7;
-        if shift > 63 {
-            return None;
+            *bytes = &all[2 + index..];
+            return number;
         }
     }
-    None
+    0
 }
 
 #[cfg(test)]
@@ -271,15 +260,14 @@ mod tests {
         (any::<u64>(), 0..=64u32).prop_map(|(number, bits)| number.checked_shr(bits).unwrap_or(0))
     }
 
-    fn any_numbers() -> impl Strategy<Value = Numbers> {
+    fn any_record<R: Record + std::fmt::Debug>() -> impl Strategy<Value = R> {
         prop::array::uniform16(any_number())
+            .prop_map(|numbers| R::of(|field| numbers[field as usize]))
     }
 
     fn any_answer() -> impl Strategy<Value = Answer> {
-        (any_numbers(), "|[a-zé]{1,200}").prop_map(|(numbers, message)| Answer {
-            message,
-            ..Answer::of(numbers)
-        })
+        (any_record(), "|[a-zé]{1,200}")
+            .prop_map(|(answer, message): (Answer, String)| Answer { message, ..answer })
     }
 
     /// What is read of a message that has these bytes, and by prost.
@@ -295,7 +283,7 @@ mod tests {
     proptest! {
         #[test]
         fn prost_reads_what_is_written(
-            calls in prop::collection::vec(any_numbers().prop_map(Call::of), 0..40),
+            calls in prop::collection::vec(any_record::<Call>(), 0..40),
             answers in prop::collection::vec(any_answer(), 0..9),
         ) {
             let mut bytes = Vec::new();
