@@ -2,7 +2,7 @@
 //! process however that ends.
 
 use std::net::{SocketAddr, TcpStream};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, bail};
@@ -59,9 +59,23 @@ impl Process {
 
     /// Starts the measured executable. It is killed at the end, because a graceful shutdown takes seconds.
     pub(crate) fn gcache(place: &Place, name: &'static str, args: &[&str]) -> Self {
+        Self::disposable(place, name, place.gcache(), args)
+    }
+
+    /// Starts a program without children, which is killed at the end. So it also ends if it is paused then.
+    pub(crate) fn disposable(
+        place: &Place,
+        name: &'static str,
+        program: &Path,
+        args: &[&str],
+    ) -> Self {
         let start = Start::new(name, place.folder()).bond(Bond::Thread(Signal::SIGKILL));
-        let process = start.program(place.gcache(), args);
+        let process = start.program(program, args);
         Self { name, process }
+    }
+
+    pub(crate) fn signal(&self, signal: Signal) {
+        self.process.signal(signal);
     }
 
     /// As reports call it.

@@ -413,7 +413,7 @@ pub(crate) async fn redis_compatible(
         "--io-threads-do-reads",
         "yes",
     ];
-    let mut process = Process::start(place, program, program, &args)?;
+    let mut process = Process::disposable(place, program, &find(program)?, &args);
     process.listens(address).await?;
     Ok(Server {
         address,

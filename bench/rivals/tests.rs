@@ -2,10 +2,22 @@
 //! measures needs the rivals and is in `main`.
 #![expect(dead_code, reason = "main uses all of it")]
 
+mod hits {
+    pub(crate) mod cases;
+    pub(crate) mod chart;
+    pub(crate) mod plan;
+    pub(crate) mod report;
+    pub(crate) mod results;
+}
+mod markdown;
 mod rounds;
 
+use std::collections::HashSet;
 use std::time::Duration;
 
+use hits::plan::{Case, Goal, Measure, Role};
+use hits::results::{Comparison, Results, Sample, Verdict};
+use hits::{cases, chart, report};
 use rounds::{Contest, Ratio, Scale, Setting};
 use tokio::time::Instant;
 
@@ -69,4 +81,144 @@ async fn whoever_was_first_is_last_in_the_next_round() {
 #[tokio::test]
 async fn no_other_round_begins_after_the_end() {
     assert_eq!(turns(Instant::now()).await, [[1], [2], [3]]);
+}
+
+/// One sample for each CPU time per key.
+fn rounds_of(cpu_us: &[f64]) -> Vec<Sample> {
+    let sample = |&cpu_us: &f64| Sample {
+        keys_per_second: 1e6 / cpu_us,
+        processes_cpu_us: vec![("frontend", 0.75 * cpu_us), ("node", 0.25 * cpu_us)],
+        client_cpu_us: 10.0,
+        ..Sample::default()
+    };
+    cpu_us.iter().map(sample).collect()
+}
+
+/// A case with one goal, and the CPU times of its contestants.
+fn compared(goal: Goal, cpu_us: &[&[f64]]) -> Comparison {
+    let case = Case::new("case", "Load", cases::all()[0].load);
+    let case = case.goal(goal.subject, goal.peer, goal.measure, goal.minimum);
+    assert_eq!(case.contestants().len(), cpu_us.len());
+    Comparison::new(case, cpu_us.iter().map(|it| rounds_of(it)).collect())
+}
+
+fn against_valkey(measure: Measure, minimum: f64) -> Comparison {
+    let goal = Goal {
+        subject: Role::Gcache,
+        peer: Role::Valkey,
+        measure,
+        minimum,
+    };
+    compared(
+        goal,
+        &[&[8.0, 10.0, 4.0], &[1.0, 9.0, 9.0], &[2.0, 5.0, 4.0]],
+    )
+}
+
+fn verdict(comparison: &Comparison) -> Verdict<'_> {
+    comparison.verdicts().next().expect("the case has a goal")
+}
+
+#[test]
+fn a_goal_is_judged_by_the_median_ratio_to_the_peers_better_setting() {
+    let met = against_valkey(Measure::ServerCpu, 0.5);
+    assert_eq!(verdict(&met).peer.contestant.workers, 2);
+    assert_eq!(verdict(&met).ratio.to_string(), "0.50 × (0.25 to 1.00)");
+    assert!(verdict(&met).is_met());
+    assert!(!verdict(&against_valkey(Measure::ServerCpu, 0.501)).is_met());
+}
+
+#[test]
+fn the_clients_cpu_time_counts_only_in_the_total() {
+    let total = against_valkey(Measure::TotalCpu, 1.0);
+    assert_eq!(verdict(&total).ratio.to_string(), "0.75 × (0.67 to 1.00)");
+}
+
+#[test]
+fn the_gain_that_is_kept_is_a_share_of_the_speedup_above_one() {
+    let goal = Goal {
+        subject: Role::NearCacheWithWrites,
+        peer: Role::GcacheWithWrites,
+        measure: Measure::GainKept,
+        minimum: 0.8,
+    };
+    let kept = |[near, plain, near_writes, plain_writes]: [f64; 4]| {
+        let comparison = compared(goal, &[&[near], &[plain], &[near_writes], &[plain_writes]]);
+        verdict(&comparison).ratio.median
+    };
+    assert!((kept([4.0, 8.0, 8.0, 12.0]) - 0.5).abs() < 1e-9);
+    assert_eq!(kept([4.0, 8.0, 13.0, 12.0]), 0.0);
+    // Two losses are not a gain.
+    assert_eq!(kept([9.0, 8.0, 20.0, 12.0]), 0.0);
+}
+
+/// Every real case, with equal samples.
+fn all_results() -> Results {
+    let comparisons = cases::all().into_iter().map(|case| {
+        let samples = vec![rounds_of(&[2.0, 4.0]); case.contestants().len()];
+        Comparison::new(case, samples)
+    });
+    Results {
+        comparisons: comparisons.collect(),
+        ..Results::default()
+    }
+}
+
+#[test]
+fn every_case_has_its_own_name_and_a_section_in_the_report() {
+    let ids = cases::ids();
+    assert_eq!(ids.iter().collect::<HashSet<_>>().len(), ids.len());
+    let text = report::full(&all_results());
+    for case in cases::all() {
+        assert!(text.contains(&format!("`--case {}`", case.id)), "{text}");
+    }
+    assert!(text.contains("2.00 (frontend 1.50, node 0.50)"), "{text}");
+}
+
+#[test]
+fn the_report_counts_the_samples_that_other_processes_disturbed() {
+    let mut results = Results {
+        comparisons: vec![against_valkey(Measure::ServerCpu, 1.0)],
+        ..Results::default()
+    };
+    assert!(!report::full(&results).contains("**Unrelated"));
+    results.comparisons[0].series[1].samples[2].other_cpu_percent = 50.0;
+    assert!(report::full(&results).contains("in 1 of 9 samples.**"));
+}
+
+#[test]
+fn a_run_replaces_only_the_generated_block_of_the_manual() {
+    let page = include_str!("../../docs/performance.md");
+    let results = all_results();
+    let updated = report::update_page(page, &results).unwrap();
+    assert_eq!(report::update_page(&updated, &results).unwrap(), updated);
+    let empty = Results::default();
+    assert_eq!(
+        report::update_page(&updated, &empty).unwrap(),
+        report::update_page(page, &empty).unwrap()
+    );
+    assert!(updated.starts_with("# Performance\n"));
+    assert!(updated.contains("<!-- generated by ./justw bench-moves -->"));
+    let missed = results.verdicts().iter().filter(|it| !it.is_met()).count();
+    assert_eq!(updated.matches("| **missed** |").count(), missed);
+    assert!(report::update_page("# No markers\n", &results).is_err());
+}
+
+#[test]
+fn the_chart_places_a_ratio_relative_to_its_goal_and_within_the_axis() {
+    let goal = chart::position(1.0, 1.0);
+    assert_eq!(chart::position(20.0, 20.0), goal);
+    let (half, double) = (chart::position(10.0, 20.0), chart::position(40.0, 20.0));
+    assert!(half < goal && (half + double - 2.0 * goal).abs() < 1e-9);
+    assert_eq!(chart::position(0.0, 20.0), half);
+    assert_eq!(chart::position(1e9, 20.0), double);
+}
+
+#[test]
+fn the_chart_marks_each_goal_as_met_or_missed() {
+    let comparisons = [0.5, 0.7, 0.9].map(|it| against_valkey(Measure::ServerCpu, it));
+    let svg = chart::draw(&comparisons.each_ref().map(verdict));
+    assert_eq!(svg.matches("<g class='met'").count(), 1);
+    assert_eq!(svg.matches("<g class='missed'").count(), 2);
+    assert!(svg.contains(">0.50, goal 0.7: missed<"), "{svg}");
 }

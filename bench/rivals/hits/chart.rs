@@ -4,15 +4,15 @@
 
 use super::results::Verdict;
 
-const WIDTH: f64 = 900.0;
+const WIDTH: f64 = 940.0;
 const MARGIN: f64 = 14.0;
 const ROW_HEIGHT: f64 = 20.0;
 const TOP: f64 = 56.0;
-const PEER_X: f64 = 270.0;
+const PEER_X: f64 = 285.0;
 
 /// The plot's logarithmic axis runs from the goal divided by `SPAN` to the goal multiplied by it.
-const GOAL_X: f64 = 580.0;
-const HALF_WIDTH: f64 = 130.0;
+const GOAL_X: f64 = 615.0;
+const HALF_WIDTH: f64 = 145.0;
 const SPAN: f64 = 2.0;
 
 const STYLE: &str = "text{font:12px sans-serif;fill:#1f2328}.head{font-weight:bold}.page{fill:#fff}\
@@ -49,11 +49,11 @@ pub(crate) fn draw(verdicts: &[Verdict<'_>]) -> String {
 
 fn axis(bottom: f64) -> String {
     let ticks = [
-        (0.5, "−50%", "grid"),
+        (0.5, "≤ −50%", "grid"),
         (0.75, "−25%", "grid"),
         (1.0, "Goal", "goal"),
         (1.5, "+50%", "grid"),
-        (2.0, "+100%", "grid"),
+        (2.0, "≥ +100%", "grid"),
     ];
     let label_y = TOP - 6.0;
     let ticks = ticks.map(|(share, label, class)| {

@@ -39,6 +39,9 @@ pub(crate) const ROUNDS: usize = 7;
 /// The default duration of a sample.
 pub(crate) const DURATION: Duration = Duration::from_millis(600);
 
+/// A case may repeat one of so many samples because they were disturbed. That bounds the run's time on a busy machine.
+const SAMPLES_PER_RETRY: usize = 6;
+
 const PROGRAMS: [&str; 7] = [
     "setpriv",
     "nginx",
@@ -118,10 +121,17 @@ async fn compare(
 ) -> anyhow::Result<Comparison> {
     systems.prepare(&case).await?;
     let (scale, contestants) = (&options.scale, case.contestants());
+    let mut retries = (scale.repeats * contestants.len()).div_ceil(SAMPLES_PER_RETRY);
     let rounds = scale.in_turns(scale.repeats, contestants.len(), async |index| {
         let contestant = contestants[index];
-        let sample = systems.sample(contestant, case.load, options.duration);
-        sample.await.with_context(|| contestant.label())
+        loop {
+            let sample = systems.sample(contestant, case.load, options.duration);
+            let sample = sample.await.with_context(|| contestant.label())?;
+            if !sample.is_disturbed() || retries == 0 {
+                return Ok(sample);
+            }
+            retries -= 1;
+        }
     });
     let samples = rounds.await?;
     let comparison = Comparison::new(case, samples);

@@ -3,7 +3,7 @@
 use anyhow::Context;
 
 use super::plan::{Measure, Role};
-use super::results::{Comparison, Memory, Results, Sample, Series, Verdict};
+use super::results::{Comparison, MAX_OTHER_CPU_PERCENT, Memory, Results, Sample, Series, Verdict};
 use crate::markdown::table;
 
 /// The markers around the summary in the manual.
@@ -34,7 +34,7 @@ pub(crate) fn update_page(page: &str, results: &Results) -> anyhow::Result<Strin
     let (before, rest) = page.split_once(BEGIN).with_context(missing)?;
     let (_, after) = rest.split_once(END).with_context(missing)?;
     let mut text = format!(
-        "{}\n\n![{CHART}](../bench/results/hits.svg)\n",
+        "{}\nThe [full results](../bench/results/hits.md) list every system.\n\n![{CHART}](../bench/results/hits.svg)\n",
         conditions(results)
     );
     text += &goals(results, "###");
@@ -46,12 +46,20 @@ pub(crate) fn update_page(page: &str, results: &Results) -> anyhow::Result<Strin
 }
 
 fn conditions(results: &Results) -> String {
-    format!(
+    let mut text = format!(
         "Measured on {} ({}), in {} interleaved rounds of {} s.\n\
          Ratios are medians of the per-round ratios, with their range. A pair of figures is gcache's, then the peer's.\n\
          A number after a name is its threads per process.",
         results.date, results.machine, results.repeats, results.seconds
-    )
+    );
+    let disturbed = results.samples().filter(|it| it.is_disturbed()).count();
+    if disturbed > 0 {
+        text += &format!(
+            "\n**Unrelated processes used over {MAX_OTHER_CPU_PERCENT}% of the machine in {disturbed} of {} samples.**",
+            results.samples().count()
+        );
+    }
+    text
 }
 
 fn outcome(is_met: bool) -> &'static str {

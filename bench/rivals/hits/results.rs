@@ -5,6 +5,9 @@ use serde::Serialize;
 use super::plan::{Case, Contestant, Goal, Measure, Role};
 use crate::rounds::{Contest, Ratio, median};
 
+/// The share of the machine that unrelated processes may use during a sample.
+pub(crate) const MAX_OTHER_CPU_PERCENT: f64 = 15.0;
+
 /// One contestant in one round. CPU times are per key read.
 #[derive(Clone, Debug, Default, Serialize)]
 pub(crate) struct Sample {
@@ -27,6 +30,10 @@ pub(crate) struct Sample {
 impl Sample {
     pub(crate) fn servers_cpu_us(&self) -> f64 {
         self.processes_cpu_us.iter().map(|(_, cpu_us)| cpu_us).sum()
+    }
+
+    pub(crate) fn is_disturbed(&self) -> bool {
+        self.other_cpu_percent > MAX_OTHER_CPU_PERCENT
     }
 
     fn measure(&self, measure: Measure) -> f64 {
@@ -182,6 +189,11 @@ pub(crate) struct Results {
 }
 
 impl Results {
+    pub(crate) fn samples(&self) -> impl Iterator<Item = &Sample> {
+        let series = self.comparisons.iter().flat_map(|it| &it.series);
+        series.flat_map(|it| &it.samples)
+    }
+
     /// All verdicts by measure, with the comparisons of worker settings after the others.
     pub(crate) fn verdicts(&self) -> Vec<Verdict<'_>> {
         let verdicts = self.comparisons.iter().flat_map(Comparison::verdicts);

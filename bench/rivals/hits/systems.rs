@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
+use nix::sys::signal::Signal;
 
 use super::cluster::{Cluster, Shape};
 use super::load::{self, Endpoint, Turn};
@@ -22,6 +23,9 @@ use crate::testkit::postgres::Postgres;
 
 /// Room for the connections of all clusters and two samples, and no statistics that a production server may not collect.
 const POSTGRES_SETTINGS: [&str; 2] = ["max_connections=400", "pg_stat_statements.track=none"];
+
+const VALKEY: &str = "valkey-server";
+const REDIS: &str = "redis-server";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Software {
@@ -83,6 +87,20 @@ enum System {
     Postgres,
 }
 
+impl System {
+    /// Pauses or resumes Valkey and Redis, whose I/O threads can spin on a whole core long after a load has ended.
+    fn signal_spinning(&self, signal: Signal) {
+        let Self::Peer { server, .. } = self else {
+            return;
+        };
+        for process in &server.processes {
+            if [VALKEY, REDIS].contains(&process.name()) {
+                process.signal(signal);
+            }
+        }
+    }
+}
+
 pub(super) struct Systems {
     gcache: PathBuf,
     running: Vec<(Spec, System)>,
@@ -118,6 +136,7 @@ impl Systems {
             if self.running.iter().all(|(running, _)| *running != spec) {
                 let started = self.start(spec).await;
                 let system = started.with_context(|| format!("cannot start {spec:?}"))?;
+                system.signal_spinning(Signal::SIGSTOP);
                 self.running.push((spec, system));
             }
         }
@@ -172,11 +191,9 @@ impl Systems {
             Software::Nginx => {
                 servers::nginx(&place, rows::data(spec.dataset), spec.workers).await?
             }
-            Software::Valkey => filled(&place, "valkey-server", spec).await?,
-            Software::Redis => filled(&place, "redis-server", spec).await?,
-            Software::Twemproxy => {
-                twemproxy(&place, filled(&place, "valkey-server", spec).await?).await?
-            }
+            Software::Valkey => filled(&place, VALKEY, spec).await?,
+            Software::Redis => filled(&place, REDIS, spec).await?,
+            Software::Twemproxy => twemproxy(&place, filled(&place, VALKEY, spec).await?).await?,
         };
         Ok(System::Peer {
             server,
@@ -204,7 +221,10 @@ impl Systems {
             duration,
         };
         let System::Gcache(cluster) = system else {
-            return Ok(load::run(turn).await?.sample);
+            system.signal_spinning(Signal::SIGCONT);
+            let outcome = load::run(turn).await;
+            system.signal_spinning(Signal::SIGSTOP);
+            return Ok(outcome?.sample);
         };
         let before = cluster.counters().await?;
         let outcome = load::run(turn).await?;
