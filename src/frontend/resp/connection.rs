@@ -141,7 +141,7 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
             {
                 self.stop_reading();
             }
-            self.worker.follow(&mut self.executor, now);
+            self.follow_worker(now);
             let mut has_progressed = self.receive(cx, now);
             has_progressed |= self.executor.poll(cx, now);
             has_progressed |= self.send(cx, now);
@@ -155,6 +155,15 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
         }
         cx.waker().wake_by_ref();
         Poll::Pending
+    }
+
+    /// An abandoned connection keeps its executor: a new one would send replies again, after those that were discarded.
+    fn follow_worker(&mut self, now: Instant) {
+        if self.abandoned.is_none() {
+            self.worker.follow(&mut self.executor, now);
+        } else {
+            self.worker.paused_until = None;
+        }
     }
 
     fn begin_closing(&mut self, close: Close) {

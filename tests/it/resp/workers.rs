@@ -3,17 +3,19 @@
 use std::cell::Cell;
 use std::net::SocketAddr;
 
-use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+use tokio::net::TcpStream;
 
 use super::fixture::{BIG_BYTES, Fixture, ok};
 use super::security::{connect_tls, install_certificate};
 use crate::harness::claims::claims;
+use crate::harness::control::logs;
 use crate::harness::grown::Grown;
 use crate::harness::metrics;
 use crate::harness::setup::{ROWS, group, value};
 use crate::testkit::http::{Connection, request};
 use crate::testkit::resp::{Client, Reply, encode_all};
-use crate::testkit::wait::until;
+use crate::testkit::wait::{in_time, until};
 
 const ACTIVE: &str = "gcache_process_active_workers";
 const MOVES: &str = "gcache_process_connection_moves_total";
@@ -51,6 +53,14 @@ async fn clients_do_not_notice_when_their_connections_move() {
     ])
     .await;
     tls_and_the_session_survive(&f, connect_tls(&f, certificate).await).await;
+
+    f.add_frontend(&[
+        "frontend.write_timeout=1s",
+        "frontend.max_unread=16MiB",
+        "process.log=info,gcache::frontend::resp=debug",
+    ])
+    .await;
+    no_reply_follows_those_that_a_write_timeout_discarded(&f).await;
 }
 
 #[tokio::test]
@@ -181,4 +191,30 @@ async fn tls_and_the_session_survive(
         assert_eq!(client.pipeline(&commands).await, expected);
     })
     .await;
+}
+
+async fn no_reply_follows_those_that_a_write_timeout_discarded(f: &Fixture) {
+    let text = |number: usize| format!("{number:08}").repeat(500);
+    let (mut reader, mut writer) = TcpStream::connect(f.resp()).await.unwrap().into_split();
+    let writing = tokio::spawn(async move {
+        for number in 0_usize.. {
+            let command = encode_all(&[format!("ECHO {}", text(number))]);
+            if writer.write_all(&command).await.is_err() {
+                break;
+            }
+        }
+    });
+    logs(f.frontend(), "failed to send replies").await;
+    in_time("the frontend closes the connection", async {
+        for number in 0_usize.. {
+            let expected = format!("$4000\r\n{}\r\n", text(number));
+            let mut reply = vec![0; expected.len()];
+            if reader.read_exact(&mut reply).await.is_err() {
+                break;
+            }
+            assert!(reply == expected.as_bytes(), "reply {number} is wrong");
+        }
+    })
+    .await;
+    writing.abort();
 }
