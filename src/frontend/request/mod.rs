@@ -33,7 +33,6 @@ use crate::changes::After;
 use crate::config::{self, Scope};
 use crate::ids::Epoch;
 use crate::metrics::Registry;
-use crate::rpc::outbox::note_request;
 use crate::rpc::proto::{Answer, Status};
 use crate::rpc::{after, proto};
 use crate::topology::model::group::Group;
@@ -89,7 +88,6 @@ impl Core {
         scope: Scope,
         group: &str,
     ) -> Result<Admitted<'_>, Problem> {
-        note_request();
         let token = self
             .guard
             .admit(credential, scope, group)
