@@ -15,10 +15,9 @@ const CONSOLIDATED: f64 = 0.6;
 /// A worker below this utilization can take connections from a saturated one.
 const UNDERUSED: f64 = 0.5;
 
-/// The share of a CPU that must be available to activate a worker, and to keep it active. A saturated worker cannot use
-/// even a small idle share of another CPU, and a second worker can.
-const CPU_TO_ACTIVATE: f64 = 0.25;
-const CPU_TO_KEEP: f64 = 0.1;
+/// The share of a CPU that must be available to activate a worker, and to keep it active.
+const CPU_TO_ACTIVATE: f64 = 0.6;
+const CPU_TO_KEEP: f64 = 0.3;
 
 /// The consecutive samples that must call for more workers, and for fewer.
 const GROW_SAMPLES: u32 = 2;
@@ -224,12 +223,12 @@ mod tests {
     }
 
     #[test]
-    fn a_second_worker_needs_cpu_time_that_other_processes_leave_free() {
+    fn a_second_worker_needs_a_cpu_that_other_processes_leave_free() {
         let mut process = Process::new(2);
-        assert_eq!(process.run(100, 0.8, even(100.0)), [0; 0]);
-        assert_eq!(process.run(100, 0.65, even(100.0)), [2]);
-        assert_eq!(process.run(100, 0.8, even(100.0)), [0; 0]);
-        assert_eq!(process.run(100, 0.95, even(100.0)), [1]);
+        assert_eq!(process.run(100, 0.6, even(100.0)), [0; 0]);
+        assert_eq!(process.run(100, 0.2, even(100.0)), [2]);
+        assert_eq!(process.run(100, 0.6, even(100.0)), [0; 0]);
+        assert_eq!(process.run(100, 0.9, even(100.0)), [1]);
     }
 
     #[test]
