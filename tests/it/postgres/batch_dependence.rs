@@ -7,6 +7,7 @@ use super::group_checks::of;
 use crate::harness::fronted::{Fronted, query, server};
 use crate::harness::grown::Grown;
 use crate::testkit::http::{ask_raw, request};
+use crate::testkit::wait::until;
 
 const SQL: &str = "create table a (id int primary key, v text); \
     insert into a select n, 'v' || n from generate_series(1, 8) n; \
@@ -100,6 +101,14 @@ fn values(results: &[Value]) -> Vec<String> {
     results.iter().map(value).collect()
 }
 
+/// Reads all keys at once and checks their values. Returns the number of statements that this took.
+async fn load_all(fronted: &Fronted, group: &str, statement: &str) -> f64 {
+    let before = fronted.dev.sum("gcache_origin_statements_total").await;
+    let served = values(&fronted.get_many(group, &KEYS).await);
+    assert_eq!(served, values_alone(fronted, statement), "{statement}");
+    fronted.dev.sum("gcache_origin_statements_total").await - before
+}
+
 #[tokio::test]
 async fn only_dependent_queries_get_a_warning_and_a_statement_per_key() {
     let dependent = DEPENDENT.lines().map(|line| {
@@ -117,10 +126,7 @@ async fn only_dependent_queries_get_a_warning_and_a_statement_per_key() {
     let plan = fronted.dev.json(&["group", "plan", "all.toml"]).await;
     for (at, (reason, statement)) in cases.into_iter().enumerate() {
         let group = format!("g{at}");
-        let before = fronted.dev.sum("gcache_origin_statements_total").await;
-        let served = values(&fronted.get_many(&group, &KEYS).await);
-        let statements = fronted.dev.sum("gcache_origin_statements_total").await - before;
-        assert_eq!(served, values_alone(&fronted, statement), "{statement}");
+        let statements = load_all(&fronted, &group, statement).await;
         let found = of(&plan, &group);
         if let Some(reason) = reason {
             let is_expected =
@@ -130,7 +136,18 @@ async fn only_dependent_queries_get_a_warning_and_a_statement_per_key() {
             assert!(statements >= KEYS.len() as f64, "{statement}: {statements}");
         } else {
             assert_eq!(found, [], "{statement}");
-            assert!(statements < KEYS.len() as f64, "{statement}: {statements}");
+            if statements >= KEYS.len() as f64 {
+                // A miss starts its load at once, so each key may go alone. An unbatched group always does.
+                until(&format!("{statement} loads a batch"), async || {
+                    fronted.dev.json(&["group", "reset", &group]).await;
+                    let statements = load_all(&fronted, &group, statement).await;
+                    (1.0..KEYS.len() as f64)
+                        .contains(&statements)
+                        .then_some(())
+                        .ok_or(statements)
+                })
+                .await;
+            }
         }
     }
 }
