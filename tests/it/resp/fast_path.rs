@@ -1,6 +1,6 @@
 //! Plain reads on a warm connection, which take the frontend's fast path until something unusual happens.
 
-use super::fixture::{Fixture, RESP, SPECIAL, array, ok};
+use super::fixture::{Fixture, RESP, SPECIAL, UUID, array, make_hot, ok};
 use crate::harness::control::logs;
 use crate::testkit::resp::{Client, Reply, encode, encode_all};
 
@@ -177,6 +177,20 @@ async fn slow_plain_reads_keep_their_order_and_their_deadline() {
         assert_eq!(client.reply().await, expected);
     }
 
+    // Without normalization, the two spellings would be separate entries.
+    let (lower, upper) = (
+        format!("uuids:{UUID}"),
+        format!("uuids:{}", UUID.to_uppercase()),
+    );
+    warm(&mut client, &lower).await;
+    assert_eq!(client.call(&format!("GET {upper}")).await, old());
+    f.sql("update uuids set v = 'new'");
+    client.call(&format!("DEL {lower}")).await;
+    assert_eq!(
+        client.call(&format!("GET {upper}")).await,
+        Reply::bulk("new")
+    );
+
     f.add_frontend(&["resp.deadline=2s"]).await;
     let mut client = f.connect().await;
     warm(&mut client, "rows:1").await;
@@ -188,4 +202,32 @@ async fn slow_plain_reads_keep_their_order_and_their_deadline() {
     assert_eq!([&replies[0], &replies[2]], [&old(), &old()]);
     replies[1].assert_error("", "(key \"gated:5\")");
     f.until_waiting(0).await;
+}
+
+#[tokio::test]
+async fn the_limits_of_an_mget_hold_on_the_fast_path() {
+    let mut f = Fixture::memory(&["hot.max_age=500ms"]).await;
+    let limits = [
+        "frontend.multi_get_max_keys=8",
+        "frontend.multi_get_max_bytes=1KiB",
+    ];
+    let mget = |key: &str, count| format!("MGET{}", format!(" {key}").repeat(count));
+    for near_cache in ["hot.max_age=0s", "hot.max_age=500ms"] {
+        f.add_frontend(&[&limits[..], &[near_cache]].concat()).await;
+        let mut client = f.connect().await;
+        for (key, most, setting) in [
+            ("scores:Tom", 8, "multi_get_max_keys"),
+            ("scores:medium", 2, "multi_get_max_bytes"),
+        ] {
+            if near_cache == "hot.max_age=500ms" {
+                make_hot(&mut client, key).await;
+            }
+            warm(&mut client, key).await;
+            assert_eq!(client.call(&mget(key, most)).await.elements().len(), most);
+            client
+                .call(&mget(key, most + 1))
+                .await
+                .assert_error("", setting);
+        }
+    }
 }

@@ -339,6 +339,8 @@ async fn replies_in_any_order_reach_their_tags_and_a_slow_key_holds_only_its_own
     calls[0].serve();
     assert_eq!(results(&mut lookups, 1).await, expected[..1]);
     assert_eq!(cluster.router.gate.taken(), 0);
+    assert!(lookups.sent.capacity() <= IDLE_BATCHES);
+    assert!(lookups.queued.capacity() <= IDLE_CAPACITY);
     assert!(lookups.deliveries.capacity() <= IDLE_CAPACITY);
 }
 
