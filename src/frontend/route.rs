@@ -161,6 +161,16 @@ impl Router {
         Arc::clone(&self.routing.borrow())
     }
 
+    /// Passes the group of this name to `read`, if there is one. `read` runs under a lock.
+    #[inline]
+    pub(super) fn with_group<T>(
+        &self,
+        name: &str,
+        read: impl FnOnce(&Arc<Group>) -> T,
+    ) -> Option<T> {
+        self.routing.borrow().view.group_by_name(name).map(read)
+    }
+
     /// Look-ups under way. Also begins to count those of groups that are new.
     pub(super) fn waiting(&self) -> usize {
         let routing = self.routing();

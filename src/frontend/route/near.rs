@@ -1,7 +1,5 @@
 //! Serves reads from the near cache, and asks owners for the entries that it wants.
 
-use std::sync::Arc;
-
 use super::{Routed, Router};
 use crate::frontend::nodes::Routing;
 use crate::frontend::request::ReadMode;
@@ -134,16 +132,6 @@ impl Router {
         let is_enabled = group.spec.uses_near_cache()
             || self.near_cache.covers_all_groups() && !self.is_strict(group);
         is_enabled && mode.allows_near_cache()
-    }
-
-    /// Passes the group of this name to `read`, if there is one. `read` runs under a lock.
-    #[inline]
-    pub(in crate::frontend) fn with_group<T>(
-        &self,
-        name: &str,
-        read: impl FnOnce(&Arc<Group>) -> T,
-    ) -> Option<T> {
-        self.routing.borrow().view.group_by_name(name).map(read)
     }
 
     /// Whether the group has `consistency = "strict"`.
