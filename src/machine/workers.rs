@@ -16,7 +16,7 @@ use crate::shutdown::Shutdown;
 const ROTATE_VARIABLE: &str = "GCACHE_TEST_ROTATE_WORKERS";
 const ROTATE_INTERVAL: Duration = Duration::from_millis(10);
 
-/// Whether a test has asked for connections to move constantly.
+/// Whether the test mode that rotates connections among workers is enabled.
 pub(crate) fn rotates_workers() -> bool {
     std::env::var_os(ROTATE_VARIABLE).is_some()
 }

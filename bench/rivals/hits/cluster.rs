@@ -1,4 +1,4 @@
-//! A gcache cluster in front of PostgreSQL: started with default settings, filled, and asked for its counters.
+//! Starts a gcache cluster in front of PostgreSQL, warms its cache and reads its metrics.
 
 use std::net::SocketAddr;
 use std::sync::Arc;

@@ -35,7 +35,7 @@ fn given<'de, T: Deserialize<'de>, D: Deserializer<'de>>(from: D) -> Result<Opti
     T::deserialize(from).map(Some)
 }
 
-/// Returns the value of a whole number, however it is written: 1.0 is one, too.
+/// Returns the value of an integer in any JSON notation, such as `1.0`.
 fn integer(number: &Number) -> Option<i128> {
     // Larger ones may have lost digits when they were read.
     const BOUND: f64 = 9_007_199_254_740_992.0;
