@@ -1,10 +1,68 @@
-//! Generates code from the `.proto` files: of the services, with the descriptors that reflection serves,
-//! and of what the log replicates, which has messages only.
+//! The build script: generates code from the `.proto` files, links the allocator options and records the commit.
+//!
+//! Anything that affects the executable's behavior belongs here or in `Cargo.toml`, because `cargo install` ignores
+//! `.cargo/config.toml`.
 
+mod commit;
+
+use std::env;
+use std::error::Error;
 use std::path::PathBuf;
 
-fn main() -> Result<(), Box<dyn std::error::Error>> {
-    let out = PathBuf::from(std::env::var("OUT_DIR")?);
+const ALLOCATOR_OPTIONS: &str = "src/machine/malloc_conf.c";
+
+fn main() {
+    if let Err(error) = build() {
+        for line in error.to_string().lines() {
+            println!("cargo::error={line}");
+        }
+    }
+}
+
+fn build() -> Result<(), Box<dyn Error>> {
+    let os = env::var("CARGO_CFG_TARGET_OS")?;
+    if os != "linux" {
+        return Err(format!(
+            "gcache requires Linux, but the target is {os}; \
+             to run it in containers, use `docker compose up --build` in a checkout"
+        )
+        .into());
+    }
+    record_commit()?;
+    link_allocator_options()?;
+    generate_protos()
+}
+
+/// Sets `BUILD_COMMIT` for the compiler.
+fn record_commit() -> Result<(), Box<dyn Error>> {
+    let root = PathBuf::from(env::var("CARGO_MANIFEST_DIR")?);
+    let variable = env::var_os("GCACHE_COMMIT").unwrap_or_default();
+    let commit = commit::find(&root, &variable.to_string_lossy())?;
+    // No GCACHE_ prefix: `cargo run` and `cargo test` export the variable, and gcache checks names with that prefix.
+    println!("cargo::rustc-env=BUILD_COMMIT={}", commit.id);
+    println!("cargo::rerun-if-env-changed=GCACHE_COMMIT");
+    for path in commit.watched {
+        println!("cargo::rerun-if-changed={}", path.display());
+    }
+    Ok(())
+}
+
+/// Links an object file, not a library: the linker would skip an archive member whose only symbol already has a weak
+/// definition. Programs that depend on the gcache library are unaffected.
+fn link_allocator_options() -> Result<(), Box<dyn Error>> {
+    let objects = cc::Build::new()
+        .file(ALLOCATOR_OPTIONS)
+        .try_compile_intermediates()?;
+    for object in objects {
+        println!("cargo::rustc-link-arg={}", object.display());
+    }
+    println!("cargo::rerun-if-changed={ALLOCATOR_OPTIONS}");
+    Ok(())
+}
+
+/// Generates the services, the descriptors that reflection serves, and the messages of the replicated state.
+fn generate_protos() -> Result<(), Box<dyn Error>> {
+    let out = PathBuf::from(env::var("OUT_DIR")?);
     tonic_prost_build::configure()
         .bytes(".")
         .file_descriptor_set_path(out.join("descriptors.bin"))
@@ -24,6 +82,6 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     tonic_prost_build::configure()
         .bytes(".")
         .compile_protos(&internal, &["proto"])?;
-    println!("cargo:rerun-if-changed=proto");
+    println!("cargo::rerun-if-changed=proto");
     Ok(())
 }
