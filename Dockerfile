@@ -7,6 +7,8 @@ RUN apt-get update \
     && rm -rf /var/lib/apt/lists/*
 WORKDIR /gcache
 COPY . .
+# The build context has no .git. Pass `--build-arg GCACHE_COMMIT=$(git rev-parse HEAD)`, or the commit is "unknown".
+ARG GCACHE_COMMIT
 # The cache mounts, which require BuildKit, keep compiled dependencies between builds.
 RUN --mount=type=cache,target=/usr/local/cargo/registry \
     --mount=type=cache,target=/gcache/target,sharing=locked \

@@ -53,7 +53,8 @@ x-postgres-health: &postgres-health
 services:
   node-1:
     <<: *node
-    build: .
+    # The commit is taken from your shell, if it is set there.
+    build: { context: ., args: [GCACHE_COMMIT] }
     command: [node, --id, node-1, --zone, a]
     environment: { <<: *node-environment, GCACHE__PROCESS__HOST: 172.30.9.11 }
     networks: { gcache: { ipv4_address: 172.30.9.11, aliases: [nodes] } }

@@ -69,6 +69,8 @@ mod escape;
 
 mod sql_lexer;
 
+mod version;
+
 #[cfg(any(test, feature = "fuzz"))]
 mod property;
 

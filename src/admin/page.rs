@@ -39,7 +39,7 @@ pub(super) fn page(asked: &Asked, readiness: &Readiness) -> String {
 <p><a href="/metrics">metrics</a> · <a href="/readyz?verbose">readiness as text</a>{targets}</p>
 <p>version {}</p>
 "#,
-        env!("CARGO_PKG_VERSION")
+        crate::version::WITH_COMMIT
     )
 }
 

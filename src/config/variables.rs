@@ -26,10 +26,11 @@ const COMMAND_VARIABLES: [&str; 9] = [
 ];
 
 /// The variables of the project's deployments, example clients and tests, without `GCACHE_`. `*` matches any suffix.
-const TOOL_VARIABLES: [&str; 21] = [
+const TOOL_VARIABLES: [&str; 22] = [
     "ALB",
     "BLESS",
     "BUDGET_NODES",
+    "COMMIT",
     "DATABASE_CA",
     "DEPLOY_POLL",
     "ECS_LOCAL",

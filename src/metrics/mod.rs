@@ -172,6 +172,7 @@ impl Registry {
             ("role", role),
             ("zone", zone),
             ("version", env!("CARGO_PKG_VERSION")),
+            ("commit", crate::version::COMMIT),
             ("capacity", capacity),
             ("tls", tls),
         ];

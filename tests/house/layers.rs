@@ -19,6 +19,7 @@ const LAYERS: [(&str, &[&str]); 7] = [
             "config",
             "escape",
             "sql_lexer",
+            "version",
             "property",
         ],
     ),

@@ -9,12 +9,13 @@ use crate::{color, query};
 const BOUNDS: [&str; 2] = ["budget", "current"];
 
 /// Labels as the heads of columns.
-const HEADS: [(&str, &str); 13] = [
+const HEADS: [(&str, &str); 14] = [
     ("group", "Group"),
     ("node", "Process"),
     ("role", "Role"),
     ("zone", "Zone"),
     ("version", "Version"),
+    ("commit", "Commit"),
     ("alertname", "Alert"),
     ("severity", "Severity"),
     ("server", "Server"),

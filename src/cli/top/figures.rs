@@ -53,6 +53,8 @@ pub(super) struct Row {
     pub(super) name: String,
     pub(super) role: String,
     pub(super) zone: String,
+    /// The commit of its executable. Empty if the process is unreachable or too old to report one.
+    pub(super) commit: String,
     pub(super) state: Status,
     /// Lookups at a node, requests at a frontend.
     pub(super) calls_per_second: f64,
@@ -136,6 +138,7 @@ impl Row {
             name: info.label("node").to_owned(),
             role: info.label("role").to_owned(),
             zone: info.label("zone").to_owned(),
+            commit: info.label("commit").to_owned(),
             origin_keys_per_second: series.rate(LOADED_KEYS),
             cores: series.rate("process_cpu_seconds_total"),
             resident_bytes: series.value("process_resident_memory_bytes"),

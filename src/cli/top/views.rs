@@ -342,6 +342,7 @@ pub(super) mod tests {
             name: format!("{index:032}"),
             role: if index < nodes { "node" } else { "frontend" }.into(),
             zone: "ap-southeast-2a".into(),
+            commit: String::new(),
             state: if index < nodes {
                 Status::NoLease
             } else {

@@ -12,6 +12,7 @@ pub(super) const PART: Part = Part {
                 these("role", &["node", "frontend"]),
                 any("zone", "availability zone"),
                 any("version", "gcache version"),
+                any("commit", "Git commit of the build"),
                 these("capacity", &["on-demand", "spot"]),
                 these("tls", &["off", "migrate", "required"]),
             ],

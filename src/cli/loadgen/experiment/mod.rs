@@ -278,7 +278,7 @@ async fn begin(
     let cores = std::thread::available_parallelism().map_or(1, usize::from);
     let members = look.up().count();
     let environment = [
-        ("gcache", env!("CARGO_PKG_VERSION").to_owned()),
+        ("gcache", crate::version::WITH_COMMIT.to_owned()),
         ("nodes", members.to_string()),
         ("cores here", cores.to_string()),
     ];
