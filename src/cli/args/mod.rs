@@ -16,12 +16,14 @@ pub(super) use self::reach::Reach;
 use super::certs::CertsCommand;
 use super::changes::ChangesCommand;
 use super::cluster::ClusterCommand;
+use super::completions::Completions;
 use super::database_role::DatabaseRole;
 use super::group::GroupCommand;
 use super::healthcheck::Healthcheck;
 use super::hotkeys::Hotkeys;
 use super::key::{Del, Get};
 use super::loadgen::args::Loadgen;
+use super::man::Man;
 use super::metrics::MetricsArgs;
 use super::monitoring::args::Monitoring;
 use super::ring::RingCommand;
@@ -32,10 +34,11 @@ use super::settings::SettingsCommand;
 use super::sizing::Sizing;
 use super::top::args::Top;
 use crate::config::read_duration;
+use crate::version;
 
 /// A distributed read-through cache for PostgreSQL
 #[derive(Debug, Parser)]
-#[command(name = "gcache", version, arg_required_else_help = true)]
+#[command(name = "gcache", version = version::WITH_COMMIT, arg_required_else_help = true)]
 #[command(after_help = examples(&["gcache dev", "gcache get scores Tom", "gcache node --help"]))]
 pub(super) struct Args {
     #[command(subcommand)]
@@ -180,6 +183,20 @@ pub(super) enum Command {
         "gcache healthcheck --ready --host 127.0.2.1",
     ]))]
     Healthcheck(Healthcheck),
+    /// Print a shell completion script
+    ///
+    /// The script completes the commands and flags of this release, so regenerate it after an upgrade. The Debian
+    /// package already includes the scripts for bash, zsh and fish.
+    #[command(after_help = examples(&[
+        "gcache completions bash",
+        "gcache completions zsh",
+    ]))]
+    Completions(Completions),
+    /// Write the man pages
+    ///
+    /// Writes gcache.1 and a page for each subcommand, such as gcache-group-apply.1. Existing pages are replaced.
+    #[command(after_help = examples(&["gcache man ~/.local/share/man/man1"]))]
+    Man(Man),
 }
 
 /// How a command reaches a frontend that has TLS, or wants a token.

@@ -1,0 +1,22 @@
+//! `gcache completions`: prints a shell completion script.
+
+use clap::{Args as ClapArgs, CommandFactory};
+use clap_complete::Shell;
+
+use super::args::Args;
+use super::failure::Failure;
+use super::print::write_raw;
+
+#[derive(Debug, ClapArgs)]
+pub(super) struct Completions {
+    /// Shell to generate the script for
+    shell: Shell,
+}
+
+/// Prints the script to stdout.
+pub(super) fn print(args: &Completions) -> Result<(), Failure> {
+    // Buffered, because the generator panics on a write error such as a closed pipe.
+    let mut script = Vec::new();
+    clap_complete::generate(args.shell, &mut Args::command(), "gcache", &mut script);
+    write_raw(&script)
+}
