@@ -58,7 +58,7 @@ CONTROL_CHARACTERS = re.compile(r"[\x00-\x08\x0b-\x1f\x7f-\x9f]")
 
 HOW = {
     "aws": "install the AWS CLI, for example with 'pip install awscli'",
-    "skopeo": "install skopeo, which copies images ('apt-get install skopeo', 'brew install skopeo')",
+    "skopeo": "install skopeo, which copies images ('apt-get install skopeo')",
 }
 
 

@@ -24,8 +24,8 @@ class Option(ctypes.Structure):
 def library() -> str:
     if name := ctypes.util.find_library("pq"):
         return name
-    # Homebrew installs it outside the search path.
-    return str(Path(subprocess.check_output(["pg_config", "--libdir"], text=True).strip(), "libpq.dylib"))
+    # A PostgreSQL built from source installs it outside the search path.
+    return str(Path(subprocess.check_output(["pg_config", "--libdir"], text=True).strip(), "libpq.so.5"))
 
 
 def parse(libpq: ctypes.CDLL, uri: str) -> "dict[str, list[int]] | None":
