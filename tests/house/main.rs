@@ -8,6 +8,7 @@
 mod experiments;
 mod frontend;
 mod image;
+mod install;
 mod layers;
 mod names;
 mod pages;
