@@ -8,6 +8,7 @@ mod escaping;
 mod file_origin;
 mod find_dev;
 mod input;
+mod kubernetes;
 mod install;
 mod limits;
 mod loadgen;
