@@ -4,23 +4,30 @@
 //! then follows any node's stream; where nobody leads it begins with the newest that any node shows. It
 //! keeps the last view when nobody answers. It takes a newer epoch of the same cluster, or a cluster that
 //! supersedes it, and leaves a node that is silent or cut off.
+//!
+//! Before the first topology it queries all seeds, and follows no cluster while they belong to several.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::stream::{self, Stream, StreamExt};
+use metrics::Gauge;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 
 use super::nodes::Routing;
+use super::seeds::Seeds;
 use crate::discovery::Discovery;
 use crate::ids::{ClusterId, Epoch};
 use crate::membership::obstacle::listed;
+use crate::membership::split::Selection;
+use crate::metrics::Registry;
 use crate::net::{Caller, jittered, race};
 use crate::rpc::control::{Unanswered, announce_stop, from_wire, reasons, watch as open};
 use crate::rpc::control_proto::{Process, Topology, WatchRequest};
 use crate::rpc::leader::Search;
 use crate::rpc::pipeline::Target;
+use crate::rpc::seed_monitor::SeedMonitor;
 use crate::rpc::watch::{Topologies, follow};
 use crate::shutdown::Shutdown;
 use crate::topology::state::State;
@@ -80,10 +87,14 @@ impl Silence {
 
 /// Follows the topology from the seeds on.
 pub(super) struct Follower {
-    discovery: Discovery,
+    seeds: Seeds,
+    known_clusters: Gauge,
     from: Caller,
     own: Process,
-    cluster: Option<ClusterId>,
+    /// The cluster that the first topology must come from.
+    selected: Option<ClusterId>,
+    /// The cluster of the current view.
+    cluster: watch::Sender<Option<ClusterId>>,
     /// The node that it followed last.
     left: Option<Target>,
     views: watch::Sender<Arc<View>>,
@@ -95,15 +106,24 @@ impl Follower {
         discovery: Discovery,
         from: Caller,
         own: Process,
+        registry: &Registry,
     ) -> (Self, watch::Receiver<Arc<View>>) {
         let none = State::unknown(ClusterId::default()).view();
         let none = none.expect("a topology of nobody is a view");
         let (views, view) = watch::channel(Arc::new(none));
+        let cluster = watch::Sender::new(None);
         let follower = Self {
-            discovery,
+            seeds: Seeds {
+                discovery,
+                monitor: SeedMonitor::default(),
+                from: from.clone(),
+                cluster: cluster.subscribe(),
+            },
+            known_clusters: SeedMonitor::gauge(registry),
             from,
             own,
-            cluster: None,
+            selected: None,
+            cluster,
             left: None,
             views,
         };
@@ -111,15 +131,22 @@ impl Follower {
     }
 
     /// Where it looks for nodes.
-    pub(super) fn discovery(&self) -> Discovery {
-        self.discovery.clone()
+    pub(super) fn seeds(&self) -> Seeds {
+        self.seeds.clone()
+    }
+
+    fn cluster(&self) -> Option<ClusterId> {
+        *self.cluster.borrow()
     }
 
     /// Follows until shutdown. Reports to the node that it follows which epoch requests are routed by, as
     /// `routing` shows.
     pub(super) async fn run(mut self, routing: watch::Receiver<Arc<Routing>>, shutdown: Shutdown) {
+        let gauge = self.known_clusters.clone();
+        let monitoring = Box::pin(self.seeds().watch(gauge, self.views.subscribe()));
         tokio::select! {
             () = self.follow(&routing) => {}
+            () = monitoring => {}
             () = shutdown.begun() => {}
         }
         // A shutdown that a failed critical task causes is a crash.
@@ -146,10 +173,13 @@ impl Follower {
     async fn follow(&mut self, routing: &watch::Receiver<Arc<Routing>>) {
         let mut is_current = false;
         let mut silence = Silence::default();
-        self.discovery.settled().await;
+        self.seeds.discovery.settled().await;
         loop {
+            if self.cluster().is_none() {
+                self.selected = Some(self.select_cluster(&mut silence).await);
+            }
             is_current = is_current || timeout(PULL_PATIENCE, self.pull()).await == Ok(true);
-            if !is_current && self.cluster.is_none() {
+            if !is_current && self.cluster().is_none() {
                 self.begin_with_newest().await;
             }
             let targets = self.targets();
@@ -162,18 +192,37 @@ impl Follower {
                     tracing::info!(%target, "topology stream ended");
                     self.left = Some(target);
                 }
-                Err(unanswered) if silence.is_due(Instant::now()) => {
-                    let asked: Vec<_> = targets.iter().map(ToString::to_string).collect();
-                    tracing::warn!(
-                        asked = listed(&asked),
-                        reason = reasons(&unanswered),
-                        has_topology = self.cluster.is_some(),
-                        "failed to get the topology from any node"
-                    );
-                }
-                Err(_) => {}
+                Err(unanswered) => self.warn(&mut silence, &targets, &reasons(&unanswered)),
             }
             tokio::time::sleep(jittered(PAUSE)).await;
+        }
+    }
+
+    /// Waits until the seeds identify one cluster.
+    async fn select_cluster(&self, silence: &mut Silence) -> ClusterId {
+        loop {
+            let targets = self.seeds.targets();
+            let unanswered = self.seeds.monitor.refresh(&targets).await;
+            let reason = match self.seeds.monitor.known().select() {
+                Selection::One(cluster) => return cluster,
+                Selection::Ambiguous(split) => split.to_string(),
+                Selection::Unknown => reasons(&unanswered),
+            };
+            self.warn(silence, &targets, &reason);
+            tokio::time::sleep(jittered(PAUSE)).await;
+        }
+    }
+
+    /// Logs that a round yielded no topology, unless that was logged recently.
+    fn warn(&self, silence: &mut Silence, targets: &[Target], reason: &str) {
+        if silence.is_due(Instant::now()) {
+            let asked: Vec<_> = targets.iter().map(ToString::to_string).collect();
+            tracing::warn!(
+                asked = listed(&asked),
+                reason,
+                has_topology = self.cluster().is_some(),
+                "failed to get the topology from any node"
+            );
         }
     }
 
@@ -206,9 +255,14 @@ impl Follower {
             .map(|member| Target::of(member, &self.from))
             .collect();
         fastrand::shuffle(&mut members);
-        let seeds = self.discovery.places().into_iter();
-        let seeds = seeds.map(|seed| Target::at(seed, &self.from));
-        round(members, seeds, self.left.as_ref())
+        let mut seeds = self.seeds.targets();
+        if self.cluster().is_none() {
+            // Seeds that did not respond just now would only delay the start again.
+            let known = self.seeds.monitor.known();
+            let cluster_of = |seed: &Target| known.report(&seed.to_string()).map(|it| it.cluster);
+            seeds.retain(|seed| cluster_of(seed) == self.selected);
+        }
+        round(members, seeds.into_iter(), self.left.as_ref())
     }
 
     /// Takes the leader's topology; false if no leader answers.
@@ -263,7 +317,7 @@ impl Follower {
     ) -> Result<(), Unanswered> {
         let (mut isolated, mut topology) = (0, first);
         loop {
-            if from_wire(&topology.cluster).map(ClusterId) != self.cluster {
+            if from_wire(&topology.cluster).map(ClusterId) != self.cluster() {
                 return self.judge(target).await;
             }
             isolated = if topology.is_isolated {
@@ -299,9 +353,9 @@ impl Follower {
             }
         };
         let known = self.views.borrow().epoch();
-        if let Some(cluster) = self.cluster {
+        if let Some(cluster) = self.cluster().or(self.selected) {
             let other = state.cluster();
-            if other == cluster && state.epoch() <= known {
+            if self.cluster() == Some(other) && state.epoch() <= known {
                 return true;
             }
             if other != cluster && !state.supersedes().contains(&cluster) {
@@ -312,7 +366,7 @@ impl Follower {
         match state.view() {
             Ok(view) => {
                 tracing::info!(cluster = %state.cluster(), epoch = %state.epoch(), "topology updated");
-                self.cluster = Some(state.cluster());
+                self.cluster.send_replace(Some(state.cluster()));
                 self.views.send_replace(Arc::new(view));
                 true
             }

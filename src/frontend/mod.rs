@@ -10,6 +10,7 @@ mod ports;
 mod request;
 mod resp;
 mod route;
+mod seeds;
 mod unread;
 
 use std::sync::Arc;
@@ -28,6 +29,7 @@ pub(crate) use self::ports::{Extras, RespPort};
 pub use self::request::{Access, TokenError};
 #[cfg(any(test, feature = "fuzz"))]
 pub(crate) use self::resp::fuzz as resp_fuzz;
+use self::seeds::Seeds;
 use crate::admin::{Probe, Readiness};
 use crate::clock::Clock;
 use crate::config::{Config, Seed};
@@ -132,7 +134,7 @@ impl Views {
             Self::Given(view) => (None, view),
             Self::Followed { seeds, own } => {
                 let discovery = Discovery::start(seeds, from.address, registry, shutdown);
-                let (follower, view) = follow::Follower::new(discovery, from, own);
+                let (follower, view) = follow::Follower::new(discovery, from, own, registry);
                 (Some(follower), view)
             }
         }
@@ -199,24 +201,24 @@ pub(crate) fn start_with(config: &Config, parts: Parts, extras: Extras) -> Front
         (cores.clone(), stages.pipelines.clone()),
     );
     let isolation = Isolation::start(routings.last(), caller, &shutdown);
-    let discovery = follower.as_ref().map(follow::Follower::discovery);
+    let seeds = follower.as_ref().map(follow::Follower::seeds);
     if let Some(follower) = follower {
         let following = follower.run(routings.last(), shutdown.clone());
         shutdown.spawn_critical("topology watcher", following);
     }
     let tracer = Tracer::start(config, "gcache-frontend", &registry);
     let drainer = Drainer::default();
-    let probe = |discovery| {
+    let probe = |seeds| {
         probe(
             routings.clone(),
             isolation.clone(),
-            discovery,
+            seeds,
             shutdown.clone(),
             drainer.clone(),
         )
     };
     // Clients are not told where nodes are looked for.
-    let (ready, ready_for_clients) = (probe(discovery), probe(None));
+    let (ready, ready_for_clients) = (probe(seeds), probe(None));
     let ports = Ports {
         config,
         registry: &registry,
@@ -306,7 +308,7 @@ impl Stages {
 fn probe(
     routings: nodes::Routings,
     isolation: Isolation,
-    discovery: Option<Discovery>,
+    seeds: Option<Seeds>,
     shutdown: Shutdown,
     drainer: Drainer,
 ) -> Probe {
@@ -321,10 +323,8 @@ fn probe(
                 Ok(None)
             },
         );
-        match discovery.as_ref().and_then(Discovery::heard) {
-            None => {}
-            Some(Ok(heard)) => readiness.check("seeds", Ok(Some(heard))),
-            Some(Err(why)) => readiness.warn("seeds", why),
+        if let Some(seeds) = &seeds {
+            seeds.report(&mut readiness);
         }
         let view = routings.view();
         readiness.check(

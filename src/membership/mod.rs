@@ -19,6 +19,7 @@
 //! - `ending`: what a node does once its membership has ended.
 //! - `admitting`: what a member answers to another that joins, has started again or leaves.
 //! - `collecting`: which directories of removed members the leader's node deletes.
+//! - `split`: which cluster to use when the seeds belong to several.
 //! - `seen`: what the decisions above know of other nodes.
 
 pub mod opening;
@@ -48,6 +49,8 @@ pub mod admitting;
 pub mod collecting;
 
 pub mod seen;
+
+pub(crate) mod split;
 
 #[cfg(test)]
 mod fixtures;

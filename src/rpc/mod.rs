@@ -59,6 +59,7 @@ pub mod pipeline;
 pub(crate) mod probe;
 pub(crate) mod renewal;
 pub(crate) mod replica_read;
+pub(crate) mod seed_monitor;
 pub mod server;
 mod settings;
 mod shown;

@@ -34,6 +34,9 @@ pub(super) enum ClusterCommand {
     ///
     /// If no reachable node knows a leader, the command reports this within a second, prints the newest state it
     /// can find, and exits with 1.
+    ///
+    /// If the seeds belong to different clusters, the command lists each cluster with its seeds (`split` in JSON,
+    /// otherwise null). It then exits with 1, unless one cluster was recovered from all the others.
     #[command(after_help = examples(&[
         "gcache cluster status",
         "gcache cluster status --seeds 127.0.1.1 --json",

@@ -8,7 +8,8 @@ use crate::cli::args::Reach;
 use crate::cli::cluster_client::{Cluster, Look, standing};
 use crate::cli::failure::Failure;
 use crate::cli::print::{plain, print_json, table, write};
-use crate::ids::NodeId;
+use crate::ids::{ClusterId, NodeId};
+use crate::membership::split::{SeedClusters, Selection};
 use crate::rpc::control_proto::StatusReply;
 use crate::topology::losses::{Losses, losses};
 use crate::topology::model::member::MemberRecord;
@@ -16,7 +17,15 @@ use crate::topology::state::State;
 
 pub(super) async fn status(reach: &Reach) -> Result<(), Failure> {
     let cluster = Cluster::of(reach).await?;
-    let look = cluster.look().await?;
+    let look = cluster.look().await;
+    let seeds = cluster.seed_clusters().await;
+    if let Selection::Ambiguous(split) = seeds.select() {
+        print_ambiguous(&cluster, &seeds, reach.json)?;
+        return Err(Failure::Failed(format!(
+            "{split}; pass --seeds for only one to see its status, and see GcacheSplitCluster in the runbooks"
+        )));
+    }
+    let look = look?;
     let state = &look.state;
     let asked = state
         .members()
@@ -48,6 +57,7 @@ pub(super) async fn status(reach: &Reach) -> Result<(), Failure> {
         "may_be_old": look.json(),
         "may_lose": { "voters": losses.voters, "lines": losses.lines },
         "members": members(state, leader, &standings),
+        "split": split(&seeds),
     });
     let shown = match reach.json {
         true => print_json(&answer),
@@ -61,6 +71,78 @@ pub(super) async fn status(reach: &Reach) -> Result<(), Failure> {
         None => Ok(()),
         Some(old) => Err(Failure::Failed(old.to_string())),
     }
+}
+
+/// Prints the clusters of the seeds, none of which can be selected. JSON keeps all fields of a normal status.
+fn print_ambiguous(cluster: &Cluster, seeds: &SeedClusters, is_json: bool) -> Result<(), Failure> {
+    let split = split(seeds);
+    if !is_json {
+        return write(split_table(&split).as_bytes(), false);
+    }
+    print_json(&json!({
+        "cluster": cluster.name().as_str(),
+        "cluster_id": null,
+        "epoch": null,
+        "term": null,
+        "leader": null,
+        "quorum": false,
+        "paused": null,
+        "connections": null,
+        "databases": [],
+        "may_be_old": null,
+        "may_lose": { "voters": 0, "lines": [] },
+        "members": [],
+        "split": split,
+    }))
+}
+
+/// Each cluster with its seeds if there are several, otherwise null.
+fn split(seeds: &SeedClusters) -> Value {
+    let clusters = seeds.clusters(None);
+    if clusters.len() < 2 {
+        return Value::Null;
+    }
+    let describe = |cluster: ClusterId| {
+        let summary = seeds.summary(cluster);
+        let own: Vec<Value> = seeds
+            .reports()
+            .filter(|(_, report)| report.cluster == cluster)
+            .map(|(address, report)| json!({ "address": address, "name": report.node }))
+            .collect();
+        json!({
+            "cluster_id": cluster.to_string(),
+            "members": summary.map(|summary| summary.members),
+            "groups": summary.map(|summary| summary.groups),
+            "epoch": summary.map(|summary| summary.epoch.0),
+            "superseded_by": seeds.successor(cluster).map(|id| id.to_string()),
+            "seeds": own,
+        })
+    };
+    clusters.into_iter().map(describe).collect()
+}
+
+/// The result of [`split`] as text, with one row per seed.
+fn split_table(split: &Value) -> String {
+    let mut rows = Vec::new();
+    for cluster in split.as_array().into_iter().flatten() {
+        for seed in cluster["seeds"].as_array().into_iter().flatten() {
+            let mut row = cluster.clone();
+            row["seed"] = seed["address"].clone();
+            row["name"] = seed["name"].clone();
+            rows.push(row);
+        }
+    }
+    let columns = [
+        "seed",
+        "name",
+        "cluster_id",
+        "members",
+        "groups",
+        "epoch",
+        "superseded_by",
+    ];
+    let table = table(&columns, &rows);
+    format!("split: the seeds belong to different clusters\n\n{table}")
 }
 
 /// The highest timeline of each database. The identifier is a string because it exceeds the precision of many parsers.
@@ -111,6 +193,10 @@ fn drawn(look: &Look, answer: &Value, losses: &Losses) -> String {
         member["reachable"] = member["answers"].clone();
     }
     text.push_str(&table(&columns, &members));
+    if !answer["split"].is_null() {
+        text.push('\n');
+        text.push_str(&split_table(&answer["split"]));
+    }
     text
 }
 

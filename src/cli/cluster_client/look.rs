@@ -56,6 +56,11 @@ impl Cluster {
     /// The newest state that any node shows, with or without a quorum: first the seeds are asked, then
     /// the members that they know.
     pub(in crate::cli) async fn newest(&self) -> Result<State, Failure> {
+        let (_, state) = tokio::try_join!(self.selected(), Box::pin(self.find_newest()))?;
+        Ok(state)
+    }
+
+    async fn find_newest(&self) -> Result<State, Failure> {
         let mut states = shown(&self.seeds).await;
         if states.is_empty() {
             // Asks again to tell an unreachable node from one of another cluster, or of none.
@@ -76,6 +81,11 @@ impl Cluster {
     /// The state as new as everything that was acknowledged; at once the newest that any node shows if none that
     /// answers knows a leader.
     pub(in crate::cli) async fn look(&self) -> Result<Look, Failure> {
+        let (_, look) = tokio::try_join!(self.selected(), Box::pin(self.confirmed_or_newest()))?;
+        Ok(look)
+    }
+
+    async fn confirmed_or_newest(&self) -> Result<Look, Failure> {
         let mut confirmed = std::pin::pin!(self.state());
         let (standings, failure) = loop {
             let standings = tokio::select! {

@@ -2,12 +2,14 @@
 //! them, also where nobody leads.
 
 mod look;
+mod seeds;
 
 use std::net::Ipv4Addr;
 use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
+use tokio::sync::OnceCell;
 use tokio::time::{Instant, timeout_at};
 
 pub(super) use self::look::Look;
@@ -25,6 +27,7 @@ use crate::rpc::control_proto::{Committed, Process, Redirect, Removed, StatusRep
 use crate::rpc::departures::FollowerList;
 use crate::rpc::leader::Search;
 use crate::rpc::pipeline::Target;
+use crate::rpc::seed_monitor::SeedMonitor;
 use crate::topology::commands::Command;
 use crate::topology::model::member::MemberStatus;
 use crate::topology::state::State;
@@ -64,6 +67,10 @@ const PAUSE: Duration = Duration::from_millis(200);
 pub(super) struct Cluster {
     from: Caller,
     seeds: Vec<Target>,
+    /// The cluster of each seed.
+    monitor: SeedMonitor,
+    /// The addresses of the seeds, set once `monitor` has queried them.
+    queried: OnceCell<Vec<Target>>,
     /// The node that did last what only the leader can do: it is asked first.
     last: Mutex<Option<Target>>,
     /// How a node refused this command because it is of a cluster of another name.
@@ -130,6 +137,8 @@ impl Cluster {
         let seeds = seeds.into_iter().map(|seed| Target::at(seed, &from));
         Ok(Self {
             seeds: seeds.collect(),
+            monitor: SeedMonitor::default(),
+            queried: OnceCell::new(),
             from,
             last: Mutex::new(None),
             other_name: Mutex::new(None),
@@ -146,6 +155,9 @@ impl Cluster {
         Self {
             from: self.from.clone(),
             seeds: seeds.collect(),
+            monitor: SeedMonitor::default(),
+            // The members of one state need no comparison in advance.
+            queried: OnceCell::from(Vec::new()),
             last: Mutex::default(),
             other_name: Mutex::default(),
             symptom: Mutex::default(),
@@ -323,14 +335,15 @@ impl Cluster {
         let deadline = Instant::now() + DEADLINE;
         let (mut tried, mut is_led) = (Vec::new(), false);
         while Instant::now() < deadline {
-            let mut targets = self.seeds.clone();
+            let mut targets = self.candidates().await?;
+            let most = 3 * targets.len();
             // A change that is sent to a node which hangs is of unknown outcome, whichever node leads.
             targets.extend(self.last.lock().take());
             let before = (std::mem::take(&mut tried), is_led);
             is_led = false;
-            let mut search = Search::new(targets, 3 * self.seeds.len(), self.from.clone());
+            let mut search = Search::new(targets, most, self.from.clone());
             while let Some(next) = search.next() {
-                let said = match timeout_at(deadline, ask(&next)).await {
+                let said = match timeout_at(deadline, self.ask_verified(&next, &ask)).await {
                     Ok(Ok(said)) => said,
                     Ok(Err(error)) if is_change && error.is_sent => {
                         Said::Unknown(error.to_string())

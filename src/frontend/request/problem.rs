@@ -152,7 +152,8 @@ impl Problem {
             StatusCode::SERVICE_UNAVAILABLE,
             "no-groups",
             "no groups",
-            "the cluster has no groups; create them with gcache group apply FILE",
+            "the cluster has no groups; if it is new, create them with gcache group apply FILE; \
+             if it had groups, first check for a second cluster: run gcache cluster status with all nodes as seeds",
         )
     }
 

@@ -188,6 +188,11 @@ pub(super) const PART: Part = Part {
             &[],
             "Node addresses known to discovery, including this process's own",
         ),
+        gauge(
+            "gcache_discovery_known_clusters",
+            &[],
+            "Distinct cluster IDs among this process and its seeds. More than 1 means a split cluster",
+        ),
         counter(
             "gcache_discovery_requests_total",
             &[these("outcome", &["answered", "failed"])],

@@ -8,6 +8,7 @@
 
 use super::enter::enter;
 use super::seeds::{ask_seeds, candidate};
+use super::split::cluster_to_join;
 use super::superseded::{ask_before_start, give_up_log};
 use super::{Shared, pause, reason_of};
 use crate::config::NodeAddress;
@@ -124,6 +125,14 @@ impl Admission<'_> {
         loop {
             let latched = self.root.cluster().map_err(reason_of)?;
             let (seeds, other_name) = ask_seeds(self.shared).await;
+            let latched = match cluster_to_join(self.shared, latched, &seeds).await {
+                Ok(cluster) => cluster,
+                Err(obstacle) => {
+                    self.shared.obstacles.note(obstacle);
+                    pause().await;
+                    continue;
+                }
+            };
             let others = self.targets();
             let asked: Vec<_> = others.iter().map(ToString::to_string).collect();
             let obstacle = match joining::begin(latched, &seeds, &candidate(self.shared, self.root))

@@ -1,5 +1,6 @@
 //! The control plane: how a cluster forms, changes, moves partitions, and is operated.
 
+mod addresses;
 mod aws_credentials;
 mod copies;
 mod crashes;
@@ -11,6 +12,7 @@ mod found;
 mod founding;
 mod full_port;
 mod health;
+mod host_names;
 mod identity;
 mod leaving;
 mod lost_tasks;
@@ -30,6 +32,7 @@ mod rollover;
 mod seeds;
 mod settings;
 mod snapshots;
+mod split;
 mod spot;
 mod strangers;
 mod transferred_age;

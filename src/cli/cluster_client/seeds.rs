@@ -1,0 +1,112 @@
+//! Keeps a command from using an arbitrary cluster when its seeds belong to several.
+
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use tokio::net::lookup_host;
+use tokio::time::timeout;
+
+use super::{Cluster, PATIENCE, STATUS_PATIENCE, Said};
+use crate::cli::failure::Failure;
+use crate::discovery::ADDRESSES_MAX;
+use crate::ids::ClusterId;
+use crate::membership::split::{SeedClusters, Selection};
+use crate::rpc::control::Unanswered;
+use crate::rpc::pipeline::Target;
+
+/// How long a seed's name may take to resolve.
+const RESOLVE_TIMEOUT: Duration = Duration::from_secs(2);
+
+impl Cluster {
+    /// The cluster of each seed. The first call queries every address of every seed.
+    pub(in crate::cli) async fn seed_clusters(&self) -> SeedClusters {
+        self.addresses().await;
+        self.monitor.known()
+    }
+
+    /// The cluster that the command uses; `None` if no seed has reported one.
+    ///
+    /// # Errors
+    /// The seeds belong to different clusters, and none is the successor of the others.
+    pub(super) async fn selected(&self) -> Result<Option<ClusterId>, Failure> {
+        match self.seed_clusters().await.select() {
+            Selection::Unknown => Ok(None),
+            Selection::One(cluster) => Ok(Some(cluster)),
+            Selection::Ambiguous(split) => Err(Failure::Failed(format!(
+                "{split}; compare them with `gcache cluster status`, and pass --seeds for only one"
+            ))),
+        }
+    }
+
+    /// The seeds and the addresses of their names, with those of the selected cluster last.
+    pub(super) async fn candidates(&self) -> Result<Vec<Target>, Failure> {
+        let selected = self.selected().await?;
+        let known = self.monitor.known();
+        let cluster_of = |target: &Target| known.report(&target.to_string()).map(|it| it.cluster);
+        let mut targets = self.seeds.clone();
+        for address in self.addresses().await {
+            if cluster_of(address).is_some() && !targets.contains(address) {
+                targets.push(address.clone());
+            }
+        }
+        targets.sort_by_key(|target| cluster_of(target) == selected);
+        Ok(targets)
+    }
+
+    /// Calls `ask` if the node at `target` belongs to the selected cluster. A node that has not reported its cluster yet,
+    /// such as a slow seed or the target of a redirect, is queried first.
+    pub(super) async fn ask_verified<T>(
+        &self,
+        target: &Target,
+        ask: &impl AsyncFn(&Target) -> Result<Said<T>, Unanswered>,
+    ) -> Result<Said<T>, Unanswered> {
+        let address = target.to_string();
+        let unsent = |mut error: Unanswered| {
+            error.is_sent = false;
+            error
+        };
+        if self.monitor.known().report(&address).is_none() {
+            let query = self.monitor.query(std::slice::from_ref(target), PATIENCE);
+            if let Some(error) = Box::pin(query).await.pop() {
+                return Err(unsent(error));
+            }
+        }
+        let cluster = self.monitor.known().report(&address).map(|it| it.cluster);
+        match self.selected().await {
+            Ok(selected) if selected == cluster => ask(target).await,
+            Ok(_) => {
+                let reason = "its cluster was superseded by a recovery";
+                Err(unsent(Unanswered::new(target, reason)))
+            }
+            Err(split) => Ok(Said::Never(split.text())),
+        }
+    }
+
+    /// The addresses of all seeds, once they have been queried.
+    async fn addresses(&self) -> &[Target] {
+        let query = || async {
+            let mut addresses: Vec<Target> = Vec::new();
+            let resolved = join_all(self.seeds.iter().map(resolve)).await;
+            for address in resolved.into_iter().flatten() {
+                if addresses.len() < ADDRESSES_MAX && !addresses.contains(&address) {
+                    addresses.push(address);
+                }
+            }
+            self.monitor.query(&addresses, STATUS_PATIENCE).await;
+            addresses
+        };
+        self.queried.get_or_init(|| Box::pin(query())).await
+    }
+}
+
+/// All addresses of a seed, because those of one name can belong to different clusters. Empty if the lookup fails, which
+/// the command reports when it connects to the name.
+async fn resolve(seed: &Target) -> Vec<Target> {
+    let lookup = lookup_host((seed.host.as_str(), seed.port));
+    let Ok(Ok(addresses)) = timeout(RESOLVE_TIMEOUT, lookup).await else {
+        return Vec::new();
+    };
+    addresses
+        .map(|address| Target::new(address.ip().to_string(), seed.port, seed.from.clone()))
+        .collect()
+}

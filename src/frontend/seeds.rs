@@ -1,0 +1,61 @@
+//! A frontend's seeds: their addresses, their clusters, and the readiness checks for both.
+
+use std::sync::Arc;
+
+use metrics::Gauge;
+use tokio::sync::watch;
+
+use crate::admin::Readiness;
+use crate::discovery::Discovery;
+use crate::ids::ClusterId;
+use crate::membership::split::Selection;
+use crate::net::Caller;
+use crate::rpc::pipeline::Target;
+use crate::rpc::seed_monitor::{Round, SeedMonitor};
+use crate::topology::view::View;
+
+/// The seeds of one frontend. Clones share their state.
+#[derive(Clone)]
+pub(super) struct Seeds {
+    pub(super) discovery: Discovery,
+    pub(super) monitor: SeedMonitor,
+    pub(super) from: Caller,
+    /// The cluster that the frontend follows.
+    pub(super) cluster: watch::Receiver<Option<ClusterId>>,
+}
+
+impl Seeds {
+    /// The addresses that discovery knows now.
+    pub(super) fn targets(&self) -> Vec<Target> {
+        let places = self.discovery.places().into_iter();
+        places.map(|seed| Target::at(seed, &self.from)).collect()
+    }
+
+    /// Monitors the seeds' clusters until it is dropped.
+    pub(super) async fn watch(self, gauge: Gauge, views: watch::Receiver<Arc<View>>) {
+        let round = || Round {
+            seeds: self.targets(),
+            own: *self.cluster.borrow(),
+            view: Arc::clone(&views.borrow()),
+        };
+        self.monitor.run(gauge, round).await;
+    }
+
+    /// Adds the checks of the seeds. A split is only a warning for a frontend that already follows a cluster.
+    pub(super) fn report(&self, readiness: &mut Readiness) {
+        match self.discovery.heard() {
+            None => {}
+            Some(Ok(heard)) => readiness.check("seeds", Ok(Some(heard))),
+            Some(Err(why)) => readiness.warn("seeds", why),
+        }
+        let (known, own) = (self.monitor.known(), *self.cluster.borrow());
+        if own.is_none()
+            && let Selection::Ambiguous(split) = known.select()
+        {
+            let reason = format!("{split}; this frontend follows none until only one remains");
+            readiness.check("split", Err(reason));
+        } else if let Some(split) = known.split(own) {
+            readiness.warn("split", split.to_string());
+        }
+    }
+}

@@ -1,0 +1,68 @@
+//! A node's handling of seeds that belong to different clusters: it reports them, and joins none of them by chance.
+
+use std::sync::Arc;
+
+use super::Shared;
+use crate::ids::ClusterId;
+use crate::membership::obstacle::{Kind, Obstacle};
+use crate::membership::seen::SeedStatus;
+use crate::membership::split::{Selection, Split};
+use crate::metrics::Registry;
+use crate::rpc::seed_monitor::{Round, SeedMonitor};
+
+impl Shared {
+    /// Monitors the seeds until shutdown.
+    pub(in crate::node) fn monitor_seeds(self: &Arc<Self>, registry: &Registry) {
+        let (shared, gauge) = (Arc::clone(self), SeedMonitor::gauge(registry));
+        self.shutdown.spawn(async move {
+            let round = || Round {
+                seeds: shared.others(),
+                own: shared.cluster(),
+                view: Arc::clone(&shared.views.borrow()),
+            };
+            tokio::select! {
+                () = shared.seed_monitor.run(gauge, round) => {}
+                () = shared.shutdown.begun() => {}
+            }
+        });
+    }
+
+    /// The clusters of this node and its seeds, if there is more than one.
+    pub(in crate::node) fn split(&self) -> Option<Split> {
+        self.seed_monitor.known().split(self.cluster())
+    }
+
+    fn cluster(&self) -> Option<ClusterId> {
+        self.running().map(|running| running.ident.cluster)
+    }
+}
+
+/// The cluster that a node without a Raft log joins: that of its data directory, else that of the `seeds` that just
+/// responded. `None` if neither has one. Cancel-safe.
+///
+/// # Errors
+/// The seeds belong to different clusters, and none is the successor of the others.
+pub(super) async fn cluster_to_join(
+    shared: &Shared,
+    latched: Option<ClusterId>,
+    seeds: &[SeedStatus],
+) -> Result<Option<ClusterId>, Obstacle> {
+    if latched.is_some() || seeds.iter().all(|seed| seed.cluster.is_none()) {
+        return Ok(latched);
+    }
+    let monitor = &shared.seed_monitor;
+    let mut clusters = monitor.known().clusters(None);
+    clusters.extend(seeds.iter().filter_map(|seed| seed.cluster));
+    if clusters.len() == 1 {
+        return Ok(clusters.pop_first());
+    }
+    monitor.refresh(&shared.others()).await;
+    match monitor.known().select() {
+        Selection::One(cluster) => Ok(Some(cluster)),
+        Selection::Ambiguous(split) => Err(Obstacle::new(Kind::OtherCluster, split.to_string())),
+        Selection::Unknown => Err(Obstacle::new(
+            Kind::SilentSeeds,
+            "the seeds reported different clusters, then stopped responding",
+        )),
+    }
+}

@@ -1,0 +1,213 @@
+//! Queries the seeds for their cluster IDs: on demand before a cluster is selected, and periodically afterward.
+//!
+//! The rules are in [`crate::membership::split`].
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use metrics::Gauge;
+use parking_lot::Mutex;
+use tokio::time::{Instant, sleep, timeout};
+
+use super::connect::Target;
+use super::control::{Unanswered, from_wire, shown, status};
+use crate::ids::{ClusterId, Epoch, Millis, as_millis};
+use crate::membership::split::{Report, Response, SeedClusters, Summary};
+use crate::metrics::Registry;
+use crate::net::jittered;
+use crate::topology::model::member::MemberStatus;
+use crate::topology::view::View;
+
+/// How long a process waits for a seed. An unreachable seed delays a frontend's start by this much.
+const SEED_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The longest pause between two rounds; the shortest is half of it.
+const INTERVAL: Duration = Duration::from_secs(4);
+
+/// Seeds that are up in the process's own cluster are queried only in one of this many rounds, because each query costs
+/// the node a TLS handshake and there can be thousands of frontends.
+const FULL_ROUND_EVERY: u64 = 8;
+
+/// What a process knows at the start of a round.
+pub(crate) struct Round {
+    pub(crate) seeds: Vec<Target>,
+    /// The cluster that the process belongs to or follows.
+    pub(crate) own: Option<ClusterId>,
+    pub(crate) view: Arc<View>,
+}
+
+/// Tracks which cluster each seed belongs to. Clones share their state.
+#[derive(Clone, Debug)]
+pub(crate) struct SeedMonitor {
+    known: Arc<Mutex<SeedClusters>>,
+    started: Instant,
+}
+
+impl Default for SeedMonitor {
+    fn default() -> Self {
+        Self {
+            known: Arc::default(),
+            started: Instant::now(),
+        }
+    }
+}
+
+impl SeedMonitor {
+    /// The results so far.
+    pub(crate) fn known(&self) -> SeedClusters {
+        self.known.lock().clone()
+    }
+
+    /// Like [`query`](Self::query) for all of a process's seeds, and forgets any other address.
+    pub(crate) async fn refresh(&self, seeds: &[Target]) -> Vec<Unanswered> {
+        self.retain(seeds);
+        self.query(seeds, SEED_TIMEOUT).await
+    }
+
+    /// Queries `seeds` concurrently and waits up to `limit` for all of them, so that the fastest has no advantage.
+    /// If they disagree, fetching their states can take another `limit`. Returns why seeds reported no cluster.
+    /// Cancel-safe.
+    pub(crate) async fn query(&self, seeds: &[Target], limit: Duration) -> Vec<Unanswered> {
+        let mut queries = Vec::new();
+        for seed in seeds {
+            queries.push(query_one(seed, limit));
+        }
+        let results = join_all(queries).await;
+        let now = Millis(as_millis(self.started.elapsed()));
+        let mut failures = Vec::new();
+        let sources = {
+            let mut known = self.known.lock();
+            for (seed, result) in seeds.iter().zip(results) {
+                let response = match result {
+                    Ok(Some(report)) => Response::Member(report),
+                    Ok(None) => {
+                        let reason = "this node has not joined a cluster yet";
+                        failures.push(Unanswered::new(seed, reason));
+                        Response::NoCluster
+                    }
+                    Err(error) => {
+                        failures.push(error);
+                        Response::Failed
+                    }
+                };
+                known.record(&seed.to_string(), response, now);
+            }
+            known.summary_sources()
+        };
+        if let Some(any) = seeds.first() {
+            let mut fetches = Vec::new();
+            for address in &sources {
+                let source = Target::parse(address, &any.from);
+                fetches.extend(source.map(|source| self.fetch_summary(source, limit)));
+            }
+            join_all(fetches).await;
+        }
+        failures
+    }
+
+    /// Without the summary, the cluster is not known to supersede another, which errs toward selecting none.
+    async fn fetch_summary(&self, source: Target, limit: Duration) {
+        if let Ok(Ok(state)) = timeout(limit, shown(&source, limit)).await {
+            let summary = Summary::from(&state);
+            self.known.lock().record_summary(state.cluster(), summary);
+        }
+    }
+
+    fn retain(&self, seeds: &[Target]) {
+        let addresses: Vec<_> = seeds.iter().map(ToString::to_string).collect();
+        self.known.lock().retain(&addresses);
+    }
+
+    /// Registers the gauge that [`run`](Self::run) updates.
+    pub(crate) fn gauge(registry: &Registry) -> Gauge {
+        registry.gauge("gcache_discovery_known_clusters", &[])
+    }
+
+    /// Queries the seeds until it is dropped, exports the number of clusters, and logs each change of a split.
+    pub(crate) async fn run(&self, gauge: Gauge, next_round: impl Fn() -> Round) {
+        let mut logged = None;
+        for number in 1_u64.. {
+            sleep(jittered(INTERVAL)).await;
+            let round = next_round();
+            self.retain(&round.seeds);
+            let due = due(&self.known(), round, number);
+            self.query(&due, SEED_TIMEOUT).await;
+
+            let (known, own) = (self.known(), next_round().own);
+            gauge.set(u32::try_from(known.clusters(own).len()).unwrap_or(u32::MAX));
+            let split = known.split(own);
+            if split != logged {
+                if let Some(split) = &split {
+                    tracing::error!(reason = %split, "split cluster detected");
+                } else {
+                    tracing::info!("the seeds no longer belong to different clusters");
+                }
+                logged = split;
+            }
+        }
+    }
+}
+
+/// The seeds to query in the round with this number.
+fn due(known: &SeedClusters, round: Round, number: u64) -> Vec<Target> {
+    let Round {
+        mut seeds,
+        own,
+        view,
+    } = round;
+    let is_up = |report: &Report| {
+        let mut members = view.members().iter();
+        Some(report.cluster) == own
+            && members.any(|it| *it.name == *report.node && it.status == MemberStatus::Up)
+    };
+    if !number.is_multiple_of(FULL_ROUND_EVERY) {
+        seeds.retain(|seed| !known.report(&seed.to_string()).is_some_and(is_up));
+    }
+    seeds
+}
+
+/// The membership of the node at `seed`; `None` if it has not joined a cluster.
+async fn query_one(seed: &Target, limit: Duration) -> Result<Option<Report>, Unanswered> {
+    let reply = timeout(limit, status(seed, limit)).await;
+    let reply =
+        reply.map_err(|_| Unanswered::new(seed, format!("no response within {limit:?}")))??;
+    Ok(from_wire(&reply.cluster).map(|cluster| Report {
+        node: reply.name,
+        cluster: ClusterId(cluster),
+        epoch: Epoch(reply.epoch),
+    }))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::Ipv4Addr;
+
+    use super::*;
+    use crate::topology::fixtures::cluster;
+
+    #[test]
+    fn seeds_that_are_up_in_the_own_cluster_are_queried_only_in_full_rounds() {
+        let state = cluster(3);
+        let (own, other) = (state.cluster(), ClusterId(state.cluster().0 + 1));
+        let seeds = ["up", "wiped", "no-member", "new"]
+            .map(|host| Target::new(host, 8001, Ipv4Addr::UNSPECIFIED));
+        let mut known = SeedClusters::default();
+        let reports = [("node-2", own), ("node-3", other), ("node-9", own)];
+        for (seed, (node, cluster)) in seeds.iter().zip(reports) {
+            let report = Report {
+                node: node.into(),
+                cluster,
+                epoch: Epoch(1),
+            };
+            known.record(&seed.to_string(), Response::Member(report), Millis(0));
+        }
+        let round = || Round {
+            seeds: seeds.to_vec(),
+            own: Some(own),
+            view: Arc::new(state.view().unwrap()),
+        };
+        assert_eq!(due(&known, round(), 1), seeds[1..]);
+        assert_eq!(due(&known, round(), FULL_ROUND_EVERY), seeds);
+    }
+}
