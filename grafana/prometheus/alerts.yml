@@ -140,6 +140,17 @@ groups:
           summary: "{{ $labels.node }} cannot join the cluster: {{ $labels.reason }}"
           runbook_url: '{{ or $externalLabels.runbook_base_url "https://gcache.example/docs/runbooks.md" }}#gcachenodekeptout'
           dashboard_url: '{{ or $externalLabels.grafana_base_url "http://localhost:3000" }}/d/gcache-raft?var-cluster={{ urlquery $labels.cluster }}'
+      # The duration covers a recovery, in which processes briefly know both the old and the new cluster.
+      - alert: GcacheSplitCluster
+        expr: |
+          max by (cluster) (gcache_discovery_known_clusters) > 1
+          or ignoring (alertname) gcache:alerts:unobserved{alertname="GcacheSplitCluster"}
+        for: 1m
+        labels: { severity: page }
+        annotations:
+          summary: "The seeds of {{ $labels.cluster }} belong to different clusters, which do not share invalidations"
+          runbook_url: '{{ or $externalLabels.runbook_base_url "https://gcache.example/docs/runbooks.md" }}#gcachesplitcluster'
+          dashboard_url: '{{ or $externalLabels.grafana_base_url "http://localhost:3000" }}/d/gcache-raft?var-cluster={{ urlquery $labels.cluster }}'
       - alert: GcacheStatesApart
         expr: |
           increase(gcache_raft_diverged_peers_total[1h]) > 0

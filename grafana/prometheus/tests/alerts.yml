@@ -121,6 +121,28 @@ tests:
               summary: "n1 cannot join the cluster: no_route"
               runbook_url: https://gcache.example/docs/runbooks.md#gcachenodekeptout
               dashboard_url: http://localhost:3000/d/gcache-raft?var-cluster=c
+  - name: GcacheSplitCluster
+    interval: 30s
+    input_series:
+      - series: 'gcache_discovery_known_clusters{cluster="c",node="n1"}'
+        values: 1x9 2x10 1x20
+      - series: 'gcache_discovery_known_clusters{cluster="c",node="f1"}'
+        values: 1x9 2x10 1x20
+      - series: 'gcache_discovery_known_clusters{cluster="c",node="f2"}'
+        values: 0x9 1x30
+      - series: 'gcache_discovery_known_clusters{cluster="recovering",node="f1"}'
+        values: 1x12 2 2 1x25
+    alert_rule_test:
+      - { eval_time: 4m, alertname: GcacheSplitCluster }
+      - eval_time: 7m
+        alertname: GcacheSplitCluster
+        exp_alerts:
+          - exp_labels: { severity: page, cluster: c }
+            exp_annotations:
+              summary: "The seeds of c belong to different clusters, which do not share invalidations"
+              runbook_url: https://gcache.example/docs/runbooks.md#gcachesplitcluster
+              dashboard_url: http://localhost:3000/d/gcache-raft?var-cluster=c
+      - { eval_time: 12m, alertname: GcacheSplitCluster }
   - name: GcacheStatesApart
     interval: 30s
     input_series:
