@@ -143,6 +143,7 @@ ci-lanes: ci-processes (ci-idle "ci-release-checks") (ci-idle "ci-debug-checks")
 ci-processes:
     GCACHE_TESTED="{{ tested_executable }}" tests/run --extended
     just --no-deps foreign
+    just --no-deps package-check
     just --no-deps infra-check
     just --no-deps infra-try
 
@@ -284,6 +285,20 @@ dist-binary:
     @case "{{ dist_profile }}" in dist | release) ;; *) echo "GCACHE_BUILD_PROFILE must be dist or release" >&2; exit 2 ;; esac
     cargo build --locked --profile {{ dist_profile }}
 
+# Build a deb, an archive and their checksums: target/packages/
+dist: dist-binary
+    @config/package/build "{{ dist_executable }}" "{{ target_directory }}/packages"
+
+# Test the package's version, contents and example configuration, without installing it
+package-check: tested
+    GCACHE_TESTED="{{ tested_executable }}" python3 -m unittest discover --quiet --start-directory tests/release
+
+# Run the slow checks of a release, or the given STEPS: workflow lint deb archive upgrade systemd cargo-install kubernetes
+release-check *STEPS:
+    @# These two steps need no build.
+    @steps=$(tests/release/run --list "$@") && if echo "$steps" | grep -qvxE 'workflow|cargo-install'; then just dist; fi
+    @tests/release/run "{{ target_directory }}/packages" "$@"
+
 # Build the container image without Docker: target/image/gcache.tar
 image: dist-binary
     @ecs/image/build "{{ dist_executable }}" "${CARGO_TARGET_DIR:-target}/image"
@@ -411,3 +426,7 @@ sbom:
 # Check the dependencies: bans, licenses and sources
 deny:
     cargo deny --locked check bans licenses sources
+
+# Check the dependencies against the RustSec advisory database, which is fetched from GitHub
+advisories:
+    cargo deny --locked check advisories
