@@ -3,7 +3,7 @@
 use std::fmt;
 
 use super::report::quote_part;
-use super::rule::Rule;
+use super::rule::{Count, Rule};
 use super::value::{Given, without_line_ending};
 
 /// Where a node answers.
@@ -43,6 +43,12 @@ const CLOUD_MAP: &str = "cloudmap:";
 
 /// The most seeds that make sense: they are asked one after the other.
 const MAX_SEEDS: usize = 64;
+
+/// A number of seeds.
+pub(super) const SEED_COUNT: Count<usize> = Count {
+    min: 0,
+    max: MAX_SEEDS,
+};
 
 /// The longest name of a namespace or a service (the API reference of AWS Cloud Map).
 const MAX_NAME: usize = 1024;
@@ -167,6 +173,17 @@ impl Seed {
 }
 
 impl NodeAddress {
+    /// Returns `HOST:PORT` in a form that is equal for all spellings of one address or name.
+    pub(crate) fn canonical(&self) -> String {
+        match self.host.parse::<std::net::IpAddr>() {
+            Ok(address) => std::net::SocketAddr::new(address, self.port).to_string(),
+            Err(_) => {
+                let name = self.host.trim_end_matches('.').to_ascii_lowercase();
+                format!("{name}:{}", self.port)
+            }
+        }
+    }
+
     pub(super) fn read(text: &str) -> Option<Self> {
         let (host, port) = match text.strip_prefix('[') {
             Some(rest) => {

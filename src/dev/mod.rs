@@ -366,7 +366,7 @@ impl World<'_> {
             shutdown: self.shutdown.clone(),
         };
         // What the process waits for at its start is more than a node alone can say.
-        let started = node::start_with(self.config, self.near_cache, parts);
+        let started = node::start_with(self.config, self.near_cache, None, parts);
         self.node_probes.lock().push(started.ready);
         Ok(started.targets)
     }

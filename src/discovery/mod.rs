@@ -160,6 +160,16 @@ impl Discovery {
         places
     }
 
+    /// Returns the addresses of `seed` in its latest successful lookup, or `seed` itself if it is an IP address.
+    pub(crate) fn latest_addresses(&self, seed: &NodeAddress) -> Vec<IpAddr> {
+        if let Ok(address) = seed.host.parse() {
+            return vec![address];
+        }
+        let mut names = self.shared.names.iter().map(|name| name.lock());
+        let name = names.find(|name| matches!(&name.seed, Seed::At(place) if place == seed));
+        name.map(|name| name.latest().collect()).unwrap_or_default()
+    }
+
     /// The names that have had no address yet.
     #[must_use]
     pub fn unresolved(&self) -> Vec<Seed> {

@@ -62,6 +62,12 @@ impl Name {
         self.kept.iter().map(|kept| kept.address)
     }
 
+    /// The addresses in the latest successful lookup.
+    pub(super) fn latest(&self) -> impl Iterator<Item = IpAddr> {
+        let latest = self.kept.iter().filter(|kept| kept.missed == 0);
+        latest.map(|kept| kept.address)
+    }
+
     /// Whether it has ever had an address.
     pub(super) fn is_resolved(&self) -> bool {
         !self.kept.is_empty()

@@ -53,7 +53,7 @@ pub fn may_found(own: &Candidate<'_>, seeds: &[SeedStatus]) -> Result<(), Reason
     if sharing * 2 <= all {
         return Err(format!(
             "{sharing} of {all} seeds are known to share this data directory: bootstrapping a cluster requires \
-             more than half, or one node started with --bootstrap"
+             more than half, or --bootstrap-expect on every node"
         ));
     }
     // One node may have several addresses.
@@ -63,7 +63,7 @@ pub fn may_found(own: &Candidate<'_>, seeds: &[SeedStatus]) -> Result<(), Reason
     }
     Err(
         "the seed names do not yet resolve to another node that shares this data directory: bootstrapping a \
-         cluster requires such a node, or one node started with --bootstrap"
+         cluster requires such a node, or --bootstrap-expect with one seed for each initial member"
             .into(),
     )
 }

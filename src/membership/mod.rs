@@ -9,6 +9,7 @@
 //!
 //! - `opening`: what becomes of the log that lies in the data directory.
 //! - `founding` and `joining`: how a node without a log begins.
+//! - `bootstrap`: when a node with `cluster.bootstrap_expect` creates or joins a cluster.
 //! - `superseded`: whether the cluster went on without this member, so that its log is of no use.
 //! - `promises`: whether the log still holds what others have heard the member promise.
 //! - `announcing`: how a member reports that it has started again.
@@ -27,6 +28,13 @@ pub mod opening;
 pub mod founding;
 
 pub mod joining;
+
+#[cfg(feature = "simulation")]
+pub mod bootstrap;
+
+#[cfg(not(feature = "simulation"))]
+#[expect(unreachable_pub, reason = "its items are public for the simulator")]
+pub(crate) mod bootstrap;
 
 pub mod superseded;
 

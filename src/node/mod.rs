@@ -37,7 +37,7 @@ use self::settings::{
 use crate::admin::{Probe, Targets};
 use crate::cache::Cache;
 use crate::clock::Clock;
-use crate::config::{Config, NearCache};
+use crate::config::{Config, NearCache, NodeAddress};
 use crate::machine::heap::Heap;
 use crate::metrics::Registry;
 use crate::net::Cores;
@@ -87,11 +87,17 @@ pub struct Node {
 /// fails is reported in the probe, but does not make the node unready: the other groups are still served.
 #[must_use]
 pub fn start(config: &Config, parts: Parts) -> Node {
-    start_with(config, &NearCache::default(), parts)
+    start_with(config, &NearCache::default(), None, parts)
 }
 
-/// Like [`start`], with the settings that [`Config`] lacks.
-pub(crate) fn start_with(config: &Config, near_cache: &NearCache, parts: Parts) -> Node {
+/// Like [`start`], with the settings that [`Config`] lacks. `initial_members` are the seeds of a node with
+/// `cluster.bootstrap_expect`.
+pub(crate) fn start_with(
+    config: &Config,
+    near_cache: &NearCache,
+    initial_members: Option<Vec<NodeAddress>>,
+    parts: Parts,
+) -> Node {
     let Parts {
         place,
         listener,
@@ -106,7 +112,7 @@ pub(crate) fn start_with(config: &Config, near_cache: &NearCache, parts: Parts) 
     let stages = Stages::of(config, &registry, &shutdown);
     let shutdown = shutdown.on(&Handle::current());
     let inspector = inspect::Inspector::new(Arc::clone(&origin), config);
-    let (control, known) = place.take(clock, &registry, &shutdown, inspector);
+    let (control, known) = place.take(initial_members, clock, &registry, &shutdown, inspector);
     let (me, view) = (known.me.clone(), known.view.clone());
     let on = (&registry, known.from.security.clone());
     let shared = Shared {
@@ -117,6 +123,7 @@ pub(crate) fn start_with(config: &Config, near_cache: &NearCache, parts: Parts) 
         registry: &registry,
         clock,
         shutdown: &shutdown,
+        listening: listener.local_addr().ok(),
     };
     let services = data_plane(known, control.as_ref(), &stages, &shared);
     let changes = services.changes.clone();
@@ -143,6 +150,8 @@ struct Shared<'a> {
     registry: &'a Registry,
     clock: Clock,
     shutdown: &'a Shutdown,
+    /// The bind address of the gRPC port.
+    listening: Option<std::net::SocketAddr>,
 }
 
 /// Starts the cache and its tasks, and returns their gRPC services.
@@ -160,6 +169,7 @@ fn data_plane(
         registry,
         clock,
         shutdown,
+        ..
     } = *shared;
     let (me, view) = (known.me.clone(), known.view.clone());
     let cache = Cache::new(cache_limits(config));
@@ -259,6 +269,7 @@ fn follow_changes(
         me: known.me.clone(),
         view: known.view.clone(),
         from: known.from.clone(),
+        listening: shared.listening,
         gate: known.gate.clone(),
         tracker,
         hub,

@@ -11,6 +11,7 @@ use super::known::Known;
 use super::lease::Held;
 use crate::changes::{Applied, Barrier, Coverage, GroupStart, PartitionSet, Position};
 use crate::clock::Clock;
+use crate::config::NodeAddress;
 use crate::ids::{Millis, NodeId};
 use crate::metrics::Registry;
 use crate::net::Gate;
@@ -59,6 +60,7 @@ impl Place {
     /// Starts the control plane, if there is one; returns it and what the node knows through it.
     pub(super) fn take(
         self,
+        initial_members: Option<Vec<NodeAddress>>,
         clock: Clock,
         registry: &Registry,
         shutdown: &Shutdown,
@@ -77,7 +79,14 @@ impl Place {
                 (None, known)
             }
             Self::Agreed(parts) => {
-                let control = control::start(*parts, clock, registry, shutdown, inspector);
+                let control = control::start(
+                    *parts,
+                    initial_members,
+                    clock,
+                    registry,
+                    shutdown,
+                    inspector,
+                );
                 let known = control.known();
                 (Some(control), known)
             }

@@ -8,6 +8,8 @@ use std::io::{self, Write as _};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
+use crate::topology::model::rules::is_name;
+
 /// The longest name of a node.
 pub const MAX_NAME_BYTES: usize = 128;
 
@@ -19,6 +21,9 @@ const REASON_FILE: &str = "SET-ASIDE";
 
 /// Where the number is that a node joins with.
 const NONCE_FILE: &str = "NONCE";
+
+/// Holds the name of the node that this one allows to create the cluster.
+const VOTE_FILE: &str = "VOTE";
 
 /// What the name of a draft begins with, before the node's. No node's name begins with a dot.
 pub(super) const DRAFT_PREFIX: &str = ".recovery~";
@@ -139,6 +144,32 @@ impl Directory {
             .and_then(|()| sync(&self.path()))
             .map_err(failed("write", &path))?;
         Ok(nonce)
+    }
+
+    /// Returns the bootstrap vote, if one is stored. A file that holds no node name is an error.
+    pub(crate) fn vote(&self) -> Result<Option<String>, DirectoryError> {
+        let path = self.path().join(VOTE_FILE);
+        let error = match std::fs::read_to_string(&path) {
+            Ok(text) if is_name(text.trim()) => return Ok(Some(text.trim().to_owned())),
+            Ok(_) => io::Error::other("the file does not contain a node name"),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+            Err(error) => error,
+        };
+        Err(failed("read", &path)(error))
+    }
+
+    /// Replaces the bootstrap vote atomically and durably. The caller holds the lock of the Raft log.
+    pub(crate) fn store_vote(&self, founder: &str) -> Result<(), DirectoryError> {
+        let path = self.path().join(VOTE_FILE);
+        let temporary = path.with_extension("tmp");
+        let written = File::create(&temporary).and_then(|mut file| {
+            writeln!(file, "{founder}")?;
+            file.sync_all()
+        });
+        written
+            .and_then(|()| std::fs::rename(&temporary, &path))
+            .and_then(|()| sync(&self.path()))
+            .map_err(failed("write", &path))
     }
 
     /// Deletes the log: one that was founded and never published, so that nobody has heard of it.

@@ -19,6 +19,7 @@ use super::wire;
 use crate::cache::{Entry, EntryParts, History, Item, Kind, Usage, Verb, Void};
 use crate::hash::{KeyHash, MAX_KEY_BYTES, PARTITIONS};
 use crate::ids::{Epoch, Generation, GroupId, Millis, Partition, Tenure};
+use crate::membership::bootstrap::Report;
 use crate::near_cache::{Grant, Renewal, Tracker, Update, Validity};
 use crate::ownership::LeaseState;
 use crate::ownership::loans::{LOAN_MAX_MS, over_at};
@@ -79,7 +80,23 @@ pub(crate) const PROPERTIES: &[Property] = &[
         seeds: || texts(&["99999999H", "250m", "0n"]),
         tokens: "H M S m u n",
     },
+    Property {
+        name: "bootstrap report",
+        check: bootstrap_report,
+        seeds: || texts(&["3 17 42 empty node-0", "1 0 7 has-state - later"]),
+        tokens: "starting empty joining has-state -",
+    },
 ];
+
+/// A parsed report survives a round trip through its header.
+fn bootstrap_report(input: &[u8]) {
+    if let Some(report) = Report::parse(&String::from_utf8_lossy(input)) {
+        let mut headers = tonic::metadata::MetadataMap::new();
+        super::bootstrap::write_report(&report, &mut headers);
+        assert_eq!(headers.len(), 1);
+        assert_eq!(Report::parse(&report.to_string()), Some(report));
+    }
+}
 
 /// A valid `grpc-timeout` has one to eight digits and a unit.
 fn timeout_header(input: &[u8]) {

@@ -32,6 +32,7 @@ pub(crate) mod admission;
 pub(crate) mod after;
 pub(crate) mod behind;
 pub(crate) mod body;
+pub(crate) mod bootstrap;
 pub mod borrowing;
 pub(crate) mod changes;
 pub mod codec;

@@ -6,6 +6,7 @@
 //! the latch in that directory keeps two founders apart. The cluster is founded completely in the node's own
 //! directory, and then published with one link(2).
 
+use super::bootstrap::Outcome;
 use super::enter::enter;
 use super::seeds::{ask_seeds, candidate};
 use super::split::cluster_to_join;
@@ -123,9 +124,20 @@ impl Admission<'_> {
         };
         self.shared.discovery.settled().await;
         loop {
+            if let Some(bootstrap) = &self.shared.bootstrap {
+                let outcome = bootstrap.wait(self.shared, self.root, self.directory);
+                if outcome.await? == Outcome::Create {
+                    return found(self.root, &mut disk, own);
+                }
+            }
             let latched = self.root.cluster().map_err(reason_of)?;
             let (seeds, other_name) = ask_seeds(self.shared).await;
             let latched = match cluster_to_join(self.shared, latched, &seeds).await {
+                // The cluster has stopped responding. The rules below must not create another one.
+                Ok(None) if self.shared.bootstrap.is_some() => {
+                    pause().await;
+                    continue;
+                }
                 Ok(cluster) => cluster,
                 Err(obstacle) => {
                     self.shared.obstacles.note(obstacle);

@@ -2,6 +2,7 @@
 
 mod addresses;
 mod aws_credentials;
+mod bootstrap;
 mod copies;
 mod crashes;
 mod damage;

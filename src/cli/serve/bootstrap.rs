@@ -1,0 +1,53 @@
+//! Checks `cluster.bootstrap_expect` against a node's seeds and flags.
+//!
+//! Frontends ignore the setting and may share it while using other seeds, so this is not a check of the configuration.
+
+use std::collections::BTreeSet;
+
+use crate::cli::failure::Failure;
+use crate::config::{NodeAddress, Seed};
+
+/// Returns the initial members, or None if `expect` is 0.
+///
+/// # Errors
+/// The seeds do not name `expect` nodes one by one, or `--bootstrap` was passed too.
+pub(super) fn initial_members(
+    expect: usize,
+    seeds: &[Seed],
+    has_bootstrap_flag: bool,
+) -> Result<Option<Vec<NodeAddress>>, Failure> {
+    if expect == 0 {
+        return Ok(None);
+    }
+    let conflict = |problem: &str| {
+        Failure::Usage(format!(
+            "cluster.bootstrap_expect is {expect}, but {problem}"
+        ))
+    };
+    if has_bootstrap_flag {
+        return Err(conflict(
+            "--bootstrap creates a cluster without waiting for other nodes: remove --bootstrap",
+        ));
+    }
+    let (mut members, mut seen) = (Vec::new(), BTreeSet::new());
+    for seed in seeds {
+        let Seed::At(address) = seed else {
+            return Err(conflict(&format!(
+                "seed {seed} is a Cloud Map service: list the address or host name of each initial member"
+            )));
+        };
+        if !seen.insert(address.canonical()) {
+            return Err(conflict(&format!(
+                "cluster.seeds lists {seed} twice: list each initial member once"
+            )));
+        }
+        members.push(address.clone());
+    }
+    if members.len() != expect {
+        return Err(conflict(&format!(
+            "cluster.seeds lists {}: list exactly the initial members, each by its own address or host name",
+            members.len()
+        )));
+    }
+    Ok(Some(members))
+}

@@ -1,0 +1,128 @@
+//! Runs the rounds of [`crate::membership::bootstrap`]: reads the data directory, polls the seeds and stores votes.
+
+use std::net::{IpAddr, Ipv4Addr};
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use parking_lot::Mutex;
+
+use super::{Shared, pause, reason_of};
+use crate::config::NodeAddress;
+use crate::membership::Reason;
+use crate::membership::bootstrap::{
+    Action, Bootstrap, Peer, Report, Response, SeedList, SeedPoll, Stored,
+};
+use crate::raft::directory::Directory;
+use crate::raft::latch::Root;
+use crate::rpc::bootstrap::poll;
+use crate::rpc::pipeline::Target;
+
+/// How long a seed may take to respond.
+const POLL_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// How a node without a Raft log gets one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Outcome {
+    Create,
+    Join,
+}
+
+/// The bootstrap state of a node with `cluster.bootstrap_expect`.
+pub(in crate::node) struct Bootstrapper {
+    seeds: Vec<NodeAddress>,
+    state: Mutex<Bootstrap>,
+}
+
+impl Bootstrapper {
+    /// Returns the state of node `name`. `seeds` are the initial members.
+    pub(in crate::node) fn new(name: &str, seeds: Vec<NodeAddress>) -> Self {
+        let canonical: Vec<_> = seeds.iter().map(NodeAddress::canonical).collect();
+        let process = uuid::Uuid::new_v4().as_u64_pair().1;
+        let state = Bootstrap::new(name.to_owned(), process, SeedList::of(&canonical));
+        Self {
+            seeds,
+            state: Mutex::new(state),
+        }
+    }
+
+    /// Returns what this node tells the nodes that poll it.
+    pub(in crate::node) fn report(&self) -> Report {
+        self.state.lock().report()
+    }
+
+    /// Waits until this node may create or join a cluster. The caller holds the lock of the empty Raft log, and calls
+    /// again if it fails to join. Cancel-safe.
+    ///
+    /// # Errors
+    /// The data directory cannot be read or written.
+    pub(super) async fn wait(
+        &self,
+        shared: &Shared,
+        root: &Root,
+        directory: &Directory,
+    ) -> Result<Outcome, Reason> {
+        loop {
+            let stored = Stored {
+                cluster: root.cluster().map_err(reason_of)?,
+                vote: directory.vote().map_err(reason_of)?,
+            };
+            let has_cluster = stored.cluster.is_some();
+            self.state.lock().begin_round(stored);
+            // A node whose directory names its cluster joins regardless of what the seeds report.
+            let seeds = self.seeds.iter().filter(|_| !has_cluster);
+            let polls = join_all(seeds.map(|seed| self.poll_seed(shared, seed))).await;
+            let action = self.state.lock().decide(&polls);
+            match action {
+                Action::Join(_) => return Ok(Outcome::Join),
+                Action::Create => return Ok(Outcome::Create),
+                Action::Vote(founder) => {
+                    directory.store_vote(&founder).map_err(reason_of)?;
+                    tracing::info!(founder, "all initial members have met");
+                }
+                Action::Wait(obstacle) => {
+                    shared.obstacles.note(obstacle);
+                    pause().await;
+                }
+            }
+        }
+    }
+
+    async fn poll_seed(&self, shared: &Shared, seed: &NodeAddress) -> SeedPoll {
+        let poll_address = async |address: IpAddr| {
+            let place = NodeAddress {
+                host: address.to_string(),
+                port: seed.port,
+            };
+            // Behind NAT, a node may be unable to connect to its own advertised address.
+            let is_own = shared.is_own(&place);
+            let result = match poll(&Target::at(place, &shared.from), POLL_TIMEOUT).await {
+                Err(_) if is_own => Ok(self.own(shared)),
+                result => result,
+            };
+            Response { address, result }
+        };
+        let addresses = shared.discovery.latest_addresses(seed);
+        let mut responses = join_all(addresses.into_iter().map(poll_address)).await;
+        // A host's own name may resolve to a loopback address there, or not at all.
+        if shared.is_own(seed) {
+            responses.retain(|response| response.result.is_ok());
+            responses.push(Response {
+                address: Ipv4Addr::LOCALHOST.into(),
+                result: Ok(self.own(shared)),
+            });
+        }
+        SeedPoll {
+            seed: seed.to_string(),
+            responses,
+        }
+    }
+
+    fn own(&self, shared: &Shared) -> Peer {
+        Peer {
+            name: shared.own.name.to_string(),
+            cluster: None,
+            joined: 0,
+            report: Some(self.report()),
+        }
+    }
+}
