@@ -1,6 +1,6 @@
 //! `gcache healthcheck`: probes the admin port of a process.
 
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::Ipv4Addr;
 use std::time::Duration;
 
 use clap::Args as ClapArgs;
@@ -10,10 +10,10 @@ use tokio::time::timeout;
 use super::args::duration;
 use super::args::help::TARGET;
 use super::failure::Failure;
-use super::identity::address;
+use super::identity::listening_host;
 use super::key::describe;
 use crate::client::{Bounds, OF_COMMANDS, ask_within};
-use crate::config::{Host, read_host};
+use crate::config::{BindHost, Host, NodeAddress};
 
 #[derive(Debug, ClapArgs)]
 pub(super) struct Healthcheck {
@@ -26,10 +26,10 @@ pub(super) struct Healthcheck {
     /// Timeout for the check
     #[arg(long, value_name = "TIME", default_value = "5s", value_parser = duration)]
     pub(super) timeout: Duration,
-    /// The process's --host: an address, from-task-metadata, or auto, which uses GCACHE__PROCESS__HOST or the
-    /// process's default
-    #[arg(long, value_name = "IP", default_value = "auto", conflicts_with = "url", value_parser = host, help_heading = TARGET)]
-    pub(super) host: Host,
+    /// The process's --host: an IP address, a host name, from-task-metadata, or auto, which uses
+    /// GCACHE__PROCESS__HOST or the process's default
+    #[arg(long, value_name = "HOST", default_value = "auto", conflicts_with = "url", value_parser = host, help_heading = TARGET)]
+    pub(super) host: BindHost,
     /// The process's admin port
     #[arg(
         long,
@@ -44,8 +44,8 @@ pub(super) struct Healthcheck {
     pub(super) url: Option<String>,
 }
 
-fn host(text: &str) -> Result<Host, String> {
-    read_host(text).map_err(|expects| format!("expected {expects}"))
+fn host(text: &str) -> Result<BindHost, String> {
+    BindHost::parse(text).map_err(|expects| format!("expected {expects}"))
 }
 
 pub(super) async fn healthcheck(args: Healthcheck) -> Result<(), Failure> {
@@ -67,7 +67,7 @@ pub(super) async fn healthcheck(args: Healthcheck) -> Result<(), Failure> {
             return Ok(ask(url).await?);
         }
         // In a task a process may listen on either address.
-        if args.host == Host::Auto
+        if args.host == BindHost::Address(Host::Auto)
             && let Ok(answer) = ask(&format!(
                 "http://{}:{}",
                 Ipv4Addr::LOCALHOST,
@@ -77,7 +77,10 @@ pub(super) async fn healthcheck(args: Healthcheck) -> Result<(), Failure> {
         {
             return Ok(answer);
         }
-        let at = SocketAddr::new(address(args.host).await?, args.admin_port);
+        let at = NodeAddress {
+            host: listening_host(args.host.clone()).await?,
+            port: args.admin_port,
+        };
         Ok::<_, Failure>(ask(&format!("http://{at}")).await?)
     };
     let answer = timeout(args.timeout, asked).await;

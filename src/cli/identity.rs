@@ -1,12 +1,13 @@
 //! The name, zone and address of a process whose settings leave them to the metadata of its ECS task.
 
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::Ipv4Addr;
 
+use super::addresses::resolve_bind_host;
 use super::failure::Failure;
 use super::setup::Configured;
 use crate::config::{
-    ByteSize, CacheMemory, Capacity, Config, DEFAULT_ZONE, Host, MayVote, ProcessId, ProcessZone,
-    read_host,
+    BindHost, ByteSize, CacheMemory, Capacity, Config, DEFAULT_ZONE, Host, MayVote, ProcessId,
+    ProcessZone,
 };
 use crate::identity::{self, IdentityError, Limits, Task, VARIABLE};
 
@@ -31,6 +32,7 @@ pub(super) async fn complete(
     is_node: bool,
 ) -> Result<Configured, Failure> {
     let config = &mut configured.config;
+    resolve_bind_host(config, &configured.addresses).await?;
     let is_in_task = std::env::var_os(VARIABLE).is_some();
     let needed = needs(config, is_node, is_in_task);
     if is_in_task || needed.is_some() {
@@ -165,23 +167,26 @@ fn zone(set: &ProcessZone, of_task: Option<String>) -> Result<ProcessZone, Failu
 /// The variable of the setting `process.host`, which commands in the same container read, too.
 const HOST_VARIABLE: &str = "GCACHE__PROCESS__HOST";
 
-/// The address that a process with this `--host` listens on.
-pub(super) async fn address(host: Host) -> Result<IpAddr, Failure> {
+/// The address or name that a process with this `--host` listens on.
+pub(super) async fn listening_host(host: BindHost) -> Result<String, Failure> {
     let set = std::env::var(HOST_VARIABLE)
         .ok()
-        .filter(|_| host == Host::Auto);
+        .filter(|_| host == BindHost::Address(Host::Auto));
     let host = match set {
         None => host,
-        Some(text) => read_host(&text).map_err(|expects| {
+        Some(text) => BindHost::parse(&text).map_err(|expects| {
             Failure::Usage(format!("{HOST_VARIABLE} is {text:?}; expected {expects}"))
         })?,
     };
     let is_in_task = std::env::var_os(VARIABLE).is_some();
-    match host {
-        Host::Literal(address) => Ok(address),
-        Host::Auto if !is_in_task => Ok(Ipv4Addr::LOCALHOST.into()),
-        Host::Auto | Host::FromTaskMetadata => Ok(identity::address(&endpoint("--host")?).await?),
-    }
+    Ok(match host {
+        BindHost::Name(name) => name,
+        BindHost::Address(Host::Literal(address)) => address.to_string(),
+        BindHost::Address(Host::Auto) if !is_in_task => Ipv4Addr::LOCALHOST.to_string(),
+        BindHost::Address(Host::Auto | Host::FromTaskMetadata) => {
+            identity::address(&endpoint("--host")?).await?.to_string()
+        }
+    })
 }
 
 /// Returns where the metadata are that `setting` needs.

@@ -3,11 +3,13 @@
 //! Exit codes: 0 done, 1 could not be done, 2 wrongly asked (flags, configuration). Nothing but the
 //! result goes to stdout.
 
+mod addresses;
 mod args;
 mod certs;
 mod changes;
 mod cluster;
 mod cluster_client;
+mod completions;
 mod database_role;
 mod demand;
 mod failure;
@@ -17,6 +19,7 @@ mod hotkeys;
 mod identity;
 mod key;
 mod loadgen;
+mod man;
 mod metrics;
 mod monitoring;
 mod print;
@@ -135,6 +138,8 @@ fn begin(command: Command, as_json: bool) -> Result<(), Failure> {
         Command::Metrics(args) => metrics::list(args.json),
         Command::DatabaseRole(args) => run(1, database_role::make(&args)),
         Command::Monitoring(args) => monitoring::unpack(&args),
+        Command::Completions(args) => completions::print(&args),
+        Command::Man(args) => man::write(&args),
         Command::Certs(command) => certs::certs(&command),
         Command::Healthcheck(args) => run(1, healthcheck::healthcheck(args)),
     }

@@ -9,8 +9,8 @@ use super::failure::Failure;
 use super::print::write;
 use super::warnings;
 use crate::config::{
-    self, AllSections, Config, ConfigError, Flag, Layers, Loaded, LogFormat, NearCache, OriginUrl,
-    ProcessId, Resp, SourceFile, load_all, read_groups,
+    self, Addresses, AllSections, Config, ConfigError, Flag, Layers, Loaded, LogFormat, NearCache,
+    OriginUrl, ProcessId, Resp, SourceFile, load_all, read_groups,
 };
 use crate::machine::cache_bytes;
 use crate::net::listen;
@@ -36,6 +36,8 @@ pub(super) struct Configured {
     pub(super) resp: Resp,
     pub(super) near_cache: NearCache,
     pub(super) frontend_host: Option<IpAddr>,
+    pub(super) addresses: Addresses,
+    pub(super) bootstrap_expect: usize,
     /// The lines of the log that are lost, from the start of logging on.
     pub(super) lost: LostLines,
 }
@@ -70,6 +72,8 @@ pub(super) fn configure(
         resp,
         near_cache,
         frontend_host,
+        addresses,
+        bootstrap_expect,
     } = load_all(&layers).inspect_err(|_| warnings::print(&warnings))?;
     let Loaded { config, printed } = loaded;
     warnings.extend(config::warnings(&config));
@@ -93,6 +97,8 @@ pub(super) fn configure(
         resp,
         near_cache,
         frontend_host,
+        addresses,
+        bootstrap_expect,
         lost,
     }))
 }

@@ -8,6 +8,7 @@
 //! To add a setting: a line in `sections`, and its default with an explanation in `default.toml`.
 //! Then regenerate docs/configuration.md: see `tests/reference.rs`.
 
+mod addresses;
 mod changes;
 mod checks;
 mod document;
@@ -66,6 +67,10 @@ pub use tls::{TextSource, TlsMode};
 pub use tokens::{Access, Scope, Token, TokenSource};
 pub use value::{ByteSize, parse_duration, show_duration};
 
+pub(crate) use addresses::{
+    Addresses, AdvertisedHost, BindHost, is_loopback_host, is_same_host, is_unicast,
+    parse_host_name,
+};
 pub(crate) use checks::warnings;
 pub(crate) use document::from_toml;
 pub(crate) use redact::{
@@ -150,6 +155,9 @@ pub(crate) struct AllSections {
     pub(crate) near_cache: NearCache,
     /// `frontend.host`: where the client ports are bound instead of [`Process::address`].
     pub(crate) frontend_host: Option<IpAddr>,
+    pub(crate) addresses: Addresses,
+    /// `cluster.bootstrap_expect`; 0 disables it.
+    pub(crate) bootstrap_expect: usize,
 }
 
 impl Process {
@@ -194,7 +202,7 @@ impl Raft {
     }
 }
 
-/// Lays `layers` over the defaults.
+/// Lays `layers` over the defaults. A host name in `process.host` is not resolved, and reads as [`Host::Auto`].
 ///
 /// # Errors
 ///
@@ -221,5 +229,7 @@ pub(crate) fn load_all(layers: &Layers<'_>) -> Result<AllSections, ConfigError> 
         resp,
         near_cache: NearCache::read(&settings),
         frontend_host: settings.read("frontend", "host", &names::OPTIONAL_ADDRESS),
+        addresses: Addresses::read(&settings),
+        bootstrap_expect: settings.read("cluster", "bootstrap_expect", &seeds::SEED_COUNT),
     })
 }

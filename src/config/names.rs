@@ -181,7 +181,7 @@ pub(super) const HOST: Text<Host> = Text {
     },
 };
 
-/// The address in `text`, as `process.host` has it.
+/// The address in `text`, as `process.host` has it. Host names are rejected.
 ///
 /// # Errors
 /// What would be right.

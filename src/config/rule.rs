@@ -41,6 +41,11 @@ pub(super) trait Rule {
 
     /// The value as TOML, without credentials.
     fn show(&self, value: &Self::Out) -> String;
+
+    /// Reads `given` and shows it; `None` if the rule does not accept it.
+    fn normalize(&self, given: &Given) -> Option<String> {
+        self.read(given).map(|value| self.show(&value))
+    }
 }
 
 /// A [`Rule`] whatever it reads, for tables of settings.
@@ -67,7 +72,7 @@ impl<R: Rule + Sync> AnyRule for R {
     }
 
     fn show_given(&self, given: &Given) -> Option<String> {
-        self.read(given).map(|value| self.show(&value))
+        self.normalize(given)
     }
 }
 

@@ -8,12 +8,13 @@ use std::net::IpAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use super::addresses::{ADVERTISED_HOST, HostOrName, RESOLVE_TIMEOUT};
 use super::changes::{OPTIONAL_POSTGRES_URL, PUBLICATION};
 use super::front::{ACCESS_LOG, AccessLog, AutoSpan};
 use super::log_filter::LogFilter;
 use super::memory::{CacheMemory, Memory};
 use super::names::{
-    CAPACITY, CLUSTER_NAME, Capacity, HOST, Host, LOG_FORMAT, LogFormat, MayVote, OPTIONAL_ADDRESS,
+    CAPACITY, CLUSTER_NAME, Capacity, Host, LOG_FORMAT, LogFormat, MayVote, OPTIONAL_ADDRESS,
     OPTIONAL_COLLECTOR, OPTIONAL_COMMAND, OPTIONAL_DIRECTORY, OPTIONAL_FILE, OPTIONAL_ORIGIN,
     OPTIONAL_USER, OriginUrl, PROCESS_ID, PROCESS_ZONE, PostgresUrl, ProcessId, ProcessZone, Vote,
 };
@@ -23,7 +24,7 @@ use super::resp::{OptionalPort, PortChoice};
 use super::rule::{Count, Either, Rule, Share, Size, Span, Switch};
 use super::schema::{Key, Schema, Section};
 use super::secret::{OptionalSecret, Secret};
-use super::seeds::{Seed, Seeds};
+use super::seeds::{SEED_COUNT, Seed, Seeds};
 use super::settings::Settings;
 use super::tls::{OPTIONAL_SOURCE, TLS_MODE, TextSource, TlsMode};
 use super::tokens::{ACCESS, Access, Token, Tokens};
@@ -32,13 +33,13 @@ use crate::ownership::loans::LOAN_MAX_MS;
 
 /// Declares sections: `/// doc` `pub Struct("section") { /// doc` `key: Type = rule; … }`.
 ///
-/// A released struct cannot get a field, so its later settings follow the section's name as `key = rule`, and
-/// [`load_all`](super::load_all) reads them.
+/// A released struct cannot get a field, so its later settings follow a field as `+ key = rule;`, or the section's name
+/// as `key = rule` if they come first. [`load_all`](super::load_all) reads them.
 macro_rules! sections {
     ($(
         $(#[$doc:meta])*
         $vis:vis $name:ident($section:literal $(, $extra:ident = $extra_rule:expr)*) {
-            $( $(#[$key_doc:meta])* $key:ident: $type:ty = $rule:expr; )*
+            $( $(#[$key_doc:meta])* $key:ident: $type:ty = $rule:expr; $( + $later:ident = $later_rule:expr; )* )*
         }
     )*) => {
         $(
@@ -72,7 +73,10 @@ macro_rules! sections {
                     name: $section,
                     keys: &[
                         $( Key { name: stringify!($extra), rule: &$extra_rule }, )*
-                        $( Key { name: stringify!($key), rule: &$rule }, )*
+                        $(
+                            Key { name: stringify!($key), rule: &$rule },
+                            $( Key { name: stringify!($later), rule: &$later_rule }, )*
+                        )*
                     ],
                 }, )*
             ],
@@ -108,7 +112,9 @@ sections! {
         /// The name of this process, or where to take it from.
         id: ProcessId = PROCESS_ID;
         /// Listeners bind to it and outgoing connections leave from it: see [`Process::address`].
-        host: Host = HOST;
+        host: Host = HostOrName;
+        + resolve_timeout = RESOLVE_TIMEOUT;
+        + advertise_host = ADVERTISED_HOST;
         /// The availability zone this process runs in: see [`Process::zone`].
         zone: ProcessZone = PROCESS_ZONE;
         /// How the machine is paid for that it runs on.
@@ -117,6 +123,7 @@ sections! {
         admin_port: u16 = PORT;
         /// Where that port is bound in place of [`Process::address`].
         admin_host: Option<IpAddr> = OPTIONAL_ADDRESS;
+        + advertise_admin_port = PORT;
         /// Which log lines are written, as a `tracing` filter.
         log: String = LogFilter;
         /// How log lines look.
@@ -135,6 +142,7 @@ sections! {
         data_dir: Option<PathBuf> = OPTIONAL_DIRECTORY;
         /// Where nodes may be found: hints, of which one that answers is enough.
         seeds: Vec<Seed> = Seeds;
+        + bootstrap_expect = SEED_COUNT;
     }
 
     /// How the processes of the cluster speak to each other.
@@ -159,6 +167,8 @@ sections! {
         grpc_port: u16 = PORT;
         /// The port of Raft; 0 is any free one.
         raft_port: u16 = PORT;
+        + advertise_grpc_port = PORT;
+        + advertise_raft_port = PORT;
         /// The budget of the cache: keys, values and what each entry costs beyond them.
         memory: CacheMemory = Memory(Size { min: ByteSize::mib(1), max: ByteSize::gib(1024) });
         /// How many callers may wait for the load of one key.

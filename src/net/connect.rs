@@ -3,9 +3,10 @@
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 
-use tokio::net::{TcpSocket, TcpStream, lookup_host};
+use tokio::net::{TcpSocket, TcpStream};
 
 use super::caller::Caller;
+use super::resolve::resolve;
 use crate::security::Stream;
 
 /// A connection to a node, from the process `from`: encrypted if that is. While a cluster is changed to TLS, a node that
@@ -50,7 +51,12 @@ pub async fn open(host: &str, port: u16, from: IpAddr) -> io::Result<TcpStream> 
         io::ErrorKind::NotFound,
         "the host name resolved to no addresses",
     );
-    for address in lookup_host((host, port)).await? {
+    let mut addresses = resolve(host, port).await?;
+    // The peers of a process that is bound to one address family most likely listen on the same.
+    if !from.is_unspecified() {
+        addresses.sort_by_key(|address| address.is_ipv4() != from.is_ipv4());
+    }
+    for address in addresses {
         match open_one(address, from).await {
             Ok(stream) => return Ok(stream),
             Err(error) => failure = error,

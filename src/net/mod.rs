@@ -10,6 +10,7 @@ mod expiry;
 mod grpc;
 mod pings;
 mod race;
+mod resolve;
 mod secure;
 
 use std::io;
@@ -31,6 +32,7 @@ pub use grpc::PerConnection;
 pub(crate) use pings::answering_pings_of;
 pub use pings::{PING, answering_pings};
 pub use race::race;
+pub(crate) use resolve::resolve;
 pub use secure::{Unknown, secured};
 
 /// Connections the kernel holds for a listener that accepts too slowly, unless a role says otherwise.
@@ -108,7 +110,7 @@ fn explain(error: &io::Error) -> String {
             "the port is in use by another process; stop that process or choose another port".into()
         }
         io::ErrorKind::AddrNotAvailable => {
-            "the address is not available on this machine; choose another --host".into()
+            "the address is not available on this machine; choose another --host, and pass a NAT address as --advertise-host".into()
         }
         io::ErrorKind::PermissionDenied => {
             "permission denied; ports below 1024 require privileges".into()

@@ -5,6 +5,7 @@ use std::time::Duration;
 use futures_util::stream::{self, Stream, StreamExt};
 use parking_lot::Mutex;
 use prost::bytes::Bytes;
+use tonic::metadata::MetadataMap;
 
 use super::connect::Target;
 use super::control_proto::control_client::ControlClient;
@@ -19,6 +20,7 @@ use super::renewal;
 use crate::ids::{Epoch, NodeId};
 use crate::net::{Connection, Expiry, is_other_name};
 use crate::topology::model::member::MemberRecord;
+use crate::topology::model::rules::is_host;
 use crate::topology::state::State;
 
 /// The largest message of the control service: a state whose groups and their history are as large as
@@ -86,6 +88,32 @@ pub fn reasons(unanswered: &[Unanswered]) -> String {
 pub async fn status(target: &Target, patience: Duration) -> Result<StatusReply, Unanswered> {
     within(target, patience, async |mut client| {
         client.status(StatusRequest {}).await
+    })
+    .await
+}
+
+/// The header of a status response with the node's advertised host, which `raft_port` belongs to.
+const ADVERTISED_HOST: &str = "gcache-advertised-host";
+
+/// Adds the advertised `host` to the headers of a status response.
+pub(crate) fn advertise(headers: &mut MetadataMap, host: &str) {
+    if let Ok(host) = host.parse() {
+        headers.insert(ADVERTISED_HOST, host);
+    }
+}
+
+/// As [`status`], and also returns the node's advertised host. For an older release, that is the target's.
+pub(crate) async fn status_and_host(
+    target: &Target,
+    patience: Duration,
+) -> Result<(StatusReply, String), Unanswered> {
+    within(target, patience, async |mut client| {
+        let response = client.status(StatusRequest {}).await?;
+        let header = response.metadata().get(ADVERTISED_HOST);
+        let host = header.and_then(|host| host.to_str().ok());
+        let host = host.filter(|host| is_host(host)).unwrap_or(&target.host);
+        let host = host.to_owned();
+        Ok(response.map(|status| (status, host)))
     })
     .await
 }
@@ -372,7 +400,7 @@ fn check_size(target: &Target, bytes: usize) -> Result<(), Unanswered> {
 }
 
 /// Speaks to one node.
-type Client = ControlClient<Connection>;
+pub(super) type Client = ControlClient<Connection>;
 
 /// The control service over `channel`.
 fn client(channel: Connection) -> Client {
@@ -387,7 +415,7 @@ async fn channel(target: &Target, patience: Duration) -> Result<(Connection, Exp
     opened.map_err(|reason| Unanswered::unsent(target, reason))
 }
 
-async fn within<T>(
+pub(super) async fn within<T>(
     target: &Target,
     patience: Duration,
     ask: impl AsyncFnOnce(Client) -> Result<tonic::Response<T>, tonic::Status>,

@@ -10,9 +10,9 @@ use crate::config::Flag;
 /// Flags of every long-running command.
 #[derive(Debug, ClapArgs)]
 pub(in crate::cli) struct Common {
-    /// Address to listen on and connect from; auto is the ECS task's address, or 127.0.0.1 outside ECS
+    /// IP address or host name to listen on and connect from; auto is the ECS task's address, or 127.0.0.1 outside ECS
     /// [default: auto]
-    #[arg(long, value_name = "IP", help_heading = NETWORK)]
+    #[arg(long, value_name = "HOST", help_heading = NETWORK)]
     host: Option<String>,
     /// Port for metrics and health checks [default: 2112]
     #[arg(long, value_name = "PORT", help_heading = NETWORK)]
@@ -32,6 +32,17 @@ pub(in crate::cli) struct Common {
     /// Log filter, such as warn,gcache=debug [default: info]
     #[arg(long, value_name = "FILTER", help_heading = CONFIGURATION)]
     log: Option<String>,
+}
+
+/// Flags for the address that a node or frontend announces.
+#[derive(Debug, ClapArgs)]
+pub(in crate::cli) struct Advertise {
+    /// Host name or IP address that others connect to, or from-hostname, if it differs from --host
+    #[arg(long, value_name = "HOST", help_heading = NETWORK)]
+    advertise_host: Option<String>,
+    /// Admin port that others connect to, if it differs from --admin-port
+    #[arg(long, value_name = "PORT", help_heading = NETWORK)]
+    advertise_admin_port: Option<String>,
 }
 
 /// Flags that name the cluster.
@@ -66,6 +77,22 @@ impl Common {
             flag("--zone", "process.zone", &self.zone),
             flag("--admin-port", "process.admin_port", &self.admin_port),
             flag("--log", "process.log", &self.log),
+        ]
+        .into_iter()
+        .flatten()
+    }
+}
+
+impl Advertise {
+    pub(in crate::cli) fn flags(&self) -> impl Iterator<Item = Flag> {
+        let (host, port) = (&self.advertise_host, &self.advertise_admin_port);
+        [
+            flag("--advertise-host", "process.advertise_host", host),
+            flag(
+                "--advertise-admin-port",
+                "process.advertise_admin_port",
+                port,
+            ),
         ]
         .into_iter()
         .flatten()

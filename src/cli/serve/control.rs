@@ -2,9 +2,10 @@
 
 use std::net::SocketAddr;
 
+use crate::cli::addresses::advertised_host;
 use crate::cli::failure::Failure;
 use crate::cli::setup::{bind, name};
-use crate::config::Config;
+use crate::config::{Addresses, Config};
 use crate::identity::protection::{self, Agent};
 use crate::ids::Incarnation;
 use crate::machine::cache_bytes;
@@ -17,19 +18,25 @@ use crate::topology::model::member::{MAX_WEIGHT, Zone};
 use crate::topology::model::rules::is_name;
 
 /// Fails if a node cannot go by its name or its address.
-pub(super) fn check(config: &Config) -> Result<(), Failure> {
-    let (name, address) = (name(config), config.process.address());
+pub(super) fn check(config: &Config, addresses: &Addresses) -> Result<(), Failure> {
+    let name = name(config);
     if !is_name(&name) {
         return Err(Failure::Usage(format!(
             "{name:?} is not a valid node name: pass --id NAME with 1 to 63 characters from a-z 0-9 . -, starting and ending with a letter or digit"
         )));
     }
-    if address.is_unspecified() {
-        return Err(Failure::Usage(format!(
-            "--host {address} is a wildcard address; a node needs an address that other processes can connect to"
-        )));
-    }
-    Ok(())
+    node_host(config, addresses).map(drop)
+}
+
+/// The host that a node advertises.
+fn node_host(config: &Config, addresses: &Addresses) -> Result<String, Failure> {
+    advertised_host(config, addresses)?.ok_or_else(|| {
+        Failure::Usage(format!(
+            "--host {} is a wildcard address; a node needs an address that other processes can connect to: add \
+             --advertise-host with this machine's name or IP address",
+            config.process.address()
+        ))
+    })
 }
 
 /// The part in the control plane of a node whose gRPC listens on `grpc_port`. Its weight is its memory.
@@ -41,6 +48,7 @@ pub(super) fn check(config: &Config) -> Result<(), Failure> {
 /// `cluster.data_dir` is not set, which `require` refuses.
 pub(super) fn parts(
     config: &Config,
+    addresses: &Addresses,
     grpc_port: u16,
     is_founder: bool,
     security: Security,
@@ -58,10 +66,12 @@ pub(super) fn parts(
     Ok(Parts {
         own: Joiner {
             name: name(config).into(),
-            host: address.to_string().into(),
-            raft_port: raft.port(),
-            grpc_port,
-            admin_port: config.process.admin_port,
+            host: node_host(config, addresses)?.into(),
+            raft_port: addresses.advertise_raft_port.unwrap_or(raft.port()),
+            grpc_port: addresses.advertise_grpc_port.unwrap_or(grpc_port),
+            admin_port: addresses
+                .advertise_admin_port
+                .unwrap_or(config.process.admin_port),
             zone: Zone::new(config.process.zone()),
             weight: mebibytes.clamp(1, MAX_WEIGHT),
             incarnation: Incarnation(0),

@@ -189,6 +189,7 @@ pub(in crate::cli) async fn dev(
         near_cache,
         frontend_host,
         lost,
+        ..
     } = configured;
     let extras = dev::Extras {
         resp: Some(resp),

@@ -6,13 +6,14 @@ use clap::Args as ClapArgs;
 
 use super::process::Process;
 use crate::admin::Asked;
-use crate::cli::args::common::{Cluster, Common, flag};
+use crate::cli::addresses::advertised_host;
+use crate::cli::args::common::{Advertise, Cluster, Common, flag};
 use crate::cli::args::help::NETWORK;
 use crate::cli::failure::Failure;
 use crate::cli::security;
 use crate::cli::setup::{Configured, bind, name, require};
 use crate::clock::Clock;
-use crate::config::{Config, Flag, NodeAddress, PortChoice, Resp, SEED_PORT, Seed};
+use crate::config::{Addresses, Config, Flag, NodeAddress, PortChoice, Resp, SEED_PORT, Seed};
 use crate::frontend;
 use crate::net::Cores;
 use crate::rpc::control_proto;
@@ -30,6 +31,8 @@ pub(in crate::cli) struct Frontend {
     resp_port: Option<String>,
     #[command(flatten)]
     pub(in crate::cli) common: Common,
+    #[command(flatten)]
+    advertise: Advertise,
 }
 
 impl Frontend {
@@ -38,6 +41,7 @@ impl Frontend {
         let own = flag("--port", "frontend.port", &self.port);
         self.common
             .flags()
+            .chain(self.advertise.flags())
             .chain(self.cluster.flags())
             .chain(own)
             .chain(flag("--resp-port", "resp.port", &self.resp_port))
@@ -79,10 +83,12 @@ pub(in crate::cli) async fn frontend(configured: Configured, cores: Cores) -> Re
         config,
         resp,
         frontend_host,
+        addresses,
         lost,
         ..
     } = configured;
     require(&config, false)?;
+    let own = described(&config, &addresses)?;
     let security = security::of_process(&config, Role::Frontend)?;
     let entrance = security::entrance(&config)?;
     let host = frontend_host.unwrap_or_else(|| config.process.address());
@@ -98,7 +104,7 @@ pub(in crate::cli) async fn frontend(configured: Configured, cores: Cores) -> Re
     let address = listener.local_addr().map_err(anyhow::Error::from)?;
     let resp_address = resp.as_ref().map(|port| port.listener.local_addr());
     let resp_address = resp_address.transpose().map_err(anyhow::Error::from)?;
-    tracing::info!(%address, resp = resp_address.map(tracing::field::display), "frontend started");
+    tracing::info!(%address, resp = resp_address.map(tracing::field::display), version = %env!("CARGO_PKG_VERSION"), commit = %crate::version::COMMIT, "frontend started");
     let capacity = config.process.capacity.word();
     process.registry.describe_process(
         "frontend",
@@ -112,7 +118,7 @@ pub(in crate::cli) async fn frontend(configured: Configured, cores: Cores) -> Re
             cores,
             views: frontend::Views::Followed {
                 seeds: seeds_of_frontend(&config),
-                own: described(&config),
+                own,
             },
             security,
             entrance,
@@ -138,15 +144,14 @@ pub(in crate::cli) async fn frontend(configured: Configured, cores: Cores) -> Re
     process.run(&config, asked, leave).await
 }
 
-/// What a frontend tells nodes of itself.
-fn described(config: &Config) -> control_proto::Process {
-    let address = config.process.address();
-    let host = (!address.is_unspecified()).then(|| address.to_string());
-    control_proto::Process {
+/// What a frontend tells nodes of itself. Without a host, they use the source address of its connection.
+fn described(config: &Config, addresses: &Addresses) -> Result<control_proto::Process, Failure> {
+    let admin_port = addresses.advertise_admin_port;
+    Ok(control_proto::Process {
         name: name(config),
         role: "frontend".into(),
         zone: config.process.zone().into(),
-        host: host.unwrap_or_default(),
-        admin_port: config.process.admin_port.into(),
-    }
+        host: advertised_host(config, addresses)?.unwrap_or_default(),
+        admin_port: admin_port.unwrap_or(config.process.admin_port).into(),
+    })
 }

@@ -2,16 +2,17 @@
 
 use clap::Args as ClapArgs;
 
+use super::bootstrap::initial_members;
 use super::control;
 use super::process::Process;
 use crate::admin::Asked;
-use crate::cli::args::common::{Cluster, Common, flag};
+use crate::cli::args::common::{Advertise, Cluster, Common, flag};
 use crate::cli::args::help::NETWORK;
 use crate::cli::failure::Failure;
 use crate::cli::security;
 use crate::cli::setup::{Configured, bind, origin, require};
 use crate::clock::Clock;
-use crate::config::Flag;
+use crate::config::{Flag, NodeAddress};
 use crate::net::{BACKLOG, Cores};
 use crate::node;
 use crate::security::Role;
@@ -32,8 +33,12 @@ pub(in crate::cli) struct Node {
     /// Memory budget for cached entries, such as 1GiB, or auto [default: 256MiB]
     #[arg(long, value_name = "SIZE")]
     memory: Option<String>,
-    /// Bootstrap a new cluster if no seed belongs to one. Needed if the nodes share no data directory, or if a DNS
-    /// seed resolves only to this node. Use it on one node only, and only once
+    /// Number of initial members, each listed in --seeds. They create the cluster once all have met and none has
+    /// state. Use the same value on every node, and keep it set
+    #[arg(long, value_name = "N")]
+    bootstrap_expect: Option<String>,
+    /// Create a new cluster at once if no responding seed belongs to one. Use it on one node only, and only once;
+    /// prefer --bootstrap-expect
     #[arg(long)]
     pub(in crate::cli) bootstrap: bool,
     /// gRPC port [default: 8001]
@@ -44,6 +49,14 @@ pub(in crate::cli) struct Node {
     raft_port: Option<String>,
     #[command(flatten)]
     pub(in crate::cli) common: Common,
+    #[command(flatten)]
+    advertise: Advertise,
+    /// gRPC port that others connect to, if it differs from --grpc-port
+    #[arg(long, value_name = "PORT", help_heading = NETWORK)]
+    advertise_grpc_port: Option<String>,
+    /// Raft port that other nodes connect to, if it differs from --raft-port
+    #[arg(long, value_name = "PORT", help_heading = NETWORK)]
+    advertise_raft_port: Option<String>,
 }
 
 impl Node {
@@ -52,13 +65,29 @@ impl Node {
         let own = [
             flag("--id", "process.id", &self.id),
             flag("--data-dir", "cluster.data_dir", &self.data_dir),
+            flag(
+                "--bootstrap-expect",
+                "cluster.bootstrap_expect",
+                &self.bootstrap_expect,
+            ),
             flag("--grpc-port", "node.grpc_port", &self.grpc_port),
             flag("--raft-port", "node.raft_port", &self.raft_port),
+            flag(
+                "--advertise-grpc-port",
+                "node.advertise_grpc_port",
+                &self.advertise_grpc_port,
+            ),
+            flag(
+                "--advertise-raft-port",
+                "node.advertise_raft_port",
+                &self.advertise_raft_port,
+            ),
             flag("--memory", "node.memory", &self.memory),
             flag("--origin", "origin.url", &self.origin),
         ];
         self.common
             .flags()
+            .chain(self.advertise.flags())
             .chain(self.cluster.flags())
             .chain(own.into_iter().flatten())
             .collect()
@@ -73,11 +102,14 @@ pub(in crate::cli) async fn node(
     let Configured {
         config,
         near_cache,
+        addresses,
+        bootstrap_expect,
         lost,
         ..
     } = configured;
     require(&config, true)?;
-    control::check(&config)?;
+    let initial_members = initial_members(bootstrap_expect, &config.cluster.seeds, is_founder)?;
+    control::check(&config, &addresses)?;
     let security = security::of_process(&config, Role::Node)?;
     let origin = origin(&config)?.expect("required above");
     let listener = bind(
@@ -87,11 +119,21 @@ pub(in crate::cli) async fn node(
         BACKLOG,
     )?;
     let address = listener.local_addr().map_err(anyhow::Error::from)?;
-    let control = control::parts(&config, address.port(), is_founder, security.clone())?;
+    let control = control::parts(
+        &config,
+        &addresses,
+        address.port(),
+        is_founder,
+        security.clone(),
+    )?;
     let (name, zone) = (control.own.name.clone(), control.own.zone.clone());
     let process = Process::begin(&config, &lost, &cores)?;
     security.keep(&process.registry, &process.shutdown);
-    tracing::info!(node = %name, %address, origin = %origin.describe(), "node started");
+    let advertised = NodeAddress {
+        host: control.own.host.to_string(),
+        port: control.own.grpc_port,
+    };
+    tracing::info!(node = %name, %address, %advertised, origin = %origin.describe(), version = %env!("CARGO_PKG_VERSION"), commit = %crate::version::COMMIT, "node started");
     let capacity = config.process.capacity.word();
     process
         .registry
@@ -100,6 +142,7 @@ pub(in crate::cli) async fn node(
     let node = node::start_with(
         &config,
         &near_cache,
+        initial_members,
         node::Parts {
             place: node::Place::Agreed(Box::new(control)),
             listener,

@@ -1,5 +1,6 @@
 //! Starts a node's end of the link to the reader.
 
+use std::net::SocketAddr;
 use std::sync::Arc;
 
 use tokio::sync::watch;
@@ -26,6 +27,8 @@ pub(in crate::node) struct Parts {
     pub(in crate::node) me: Me,
     pub(in crate::node) view: watch::Receiver<Arc<View>>,
     pub(in crate::node) from: Caller,
+    /// The bind address of the gRPC port.
+    pub(in crate::node) listening: Option<SocketAddr>,
     pub(in crate::node) gate: Gate,
     pub(in crate::node) tracker: ChangeTracker,
     pub(in crate::node) hub: Hub,
@@ -65,6 +68,7 @@ pub(in crate::node) fn start(
         me: parts.me,
         views: parts.view.clone(),
         from: parts.from,
+        listening: parts.listening,
         tracker: parts.tracker.clone(),
         invalidator,
     };

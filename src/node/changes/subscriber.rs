@@ -2,6 +2,7 @@
 
 use std::collections::VecDeque;
 use std::convert::Infallible;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -57,6 +58,8 @@ pub(super) struct Subscriber {
     pub(super) me: Me,
     pub(super) views: watch::Receiver<Arc<View>>,
     pub(super) from: Caller,
+    /// The bind address of this node's gRPC port.
+    pub(super) listening: Option<SocketAddr>,
     pub(super) tracker: ChangeTracker,
     pub(super) invalidator: Invalidator,
 }
@@ -133,8 +136,21 @@ impl Subscriber {
             cluster: view.cluster().to_owned(),
             term: changes.term,
             name: Arc::clone(&reader.name),
-            target: Target::of(reader, &self.from),
+            target: match self.listening {
+                Some(listening) if reader.id == self.me.get() => self.local_target(listening),
+                _ => Target::of(reader, &self.from),
+            },
         })
+    }
+
+    /// This node at its bind address. Behind NAT, a node often cannot connect to its own advertised address.
+    fn local_target(&self, listening: SocketAddr) -> Target {
+        let address = match listening.ip() {
+            IpAddr::V4(Ipv4Addr::UNSPECIFIED) => Ipv4Addr::LOCALHOST.into(),
+            IpAddr::V6(Ipv6Addr::UNSPECIFIED) => Ipv6Addr::LOCALHOST.into(),
+            address => address,
+        };
+        Target::new(address.to_string(), listening.port(), self.from.clone())
     }
 
     /// Connects to one reader, again whenever the stream ends.

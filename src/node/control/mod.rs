@@ -12,6 +12,7 @@ mod operate;
 mod remove;
 mod service;
 
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
 
@@ -19,9 +20,9 @@ use parking_lot::{Mutex, RwLock};
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 
-use super::member::{Life, Obstacles, Renewer, Shared, empty_view};
+use super::member::{Bootstrapper, Life, Obstacles, OwnAddress, Renewer, Shared, empty_view};
 use crate::clock::Clock;
-use crate::config::Seed;
+use crate::config::{NodeAddress, Seed};
 use crate::discovery::Discovery;
 use crate::identity::protection::Agent;
 use crate::membership::leaving::Stage;
@@ -30,6 +31,7 @@ use crate::net::{Caller, Gate};
 use crate::node::diagnostics::inspect::Inspector;
 use crate::node::me::Me;
 use crate::raft::driver::Settings;
+use crate::rpc::seed_monitor::SeedMonitor;
 use crate::shutdown::Shutdown;
 use crate::topology::commands::Joiner;
 
@@ -65,10 +67,20 @@ pub struct Parts {
     pub agent: Option<Agent>,
 }
 
+/// An address of the family that discovery prefers. For a wildcard it would keep both families, and a dual-stack seed
+/// would count as two nodes.
+fn seed_family(bound: IpAddr) -> IpAddr {
+    match bound {
+        IpAddr::V4(_) => Ipv4Addr::LOCALHOST.into(),
+        IpAddr::V6(_) => Ipv6Addr::LOCALHOST.into(),
+    }
+}
+
 /// Starts the node's part in the control plane. The service answers at once; at first it answers that the
 /// node belongs to no cluster yet.
 pub(super) fn start(
     parts: Parts,
+    initial_members: Option<Vec<NodeAddress>>,
     clock: Clock,
     registry: &Registry,
     shutdown: &Shutdown,
@@ -99,13 +111,16 @@ pub(super) fn start(
         origin.allow(Some(0), 0);
     }
     let shared = Arc::new(Shared {
+        bootstrap: initial_members.map(|seeds| Bootstrapper::new(&own.name, seeds)),
+        own_address: OwnAddress::start(&own, from.address, shutdown),
         own,
         origin,
         timelines,
-        discovery: Discovery::start(seeds, from.address, registry, shutdown),
+        discovery: Discovery::start(seeds, seed_family(from.address), registry, shutdown),
         is_founder,
         gate: Gate::new(from.cluster.clone()),
         from,
+        seed_monitor: SeedMonitor::default(),
         me: Me::default(),
         views: watch::Sender::new(Arc::new(empty_view())),
         root: OnceLock::new(),
@@ -119,6 +134,7 @@ pub(super) fn start(
         obstacles: Obstacles::register(registry),
         ended: Mutex::new(None),
     });
+    shared.monitor_seeds(registry);
     let life = Life {
         shared: Arc::clone(&shared),
         path: root,

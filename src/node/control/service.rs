@@ -21,7 +21,8 @@ use crate::node::member::proposals::{PATIENCE, members, redirect};
 use crate::node::member::superseded::promised;
 use crate::node::member::{Leaver, Proposer, Running, Shared};
 use crate::rpc::admission::{Purpose, Ticket};
-use crate::rpc::control::{from_wire, list_followers, process, to_wire};
+use crate::rpc::bootstrap::write_report;
+use crate::rpc::control::{advertise, from_wire, list_followers, process, to_wire};
 use crate::rpc::control_proto::commit_reply::Outcome as CommitOutcome;
 use crate::rpc::control_proto::control_server::Control;
 use crate::rpc::control_proto::enter_reply::Outcome as Reply;
@@ -93,6 +94,12 @@ impl Service {
             None => {}
             Some(Ok(heard)) => readiness.check("seeds", Ok(Some(heard))),
             Some(Err(why)) => readiness.warn("seeds", why),
+        }
+        if let Some(problem) = self.shared.own_address.problem() {
+            readiness.warn("address", problem);
+        }
+        if let Some(split) = self.shared.split() {
+            readiness.warn("split", split.to_string());
         }
         for (name, verdict) in checks(self.membership(), stage, is_isolated) {
             match verdict {
@@ -267,7 +274,8 @@ impl Control for Service {
         if let (Some(process), Some(from)) = (&mut first.follower, from)
             && process.host.is_empty()
         {
-            process.host = from.ip().to_string();
+            // A dual-stack listener reports IPv4 peers as IPv4-mapped addresses.
+            process.host = from.ip().to_canonical().to_string();
         }
         if is_probe {
             return Ok(Response::new(followers::probed(&self.shared).await));
@@ -374,7 +382,12 @@ impl Control for Service {
         request: Request<StatusRequest>,
     ) -> Result<Response<StatusReply>, Status> {
         self.shared.gate.check_if_named(request.metadata())?;
-        Ok(Response::new(self.status()))
+        let mut response = Response::new(self.status());
+        advertise(response.metadata_mut(), &self.shared.own.host);
+        if let Some(bootstrap) = &self.shared.bootstrap {
+            write_report(&bootstrap.report(), response.metadata_mut());
+        }
+        Ok(response)
     }
 
     async fn enter(&self, request: Request<EnterRequest>) -> Result<Response<EnterReply>, Status> {

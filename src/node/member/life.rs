@@ -314,11 +314,14 @@ impl Life {
     fn note_silent_log(&self, running: &Running) {
         let (shared, own) = (&self.shared, &self.shared.own);
         if !*shared.has_been_up.borrow() && shared.obstacles.latest().is_none() {
-            let place = format!("{}:{}", own.host, own.raft_port);
+            let place = Address {
+                host: own.host.to_string(),
+                port: own.raft_port,
+            };
             let knows_leader = running.leads() != Leads::Nobody;
             shared
                 .obstacles
-                .note(Obstacle::of_silent_log(&place, knows_leader));
+                .note(Obstacle::of_silent_log(&place.to_string(), knows_leader));
         }
     }
 }

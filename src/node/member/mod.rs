@@ -10,6 +10,7 @@
 //! without a log. `timelines` reports database timelines. `proposer` commits the commands of background tasks. The data plane goes on, whatever happens here.
 
 mod admission;
+mod bootstrap;
 mod collect;
 mod enter;
 mod leave;
@@ -17,6 +18,7 @@ mod life;
 mod observe;
 mod obstacles;
 mod outlive;
+mod own_address;
 pub(super) mod proposals;
 mod proposer;
 mod protect;
@@ -24,6 +26,7 @@ mod raft_link;
 mod renew;
 mod seeds;
 mod share;
+mod split;
 pub(super) mod superseded;
 mod timelines;
 
@@ -49,24 +52,33 @@ use crate::raft::latch::Root;
 use crate::raft::log::Ident;
 use crate::raft::thread::Handle;
 use crate::rpc::pipeline::Target;
+use crate::rpc::seed_monitor::SeedMonitor;
 use crate::shutdown::Shutdown;
 use crate::topology::commands::Joiner;
 use crate::topology::model::member::MemberRecord;
 use crate::topology::state::State;
 use crate::topology::view::View;
 
+pub(super) use self::bootstrap::Bootstrapper;
 pub use self::leave::Leaver;
 pub(super) use self::life::Life;
 pub(super) use self::obstacles::Obstacles;
+pub(super) use self::own_address::OwnAddress;
 pub(super) use self::proposer::Proposer;
 pub(super) use self::renew::Renewer;
 
 /// The state that the control plane's tasks and its service share.
 pub(in crate::node) struct Shared {
+    /// This node as it announces itself, with its advertised host and ports.
     pub(in crate::node) own: Joiner,
+    pub(in crate::node) own_address: OwnAddress,
     /// Finds the addresses of nodes. A leader uses `lists` to judge whether a silent member may come back.
     pub(in crate::node) discovery: Discovery,
+    /// The cluster of each seed.
+    pub(in crate::node) seed_monitor: SeedMonitor,
     pub(in crate::node) is_founder: bool,
+    /// None without `cluster.bootstrap_expect`.
+    pub(in crate::node) bootstrap: Option<Bootstrapper>,
     /// This process, as the caller of others.
     pub(in crate::node) from: Caller,
     /// Refuses callers of another cluster's name.
@@ -149,9 +161,9 @@ impl Shared {
         others.map(|place| Target::at(place, &self.from)).collect()
     }
 
-    /// Whether `place` is this node's address.
+    /// Whether `place` is this node's advertised address, as written or as resolved.
     pub(in crate::node) fn is_own(&self, place: &NodeAddress) -> bool {
-        place.host.as_str() == &*self.own.host && place.port == self.own.grpc_port
+        self.own_address.matches(place)
     }
 
     /// The addresses of the seeds and of the members in `state`, without this node's.

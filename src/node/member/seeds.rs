@@ -12,7 +12,7 @@ use crate::membership::seen::SeedStatus;
 use crate::raft::latch::Root;
 use crate::raft::transport::Transport;
 use crate::raft::transport::book::{Address, Listing};
-use crate::rpc::control::{from_wire, status};
+use crate::rpc::control::{from_wire, status_and_host};
 
 /// How long a seed may take to answer: most of them are down when a cluster is young.
 const STATUS_PATIENCE: Duration = Duration::from_secs(1);
@@ -21,8 +21,8 @@ const STATUS_PATIENCE: Duration = Duration::from_secs(1);
 /// The obstacle is of one that refuses because it is of a cluster of another name. Cancel-safe.
 pub(super) async fn ask_seeds(shared: &Shared) -> (Vec<SeedStatus>, Option<Obstacle>) {
     let others = shared.others().into_iter().map(|target| async move {
-        let status = match status(&target, STATUS_PATIENCE).await {
-            Ok(status) => status,
+        let (status, host) = match status_and_host(&target, STATUS_PATIENCE).await {
+            Ok(response) => response,
             Err(error) => {
                 tracing::debug!(%error, "failed to query seed");
                 return Err(error.is_other_name.then(|| Obstacle::of_other_name(error)));
@@ -34,7 +34,7 @@ pub(super) async fn ask_seeds(shared: &Shared) -> (Vec<SeedStatus>, Option<Obsta
             cluster: from_wire(&status.cluster).map(ClusterId),
             node: NodeId(status.node),
             incarnation: Incarnation(status.incarnation),
-            host: target.host,
+            host,
             raft_port: u16::try_from(status.raft_port).unwrap_or_default(),
         })
     });

@@ -64,3 +64,25 @@ async fn an_address_of_another_machine_exits_1() {
         ended.stderr
     );
 }
+
+#[tokio::test]
+async fn an_address_that_cannot_be_advertised_is_a_usage_error() {
+    let (files, block) = (files(), Block::claim());
+    let seeds = format!("--seeds {}", block.node(0));
+    let node = format!("node --id one {seeds} --data-dir data --origin memory:rows.csv");
+    for (flags, error) in [
+        ("--advertise-host 0.0.0.0", "not a wildcard"),
+        ("--advertise-host [::]", "not a wildcard"),
+        ("--advertise-host cache.test:8001", "without a port"),
+        ("--advertise-host 10.0.0.256", "a host name or IP address"),
+        ("--advertise-host cache.test", "pass --host 0.0.0.0"),
+        ("--host http://cache.test", "or a host name"),
+        ("--advertise-admin-port 65536", "from 0 to 65535"),
+    ] {
+        for role in [&node, &format!("frontend {seeds}")] {
+            let command = format!("{role} {flags}");
+            let ended = run_in(files.path(), &[], &command).await;
+            assert_usage(&command, &ended, &[error]);
+        }
+    }
+}

@@ -58,7 +58,7 @@ async fn every_mistake_of_every_layer_is_listed_with_its_place() {
     std::fs::write(files.path().join("gcache.toml"), text).unwrap();
     let env = [
         ("GCACHE__FRONTEND__PROT", "1"),
-        ("GCACHE__PROCESS__HOST", "localhost"),
+        ("GCACHE__PROCESS__HOST", "localhost:80"),
     ];
     let command =
         "frontend --config gcache.toml --set pipeline.max_batch=0 --set nonsense --port 70000";

@@ -150,7 +150,7 @@ async fn a_node_takes_its_name_its_zone_and_its_address_from_its_task() {
     let env = [(VARIABLE, tasked.endpoint.as_str())];
     let ended = tasked.gcache("health", &env, &args).ended().await;
     assert_eq!(ended.code, Some(0), "{}", ended.stderr);
-    let args = ["healthcheck", "--host", "here"];
+    let args = ["healthcheck", "--host", "here:2112"];
     let ended = tasked.gcache("health", &env, &args).ended().await;
     assert_eq!(ended.code, Some(2));
     assert!(ended.stderr.contains("an IP address"), "{}", ended.stderr);

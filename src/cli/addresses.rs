@@ -1,0 +1,126 @@
+//! The address that a process binds to and the one that it advertises, from its settings.
+
+use std::net::{IpAddr, UdpSocket};
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep, timeout_at};
+
+use super::failure::Failure;
+use crate::config::{
+    Addresses, AdvertisedHost, Config, Host, Seed, is_loopback_host, is_same_host, is_unicast,
+    parse_host_name,
+};
+use crate::net::resolve;
+
+/// The pause between attempts to resolve `--host`.
+const RETRY_INTERVAL: Duration = Duration::from_millis(500);
+
+/// If `process.host` is a name, sets it to the name's address on this machine.
+pub(super) async fn resolve_bind_host(
+    config: &mut Config,
+    addresses: &Addresses,
+) -> Result<(), Failure> {
+    let Some(name) = &addresses.host_name else {
+        return Ok(());
+    };
+    let address = wait_for_local_address(name, addresses.resolve_timeout).await?;
+    if address.is_loopback() && is_machine_name(name, &hostname()) {
+        let problem = format!(
+            "--host {name} resolves to the loopback address {address} on this machine (see /etc/hosts), which other \
+             machines cannot reach: pass --host 0.0.0.0 --advertise-host {name}, or --host {address} to stay on loopback"
+        );
+        let mut seeds = config.cluster.seeds.iter();
+        if seeds.any(|seed| may_be_remote(seed, name)) {
+            return Err(Failure::Usage(problem));
+        }
+        tracing::warn!(%problem, "listening on loopback only");
+    }
+    tracing::info!(%name, %address, "bind address resolved");
+    config.process.host = Host::Literal(address);
+    Ok(())
+}
+
+/// Retries, because the name of a new pod or VM can be missing, or still have its previous address.
+async fn wait_for_local_address(name: &str, limit: Duration) -> Result<IpAddr, Failure> {
+    let deadline = Instant::now() + limit;
+    let mut last_error = None;
+    while Instant::now() < deadline {
+        match timeout_at(deadline, local_address(name)).await {
+            Ok(Ok(address)) => return Ok(address),
+            Ok(Err(error)) => {
+                if last_error.is_none() {
+                    tracing::warn!(%name, %error, ?limit, "waiting for --host to resolve to a local address");
+                }
+                last_error = Some(error);
+            }
+            Err(_) => break,
+        }
+        sleep(RETRY_INTERVAL).await;
+    }
+    let error = last_error.unwrap_or_else(|| "the resolver did not respond".into());
+    Err(Failure::Failed(format!(
+        "--host {name} did not resolve to an address of this machine within {limit:?} (process.resolve_timeout): \
+         {error}; correct the name, or pass --host 0.0.0.0 --advertise-host {name} if others reach this process by it"
+    )))
+}
+
+/// An address of `name` that can be bound. Prefers addresses other than loopback, then IPv4.
+async fn local_address(name: &str) -> Result<IpAddr, String> {
+    let resolved = resolve(name, 0).await.map_err(|error| error.to_string())?;
+    let mut addresses: Vec<_> = resolved.iter().map(|it| it.ip().to_canonical()).collect();
+    addresses.sort_by_key(|address| (address.is_loopback(), *address));
+    addresses.dedup();
+    let is_local = |ip: &IpAddr| is_unicast(*ip) && UdpSocket::bind((*ip, 0)).is_ok();
+    addresses.iter().copied().find(is_local).ok_or_else(|| {
+        let addresses: Vec<_> = addresses.iter().map(ToString::to_string).collect();
+        format!("it resolves to {}", addresses.join(", "))
+    })
+}
+
+/// Whether `name` is the short or qualified name of the machine, which Debian maps to 127.0.1.1 in /etc/hosts.
+fn is_machine_name(name: &str, hostname: &str) -> bool {
+    let [short, own] = [name, hostname].map(|it| it.split('.').next().unwrap_or(it));
+    !is_loopback_host(name) && short.eq_ignore_ascii_case(own)
+}
+
+fn may_be_remote(seed: &Seed, own_name: &str) -> bool {
+    match seed {
+        Seed::At(seed) => !is_loopback_host(&seed.host) && !is_same_host(&seed.host, own_name),
+        Seed::CloudMap(_) => true,
+    }
+}
+
+fn hostname() -> String {
+    gethostname::gethostname().to_string_lossy().into_owned()
+}
+
+/// The name or address that others connect to. `None` if the process binds a wildcard and advertises nothing else.
+pub(super) fn advertised_host(
+    config: &Config,
+    addresses: &Addresses,
+) -> Result<Option<String>, Failure> {
+    let bound = config.process.address();
+    let host = match &addresses.advertise_host {
+        AdvertisedHost::Unset => {
+            let address = (!bound.to_canonical().is_unspecified()).then(|| bound.to_string());
+            return Ok(addresses.host_name.clone().or(address));
+        }
+        AdvertisedHost::FromHostname => {
+            let hostname = hostname();
+            parse_host_name(&hostname).ok_or_else(|| {
+                Failure::Usage(format!(
+                    "process.advertise_host is \"from-hostname\", but {hostname:?} is not a valid host name: pass \
+                     --advertise-host NAME"
+                ))
+            })?
+        }
+        literal => literal.to_string(),
+    };
+    if config.process.host == Host::Auto && !is_loopback_host(&host) {
+        return Err(Failure::Usage(format!(
+            "--advertise-host is {host}, but --host defaults to {bound}, which other machines cannot reach: pass \
+             --host 0.0.0.0, or --host {bound} if a local proxy forwards the ports"
+        )));
+    }
+    Ok(Some(host))
+}

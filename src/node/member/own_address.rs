@@ -1,0 +1,162 @@
+//! Recognizes this node's advertised gRPC address among the seeds, and checks that its advertised name resolves.
+//!
+//! The node never waits for the name: only its peers need to resolve it, and they may see a different DNS.
+
+use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::time::{sleep, timeout};
+
+use crate::config::{NodeAddress, is_same_host};
+use crate::net::{jittered, resolve};
+use crate::shutdown::Shutdown;
+use crate::topology::commands::Joiner;
+
+/// The maximum pause between lookups of the advertised name, and the same until it first resolves.
+const REFRESH_INTERVAL: Duration = Duration::from_secs(5);
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+
+/// A slower lookup is reported as failed.
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// This node's advertised gRPC address. Clones share the result of the latest lookup.
+#[derive(Clone)]
+pub(in crate::node) struct OwnAddress {
+    advertised: NodeAddress,
+    bound: IpAddr,
+    resolution: Arc<Mutex<Resolution>>,
+}
+
+#[derive(Default)]
+struct Resolution {
+    /// From the latest lookup that succeeded.
+    addresses: Vec<IpAddr>,
+    problem: Option<String>,
+}
+
+impl OwnAddress {
+    /// If `own` advertises a name, resolves it periodically until shutdown. The node listens on `bound`.
+    pub(in crate::node) fn start(own: &Joiner, bound: IpAddr, shutdown: &Shutdown) -> Self {
+        let address = Self {
+            advertised: NodeAddress {
+                host: own.host.to_string(),
+                port: own.grpc_port,
+            },
+            bound,
+            resolution: Arc::default(),
+        };
+        if own.host.parse::<IpAddr>().is_err() {
+            let (address, stop) = (address.clone(), shutdown.clone());
+            shutdown.spawn_critical("advertised name resolver", async move {
+                tokio::select! {
+                    () = address.refresh() => {}
+                    () = stop.begun() => {}
+                }
+            });
+        }
+        address
+    }
+
+    /// Whether `seed` is the advertised address, as written or as resolved.
+    pub(super) fn matches(&self, seed: &NodeAddress) -> bool {
+        let is_resolved = |ip: IpAddr| self.resolution.lock().addresses.contains(&ip);
+        seed.port == self.advertised.port
+            && (is_same_host(&seed.host, &self.advertised.host)
+                || seed.host.parse().is_ok_and(is_resolved))
+    }
+
+    /// Why the advertised name may not lead to this node.
+    pub(in crate::node) fn problem(&self) -> Option<String> {
+        self.resolution.lock().problem.clone()
+    }
+
+    async fn refresh(&self) {
+        loop {
+            let lookup = timeout(LOOKUP_TIMEOUT, resolve(&self.advertised.host, 0)).await;
+            self.record(match lookup {
+                Ok(Ok(found)) => Ok(found.iter().map(SocketAddr::ip).collect()),
+                Ok(Err(error)) => Err(error.to_string()),
+                Err(_) => Err(format!("no response within {LOOKUP_TIMEOUT:?}")),
+            });
+            let is_resolved = !self.resolution.lock().addresses.is_empty();
+            let interval = if is_resolved {
+                REFRESH_INTERVAL
+            } else {
+                RETRY_INTERVAL
+            };
+            sleep(jittered(interval)).await;
+        }
+    }
+
+    fn record(&self, lookup: Result<Vec<IpAddr>, String>) {
+        let (name, bound) = (&self.advertised.host, self.bound);
+        let listens_on_loopback = bound.is_loopback() || bound.is_unspecified();
+        let problem = match &lookup {
+            Err(error) => Some(format!(
+                "the advertised name {name} does not resolve on this machine: {error}"
+            )),
+            Ok(found) if !listens_on_loopback && found.iter().all(IpAddr::is_loopback) => {
+                Some(format!(
+                    "the advertised name {name} resolves to loopback on this machine (see /etc/hosts), but the node \
+                     listens on {bound}, so local frontends and commands may not reach it: pass --host 0.0.0.0"
+                ))
+            }
+            Ok(_) => None,
+        };
+        let mut resolution = self.resolution.lock();
+        if let Ok(found) = lookup {
+            resolution.addresses = found;
+        }
+        if resolution.problem != problem {
+            if let Some(problem) = &problem {
+                tracing::warn!(%problem, "the advertised address may be unreachable");
+            } else {
+                tracing::info!(%name, "advertised name resolved");
+            }
+            resolution.problem = problem;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn at(host: &str, port: u16) -> NodeAddress {
+        let host = host.to_owned();
+        NodeAddress { host, port }
+    }
+
+    fn bound_to(bound: [u8; 4]) -> OwnAddress {
+        OwnAddress {
+            advertised: at("cache-1.test", 8001),
+            bound: bound.into(),
+            resolution: Arc::default(),
+        }
+    }
+
+    #[test]
+    fn a_seed_matches_by_name_or_by_the_latest_address() {
+        let own = bound_to([0; 4]);
+        assert!(own.matches(&at("Cache-1.test.", 8001)));
+        assert!(!own.matches(&at("cache-1.test", 8002)));
+        own.record(Ok(vec![[10, 0, 0, 1].into()]));
+        own.record(Err("timed out".into()));
+        assert!(own.matches(&at("10.0.0.1", 8001)));
+        assert!(own.problem().unwrap().contains("does not resolve"));
+        own.record(Ok(vec![[10, 0, 0, 2].into()]));
+        assert!(own.matches(&at("10.0.0.2", 8001)) && !own.matches(&at("10.0.0.1", 8001)));
+        assert_eq!(own.problem(), None);
+    }
+
+    #[test]
+    fn a_name_on_loopback_is_a_problem_unless_the_node_listens_there() {
+        for (bound, is_problem) in [([10, 0, 0, 1], true), ([0; 4], false)] {
+            let own = bound_to(bound);
+            own.record(Ok(vec![[127, 0, 1, 1].into()]));
+            assert_eq!(own.problem().is_some(), is_problem);
+        }
+    }
+}

@@ -1,0 +1,123 @@
+//! Processes that bind to or advertise host names. Each has its own network namespace and /etc/hosts, which needs root.
+
+use super::addresses::until_targets;
+use crate::harness::control::logs;
+use crate::harness::grown::Grown;
+use crate::harness::setup::group;
+use crate::testkit::http::get;
+use crate::testkit::processes::{Seeds, name};
+use crate::testkit::wait::until;
+
+/// The namespaces have no DNS server, so a name that is not in /etc/hosts should fail quickly.
+const RESOLVER: [(&str, &str); 1] = [("RES_OPTIONS", "timeout:1 attempts:1")];
+
+/// Three hosts whose names are the seeds and do not resolve yet.
+fn cluster() -> Grown {
+    let mut cluster = Grown::apart(3, 1);
+    cluster.seeds = Seeds::Name("N1.test,n2.test,n3.test");
+    cluster.env_frontends = RESOLVER.into();
+    cluster.write("hosts", "");
+    cluster
+}
+
+/// A hosts file with the current addresses.
+fn hosts(cluster: &Grown) -> String {
+    let line = |node: usize| format!("{} {}.test\n", cluster.hosts[node], name(node));
+    (0..3).map(line).collect::<String>() + &format!("{} f1.test\n", cluster.place.frontend(0))
+}
+
+fn run(cluster: &mut Grown, node: usize, flags: &str) {
+    let id = name(node);
+    let line = format!("node --id {id} --data-dir data --origin memory:rows.jsonl {flags}");
+    cluster.run_as(node, &RESOLVER, &line.split(' ').collect::<Vec<_>>());
+}
+
+fn run_on_wildcard(cluster: &mut Grown, node: usize) {
+    let flags = format!("--host 0.0.0.0 --advertise-host {}.test", name(node));
+    run(cluster, node, &flags);
+}
+
+/// Reads enough keys to reach every node.
+async fn until_served(cluster: &Grown) {
+    for key in 0..12 {
+        until("the frontend serves the row", async || {
+            let answer = cluster.get(0, &format!("/v1/scores/key-{key}")).await;
+            (answer.text() == format!("value-{key}"))
+                .then_some(())
+                .ok_or(answer)
+        })
+        .await;
+    }
+}
+
+#[tokio::test]
+async fn names_may_resolve_late_and_change_their_addresses_on_restart() {
+    let mut cluster = cluster();
+    run_on_wildcard(&mut cluster, 0);
+    run_on_wildcard(&mut cluster, 1);
+    let bound_by_name = "--host n3.test --set process.resolve_timeout=5m";
+    run(&mut cluster, 2, bound_by_name);
+    cluster.set_frontends = vec!["process.advertise_host=f1.test".into()];
+    cluster.front();
+    let warning = "the advertised name n1.test does not resolve";
+    cluster.tells(0, warning).await;
+    logs(cluster.process(2), "waiting for --host to resolve").await;
+
+    cluster.write("hosts", &hosts(&cluster));
+    cluster.complete(3).await;
+    cluster.ready(0).await;
+    cluster.write("groups.toml", &group("scores", "ttl = '60s'"));
+    cluster.json(&["group", "apply", "groups.toml"]).await;
+    until_served(&cluster).await;
+    let targets = ["n1", "n2", "n3", "f1"].map(|name| format!("{name}.test:2112"));
+    until_targets(cluster.node_admin(0), targets.into()).await;
+    let health = cluster.operate(&["healthcheck", "--host", "n3.test"]).await;
+    assert_eq!(health.code, Some(0), "{}", health.stderr);
+    logs(cluster.process(0), "advertised name resolved").await;
+    let readiness = get(cluster.node_admin(0), "/readyz?verbose").await.text();
+    assert!(!readiness.contains(warning), "{readiness}");
+
+    // Each node restarts at the previous address of another, while the names still have the old ones.
+    cluster.kill(&[0, 1, 2]);
+    cluster.hosts.rotate_left(1);
+    run_on_wildcard(&mut cluster, 0);
+    run_on_wildcard(&mut cluster, 1);
+    run(&mut cluster, 2, bound_by_name);
+    logs(cluster.process(2), "it resolves to").await;
+    cluster.write("hosts", &hosts(&cluster));
+    cluster.complete(3).await;
+    until_served(&cluster).await;
+}
+
+#[tokio::test]
+async fn a_name_that_maps_to_loopback_on_its_own_host_is_advertised_but_not_bound() {
+    let mut cluster = cluster();
+    let machine = gethostname::gethostname().to_string_lossy().into_owned();
+    let elsewhere = cluster.hosts[1];
+    let lines = format!("127.0.1.1 {machine}.test\n{elsewhere} n2.test\n");
+    cluster.write("hosts", &lines);
+    for (host, code, error) in [
+        (&*format!("{machine}.test"), 2, "loopback address 127.0.1.1"),
+        ("n2.test", 1, &*format!("it resolves to {elsewhere}")),
+        ("missing.test", 1, "did not resolve to an address"),
+    ] {
+        let flags = format!("--host {host} --set process.resolve_timeout=2s");
+        run(&mut cluster, 0, &flags);
+        let ended = cluster.nodes[0].take().expect("it was started");
+        let ended = ended.ended().await;
+        assert_eq!(ended.code, Some(code), "{}", ended.stderr);
+        for part in [error, "pass --host 0.0.0.0 --advertise-host"] {
+            assert!(ended.stderr.contains(part), "{}", ended.stderr);
+        }
+    }
+
+    for node in 0..3 {
+        // A new file each time: the running nodes keep theirs.
+        std::fs::remove_file(cluster.folder().join("hosts")).expect("the file exists");
+        let own = format!("{} ", cluster.hosts[node]);
+        cluster.write("hosts", &hosts(&cluster).replace(&own, "127.0.1.1 "));
+        run_on_wildcard(&mut cluster, node);
+        logs(cluster.process(node), "node started").await;
+    }
+    cluster.complete(3).await;
+}
