@@ -6,7 +6,7 @@
 //! [`Promise`](violation::Promise). `run` is where to begin reading.
 //!
 //! `ownership` is a simulator of its own: caches, moves and leases over a log that is taken for granted. So is
-//! `changes`, for the change stream and its barriers.
+//! `changes`, for the change stream and its barriers, and `bootstrap`, for `cluster.bootstrap_expect`.
 //!
 //! Plain runs break nothing. Wild runs have faults besides that are rarer and worse (`wild`). Rollouts are
 //! services of tasks that are started, replaced and stopped for ever (`rollout`), and break nothing. What wild runs
@@ -19,6 +19,7 @@
 //!
 //! `GCACHE_SIM_SEEDS` says how many seeds, `GCACHE_SIM_SEED` from which one on.
 
+mod bootstrap;
 mod changes;
 mod check;
 mod churn;
