@@ -55,6 +55,9 @@ struct Args {
     /// Run only these cases of `--only hits`
     #[arg(long, value_delimiter = ',', value_parser = PossibleValuesParser::new(hits::case_ids()))]
     case: Vec<String>,
+    /// Also profile the servers of `--only hits` with perf
+    #[arg(long)]
+    profile: bool,
     /// Executable to measure
     #[arg(long, value_name = "PATH", default_value = GCACHE, value_parser = executable, overrides_with = "gcache")]
     gcache: PathBuf,
@@ -174,6 +177,7 @@ async fn main() -> anyhow::Result<()> {
         return measure_hits(&args).await;
     }
     anyhow::ensure!(args.case.is_empty(), "--case requires --only hits");
+    anyhow::ensure!(!args.profile, "--profile requires --only hits");
     let report = compare(&args).await?;
     print(&report.markdown());
     if let Some(folder) = args.folder(args.only.is_none() && report.failures.is_empty()) {
@@ -191,6 +195,7 @@ async fn measure_hits(args: &Args) -> anyhow::Result<()> {
         cases: &args.case,
         scale: args.scale(),
         duration: args.seconds.unwrap_or(hits::DURATION),
+        is_profiled: args.profile,
     };
     let results = hits::measure(&options).await?;
     print(&hits::markdown(&results));

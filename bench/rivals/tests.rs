@@ -6,6 +6,7 @@ mod hits {
     pub(crate) mod cases;
     pub(crate) mod chart;
     pub(crate) mod plan;
+    pub(crate) mod profile;
     pub(crate) mod report;
     pub(crate) mod results;
 }
@@ -17,7 +18,7 @@ use std::time::Duration;
 
 use hits::plan::{Case, Goal, Measure, Role};
 use hits::results::{Comparison, Results, Sample, Verdict};
-use hits::{cases, chart, report};
+use hits::{cases, chart, profile, report};
 use rounds::{Contest, Ratio, Scale, Setting};
 use tokio::time::Instant;
 
@@ -221,4 +222,33 @@ fn the_chart_marks_each_goal_as_met_or_missed() {
     assert_eq!(svg.matches("<g class='met'").count(), 1);
     assert_eq!(svg.matches("<g class='missed'").count(), 2);
     assert!(svg.contains(">0.50, goal 0.7: missed<"), "{svg}");
+}
+
+#[test]
+fn a_profile_divides_the_cpu_time_among_components_by_their_samples() {
+    let script = "\
+        7 ffffffff81a00010 rep_movs_alternative
+        7 ffffffff81b00020 tcp_sendmsg_locked
+        7     55d0c0de0030 <gcache::rpc::body::Decoder as http_body::Body>::poll_frame
+        7     55d0c0de0040 gcache::near_cache::store::Store<V>::get
+        7     55d0c0de0044 gcache::near_cache::store::Store<V>::get
+        7     7f0000000050 [unknown]
+        a warning";
+    let samples: Vec<_> = script
+        .lines()
+        .filter_map(profile::parse)
+        .map(|it| it.1)
+        .collect();
+    let profile = profile::Profile::new("gcache frontend", 3.0, &samples);
+    assert_eq!(profile.components, [0.5, 0.5, 0.0, 0.5, 1.0, 0.0, 0.0, 0.5]);
+    assert_eq!(profile.functions.len(), 2);
+
+    let mut results = all_results();
+    assert!(!report::full(&results).contains("Top functions"));
+    results.comparisons[0].series[0].profiles.push(profile);
+    let text = report::full(&results);
+    assert!(
+        text.contains("| `gcache::near_cache::store::Store<V>::get` 1.00, "),
+        "{text}"
+    );
 }

@@ -35,7 +35,7 @@ fn cpu_clock(process: u32) -> Option<Duration> {
     Some(clock.now().ok()?.into())
 }
 
-fn with_children(process: u32) -> impl Iterator<Item = u32> {
+pub(super) fn with_children(process: u32) -> impl Iterator<Item = u32> {
     std::iter::once(process).chain(proc::children(process))
 }
 

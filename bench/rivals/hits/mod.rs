@@ -9,7 +9,9 @@ mod connection;
 mod invalidation;
 mod load;
 mod meter;
+mod perf;
 mod plan;
+mod profile;
 mod report;
 mod results;
 mod rows;
@@ -22,7 +24,7 @@ use anyhow::Context;
 use tokio::time::Instant;
 
 pub(crate) use self::cases::ids as case_ids;
-use self::plan::Case;
+use self::plan::{Case, Role};
 pub(crate) use self::report::full as markdown;
 use self::results::{Comparison, Memory, Results};
 use self::systems::Systems;
@@ -42,6 +44,9 @@ pub(crate) const DURATION: Duration = Duration::from_millis(600);
 /// A case may repeat one of so many samples because they were disturbed. That bounds the run's time on a busy machine.
 const SAMPLES_PER_RETRY: usize = 6;
 
+/// The duration of the extra sample that is profiled.
+const PROFILE_DURATION: Duration = Duration::from_millis(1_200);
+
 const PROGRAMS: [&str; 7] = [
     "setpriv",
     "nginx",
@@ -60,6 +65,8 @@ pub(crate) struct Options<'a> {
     pub(crate) cases: &'a [String],
     pub(crate) scale: Scale,
     pub(crate) duration: Duration,
+    /// Whether to profile the servers after the rounds of each case.
+    pub(crate) is_profiled: bool,
 }
 
 impl Options<'_> {
@@ -72,6 +79,9 @@ impl Options<'_> {
 pub(crate) async fn measure(options: &Options<'_>) -> anyhow::Result<Results> {
     for program in PROGRAMS {
         find(program)?;
+    }
+    if options.is_profiled {
+        find("perf")?;
     }
     let mut systems = Systems::new(options.gcache)?;
     let mut results = Results {
@@ -134,7 +144,10 @@ async fn compare(
         }
     });
     let samples = rounds.await?;
-    let comparison = Comparison::new(case, samples);
+    let mut comparison = Comparison::new(case, samples);
+    if options.is_profiled {
+        profile(systems, &mut comparison).await?;
+    }
     for verdict in comparison.verdicts() {
         note(&format!(
             "{} against {}, {:?}: {}, goal {}",
@@ -146,6 +159,22 @@ async fn compare(
         ));
     }
     Ok(comparison)
+}
+
+/// Profiles the contestants that count for a goal. PostgreSQL is left out, because its processes start with the load.
+async fn profile(systems: &Systems, comparison: &mut Comparison) -> anyhow::Result<()> {
+    let verdicts = comparison.verdicts();
+    let counted: Vec<_> = verdicts
+        .flat_map(|it| [it.subject.contestant, it.peer.contestant])
+        .collect();
+    for series in &mut comparison.series {
+        let contestant = series.contestant;
+        if counted.contains(&contestant) && contestant.role != Role::Postgres {
+            let profiling = systems.profile(contestant, comparison.case.load, PROFILE_DURATION);
+            series.profiles = profiling.await.with_context(|| contestant.label())?;
+        }
+    }
+    Ok(())
 }
 
 async fn memory(gcache: &Path) -> anyhow::Result<Memory> {

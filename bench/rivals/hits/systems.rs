@@ -11,7 +11,9 @@ use nix::sys::signal::Signal;
 use super::cluster::{Cluster, Shape};
 use super::load::{self, Endpoint, Turn};
 use super::meter::Processes;
+use super::perf;
 use super::plan::{Case, Contestant, Dataset, Load, Protocol, Role};
+use super::profile::Profile;
 use super::results::Sample;
 use super::rows::{self, Rows, redis_key};
 use crate::fill;
@@ -107,7 +109,7 @@ pub(super) struct Systems {
     /// The datasets that have a table.
     rows: HashMap<Dataset, Arc<Rows>>,
     postgres: Postgres,
-    _place: Place,
+    place: Place,
 }
 
 impl Systems {
@@ -119,7 +121,7 @@ impl Systems {
             running: Vec::new(),
             rows: HashMap::new(),
             postgres: Postgres::start(place.folder(), &POSTGRES_SETTINGS, None),
-            _place: place,
+            place,
         })
     }
 
@@ -209,8 +211,7 @@ impl Systems {
         duration: Duration,
     ) -> anyhow::Result<Sample> {
         let spec = Spec::of(contestant, load);
-        let found = self.running.iter().find(|(running, _)| *running == spec);
-        let (_, system) = found.context("the case was not prepared")?;
+        let system = self.system(spec)?;
         let (load, has_writes) = (contestant.adapt(load), contestant.role.has_writes());
         let turn = Turn {
             load,
@@ -243,6 +244,23 @@ impl Systems {
             batch_calls: (messages > 0.0).then(|| (after.calls - before.calls) / messages),
             ..outcome.sample
         })
+    }
+
+    /// Takes a sample under perf.
+    pub(super) async fn profile(
+        &self,
+        contestant: Contestant,
+        load: Load,
+        duration: Duration,
+    ) -> anyhow::Result<Vec<Profile>> {
+        let processes = self.processes(self.system(Spec::of(contestant, load))?, contestant.role);
+        let sampling = self.sample(contestant, load, duration);
+        perf::profile(&processes, self.place.folder(), sampling).await
+    }
+
+    fn system(&self, spec: Spec) -> anyhow::Result<&System> {
+        let found = self.running.iter().find(|(running, _)| *running == spec);
+        Ok(&found.context("the case was not prepared")?.1)
     }
 
     fn endpoint(&self, system: &System, protocol: Protocol) -> Endpoint {
