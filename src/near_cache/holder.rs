@@ -3,9 +3,9 @@
 use std::collections::HashMap;
 use std::hash::BuildHasherDefault;
 use std::sync::Arc;
-use std::sync::atomic::AtomicU8;
 
-use super::store::{Entry, Key, Lease, Store};
+use super::entry::{Entry, Lease};
+use super::store::{Key, Store};
 use super::{Grant, Update};
 use crate::hash::KeyHash;
 use crate::ids::{GroupId, Millis};
@@ -28,10 +28,12 @@ pub struct Fill {
 
 /// A response that the node has lent.
 #[derive(Debug)]
-pub struct Loan<V> {
+pub struct Loan<'a, V> {
     /// The response.
     pub value: V,
-    /// The memory that it occupies outside itself.
+    /// Bytes that are copied into the entry's own allocation.
+    pub inline: &'a [u8],
+    /// The memory that `value` occupies outside itself.
     pub bytes: usize,
     /// For how long it stays fresh.
     pub ttl_ms: u64,
@@ -70,14 +72,16 @@ impl Holder {
         &mut self,
         fill: Fill,
         key: &Key<'_>,
-        loan: Option<Loan<V>>,
+        loan: Option<Loan<'_, V>>,
         store: &Store<V>,
     ) -> bool {
         if self.fills.get(&key.hash) != Some(&fill.number) {
             return false;
         }
         self.fills.remove(&key.hash);
-        let Some(loan) = loan.filter(|loan| loan.bytes <= store.max_value_bytes()) else {
+        let Some(loan) =
+            loan.filter(|loan| loan.bytes + loan.inline.len() <= store.max_value_bytes())
+        else {
             return false;
         };
         let grant = self.grant.as_ref();
@@ -87,16 +91,7 @@ impl Holder {
             .or_insert_with(|| Lease::new(grant.map_or(Millis(0), |grant| grant.until(key.group))));
         let fresh_until = fill.sent_at.plus(loan.ttl_ms);
         self.needed_until = self.needed_until.max(fresh_until);
-        let entry = Entry {
-            group: key.group,
-            key: key.key.into(),
-            value: loan.value,
-            bytes: loan.bytes,
-            filled_at: fill.sent_at,
-            fresh_until,
-            lease: Arc::clone(lease),
-            hits: AtomicU8::new(0),
-        };
+        let entry = Entry::new(key, loan, fill.sent_at, Arc::clone(lease));
         store.insert(key.hash, entry);
         true
     }

@@ -12,14 +12,17 @@
 //! - A new view recalls everything, and the node reports that view only afterwards. A grant lasts at most half of the
 //!   node's own lease, so it ends before a failover.
 
+mod entry;
 mod holder;
 mod store;
+mod table;
 #[cfg(test)]
 mod tests;
 mod tracker;
 
+pub use self::entry::Entry;
 pub use self::holder::{Fill, Holder, Loan};
-pub use self::store::{Found, Key, Store};
+pub use self::store::{Found, Key, Prefetch, Store};
 pub use self::tracker::{Revocation, Tracker, Validity};
 use crate::hash::KeyHash;
 use crate::ids::{GroupId, Millis};

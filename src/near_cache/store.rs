@@ -2,35 +2,35 @@
 //!
 //! An entry is usable only while the lease of the stream that filled it runs, so a reset touches no entry.
 
-use std::hash::BuildHasherDefault;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicU8, AtomicU16, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicPtr, AtomicU16, AtomicUsize, Ordering};
 
+use branches::prefetch_read_data;
 use parking_lot::RwLock;
-use quick_cache::Weighter;
-use quick_cache::unsync::{Cache, DefaultLifecycle};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
+use super::entry::Entry;
+use super::table::{Slot, Table, home};
 use crate::hash::KeyHash;
 use crate::ids::{GroupId, Millis};
-use crate::overload::shares::NumberHasher;
-
-/// The memory of an entry beyond its own fields, key and value: its index, links and allocations.
-const OVERHEAD_BYTES: usize = 96;
 
 /// The smallest shard of a store that has several. A value may fill half of a shard.
 const SHARD_MIN_BYTES: u64 = 4 << 20;
 const SHARDS_MAX: u64 = 64;
 
-/// The budget for each remembered miss, and for each two evicted keys that the eviction policy remembers.
+/// The budget for each remembered miss.
 const BYTES_PER_MISS: u64 = 256;
-const BYTES_PER_ESTIMATED_ENTRY: u64 = 1_024;
 
 /// One of so many first misses is admitted anyway.
 const RANDOM_ADMISSION_ODDS: usize = 16;
 
-/// The number of hits from which an entry is hot. Counting stops there, so further hits write nothing.
+/// The number of hits from which an entry is hot.
 const HOT_HITS: u8 = 4;
+
+/// With fewer slots in all, the entries stay in the CPU cache and prefetching only costs time.
+const PREFETCH_MIN_SLOTS: usize = 4_096;
+
+/// The number of slots that are prefetched before their entries are.
+const PREFETCH_KEYS: usize = 32;
 
 /// A normalized key.
 #[derive(Clone, Copy, Debug)]
@@ -54,65 +54,85 @@ pub enum Found<T> {
     Unwanted,
 }
 
-/// When the lease of one stream ends for one group, by the frontend's clock.
-#[derive(Debug)]
-pub(super) struct Lease(AtomicU64);
+struct Shard<V> {
+    table: RwLock<Table<V>>,
+    /// Where the table's slots were after the last change, for prefetching without the lock. Never dereferenced.
+    slots: AtomicPtr<Slot<V>>,
+    slot_count: AtomicUsize,
+}
 
-impl Lease {
-    pub(super) fn new(until: Millis) -> Arc<Self> {
-        Arc::new(Self(AtomicU64::new(until.0)))
+impl<V> Shard<V> {
+    fn new() -> Self {
+        Self {
+            table: RwLock::new(Table::new()),
+            slots: AtomicPtr::default(),
+            slot_count: AtomicUsize::new(0),
+        }
     }
 
-    pub(super) fn set(&self, until: Millis) {
-        self.0.store(until.0, Ordering::SeqCst);
-    }
-
-    fn until(&self) -> Millis {
-        Millis(self.0.load(Ordering::SeqCst))
+    fn change<T>(&self, change: impl FnOnce(&mut Table<V>) -> T) -> T {
+        let mut table = self.table.write();
+        let result = change(&mut table);
+        let slots = table.slots();
+        self.slots
+            .store(slots.as_ptr().cast_mut(), Ordering::Relaxed);
+        self.slot_count.store(slots.len(), Ordering::Relaxed);
+        result
     }
 }
 
-pub(super) struct Entry<V> {
-    pub(super) group: GroupId,
-    pub(super) key: Box<[u8]>,
-    pub(super) value: V,
-    pub(super) bytes: usize,
-    pub(super) filled_at: Millis,
-    pub(super) fresh_until: Millis,
-    pub(super) lease: Arc<Lease>,
-    pub(super) hits: AtomicU8,
+/// Loads the entries of keys that are about to be read into the CPU cache, so that the waits for memory overlap.
+pub struct Prefetch<'a, V> {
+    store: &'a Store<V>,
+    /// The keys whose slots are being loaded.
+    hashes: [KeyHash; PREFETCH_KEYS],
+    len: usize,
 }
 
-impl<V> Entry<V> {
-    /// Call it under the shard's lock. Otherwise a recall and the next grant could both pass before the lease is checked.
+impl<V> Prefetch<'_, V> {
+    /// Adds a key. Its entry is requested at the latest when this is dropped.
     #[inline]
-    fn serve<T>(&self, key: &Key<'_>, now: Millis, serve: impl FnOnce(&V, u64) -> T) -> Option<T> {
-        let is_valid = now < self.fresh_until.min(self.lease.until());
-        if !is_valid || self.group != key.group || *self.key != *key.key {
-            return None;
+    pub fn push(&mut self, hash: KeyHash) {
+        if self.len == PREFETCH_KEYS {
+            self.prefetch_entries();
         }
-        let hits = self.hits.load(Ordering::Relaxed);
-        if hits < HOT_HITS {
-            self.hits.store(hits + 1, Ordering::Relaxed);
+        let shard = self.store.shard(hash);
+        let home = home(
+            self.store.tag(hash),
+            shard.slot_count.load(Ordering::Relaxed),
+        );
+        prefetch_read_data::<_, 0>(
+            shard
+                .slots
+                .load(Ordering::Relaxed)
+                .wrapping_add(home)
+                .cast_const(),
+        );
+        self.hashes[self.len] = hash;
+        self.len += 1;
+    }
+
+    fn prefetch_entries(&mut self) {
+        for &hash in &self.hashes[..std::mem::take(&mut self.len)] {
+            let table = self.store.shard(hash).table.read();
+            if let Some(entry) = table.get(self.store.tag(hash)).and_then(Slot::entry) {
+                entry.prefetch();
+            }
         }
-        Some(serve(&self.value, now.since(self.filled_at)))
     }
 }
 
-#[derive(Clone)]
-struct BySize;
-
-impl<V> Weighter<KeyHash, Entry<V>> for BySize {
-    fn weight(&self, _: &KeyHash, entry: &Entry<V>) -> u64 {
-        (OVERHEAD_BYTES + size_of::<Entry<V>>() + entry.key.len() + entry.bytes) as u64
+impl<V> Drop for Prefetch<'_, V> {
+    fn drop(&mut self) {
+        self.prefetch_entries();
     }
 }
-
-type Shard<V> = Cache<KeyHash, Entry<V>, BySize, BuildHasherDefault<NumberHasher>>;
 
 /// The near cache of one frontend. Only a [`Holder`](super::Holder) changes it.
 pub struct Store<V> {
-    shards: Box<[RwLock<Shard<V>>]>,
+    shards: Box<[Shard<V>]>,
+    /// Odd. Turns a key's hash into its tag.
+    multiplier: u64,
     shard_bytes: u64,
     /// Fingerprints of recently missed keys. A shard that is half full admits a key at its second miss, so that a scan
     /// costs few copies and little tracking at the nodes.
@@ -121,18 +141,16 @@ pub struct Store<V> {
 
 impl<V> Store<V> {
     /// An empty store whose entries may occupy `max_bytes`.
+    ///
+    /// A random `seed` keeps clients from choosing keys that collide. Equal seeds give equal evictions.
     #[must_use]
-    pub fn new(max_bytes: u64) -> Self {
+    pub fn new(max_bytes: u64, seed: u64) -> Self {
         let count = (max_bytes / SHARD_MIN_BYTES).clamp(1, SHARDS_MAX);
         let shard_bytes = max_bytes / count;
-        let shard = |_| {
-            let entries = (shard_bytes / BYTES_PER_ESTIMATED_ENTRY).max(1) as usize;
-            let (hasher, lifecycle) = (BuildHasherDefault::new(), DefaultLifecycle::default());
-            RwLock::new(Shard::with(entries, shard_bytes, BySize, hasher, lifecycle))
-        };
         let misses = 0..(max_bytes / BYTES_PER_MISS).max(1);
         Self {
-            shards: (0..count).map(shard).collect(),
+            shards: (0..count).map(|_| Shard::new()).collect(),
+            multiplier: xxh3_64_with_seed(&[], seed) | 1,
             shard_bytes,
             misses: misses.map(|_| AtomicU16::new(0)).collect(),
         }
@@ -147,21 +165,27 @@ impl<V> Store<V> {
     /// The memory of all entries, including those that can no longer be served.
     #[must_use]
     pub fn bytes(&self) -> u64 {
-        self.shards.iter().map(|shard| shard.read().weight()).sum()
+        self.shards
+            .iter()
+            .map(|shard| shard.table.read().bytes())
+            .sum()
     }
 
-    /// Looks up a key. On a hit, `serve` gets the value and the milliseconds since it was requested from the node.
+    /// Looks up a key. On a hit, `serve` gets the entry and the milliseconds since it was requested from the node.
     ///
     /// `now` must be read after the request arrived, and after every invalidation that precedes it on its connection
     /// was acknowledged. An earlier time could fall within a lease whose end that invalidation waited for.
     #[inline]
-    pub fn get<T>(&self, key: &Key<'_>, now: Millis, serve: impl FnOnce(&V, u64) -> T) -> Found<T> {
-        let shard = self.shard(key.hash).read();
-        match shard.get(&key.hash) {
-            Some(entry) => entry
-                .serve(key, now, serve)
-                .map_or(Found::Wanted, Found::Hit),
-            None if shard.weight() < self.shard_bytes / 2 || self.note_miss(key.hash) => {
+    pub fn get<T>(
+        &self,
+        key: &Key<'_>,
+        now: Millis,
+        serve: impl FnOnce(&Entry<V>, u64) -> T,
+    ) -> Found<T> {
+        let table = self.shard(key.hash).table.read();
+        match table.get(self.tag(key.hash)) {
+            Some(slot) => serve_valid(slot, key, now, serve).map_or(Found::Wanted, Found::Hit),
+            None if table.bytes() < self.shard_bytes / 2 || self.note_miss(key.hash) => {
                 Found::Wanted
             }
             None if is_randomly_admitted(key.hash, now) => Found::Wanted,
@@ -175,27 +199,48 @@ impl<V> Store<V> {
         &self,
         key: &Key<'_>,
         now: Millis,
-        serve: impl FnOnce(&V, u64) -> T,
+        serve: impl FnOnce(&Entry<V>, u64) -> T,
     ) -> Option<T> {
-        let shard = self.shard(key.hash).read();
-        shard.get(&key.hash)?.serve(key, now, serve)
+        let table = self.shard(key.hash).table.read();
+        serve_valid(table.get(self.tag(key.hash))?, key, now, serve)
+    }
+
+    /// Starts prefetching, unless the store has too few entries for that to pay.
+    #[must_use]
+    pub fn prefetch(&self) -> Option<Prefetch<'_, V>> {
+        let slots = self.shards[0].slot_count.load(Ordering::Relaxed) * self.shards.len();
+        (slots >= PREFETCH_MIN_SLOTS).then(|| Prefetch {
+            store: self,
+            hashes: [KeyHash(0); PREFETCH_KEYS],
+            len: 0,
+        })
     }
 
     pub(super) fn insert(&self, hash: KeyHash, entry: Entry<V>) {
-        self.shard(hash).write().insert(hash, entry);
+        let insert = |table: &mut Table<V>| table.insert(self.tag(hash), entry, self.shard_bytes);
+        self.shard(hash).change(insert);
     }
 
     /// Removes an entry, whose key is admitted again at its next miss. Returns whether it was hot.
     pub(super) fn remove(&self, hash: KeyHash) -> bool {
-        let Some((_, entry)) = self.shard(hash).write().remove(&hash) else {
+        let Some(hits) = self
+            .shard(hash)
+            .change(|table| table.remove(self.tag(hash)))
+        else {
             return false;
         };
         self.note_miss(hash);
-        entry.hits.into_inner() >= HOT_HITS
+        hits >= HOT_HITS
     }
 
-    fn shard(&self, hash: KeyHash) -> &RwLock<Shard<V>> {
+    #[inline]
+    fn shard(&self, hash: KeyHash) -> &Shard<V> {
         &self.shards[scaled(hash.0 >> 8, self.shards.len())]
+    }
+
+    #[inline]
+    fn tag(&self, hash: KeyHash) -> u32 {
+        (hash.0.wrapping_mul(self.multiplier) >> 32) as u32
     }
 
     /// Remembers a missed key, and returns whether it was remembered already.
@@ -204,6 +249,19 @@ impl<V> Store<V> {
         let cell = &self.misses[scaled(hash.0, self.misses.len())];
         cell.swap(fingerprint, Ordering::Relaxed) == fingerprint
     }
+}
+
+#[inline]
+fn serve_valid<V, T>(
+    slot: &Slot<V>,
+    key: &Key<'_>,
+    now: Millis,
+    serve: impl FnOnce(&Entry<V>, u64) -> T,
+) -> Option<T> {
+    let entry = slot.entry()?;
+    let elapsed_ms = entry.elapsed_if_valid(key, now)?;
+    slot.count_hit();
+    Some(serve(entry, elapsed_ms))
 }
 
 /// Keys that share a cell of `Store::misses` and are read in turn erase each other's fingerprints, so that none would ever

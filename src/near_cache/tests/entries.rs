@@ -33,6 +33,23 @@ fn eviction_keeps_the_budget_and_the_popular_keys() {
 }
 
 #[test]
+fn prefetching_starts_in_a_large_store_and_counts_no_hit() {
+    let mut link = Link::new(8 << 20);
+    link.fill(0, 0);
+    assert!(link.store.prefetch().is_none());
+    (1..5_000).for_each(|id| assert!(link.fill(id, 0)));
+    let mut prefetch = link.store.prefetch().unwrap();
+    for _ in 0..10 {
+        (0..10_000).for_each(|id| prefetch.push(hash(id)));
+    }
+    drop(prefetch);
+    link.recall(7);
+    link.deliver();
+    assert_eq!(link.holder.take_hot_keys(), []);
+    assert!((0..5_000).all(|id| link.has(id) == (id != 7)));
+}
+
+#[test]
 fn values_are_stored_up_to_half_of_a_shard() {
     for (budget, largest) in [
         (64 << 10, 32 << 10),
@@ -94,7 +111,7 @@ fn keys_that_share_a_cell_and_are_read_in_turn_are_all_admitted() {
 /// combined its entry with the grant that followed its recall.
 #[test]
 fn a_concurrent_read_never_sees_a_recalled_entry_under_the_next_grant() {
-    let store = Store::new(1 << 20);
+    let store = Store::new(1 << 20, 1);
     let (version, is_done) = (AtomicU64::new(0), AtomicBool::new(false));
     let leased_at = |version: u64| Millis(version * 1_000);
     std::thread::scope(|scope| {

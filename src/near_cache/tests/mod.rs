@@ -37,16 +37,17 @@ fn with_key<T>(id: u64, operation: impl FnOnce(&Key<'_>) -> T) -> T {
     })
 }
 
-fn loan(value: u64, bytes: usize) -> Option<Loan<u64>> {
+fn loan(value: u64, bytes: usize) -> Option<Loan<'static, u64>> {
     Some(Loan {
         value,
+        inline: &[],
         bytes,
         ttl_ms: TTL_MS,
     })
 }
 
 fn get(store: &Store<u64>, id: u64, now: Millis) -> Found<u64> {
-    with_key(id, |key| store.get(key, now, |value, _| *value))
+    with_key(id, |key| store.get(key, now, |entry, _| *entry.value()))
 }
 
 impl Link {
@@ -55,7 +56,7 @@ impl Link {
         let mut link = Self {
             tracker: Tracker::new(EPOCH),
             holder: Holder::default(),
-            store: Store::new(store_bytes),
+            store: Store::new(store_bytes, 1),
             validity: Validity {
                 epoch: EPOCH,
                 lease: LeaseState {
@@ -99,7 +100,7 @@ impl Link {
         fill
     }
 
-    fn finish_fill(&mut self, fill: Fill, id: u64, loan: Option<Loan<u64>>) -> bool {
+    fn finish_fill(&mut self, fill: Fill, id: u64, loan: Option<Loan<'_, u64>>) -> bool {
         with_key(id, |key| {
             self.holder.finish_fill(fill, key, loan, &self.store)
         })

@@ -8,6 +8,6 @@ mod entries;
 mod lessee;
 mod session;
 
-pub(crate) use self::entries::{LocalHit, NearCache};
+pub(crate) use self::entries::{LocalHit, NearCache, Stored};
 pub(crate) use self::lessee::{Fill, Lessee};
 pub(super) use self::session::{Session, Ticket};

@@ -61,7 +61,7 @@ impl NearCache {
         Self {
             clock_rate: dice.within(990..1011),
             dice,
-            store: Store::new(1 << 16),
+            store: Store::new(1 << 16, 0),
             streams: (0..NODES).map(|_| Stream::new(epoch)).collect(),
         }
     }
@@ -103,7 +103,9 @@ impl World {
         let (now, delay) = (self.frontend_clock(), self.near.delay(100));
         self.later(delay, move |world| {
             let store = &world.near.store;
-            let found = with_key(key, |key| store.get(key, now, |value, age| (*value, age)));
+            let found = with_key(key, |key| {
+                store.get(key, now, |entry, age| (*entry.value(), age))
+            });
             if let Found::Hit((value, age_ms)) = found {
                 world.count("near-cache hit");
                 if age_ms > LOAN_MAX_MS {
@@ -130,6 +132,7 @@ impl World {
                 let fill = holder.begin_fill(key.hash, sent_at);
                 let loan = tracker.lend(key.hash, epoch, 100, now).then_some(Loan {
                     value,
+                    inline: &[],
                     bytes: 0,
                     ttl_ms: TTL_MS,
                 });

@@ -19,7 +19,7 @@ impl World {
         let (now, bytes) = (self.near_clock(frontend), key_of(call.key));
         let key = self.near_key(call.key, &bytes);
         let store = &self.near.stores[frontend as usize];
-        match store.get(&key, now, |version, age_ms| (*version, age_ms)) {
+        match store.get(&key, now, |entry, age_ms| (*entry.value(), age_ms)) {
             Found::Hit((version, age_ms)) => {
                 self.seen.near_hits += 1;
                 self.seen.renewed_hits += u64::from(age_ms > LOAN_MAX_MS);
@@ -106,6 +106,7 @@ impl World {
         };
         let loan = response.is_lent.then_some(Loan {
             value: response.version,
+            inline: &[],
             bytes: 0,
             ttl_ms: response.ttl_ms,
         });

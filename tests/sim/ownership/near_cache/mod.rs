@@ -136,7 +136,7 @@ impl NearCaches {
             is_calm: is_used && dice.chance(500),
             term_ms: if dice.chance(200) { 100 } else { LOAN_MAX_MS },
             max_keys: if dice.chance(300) { 1 } else { 100 },
-            stores: (0..FRONTENDS).map(|_| Store::new(store_bytes)).collect(),
+            stores: (0..FRONTENDS).map(|_| Store::new(store_bytes, 0)).collect(),
             streams: Vec::new(),
             current: BTreeMap::new(),
         }

@@ -1,0 +1,118 @@
+//! An entry of the near cache: its metadata, its key and a small value in one allocation. Pure.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use branches::prefetch_read_data;
+use triomphe::ThinArc;
+
+use super::{Key, Loan};
+use crate::ids::{GroupId, Millis};
+
+/// The memory of an entry beyond its header, key and value: its slot, its length and count, and the allocator's rounding.
+const OVERHEAD_BYTES: usize = 64;
+
+const CACHE_LINE_BYTES: usize = 64;
+
+/// Covers the header, a key and a value of about 150 bytes together.
+const PREFETCHED_LINES: usize = 4;
+
+/// When the lease of one stream ends for one group, by the frontend's clock.
+#[derive(Debug)]
+pub(super) struct Lease(AtomicU64);
+
+impl Lease {
+    pub(super) fn new(until: Millis) -> Arc<Self> {
+        Arc::new(Self(AtomicU64::new(until.0)))
+    }
+
+    pub(super) fn set(&self, until: Millis) {
+        self.0.store(until.0, Ordering::SeqCst);
+    }
+
+    fn until(&self) -> Millis {
+        Millis(self.0.load(Ordering::SeqCst))
+    }
+}
+
+struct Header<V> {
+    group: GroupId,
+    key_len: u32,
+    /// The memory that `value` occupies outside itself.
+    external_bytes: usize,
+    filled_at: Millis,
+    fresh_until: Millis,
+    lease: Arc<Lease>,
+    value: V,
+}
+
+/// A stored [`Loan`].
+pub struct Entry<V>(ThinArc<Header<V>, u8>);
+
+impl<V> Entry<V> {
+    /// Copies the key and the loan's inline bytes.
+    pub(super) fn new(
+        key: &Key<'_>,
+        loan: Loan<'_, V>,
+        filled_at: Millis,
+        lease: Arc<Lease>,
+    ) -> Self {
+        let header = Header {
+            group: key.group,
+            key_len: u32::try_from(key.key.len()).expect("keys are at most MAX_KEY_BYTES"),
+            external_bytes: loan.bytes,
+            filled_at,
+            fresh_until: filled_at.plus(loan.ttl_ms),
+            lease,
+            value: loan.value,
+        };
+        let bytes = [key.key, loan.inline].concat();
+        Self(ThinArc::from_header_and_slice(header, &bytes))
+    }
+
+    /// The loan's [`value`](Loan::value).
+    #[must_use]
+    #[inline]
+    pub fn value(&self) -> &V {
+        &self.header().value
+    }
+
+    /// The loan's [`inline`](Loan::inline) bytes.
+    #[must_use]
+    #[inline]
+    pub fn inline(&self) -> &[u8] {
+        &self.0.slice[self.header().key_len as usize..]
+    }
+
+    /// The memory that it is charged for.
+    pub(super) fn bytes(&self) -> u64 {
+        let own = OVERHEAD_BYTES + size_of::<Header<V>>() + self.0.slice.len();
+        (own + self.header().external_bytes) as u64
+    }
+
+    /// Returns the milliseconds since it was requested, if it is for this key and may be served.
+    ///
+    /// Call it under the shard's lock. Otherwise a recall and the next grant could both pass before the lease is checked.
+    #[inline]
+    pub(super) fn elapsed_if_valid(&self, key: &Key<'_>, now: Millis) -> Option<u64> {
+        let header = self.header();
+        let is_valid = now < header.fresh_until.min(header.lease.until())
+            && header.group == key.group
+            && self.0.slice[..header.key_len as usize] == *key.key;
+        is_valid.then(|| now.since(header.filled_at))
+    }
+
+    /// Starts loading it into the CPU cache, without reading it.
+    #[inline]
+    pub(super) fn prefetch(&self) {
+        for line in 0..PREFETCHED_LINES {
+            let address = self.0.heap_ptr().wrapping_byte_add(line * CACHE_LINE_BYTES);
+            prefetch_read_data::<_, 0>(address);
+        }
+    }
+
+    #[inline]
+    fn header(&self) -> &Header<V> {
+        &self.0.header.header
+    }
+}
