@@ -22,6 +22,7 @@ use super::errors::ErrorReply;
 use super::executor::Executor;
 use super::input::Input;
 use super::parser::{Parser, ProtocolError};
+use super::prefetch::Prefetcher;
 use super::schedule::Round;
 use super::session::{Action, Session};
 use crate::http::Limits;
@@ -68,6 +69,7 @@ pub(super) struct Connection<'a, S> {
     signals: Signals<'a>,
     input: Input,
     parser: Parser,
+    prefetcher: Prefetcher,
     source: Source,
     needs_flush: bool,
     closes_when_idle: bool,
@@ -81,6 +83,8 @@ pub(super) struct Connection<'a, S> {
     read_deadline: Option<Instant>,
     /// When the full socket must have taken more.
     write_deadline: Option<Instant>,
+    /// When the replies that wait for the rest of their pipeline are written anyway.
+    held_until: Option<Instant>,
     write_timeout: Duration,
     timer: Pin<Box<Sleep>>,
 }
@@ -105,6 +109,7 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
             signals,
             input: Input::default(),
             parser: Parser::default(),
+            prefetcher: Prefetcher::default(),
             source: Source::Socket,
             needs_flush: false,
             closes_when_idle: false,
@@ -112,6 +117,7 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
             stop_at: None,
             read_deadline: None,
             write_deadline: None,
+            held_until: None,
             write_timeout: limits.write_timeout,
             timer: Box::pin(sleep(Duration::ZERO)),
         }
@@ -230,10 +236,13 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
         now: Instant,
     ) -> Result<bool, ProtocolError> {
         let max_bytes = self.session.max_command_bytes();
+        let router = &self.worker.core().router;
+        self.prefetcher.look_ahead(router, self.input.unparsed());
         let Some(frame) = self.parser.parse(self.input.unparsed(), max_bytes)? else {
             return Ok(false);
         };
         let (len, mut queued) = (frame.len, None);
+        self.prefetcher.consume(len);
         let (session, schedule) = (&self.session, &mut self.executor.schedule);
         if !session.is_in_transaction()
             && let Some(read) = parse_read(frame.args)
@@ -329,8 +338,15 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
 
     /// Writes once, and returns whether that changed anything.
     fn send(&mut self, cx: &mut Context<'_>, now: Instant) -> bool {
-        if self.executor.schedule.output().is_empty() && !self.needs_flush {
-            return false;
+        self.held_until = None;
+        if !self.needs_flush {
+            let Some(unsent) = self.executor.schedule.unsent() else {
+                return false;
+            };
+            self.held_until = unsent.held_until(now);
+            if self.held_until.is_some() {
+                return false;
+            }
         }
         let result = match self.poll_write(cx) {
             Poll::Ready(result) => result,
@@ -378,7 +394,7 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
         Poll::Ready(Ok(()))
     }
 
-    /// Waits for the earliest deadline. A connection that keeps up has none, and never touches its timer.
+    /// Waits for the earliest deadline. A connection that keeps up has none, unless it holds replies back.
     fn poll_timer(&mut self, cx: &mut Context<'_>, now: Instant) -> Poll<()> {
         let recheck = self.write_deadline.map(|at| at.min(now + RECHECK_INTERVAL));
         let deadlines = [
@@ -386,6 +402,7 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
             self.login_deadline,
             self.read_deadline,
             recheck,
+            self.held_until,
             self.executor.resume_at,
             self.worker.paused_until,
         ];

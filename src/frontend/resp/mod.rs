@@ -2,6 +2,7 @@
 
 mod backlog;
 mod closing;
+mod coalesce;
 mod command;
 mod connection;
 mod errors;
@@ -15,6 +16,7 @@ mod listener;
 mod order;
 mod output;
 mod parser;
+mod prefetch;
 mod record;
 mod reply;
 mod schedule;

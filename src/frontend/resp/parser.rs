@@ -106,7 +106,7 @@ impl Parser {
     /// After `None`, call it again with the same input and more. After a frame, remove that frame from the input.
     ///
     /// # Errors
-    /// The input is malformed or too large. The parser must not be used again.
+    /// The input is malformed or too large. The parser must not be used again without a [reset](Self::reset).
     #[inline]
     pub(super) fn parse<'a>(
         &'a mut self,
@@ -132,6 +132,11 @@ impl Parser {
             args: Args { data, spans },
             len: std::mem::take(&mut self.offset),
         }))
+    }
+
+    /// Forgets an incomplete or malformed request.
+    pub(super) fn reset(&mut self) {
+        self.offset = 0;
     }
 
     /// Returns whether the array is complete.

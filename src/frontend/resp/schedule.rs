@@ -17,6 +17,7 @@ use tokio::time::Instant;
 pub(super) use self::plain::Round;
 use self::queue::Queue;
 use super::backlog::Backlog;
+use super::coalesce::Unsent;
 use super::command::{KeyCommand, Verb};
 use super::errors::ErrorReply;
 use super::keys::{self, KeyBuffer};
@@ -64,6 +65,8 @@ pub(super) struct Schedule<'a> {
     /// How many of those reads are in flight.
     repeating: usize,
     backlog: Backlog,
+    /// When the command of the first reply in the output arrived.
+    output_arrival: Option<Instant>,
     is_abandoned: bool,
 }
 
@@ -86,6 +89,7 @@ impl<'a> Schedule<'a> {
             deferred: BTreeMap::new(),
             repeating: 0,
             backlog: Backlog::new(recorder.core.router.gate().reserve()),
+            output_arrival: None,
             is_abandoned: false,
         }
     }
@@ -116,6 +120,26 @@ impl<'a> Schedule<'a> {
 
     pub(super) fn output(&mut self) -> &mut Output {
         &mut self.backlog.output
+    }
+
+    /// Describes the output, unless it is empty.
+    #[inline]
+    pub(super) fn unsent(&self) -> Option<Unsent> {
+        (!self.backlog.output.is_empty()).then(|| Unsent {
+            bytes: self.backlog.output.len(),
+            first_arrival: self.output_arrival,
+            next_arrival: self.next_arrival(),
+        })
+    }
+
+    /// When the first command whose reply is not encoded arrived, if it has keys.
+    #[inline]
+    fn next_arrival(&self) -> Option<Instant> {
+        match self.entries.front() {
+            Some(Entry::Keys(_, started)) => Some(started.at),
+            Some(Entry::Ready(_)) => None,
+            None => self.queue.commands.front().map(|command| command.at),
+        }
     }
 
     /// Adds the encoded reply of a command without keys.
@@ -412,6 +436,9 @@ impl<'a> Schedule<'a> {
     /// Encodes the replies of the finished commands at the front, and returns whether there were any.
     pub(super) fn encode_finished(&mut self, now: Instant) -> bool {
         let before = self.first_entry;
+        if self.backlog.output.is_empty() {
+            self.output_arrival = self.next_arrival();
+        }
         self.encode_plain(now);
         self.queue.tidy(RETAINED_MAX);
         let is_finished = |entry: &mut Entry<'_>| match entry {

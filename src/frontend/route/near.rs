@@ -5,10 +5,10 @@ use crate::frontend::nodes::Routing;
 use crate::frontend::request::ReadMode;
 use crate::hash::KeyHash;
 use crate::ids::{GroupId, Millis};
-use crate::near_cache::{Found, Key};
+use crate::near_cache::{Found, Key, Prefetch};
 use crate::ownership::borrowed::{self, Look};
 use crate::rpc::borrowing;
-use crate::rpc::lease::{Fill, LocalHit};
+use crate::rpc::lease::{Fill, LocalHit, Stored};
 use crate::rpc::pipeline::Pipeline;
 use crate::rpc::proto::{Call, Role};
 use crate::rpc::wire::Reply;
@@ -124,6 +124,11 @@ impl Router {
             now: None,
             hits: 0,
         }
+    }
+
+    /// Starts prefetching near-cache entries, if there are enough of them for that to pay.
+    pub(in crate::frontend) fn prefetch_local(&self) -> Option<Prefetch<'_, Stored>> {
+        self.near_cache.prefetch()
     }
 
     /// Whether such a read may be served by the near cache, and fill it.

@@ -52,6 +52,7 @@ async fn frontends_serve_entries_locally_until_they_expire() {
             absent_rows_are_served_until_they_are_invalidated,
             an_entry_expires_when_the_nodes_entry_does,
             other_groups_are_not_served_locally,
+            prefetched_pipelines_get_their_own_values,
         );
     };
     tokio::join!(
@@ -108,6 +109,48 @@ async fn no_kind_of_read_reaches_the_node(f: &Fixture) {
         Ok(())
     })
     .await;
+}
+
+/// The near cache has enough entries to be prefetched, with values on both sides of the limit for inline storage.
+async fn prefetched_pipelines_get_their_own_values(f: &Fixture) {
+    let mut rows = Vec::new();
+    for (letter, bytes) in [("a", 0), ("b", 100), ("c", 512), ("d", 513)] {
+        let value = letter.repeat(bytes);
+        let keys = f.insert("rows", 600, &value).await;
+        keys.until_local(f.holder(), &value).await;
+        rows.extend(
+            keys.names()
+                .into_iter()
+                .map(|name| (name, Reply::bulk(&value))),
+        );
+    }
+    let plain = f.insert("plain", 1, "plain").await.names().remove(0);
+    let (mut random, mut commands, mut expected) =
+        (fastrand::Rng::with_seed(1), Vec::new(), Vec::new());
+    for _ in 0..1_000 {
+        let count = random.usize(1..80);
+        let (names, values): (Vec<_>, Vec<_>) = (0..count)
+            .map(|_| rows[random.usize(..rows.len())].clone())
+            .unzip();
+        let (command, reply) = match random.u8(..40) {
+            0 => (format!("MGET {}", names.join(" ")), Reply::Array(values)),
+            1 => (format!("DEL {}", names[0]), Reply::Integer(1)),
+            2 => (format!("GET {plain}"), Reply::bulk("plain")),
+            3 => ("PING".to_owned(), Reply::simple("PONG")),
+            _ => (format!("GET {}", names[0]), values[0].clone()),
+        };
+        commands.push(command);
+        expected.push(reply);
+    }
+    let input = [&resp::encode_all(&commands)[..], b"*1\r\n?"].concat();
+    let mut client = Client::connect(f.cluster.resp(HOLDER)).await;
+    for part in input.chunks(997) {
+        client.send(part).await;
+    }
+    for (command, reply) in commands.iter().zip(expected) {
+        assert_eq!(client.reply().await, reply, "{command}");
+    }
+    client.reply().await.assert_error("ERR", "Protocol error");
 }
 
 async fn wait_until(deadline: Instant) {

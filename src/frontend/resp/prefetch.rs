@@ -1,0 +1,73 @@
+//! Prefetches the near-cache entries of the reads in a connection's input, before those commands are handled.
+//!
+//! In a large near cache, waiting for memory costs more than parsing the commands twice. It never changes a reply.
+
+use super::command::{parse_read, split_key};
+use super::parser::Parser;
+use crate::frontend::request::ReadMode;
+use crate::frontend::route::Router;
+use crate::hash::KeyHash;
+
+/// Less input holds too few keys for their waits to overlap.
+const INPUT_MIN_BYTES: usize = 96;
+
+/// The most input that one scan parses.
+const INPUT_MAX_BYTES: usize = 8 << 10;
+
+/// A scan ends with the command that reaches this many keys, so that the entries still are in the CPU cache when needed.
+const KEYS_PER_SCAN: usize = 64;
+
+#[derive(Default)]
+pub(super) struct Prefetcher {
+    parser: Parser,
+    /// The length of the unhandled input that needs no further scan.
+    scanned_bytes: usize,
+    /// That of the previous key of a scan.
+    group_name: Vec<u8>,
+}
+
+impl Prefetcher {
+    /// Call it with the unhandled input before each command is parsed.
+    #[inline]
+    pub(super) fn look_ahead(&mut self, router: &Router, input: &[u8]) {
+        if self.scanned_bytes == 0 && input.len() >= INPUT_MIN_BYTES {
+            let input = &input[..input.len().min(INPUT_MAX_BYTES)];
+            self.scanned_bytes = self.scan(router, input).unwrap_or(input.len());
+        }
+    }
+
+    /// Notes that a command has been removed from the input.
+    #[inline]
+    pub(super) fn consume(&mut self, bytes: usize) {
+        self.scanned_bytes = self.scanned_bytes.saturating_sub(bytes);
+    }
+
+    /// Returns the length of the commands that it has scanned, or `None` if the rest of the input is not worth scanning.
+    #[inline(never)]
+    fn scan(&mut self, router: &Router, input: &[u8]) -> Option<usize> {
+        let mut prefetch = router.prefetch_local()?;
+        let (mut offset, mut keys, mut group) = (0, 0, None);
+        while keys < KEYS_PER_SCAN {
+            let Ok(Some(frame)) = self.parser.parse(&input[offset..], INPUT_MAX_BYTES) else {
+                self.parser.reset();
+                return None;
+            };
+            offset += frame.len;
+            let read = parse_read(frame.args);
+            for name in read.into_iter().flat_map(|read| read.keys.iter()) {
+                let (name, key) = split_key(name)?;
+                if group.is_none() || self.group_name != name {
+                    group = router.with_group(str::from_utf8(name).ok()?, |group| {
+                        router
+                            .uses_near_cache(ReadMode::Normal, group)
+                            .then_some(group.id)
+                    })?;
+                    name.clone_into(&mut self.group_name);
+                }
+                prefetch.push(KeyHash::of(group?, key));
+                keys += 1;
+            }
+        }
+        Some(offset)
+    }
+}
