@@ -17,10 +17,15 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 from pathlib import Path
 
+import hosts
+
 ROOT = Path(__file__).resolve().parent.parent
 
 # Every page with a directive is run. These must have one.
-REQUIRED = {"README.md", *(f"docs/{page}.md" for page in ("quickstart", "deployment", "security", "aws", "local-ecs"))}
+REQUIRED = {
+    "README.md",
+    *(f"docs/{page}.md" for page in ("quickstart", "deployment", "production", "security", "aws", "local-ecs")),
+}
 
 # For one block, which may include a cold build.
 TIMEOUT = 1200
@@ -41,7 +46,7 @@ class Failure(Exception):
 
 @dataclass
 class Step:
-    """A code block, or a `stop` directive."""
+    """A code block, or a `stop` or `hosts` directive."""
 
     line: int = 0
     action: str = "run"
@@ -58,6 +63,8 @@ def parse(text: str) -> Iterator[Step]:
         line = text.count("\n", 0, match.start()) + 1
         if directive == "stop":
             yield Step(line, "stop")
+        elif directive == "hosts" and argument:
+            yield Step(line, "hosts", argument)
         elif directive == "expect" and argument:
             step.expected.append(argument)
         elif directive in ("serve", "skip", "file") and argument:
@@ -90,6 +97,9 @@ class Session:
             (self.folder / step.argument).write_text(step.code)
         elif step.action == "stop":
             self.stop_servers()
+        elif step.action == "hosts":
+            setup = hosts.provide(step.argument.split(), self.folder, self.scratch, self.env)
+            self.perform(Step(step.line, code=setup))
         elif step.action != "skip":
             log = self.scratch / f"{step.line}.log"
             log.touch()
@@ -185,7 +195,7 @@ def main(arguments: list[str]) -> None:
         try:
             run_page(page, ROOT, scratch)
         except Failure as failure:
-            sys.exit(f"{page}: {failure}")
+            sys.exit(f"{page}: {failure}{hosts.logs(scratch)}")
         return
     if os.geteuid() != 0:
         sys.exit("manual: this needs root, for namespaces and the local ECS")

@@ -36,6 +36,7 @@ class Manual(unittest.TestCase):
             (good + block("exit 3", "serve ready"), "exit code 3"),
             (good + block("echo other", "expect ok"), "does not match"),
             (good + block("true", "skip"), "incomplete"),
+            (good + block("true", "hosts"), "incomplete"),
             (good + block("true", "expcet ok"), "unknown"),
             (good + "<!-- test: expect ok -->\n", "no block"),
             (block("true"), "no block has an expect"),

@@ -1,0 +1,78 @@
+"""What a multi-host guide assumes: Debian hosts with names, a PostgreSQL server, and the package.
+
+The page's own namespaces are the reader's workstation, and everything here ends with its PID namespace.
+"""
+
+import shlex
+import subprocess
+from pathlib import Path
+
+HERE = Path(__file__).resolve().parent
+
+WORKSTATION, DATABASE = "192.0.2.2", "192.0.2.3"
+
+SCHEMA = """
+CREATE ROLE owner LOGIN CREATEROLE PASSWORD 'PASSWORD';
+CREATE DATABASE app OWNER owner;
+\\connect app
+SET ROLE owner;
+CREATE TABLE users (id int PRIMARY KEY, name text);
+INSERT INTO users VALUES (1, 'Ann'), (2, 'Bea');
+"""
+
+
+def provide(names: list[str], folder: Path, scratch: Path, env: dict[str, str]) -> str:
+    """Starts the hosts and the database. Returns the commands that complete the setup in the page's shell."""
+    state = scratch / "hosts"
+    connect(names, state)
+    command = [str(folder / "tests/postgres"), "--host", DATABASE]
+    server = subprocess.Popen(command, env=env, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL, text=True)
+    assert server.stdout
+    url = server.stdout.readline().strip()
+    return f"""
+psql --quiet -v ON_ERROR_STOP=1 {shlex.quote(url)} <<<{shlex.quote(SCHEMA)}
+./justw dev-binary
+config/package/build --quick target/debug/gcache .
+export PATH={shlex.quote(f"{HERE}:{folder}/target/debug")}:$PATH TEST_HOSTS={shlex.quote(str(state))}
+"""
+
+
+def connect(names: list[str], state: Path) -> None:
+    """Starts a host for each name, on a bridge in the current network namespace, and replaces /etc/hosts."""
+    addresses = {name: f"192.0.2.{number}" for number, name in enumerate(names, 11)} | {"db": DATABASE}
+    state.mkdir()
+    (state / "names").write_text(hosts_file(addresses))
+    subprocess.run(["mount", "--bind", state / "names", "/etc/hosts"], check=True)
+    ip("link add name lan up type bridge", f"addr add {WORKSTATION}/24 dev lan", f"addr add {DATABASE}/24 dev lan")
+    for name in names:
+        (state / name).mkdir()
+        command = ["unshare", "--net", "--mount", "--uts", str(HERE / "boot"), str(state / name), name]
+        # Debian's installer maps a host's own name to a loopback address.
+        own_names = hosts_file(addresses | {name: "127.0.1.1"})
+        host = subprocess.Popen([*command, own_names], stdout=subprocess.PIPE)
+        assert host.stdout
+        with host.stdout:
+            if not host.stdout.readline():
+                raise subprocess.CalledProcessError(host.wait(), command)
+        (state / f"{name}.pid").write_text(str(host.pid))
+        ip(f"link add name {name} up master lan type veth peer name eth0 netns {host.pid}")
+        ip(f"addr add {addresses[name]}/24 dev eth0", "link set eth0 up", pid=str(host.pid))
+
+
+def hosts_file(addresses: dict[str, str]) -> str:
+    return "127.0.0.1 localhost\n" + "".join(f"{address} {name}\n" for name, address in addresses.items())
+
+
+def ip(*commands: str, pid: str = "self") -> None:
+    """Runs `ip` commands in the network namespace of a process."""
+    batch = ["nsenter", f"--net=/proc/{pid}/ns/net", "ip", "-batch", "-"]
+    subprocess.run(batch, input="\n".join(commands), text=True, check=True)
+
+
+def logs(scratch: Path) -> str:
+    """The end of each service's log, for a failure report."""
+    return "".join(
+        f"\n--- {host.stem}: {log.stem} ---\n{log.read_text(errors='replace')[-3000:]}"
+        for host in sorted(scratch.glob("hosts/*.pid"))
+        for log in sorted(Path(f"/proc/{host.read_text()}/root/var/log").glob("gcache-*.log"))
+    )
