@@ -85,15 +85,21 @@ jobs:
         with:
           name: gcache-${{ matrix.arch }}
           path: target
-      - name: Serve rows with the deb, on the oldest supported systems
+      - name: Serve rows with the deb on Debian 12
         run: |
-          for system in debian:12 ubuntu:22.04; do
-            docker run --rm --init --env DEBIAN_FRONTEND=noninteractive \
-              --volume "$PWD/target/packages:/packages:ro" --volume "$PWD/tests:/tests:ro" "$system" sh -ec '
-                apt-get update
-                apt-get install --yes --no-install-recommends /packages/*.deb postgresql curl redis-tools
-                /tests/release/serve-rows gcache'
-          done
+          docker run --rm --init --env DEBIAN_FRONTEND=noninteractive \
+            --volume "$PWD/target/packages:/packages:ro" --volume "$PWD/tests:/tests:ro" debian:12 sh -ec '
+              apt-get update
+              apt-get install --yes --no-install-recommends /packages/*.deb postgresql curl redis-tools
+              /tests/release/serve-rows gcache'
+      # Its PostgreSQL is older than gcache supports.
+      - name: Install the deb on Ubuntu 22.04
+        run: |
+          docker run --rm --env DEBIAN_FRONTEND=noninteractive \
+            --volume "$PWD/target/packages:/packages:ro" ubuntu:22.04 sh -ec '
+              apt-get update
+              apt-get install --yes --no-install-recommends /packages/*.deb
+              gcache --version'
       - name: Run the image
         run: |
           image=$(docker load --input target/image/gcache.tar | sed -n 's/^Loaded image: //p')
