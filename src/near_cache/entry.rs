@@ -9,8 +9,11 @@ use triomphe::ThinArc;
 use super::{Key, Loan};
 use crate::ids::{GroupId, Millis};
 
-/// The memory of an entry beyond its header, key and value: its slot, its length and count, and the allocator's rounding.
-const OVERHEAD_BYTES: usize = 64;
+/// An entry's share of the table, which is half full on average.
+const SLOT_BYTES: usize = 32;
+
+/// The reference count and length that `ThinArc` stores.
+const PREFIX_BYTES: usize = 2 * size_of::<usize>();
 
 const CACHE_LINE_BYTES: usize = 64;
 
@@ -86,8 +89,10 @@ impl<V> Entry<V> {
 
     /// The memory that it is charged for.
     pub(super) fn bytes(&self) -> u64 {
-        let own = OVERHEAD_BYTES + size_of::<Header<V>>() + self.0.slice.len();
-        (own + self.header().external_bytes) as u64
+        let requested = PREFIX_BYTES + size_of::<Header<V>>() + self.0.slice.len();
+        // jemalloc has four size classes per doubling.
+        let allocated = requested.next_multiple_of(requested.next_power_of_two() / 8);
+        (SLOT_BYTES + allocated + self.header().external_bytes) as u64
     }
 
     /// Returns the milliseconds since it was requested, if it is for this key and may be served.

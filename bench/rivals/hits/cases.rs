@@ -26,7 +26,7 @@ const LARGE: Dataset = Dataset {
 
 /// These two have so many keys that a near cache of the default size serves about 90% of the reads.
 const SKEWED: Dataset = Dataset {
-    keys: 200_000,
+    keys: 190_000,
     is_zipf: true,
     ..SMALL
 };
