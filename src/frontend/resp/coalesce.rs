@@ -19,7 +19,7 @@ pub(super) struct Unsent {
     pub(super) bytes: usize,
     /// When the command of the first reply arrived.
     pub(super) first_arrival: Option<Instant>,
-    /// When the first unfinished command arrived, if there is one.
+    /// When the first unfinished command arrived, if there is one that replies may wait for.
     pub(super) next_arrival: Option<Instant>,
 }
 

@@ -46,7 +46,7 @@ impl Prefetcher {
     #[inline(never)]
     fn scan(&mut self, router: &Router, input: &[u8]) -> Option<usize> {
         let mut prefetch = router.prefetch_local()?;
-        let (mut offset, mut keys, mut group) = (0, 0, None);
+        let (mut offset, mut keys, mut near_group) = (0, 0, None);
         while keys < KEYS_PER_SCAN {
             let Ok(Some(frame)) = self.parser.parse(&input[offset..], INPUT_MAX_BYTES) else {
                 self.parser.reset();
@@ -56,15 +56,20 @@ impl Prefetcher {
             let read = parse_read(frame.args);
             for name in read.into_iter().flat_map(|read| read.keys.iter()) {
                 let (name, key) = split_key(name)?;
-                if group.is_none() || self.group_name != name {
-                    group = router.with_group(str::from_utf8(name).ok()?, |group| {
+                if keys == 0 || self.group_name != name {
+                    near_group = router.with_group(str::from_utf8(name).ok()?, |group| {
                         router
                             .uses_near_cache(ReadMode::Normal, group)
                             .then_some(group.id)
                     })?;
                     name.clone_into(&mut self.group_name);
                 }
-                prefetch.push(KeyHash::of(group?, key));
+                match near_group {
+                    Some(group) => prefetch.push(KeyHash::of(group, key)),
+                    // A connection that reads only other groups should not parse everything twice.
+                    None if keys == 0 => return None,
+                    None => {}
+                }
                 keys += 1;
             }
         }

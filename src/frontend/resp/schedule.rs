@@ -124,12 +124,23 @@ impl<'a> Schedule<'a> {
 
     /// Describes the output, unless it is empty.
     #[inline]
-    pub(super) fn unsent(&self) -> Option<Unsent> {
-        (!self.backlog.output.is_empty()).then(|| Unsent {
+    pub(super) fn unsent(&mut self) -> Option<Unsent> {
+        if self.backlog.output.is_empty() {
+            return None;
+        }
+        let next_arrival = self.next_arrival().filter(|_| !self.needs_empty_output());
+        Some(Unsent {
             bytes: self.backlog.output.len(),
             first_arrival: self.output_arrival,
-            next_arrival: self.next_arrival(),
+            next_arrival,
         })
+    }
+
+    /// Whether a key waits for memory or may have to. Only the [next](Self::is_next) command is exempt from those limits.
+    fn needs_empty_output(&mut self) -> bool {
+        self.unadmitted() > 0
+            || !self.deferred.is_empty()
+            || !self.backlog.has_room(BACKLOG_MIN_BYTES)
     }
 
     /// When the first command whose reply is not encoded arrived, if it has keys.

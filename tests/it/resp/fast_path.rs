@@ -1,5 +1,7 @@
 //! Plain reads on a warm connection, which take the frontend's fast path until something unusual happens.
 
+use std::time::{Duration, Instant};
+
 use super::fixture::{Fixture, RESP, SPECIAL, UUID, array, make_hot, ok};
 use crate::harness::control::logs;
 use crate::testkit::resp::{Client, Reply, encode, encode_all};
@@ -202,6 +204,26 @@ async fn slow_plain_reads_keep_their_order_and_their_deadline() {
     assert_eq!([&replies[0], &replies[2]], [&old(), &old()]);
     replies[1].assert_error("", "(key \"gated:5\")");
     f.until_waiting(0).await;
+}
+
+/// Only the lower bound is checked, which a busy machine cannot break.
+#[tokio::test]
+async fn a_reply_is_held_back_for_the_rest_of_its_pipeline_but_not_until_a_slow_miss_ends() {
+    let mut f = Fixture::postgres(&[]).await;
+    f.add_frontend(&[]).await;
+    let mut client = f.connect().await;
+    warm(&mut client, "rows:1").await;
+    warm(&mut client, "gated:1").await;
+    let _blocked = f.block_loads();
+    for _ in 0..20 {
+        let start = Instant::now();
+        let mut client = f.connect().await;
+        client
+            .send(&encode_all(&["GET rows:1", "GET gated:2"]))
+            .await;
+        assert_eq!(client.reply().await, Reply::bulk("old"));
+        assert!(start.elapsed() >= Duration::from_millis(2));
+    }
 }
 
 #[tokio::test]
