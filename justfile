@@ -91,7 +91,7 @@ soak MINUTES="10" SEED="0": tested
     GCACHE_TESTED="{{ tested_executable }}" GCACHE_SOAK_SECONDS="$(($1 * 60))" GCACHE_SOAK_SEED="$2" \
         cargo test --locked --features simulation --test it -- under_mixed_load_and_faults --nocapture
 
-# Fuzz the parsers for 300 seconds per target: [SECONDS] [http keys wire state url settings pgoutput]
+# Fuzz the parsers for 300 seconds per target: [SECONDS] [http keys wire state url settings pgoutput resp]
 fuzz *ARGS:
     @exec tests/fuzz/run "$@"
 

@@ -6,7 +6,7 @@
 //! and never parse again. The groups file is read here too.
 //!
 //! To add a setting: a line in `sections`, and its default with an explanation in `default.toml`.
-//! Then regenerate docs/configuration.md: see `tests/reference.rs`.
+//! docs/development.md has the steps, including those for a section that a release has published.
 
 mod addresses;
 mod changes;
