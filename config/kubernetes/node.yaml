@@ -50,10 +50,11 @@ spec:
         fsGroupChangePolicy: OnRootMismatch
         seccompProfile: {type: RuntimeDefault}
       topologySpreadConstraints:
-        # A hard constraint, because a zonal volume keeps its pod in the zone of its first start.
+        # Soft constraints: if a node with a new volume takes the zone of a stopped node, a hard one would keep the
+        # stopped node, whose volume is in that zone, from ever starting.
         - topologyKey: topology.kubernetes.io/zone
           maxSkew: 1
-          whenUnsatisfiable: DoNotSchedule
+          whenUnsatisfiable: ScheduleAnyway
           labelSelector:
             matchLabels: *labels
         - topologyKey: kubernetes.io/hostname
