@@ -116,10 +116,13 @@ pub(super) fn advertised_host(
         }
         literal => literal.to_string(),
     };
-    if config.process.host == Host::Auto && !is_loopback_host(&host) {
+    // With an explicit loopback address, a name may well resolve to it.
+    let is_unreachable = config.process.host == Host::Auto
+        || (bound.is_loopback() && host.parse::<IpAddr>().is_ok());
+    if is_unreachable && !is_loopback_host(&host) {
         return Err(Failure::Usage(format!(
-            "--advertise-host is {host}, but --host defaults to {bound}, which other machines cannot reach: pass \
-             --host 0.0.0.0, or --host {bound} if a local proxy forwards the ports"
+            "--advertise-host is {host}, but --host is the loopback address {bound}, which can neither reach other \
+             machines nor be reached from them: pass --host 0.0.0.0"
         )));
     }
     Ok(Some(host))

@@ -2,12 +2,17 @@
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};
+use std::time::Duration;
 
 use tokio::net::{TcpSocket, TcpStream};
 
 use super::caller::Caller;
-use super::resolve::resolve;
+use super::race::race;
+use super::resolve::resolve_or_last_known;
 use crate::security::Stream;
+
+/// The head start of each address of a host over the next, as RFC 8305 recommends.
+const ATTEMPT_DELAY: Duration = Duration::from_millis(250);
 
 /// A connection to a node, from the process `from`: encrypted if that is. While a cluster is changed to TLS, a node that
 /// does not speak it yet is spoken to in plain text.
@@ -41,28 +46,31 @@ fn speaks_plain(error: &io::Error) -> bool {
     }
 }
 
-/// A TCP connection to the first of the host's addresses that can be had, which leaves from `from`,
-/// unless that is unspecified or of the other family.
+/// A TCP connection to the first of the host's addresses that accepts it. It leaves from `from`, unless that is
+/// unspecified or of the other family.
 ///
 /// # Errors
 /// The host has no address, or why the last one could not be connected to.
 pub async fn open(host: &str, port: u16, from: IpAddr) -> io::Result<TcpStream> {
-    let mut failure = io::Error::new(
-        io::ErrorKind::NotFound,
-        "the host name resolved to no addresses",
-    );
-    let mut addresses = resolve(host, port).await?;
-    // The peers of a process that is bound to one address family most likely listen on the same.
-    if !from.is_unspecified() {
-        addresses.sort_by_key(|address| address.is_ipv4() != from.is_ipv4());
-    }
-    for address in addresses {
-        match open_one(address, from).await {
-            Ok(stream) => return Ok(stream),
-            Err(error) => failure = error,
-        }
-    }
-    Err(failure)
+    let addresses = resolve_or_last_known(host, port).await?;
+    open_any(addresses, from, |address| open_one(address, from)).await
+}
+
+/// Tries the family of `from` first, which its peers most likely listen on. A firewall may silently drop the packets to
+/// an address, so the next one does not wait for it to fail.
+async fn open_any<T, F: Future<Output = io::Result<T>>>(
+    mut addresses: Vec<SocketAddr>,
+    from: IpAddr,
+    connect: impl FnMut(SocketAddr) -> F,
+) -> io::Result<T> {
+    addresses.sort_by_key(|address| address.is_ipv4() != from.is_ipv4());
+    let opened = race(addresses, ATTEMPT_DELAY, connect).await;
+    opened.map_err(|mut errors| {
+        errors.pop().unwrap_or_else(|| {
+            let reason = "the host name resolved to no addresses";
+            io::Error::new(io::ErrorKind::NotFound, reason)
+        })
+    })
 }
 
 async fn open_one(address: SocketAddr, from: IpAddr) -> io::Result<TcpStream> {
@@ -92,4 +100,27 @@ pub fn chain(error: &dyn std::error::Error) -> String {
         source = error.source();
     }
     text
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::time::Instant;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn the_own_family_is_tried_first_and_a_silent_address_costs_one_delay() {
+        let [v6, v4]: [SocketAddr; 2] = ["[::1]:1", "127.0.0.1:1"].map(|it| it.parse().unwrap());
+        for (from, delay) in [("0.0.0.0", Duration::ZERO), ("::", ATTEMPT_DELAY)] {
+            let drops_ipv6 = |address: SocketAddr| async move {
+                if address.is_ipv6() {
+                    std::future::pending::<()>().await;
+                }
+                Ok(address)
+            };
+            let start = Instant::now();
+            let opened = open_any(vec![v6, v4], from.parse().unwrap(), drops_ipv6).await;
+            assert_eq!((opened.unwrap(), start.elapsed()), (v4, delay));
+        }
+    }
 }

@@ -1,25 +1,70 @@
-//! Host name resolution through the system's resolver, with one lookup in flight per name.
+//! Host name resolution through the system's resolver, with one lookup in flight per name and its last good result.
 //!
 //! A lookup blocks a thread and cannot be canceled. While DNS is slow, reconnecting peers would otherwise each abandon
-//! a thread per attempt, and none would wait long enough for its own result. Results are not cached.
+//! a thread per attempt. The last result keeps an election during a DNS outage from isolating every node.
 
 use std::collections::BTreeMap;
 use std::io;
 use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
+use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use tokio::sync::watch;
+use tokio::time::timeout;
 
 /// The maximum number of names being resolved at once, and so of threads.
 const MAX_LOOKUPS: usize = 256;
 
+/// The maximum number of names whose last result is kept.
+const MAX_KNOWN: usize = 1024;
+
+/// How long a connection waits for a lookup if it has an earlier result: a tenth of the usual connect timeout.
+const FRESH_RESULT_TIMEOUT: Duration = Duration::from_millis(100);
+
 /// Receives the result of one lookup.
 type Lookup = watch::Receiver<Option<io::Result<Vec<SocketAddr>>>>;
 
-/// Global like the resolver itself: every connection of the process shares it.
-static IN_FLIGHT: Mutex<BTreeMap<String, Lookup>> = Mutex::new(BTreeMap::new());
+/// Global like the system's resolver: every connection of the process shares it.
+static NAMES: Mutex<Names> = Mutex::new(Names::new());
 
-/// The addresses of `host`, an IP address or a name, each with `port`. The caller limits the time. Cancel-safe.
+struct Names {
+    in_flight: BTreeMap<String, Lookup>,
+    known: BTreeMap<String, Known>,
+}
+
+/// The last successful lookup of a name.
+struct Known {
+    addresses: Vec<SocketAddr>,
+    resolved_at: Instant,
+}
+
+impl Names {
+    const fn new() -> Self {
+        Self {
+            in_flight: BTreeMap::new(),
+            known: BTreeMap::new(),
+        }
+    }
+
+    /// Ends the lookup of `name`, and keeps a successful result. At the limit, the oldest is evicted.
+    fn finish(&mut self, name: String, result: &io::Result<Vec<SocketAddr>>) {
+        self.in_flight.remove(&name);
+        let Ok(addresses) = result else { return };
+        let known = Known {
+            addresses: addresses.clone(),
+            resolved_at: Instant::now(),
+        };
+        self.known.insert(name, known);
+        if self.known.len() > MAX_KNOWN {
+            let oldest = self.known.iter().min_by_key(|(_, it)| it.resolved_at);
+            if let Some(oldest) = oldest.map(|(name, _)| name.clone()) {
+                self.known.remove(&oldest);
+            }
+        }
+    }
+}
+
+/// The current addresses of `host`, an IP address or a name, each with `port`. The caller limits the time. Cancel-safe.
 ///
 /// # Errors
 /// The resolver's error.
@@ -30,23 +75,44 @@ pub(crate) async fn resolve(host: &str, port: u16) -> io::Result<Vec<SocketAddr>
     let mut lookup = join_lookup(host)?;
     let result = lookup.wait_for(Option::is_some).await;
     let result = result.map_err(io::Error::other)?;
-    let mut addresses = match result.as_ref().expect("awaited above") {
-        Ok(addresses) => addresses.clone(),
-        Err(error) => return Err(io::Error::new(error.kind(), error.to_string())),
+    match result.as_ref().expect("awaited above") {
+        Ok(addresses) => Ok(with_port(addresses, port)),
+        Err(error) => Err(io::Error::new(error.kind(), error.to_string())),
+    }
+}
+
+/// As [`resolve`], but returns the last good result if the lookup fails or is slow. A slow one still updates that result.
+pub(super) async fn resolve_or_last_known(host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
+    let Some(known) = last_known(host, port) else {
+        return resolve(host, port).await;
     };
+    match timeout(FRESH_RESULT_TIMEOUT, resolve(host, port)).await {
+        Ok(Ok(addresses)) => Ok(addresses),
+        Ok(Err(_)) | Err(_) => Ok(known),
+    }
+}
+
+fn last_known(name: &str, port: u16) -> Option<Vec<SocketAddr>> {
+    let names = NAMES.lock();
+    let known = names.known.get(name)?;
+    Some(with_port(&known.addresses, port))
+}
+
+fn with_port(addresses: &[SocketAddr], port: u16) -> Vec<SocketAddr> {
+    let mut addresses = addresses.to_vec();
     for address in &mut addresses {
         address.set_port(port);
     }
-    Ok(addresses)
+    addresses
 }
 
 /// Returns the lookup in flight for `name`, and starts one if there is none.
 fn join_lookup(name: &str) -> io::Result<Lookup> {
-    let mut in_flight = IN_FLIGHT.lock();
-    if let Some(lookup) = in_flight.get(name) {
+    let mut names = NAMES.lock();
+    if let Some(lookup) = names.in_flight.get(name) {
         return Ok(lookup.clone());
     }
-    if in_flight.len() >= MAX_LOOKUPS {
+    if names.in_flight.len() >= MAX_LOOKUPS {
         return Err(io::Error::other("too many host name lookups in progress"));
     }
     let (sender, lookup) = watch::channel(None);
@@ -54,10 +120,10 @@ fn join_lookup(name: &str) -> io::Result<Lookup> {
     let thread = std::thread::Builder::new().name("resolver".into());
     thread.spawn(move || {
         let result = (key.as_str(), 0).to_socket_addrs().map(Iterator::collect);
-        IN_FLIGHT.lock().remove(&key);
+        NAMES.lock().finish(key, &result);
         sender.send_replace(Some(result));
     })?;
-    in_flight.insert(name.to_owned(), lookup.clone());
+    names.in_flight.insert(name.to_owned(), lookup.clone());
     Ok(lookup)
 }
 
@@ -65,16 +131,47 @@ fn join_lookup(name: &str) -> io::Result<Lookup> {
 mod tests {
     use super::*;
 
+    fn at(last_byte: u8, port: u16) -> Vec<SocketAddr> {
+        vec![SocketAddr::from(([127, 0, 0, last_byte], port))]
+    }
+
+    /// Puts a lookup in flight that the test completes.
+    fn begin(name: &str) -> watch::Sender<Option<io::Result<Vec<SocketAddr>>>> {
+        let (sender, lookup) = watch::channel(None);
+        NAMES.lock().in_flight.insert(name.into(), lookup);
+        sender
+    }
+
     #[tokio::test]
     async fn callers_share_a_lookup_and_keep_their_ports() {
-        let (sender, lookup) = watch::channel(None);
-        IN_FLIGHT.lock().insert("shared.invalid".into(), lookup);
-        let at = |port: u16| vec![SocketAddr::from(([127, 0, 0, 7], port))];
-        let (first, second, _) = tokio::join!(
-            resolve("shared.invalid", 1),
-            resolve("shared.invalid", 2),
-            async { sender.send_replace(Some(Ok(at(0)))) },
-        );
-        assert_eq!((first.unwrap(), second.unwrap()), (at(1), at(2)));
+        let name = "shared.invalid";
+        let sender = begin(name);
+        let complete = async { sender.send_replace(Some(Ok(at(7, 0)))) };
+        let (first, second, _) = tokio::join!(resolve(name, 1), resolve(name, 2), complete);
+        assert_eq!((first.unwrap(), second.unwrap()), (at(7, 1), at(7, 2)));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_slow_or_failed_lookup_yields_the_last_result() {
+        let name = "outage.invalid";
+        NAMES.lock().finish(name.into(), &Ok(at(1, 0)));
+        NAMES.lock().finish(name.into(), &Err(io::Error::other("")));
+        let sender = begin(name);
+        assert_eq!(resolve_or_last_known(name, 9).await.unwrap(), at(1, 9));
+        sender.send_replace(Some(Err(io::Error::other("no server"))));
+        assert_eq!(resolve_or_last_known(name, 9).await.unwrap(), at(1, 9));
+        assert!(resolve(name, 9).await.is_err());
+        sender.send_replace(Some(Ok(at(2, 0))));
+        assert_eq!(resolve_or_last_known(name, 9).await.unwrap(), at(2, 9));
+    }
+
+    #[test]
+    fn the_oldest_result_is_evicted() {
+        let mut names = Names::new();
+        for index in 0..=MAX_KNOWN {
+            names.finish(format!("n{index}"), &Ok(at(1, 0)));
+        }
+        assert_eq!(names.known.len(), MAX_KNOWN);
+        assert!(!names.known.contains_key("n0"));
     }
 }

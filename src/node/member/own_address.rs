@@ -103,6 +103,12 @@ impl OwnAddress {
                      listens on {bound}, so local frontends and commands may not reach it: pass --host 0.0.0.0"
                 ))
             }
+            Ok(found) if bound.is_loopback() && !found.iter().any(IpAddr::is_loopback) => {
+                Some(format!(
+                    "the advertised name {name} is not a loopback address, but the node listens on {bound}, which \
+                     can neither reach other machines nor be reached from them: pass --host 0.0.0.0"
+                ))
+            }
             Ok(_) => None,
         };
         let mut resolution = self.resolution.lock();
@@ -152,10 +158,16 @@ mod tests {
     }
 
     #[test]
-    fn a_name_on_loopback_is_a_problem_unless_the_node_listens_there() {
-        for (bound, is_problem) in [([10, 0, 0, 1], true), ([0; 4], false)] {
+    fn loopback_on_only_one_side_is_a_problem() {
+        let (loopback, private) = ([127, 0, 1, 1], [10, 0, 0, 1]);
+        for (bound, resolved, is_problem) in [
+            (private, loopback, true),
+            (loopback, private, true),
+            (loopback, loopback, false),
+            ([0; 4], loopback, false),
+        ] {
             let own = bound_to(bound);
-            own.record(Ok(vec![[127, 0, 1, 1].into()]));
+            own.record(Ok(vec![resolved.into()]));
             assert_eq!(own.problem().is_some(), is_problem);
         }
     }

@@ -76,6 +76,10 @@ async fn an_address_that_cannot_be_advertised_is_a_usage_error() {
         ("--advertise-host cache.test:8001", "without a port"),
         ("--advertise-host 10.0.0.256", "a host name or IP address"),
         ("--advertise-host cache.test", "pass --host 0.0.0.0"),
+        (
+            "--host 127.0.0.1 --advertise-host 192.0.2.1",
+            "pass --host 0.0.0.0",
+        ),
         ("--host http://cache.test", "or a host name"),
         ("--advertise-admin-port 65536", "from 0 to 65535"),
     ] {
