@@ -1,5 +1,6 @@
 //! Answers the requests of other nodes and operators to this node's control plane.
 
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -10,8 +11,10 @@ use super::audited::who;
 use super::followers::{self, Followers, Topologies};
 use super::{grant, operate, remove};
 use crate::admin::Readiness;
+use crate::config::is_loopback_host;
 use crate::ids::{ClusterId, Epoch, NodeId};
 use crate::membership::admitting::{is_meant, member_of};
+use crate::membership::bootstrap::is_past_bootstrap;
 use crate::membership::obstacle::{Kind, Obstacle};
 use crate::membership::readiness::{Membership, Verdict, checks};
 use crate::net::{Whom, speaks_for};
@@ -159,6 +162,19 @@ impl Service {
         members.chain(all.followers).chain(all.lost).collect()
     }
 
+    /// The host to list for a follower that advertises none and connects from `source`.
+    fn follower_host(&self, source: IpAddr) -> String {
+        // A dual-stack listener reports IPv4 peers as IPv4-mapped addresses.
+        let source = source.to_canonical();
+        let own = &*self.shared.own.host;
+        // The follower is on this node's machine, which others do not reach by loopback.
+        if source.is_loopback() && !is_loopback_host(own) {
+            own.to_owned()
+        } else {
+            source.to_string()
+        }
+    }
+
     fn status(&self) -> StatusReply {
         let shared = &self.shared;
         let mut reply = StatusReply {
@@ -274,8 +290,7 @@ impl Control for Service {
         if let (Some(process), Some(from)) = (&mut first.follower, from)
             && process.host.is_empty()
         {
-            // A dual-stack listener reports IPv4 peers as IPv4-mapped addresses.
-            process.host = from.ip().to_canonical().to_string();
+            process.host = self.follower_host(from.ip());
         }
         if is_probe {
             return Ok(Response::new(followers::probed(&self.shared).await));
@@ -384,7 +399,12 @@ impl Control for Service {
         self.shared.gate.check_if_named(request.metadata())?;
         let mut response = Response::new(self.status());
         advertise(response.metadata_mut(), &self.shared.own.host);
-        if let Some(bootstrap) = &self.shared.bootstrap {
+        let is_past = |running: Arc<Running>| is_past_bootstrap(&running.raft.state().borrow());
+        // The report may be omitted only from a response that names a cluster.
+        if let Some(bootstrap) = &self.shared.bootstrap
+            && (response.get_ref().cluster.is_empty()
+                || !self.shared.running().is_some_and(is_past))
+        {
             write_report(&bootstrap.report(), response.metadata_mut());
         }
         Ok(response)

@@ -1,5 +1,9 @@
 //! Processes that bind to or advertise host names. Each has its own network namespace and /etc/hosts, which needs root.
 
+use std::time::Duration;
+
+use gcache::topology::model::member::MemberStatus;
+
 use super::addresses::until_targets;
 use crate::harness::control::logs;
 use crate::harness::grown::Grown;
@@ -51,7 +55,7 @@ async fn until_served(cluster: &Grown) {
 }
 
 #[tokio::test]
-async fn names_may_resolve_late_and_change_their_addresses_on_restart() {
+async fn names_may_resolve_late_change_their_addresses_and_stop_resolving() {
     let mut cluster = cluster();
     run_on_wildcard(&mut cluster, 0);
     run_on_wildcard(&mut cluster, 1);
@@ -87,6 +91,22 @@ async fn names_may_resolve_late_and_change_their_addresses_on_restart() {
     cluster.write("hosts", &hosts(&cluster));
     cluster.complete(3).await;
     until_served(&cluster).await;
+
+    // After an election during a DNS outage, a member renews its lease at the new leader's last known address.
+    let leader = cluster.leader().await;
+    cluster.write("hosts", "");
+    cluster.kill(&[leader]);
+    until("only the previous leader is down", async || {
+        let state = cluster.agreed(Duration::from_secs(5)).await?;
+        let down = state.members().filter(|it| it.status == MemberStatus::Down);
+        let down: Vec<_> = down.map(|it| it.name.to_string()).collect();
+        (down == [name(leader)]).then_some(()).ok_or(down.join(","))
+    })
+    .await;
+    for node in cluster.running() {
+        cluster.tells(node, "lease: valid").await;
+    }
+    until_served(&cluster).await;
 }
 
 #[tokio::test]
@@ -120,4 +140,16 @@ async fn a_name_that_maps_to_loopback_on_its_own_host_is_advertised_but_not_boun
         logs(cluster.process(node), "node started").await;
     }
     cluster.complete(3).await;
+
+    // A frontend that follows n3 over loopback is listed under the name of n3. It can resolve no other node.
+    std::fs::remove_file(cluster.folder().join("hosts")).expect("the file exists");
+    cluster.write("hosts", "127.0.1.1 n3.test\n");
+    let beside = cluster.hosts[2];
+    cluster.hosts.push(beside);
+    cluster.nodes.push(None);
+    cluster.seeds = Seeds::Name("n3.test");
+    let frontend = ["frontend", "--host", "0.0.0.0", "--admin-port", "2113"];
+    cluster.run_as(3, &RESOLVER, &frontend);
+    let targets = "n1.test:2112 n2.test:2112 n3.test:2112 n3.test:2113".split(' ');
+    until_targets(cluster.node_admin(0), targets.map(String::from).collect()).await;
 }
