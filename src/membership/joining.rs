@@ -21,8 +21,8 @@ pub enum Beginning {
 /// Decides how a node begins, from the cluster that its data directory belongs to and from what the seeds
 /// that answered say.
 ///
-/// Without a latch the cluster of the first seed that names one is entered. All these seeds are of clusters of this
-/// node's name: those of another name refuse to answer it.
+/// If the seeds belong to different clusters, the caller selects one first and passes it as `latched`. Without it, the
+/// cluster of the first seed that has one is joined. Seeds with another cluster name do not respond.
 #[must_use]
 pub fn begin(latched: Option<ClusterId>, seeds: &[SeedStatus], own: &Candidate<'_>) -> Beginning {
     let known = latched.or_else(|| seeds.iter().find_map(|seed| seed.cluster));
@@ -85,7 +85,7 @@ mod tests {
                 Beginning::Enter(one),
             ),
             (None, vec![member_of(two)], &founder, Beginning::Enter(two)),
-            // Of two environments the first that answers wins.
+            // A node resolves such a split before it calls `begin`.
             (
                 None,
                 vec![seed("c"), member_of(three), member_of(two)],

@@ -20,6 +20,7 @@ pub use self::seeds::{Failure, Peer, Response, SeedPoll};
 use self::seeds::{Initial, meet};
 use super::obstacle::{Kind, Obstacle};
 use crate::ids::ClusterId;
+use crate::topology::state::State;
 
 /// What a node's data directory holds when a round begins.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -131,7 +132,8 @@ impl Bootstrap {
                 return Some(Action::Join(cluster));
             }
             waiting = Some(wait(format!(
-                "cluster {cluster} has {} of its {} initial members, and other nodes join once it has {majority}",
+                "cluster {cluster} has {} of its {} initial members, and other nodes join once it has {majority}: \
+                 start them, or start this node once with --bootstrap-expect 0",
                 peer.joined, seeds.count
             )));
         }
@@ -189,6 +191,12 @@ impl Bootstrap {
         };
         founder < current && (current == self.name || members.iter().any(has_withdrawn))
     }
+}
+
+/// Whether a cluster has been recovered or has removed a member. Its size then says nothing about its bootstrap, so its
+/// members stop reporting, and any node may join.
+pub(crate) fn is_past_bootstrap(state: &State) -> bool {
+    !state.supersedes().is_empty() || !state.tombstones().is_empty()
 }
 
 fn wait(why: impl Into<String>) -> Action {

@@ -36,7 +36,8 @@ pub struct Peer {
     pub cluster: Option<ClusterId>,
     /// How many differently named members of that cluster are known to have stored its state.
     pub joined: usize,
-    /// None if it runs without `cluster.bootstrap_expect`, or is of a release without that setting.
+    /// None if it runs without `cluster.bootstrap_expect`, is of a release without that setting, or is a member of a
+    /// cluster that has been recovered or has removed a member.
     pub report: Option<Report>,
 }
 

@@ -29,7 +29,8 @@ async fn formed(cluster: &Controlled) -> Vec<u8> {
     let mut ids = Vec::new();
     for node in cluster.running() {
         cluster.until_ready(node).await;
-        ids.push(cluster.status(node).await.unwrap().cluster.to_vec());
+        let status = cluster.status(node).await.expect("a ready node responds");
+        ids.push(status.cluster.to_vec());
     }
     ids.dedup();
     assert_eq!(ids.len(), 1, "{ids:?}");
@@ -73,6 +74,15 @@ async fn identical_nodes_form_one_cluster_and_a_wiped_node_creates_no_other() {
     waits_for(&cluster, 0, 1, "does not respond").await;
     start(&mut cluster, &[1, 2, 3]).await;
     assert_eq!(formed(&cluster).await, id);
+
+    // Two initial members are lost for good. A recovered cluster accepts other nodes without them.
+    cluster.kill(&[0, 1, 2, 3]);
+    std::fs::remove_dir_all(&cluster.data[3]).unwrap();
+    let recover = ["cluster", "recover", "--data-dir", "data-1", "--force"];
+    let ended = cluster.operate(&recover).await;
+    assert_eq!(ended.code, Some(0), "{}", ended.stderr);
+    start(&mut cluster, &[1, 3]).await;
+    assert_ne!(formed(&cluster).await, id);
 }
 
 #[tokio::test]
@@ -117,15 +127,7 @@ async fn stored_votes_and_state_prevent_a_second_cluster() {
     let latch = cluster.data[2].join("CLUSTER");
     std::fs::write(&latch, "00000000-0000-4000-8000-000000000007\n").unwrap();
     start(&mut cluster, &[0, 1, 2]).await;
-    // Between its attempts to rejoin, the node reports either of two phases.
-    until("the founder waits for the node with state", async || {
-        let told = cluster.told(0).await;
-        let seed = format!("seed {} ", cluster.grpc(2));
-        let waits = ["is joining", "has the data directory"].map(|it| format!("{seed}{it}"));
-        let is_waiting = waits.iter().any(|reason| told.contains(reason));
-        is_waiting.then_some(()).ok_or(told)
-    })
-    .await;
+    waits_for(&cluster, 0, 2, "has the data directory of an existing").await;
 
     std::fs::remove_file(latch).unwrap();
     waits_for(&cluster, 0, 1, "has voted for node n0").await;

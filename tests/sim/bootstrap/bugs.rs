@@ -44,7 +44,6 @@ bugs! {
 
 fn assert_caught(bug: Bug, expected: &str) {
     let mut violations = (0..HISTORIES).filter_map(|seed| run(seed, Some(bug)).err());
-    let caught = violations.find(|violation| violation.contains(expected));
-    let caught = caught.unwrap_or_else(|| panic!("{bug:?} survived {HISTORIES} histories"));
-    println!("{bug:?}: {}", caught.lines().next().unwrap_or_default());
+    let is_caught = violations.any(|violation| violation.contains(expected));
+    assert!(is_caught, "{bug:?} survived {HISTORIES} histories");
 }
