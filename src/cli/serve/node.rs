@@ -34,7 +34,7 @@ pub(in crate::cli) struct Node {
     #[arg(long, value_name = "SIZE")]
     memory: Option<String>,
     /// Number of initial members, each listed in --seeds. They create the cluster once all have met and none has
-    /// state. Use the same value on every node, and keep it set
+    /// state. Use the same value on every node, and keep it set; 0 disables it [default: 0]
     #[arg(long, value_name = "N")]
     bootstrap_expect: Option<String>,
     /// Create a new cluster at once if no responding seed belongs to one. Use it on one node only, and only once;
