@@ -81,6 +81,24 @@ async fn nodes_that_dns_shows_alone_do_not_found_two_clusters() {
     grown.complete(3).await;
 }
 
+#[tokio::test]
+async fn initial_members_meet_by_names_that_resolve_late_and_wrongly() {
+    let mut grown = Grown::new(3);
+    grown.seeds = Seeds::Name("a.test,b.test,c.test");
+    let resolve = |grown: &Grown, records: &[(usize, &str)]| {
+        let line = |&(node, name): &(usize, &str)| format!("{} {name}\n", grown.hosts[node]);
+        grown.write("hosts", &records.iter().map(line).collect::<String>());
+    };
+    resolve(&grown, &[(0, "a.test"), (0, "b.test")]);
+    for (node, data) in ["one", "two", "three"].into_iter().enumerate() {
+        grown.run_in(data, node, &["--bootstrap-expect", "3"]);
+    }
+    let problems = "seeds a.test:8001 and b.test:8001 are the same node n1; seed c.test:8001 has no address yet";
+    grown.tells(0, problems).await;
+    resolve(&grown, &[(0, "a.test"), (1, "b.test"), (2, "c.test")]);
+    grown.complete(3).await;
+}
+
 /// A cluster whose processes know nothing but this service of Cloud Map.
 async fn of_cloud_map(nodes: usize) -> (Grown, CloudMap, Serving) {
     let cloud_map = CloudMap::default();
