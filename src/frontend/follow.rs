@@ -55,6 +55,12 @@ const ISOLATED_MAX: u32 = 5;
 /// Between two rounds, at most; half of it at least.
 const PAUSE: Duration = Duration::from_millis(400);
 
+/// Added to the pause between two queries of seeds that belong to different clusters.
+const SPLIT_PAUSE: Duration = Duration::from_secs(1);
+
+/// How long the selected cluster may yield no topology before the seeds are queried again.
+const RESELECT_AFTER: Duration = Duration::from_secs(10);
+
 /// The longest that an unresponsive node can delay this frontend's shutdown.
 const STOP_NOTICE_TIMEOUT: Duration = Duration::from_millis(500);
 
@@ -93,6 +99,8 @@ pub(super) struct Follower {
     own: Process,
     /// The cluster that the first topology must come from.
     selected: Option<ClusterId>,
+    /// Seeds that did not report the selected cluster. The first round skips them, so they delay the start only once.
+    skipped: Vec<Target>,
     /// The cluster of the current view.
     cluster: watch::Sender<Option<ClusterId>>,
     /// The node that it followed last.
@@ -123,6 +131,7 @@ impl Follower {
             from,
             own,
             selected: None,
+            skipped: Vec::new(),
             cluster,
             left: None,
             views,
@@ -174,15 +183,18 @@ impl Follower {
         let mut is_current = false;
         let mut silence = Silence::default();
         self.seeds.discovery.settled().await;
+        let mut select_at = Instant::now();
         loop {
-            if self.cluster().is_none() {
-                self.selected = Some(self.select_cluster(&mut silence).await);
+            if self.cluster().is_none() && Instant::now() >= select_at {
+                self.select_cluster(&mut silence).await;
+                select_at = Instant::now() + RESELECT_AFTER;
             }
             is_current = is_current || timeout(PULL_PATIENCE, self.pull()).await == Ok(true);
             if !is_current && self.cluster().is_none() {
                 self.begin_with_newest().await;
             }
             let targets = self.targets();
+            self.skipped.clear();
             match self.open(&targets, routing).await {
                 Ok((target, first, topologies)) => {
                     silence = Silence::default();
@@ -199,17 +211,26 @@ impl Follower {
     }
 
     /// Waits until the seeds identify one cluster.
-    async fn select_cluster(&self, silence: &mut Silence) -> ClusterId {
+    async fn select_cluster(&mut self, silence: &mut Silence) {
+        let monitor = self.seeds.monitor.clone();
         loop {
-            let targets = self.seeds.targets();
-            let unanswered = self.seeds.monitor.refresh(&targets).await;
-            let reason = match self.seeds.monitor.known().select() {
-                Selection::One(cluster) => return cluster,
-                Selection::Ambiguous(split) => split.to_string(),
-                Selection::Unknown => reasons(&unanswered),
+            let (mut targets, started) = (self.seeds.targets(), Instant::now());
+            let unanswered = monitor.refresh(&targets).await;
+            monitor.export(&self.known_clusters, None);
+            let known = monitor.known();
+            // Slow seeds may be overloaded, so they lengthen the pause.
+            let pause = PAUSE + started.elapsed();
+            let (reason, pause) = match known.select() {
+                Selection::One(cluster) => {
+                    targets.retain(|seed| known.cluster_of(&seed.to_string()) != Some(cluster));
+                    (self.selected, self.skipped) = (Some(cluster), targets);
+                    return;
+                }
+                Selection::Ambiguous(split) => (split.to_string(), pause + SPLIT_PAUSE),
+                Selection::Unknown => (reasons(&unanswered), pause),
             };
             self.warn(silence, &targets, &reason);
-            tokio::time::sleep(jittered(PAUSE)).await;
+            tokio::time::sleep(jittered(pause)).await;
         }
     }
 
@@ -256,12 +277,7 @@ impl Follower {
             .collect();
         fastrand::shuffle(&mut members);
         let mut seeds = self.seeds.targets();
-        if self.cluster().is_none() {
-            // Seeds that did not respond just now would only delay the start again.
-            let known = self.seeds.monitor.known();
-            let cluster_of = |seed: &Target| known.report(&seed.to_string()).map(|it| it.cluster);
-            seeds.retain(|seed| cluster_of(seed) == self.selected);
-        }
+        seeds.retain(|seed| !self.skipped.contains(seed));
         round(members, seeds.into_iter(), self.left.as_ref())
     }
 

@@ -31,8 +31,9 @@ impl Seeds {
         places.map(|seed| Target::at(seed, &self.from)).collect()
     }
 
-    /// Monitors the seeds' clusters until it is dropped.
-    pub(super) async fn watch(self, gauge: Gauge, views: watch::Receiver<Arc<View>>) {
+    /// Monitors the seeds' clusters from the first topology until it is dropped. Before that, the follower queries them.
+    pub(super) async fn watch(mut self, gauge: Gauge, views: watch::Receiver<Arc<View>>) {
+        let _follower_ended = self.cluster.wait_for(Option::is_some).await.is_err();
         let round = || Round {
             seeds: self.targets(),
             own: *self.cluster.borrow(),

@@ -153,6 +153,11 @@ impl SeedClusters {
         self.seeds.get(address).map(|seed| &seed.report)
     }
 
+    /// The cluster that the seed at `address` last reported.
+    pub(crate) fn cluster_of(&self, address: &str) -> Option<ClusterId> {
+        self.report(address).map(|report| report.cluster)
+    }
+
     /// The summary of `cluster`. Summaries are collected only while the seeds disagree.
     pub(crate) fn summary(&self, cluster: ClusterId) -> Option<&Summary> {
         self.summaries.get(&cluster)

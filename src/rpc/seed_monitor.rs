@@ -25,9 +25,12 @@ const SEED_TIMEOUT: Duration = Duration::from_secs(2);
 /// The longest pause between two rounds; the shortest is half of it.
 const INTERVAL: Duration = Duration::from_secs(4);
 
-/// Seeds that are up in the process's own cluster are queried only in one of this many rounds, because each query costs
-/// the node a TLS handshake and there can be thousands of frontends.
-const FULL_ROUND_EVERY: u64 = 8;
+/// The most unconfirmed seeds that one round queries. Each query costs the node a TLS handshake, there can be thousands
+/// of frontends, and under overload every seed is unconfirmed.
+const UNCONFIRMED_MAX: usize = 3;
+
+/// One in this many rounds also queries a confirmed seed.
+const CONFIRMED_EVERY: usize = 2;
 
 /// What a process knows at the start of a round.
 pub(crate) struct Round {
@@ -119,15 +122,22 @@ impl SeedMonitor {
         self.known.lock().retain(&addresses);
     }
 
-    /// Registers the gauge that [`run`](Self::run) updates.
+    /// Registers the gauge that [`export`](Self::export) sets.
     pub(crate) fn gauge(registry: &Registry) -> Gauge {
         registry.gauge("gcache_discovery_known_clusters", &[])
+    }
+
+    /// Sets `gauge` to the number of clusters among the seeds and `own`.
+    pub(crate) fn export(&self, gauge: &Gauge, own: Option<ClusterId>) {
+        let clusters = self.known.lock().clusters(own).len();
+        gauge.set(u32::try_from(clusters).unwrap_or(u32::MAX));
     }
 
     /// Queries the seeds until it is dropped, exports the number of clusters, and logs each change of a split.
     pub(crate) async fn run(&self, gauge: Gauge, next_round: impl Fn() -> Round) {
         let mut logged = None;
-        for number in 1_u64.. {
+        // A random start spreads the processes over the seeds.
+        for number in usize::from(fastrand::u16(..)).. {
             sleep(jittered(INTERVAL)).await;
             let round = next_round();
             self.retain(&round.seeds);
@@ -135,7 +145,7 @@ impl SeedMonitor {
             self.query(&due, SEED_TIMEOUT).await;
 
             let (known, own) = (self.known(), next_round().own);
-            gauge.set(u32::try_from(known.clusters(own).len()).unwrap_or(u32::MAX));
+            self.export(&gauge, own);
             let split = known.split(own);
             if split != logged {
                 if let Some(split) = &split {
@@ -149,21 +159,34 @@ impl SeedMonitor {
     }
 }
 
-/// The seeds to query in the round with this number.
-fn due(known: &SeedClusters, round: Round, number: u64) -> Vec<Target> {
-    let Round {
-        mut seeds,
-        own,
-        view,
-    } = round;
-    let is_up = |report: &Report| {
-        let mut members = view.members().iter();
-        Some(report.cluster) == own
-            && members.any(|it| *it.name == *report.node && it.status == MemberStatus::Up)
+/// The seeds to query in the round with this number. Successive rounds rotate through all of them.
+///
+/// A seed is confirmed if it is an `up` member of the process's own cluster and has not reported another cluster.
+fn due(known: &SeedClusters, round: Round, number: usize) -> Vec<Target> {
+    let Round { seeds, own, view } = round;
+    let is_confirmed = |seed: &Target| {
+        let mut up = view
+            .members()
+            .iter()
+            .filter(|it| it.status == MemberStatus::Up);
+        match known.report(&seed.to_string()) {
+            Some(report) => Some(report.cluster) == own && up.any(|it| *it.name == *report.node),
+            None => up.any(|it| *it.host == *seed.host && it.grpc_port == seed.port),
+        }
     };
-    if !number.is_multiple_of(FULL_ROUND_EVERY) {
-        seeds.retain(|seed| !known.report(&seed.to_string()).is_some_and(is_up));
+    let (confirmed, unconfirmed): (Vec<_>, Vec<_>) = seeds.into_iter().partition(is_confirmed);
+    let mut due = window(unconfirmed, number, UNCONFIRMED_MAX);
+    if number.is_multiple_of(CONFIRMED_EVERY) {
+        due.extend(window(confirmed, number / CONFIRMED_EVERY, 1));
     }
+    due
+}
+
+/// The `index`th run of up to `size` seeds, wrapping around.
+fn window(mut seeds: Vec<Target>, index: usize, size: usize) -> Vec<Target> {
+    let start = index.wrapping_mul(size).checked_rem(seeds.len());
+    seeds.rotate_left(start.unwrap_or_default());
+    seeds.truncate(size);
     seeds
 }
 
@@ -187,13 +210,20 @@ mod tests {
     use crate::topology::fixtures::cluster;
 
     #[test]
-    fn seeds_that_are_up_in_the_own_cluster_are_queried_only_in_full_rounds() {
+    fn a_round_has_few_queries_and_unconfirmed_seeds_are_queried_most_often() {
         let state = cluster(3);
         let (own, other) = (state.cluster(), ClusterId(state.cluster().0 + 1));
-        let seeds = ["up", "wiped", "no-member", "new"]
-            .map(|host| Target::new(host, 8001, Ipv4Addr::UNSPECIFIED));
+        let seeds: Vec<_> = (0..12)
+            .map(|index| Target::new(format!("s{index}"), 8001, Ipv4Addr::UNSPECIFIED))
+            .collect();
         let mut known = SeedClusters::default();
-        let reports = [("node-2", own), ("node-3", other), ("node-9", own)];
+        // Two members, a member that now runs another cluster, and a node that the view lacks. The rest never responded.
+        let reports = [
+            ("node-1", own),
+            ("node-2", own),
+            ("node-3", other),
+            ("node-9", own),
+        ];
         for (seed, (node, cluster)) in seeds.iter().zip(reports) {
             let report = Report {
                 node: node.into(),
@@ -202,12 +232,19 @@ mod tests {
             };
             known.record(&seed.to_string(), Response::Member(report), Millis(0));
         }
-        let round = || Round {
-            seeds: seeds.to_vec(),
-            own: Some(own),
-            view: Arc::new(state.view().unwrap()),
-        };
-        assert_eq!(due(&known, round(), 1), seeds[1..]);
-        assert_eq!(due(&known, round(), FULL_ROUND_EVERY), seeds);
+        let mut queried = Vec::new();
+        for number in 7..27 {
+            let round = Round {
+                seeds: seeds.clone(),
+                own: Some(own),
+                view: Arc::new(state.view().unwrap()),
+            };
+            let due = due(&known, round, number);
+            assert!(due.len() <= UNCONFIRMED_MAX + 1, "{due:?}");
+            queried.extend(due);
+        }
+        let count = |seed: &Target| queried.iter().filter(|it| *it == seed).count();
+        let counts: Vec<_> = seeds.iter().map(count).collect();
+        assert_eq!(counts, [5, 5, 6, 6, 6, 6, 6, 6, 6, 6, 6, 6]);
     }
 }
