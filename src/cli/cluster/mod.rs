@@ -32,8 +32,8 @@ pub(super) enum ClusterCommand {
     /// log entries it has not applied. In JSON, these are `may_lose`, `answers` and `lag`. JSON also has
     /// `databases`, the highest timeline of each PostgreSQL system identifier.
     ///
-    /// If no reachable node knows a leader, the command reports this within a second, prints the newest state it
-    /// can find, and exits with 1.
+    /// If no reachable node knows a leader, the command does not wait for an election: it prints the newest state it
+    /// can find, and exits with 1. Nodes that do not respond delay it by about two seconds.
     ///
     /// If the seeds belong to different clusters, the command lists each cluster with its seeds (`split` in JSON,
     /// otherwise null). It then exits with 1, unless one cluster was recovered from all the others.

@@ -17,7 +17,9 @@ use crate::topology::state::State;
 
 pub(super) async fn status(reach: &Reach) -> Result<(), Failure> {
     let cluster = Cluster::of(reach).await?;
-    let look = cluster.look().await;
+    // Concurrent, so that a failed `look` does not cancel and restart the query of the seeds.
+    let (_, look) = tokio::join!(cluster.seed_clusters(), cluster.look());
+    // `look` may have queried more nodes.
     let seeds = cluster.seed_clusters().await;
     if let Selection::Ambiguous(split) = seeds.select() {
         print_ambiguous(&cluster, &seeds, reach.json)?;

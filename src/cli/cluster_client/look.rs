@@ -56,8 +56,11 @@ impl Cluster {
     /// The newest state that any node shows, with or without a quorum: first the seeds are asked, then
     /// the members that they know.
     pub(in crate::cli) async fn newest(&self) -> Result<State, Failure> {
-        let (_, state) = tokio::try_join!(self.selected(), Box::pin(self.find_newest()))?;
-        Ok(state)
+        let (selected, state) = tokio::try_join!(self.selected(), Box::pin(self.find_newest()))?;
+        match self.redirected(selected, &state) {
+            Some(cluster) => Box::pin(cluster.find_newest()).await,
+            None => Ok(state),
+        }
     }
 
     async fn find_newest(&self) -> Result<State, Failure> {
@@ -81,8 +84,12 @@ impl Cluster {
     /// The state as new as everything that was acknowledged; at once the newest that any node shows if none that
     /// answers knows a leader.
     pub(in crate::cli) async fn look(&self) -> Result<Look, Failure> {
-        let (_, look) = tokio::try_join!(self.selected(), Box::pin(self.confirmed_or_newest()))?;
-        Ok(look)
+        let (selected, look) =
+            tokio::try_join!(self.selected(), Box::pin(self.confirmed_or_newest()))?;
+        match self.redirected(selected, &look.state) {
+            Some(cluster) => Box::pin(cluster.confirmed_or_newest()).await,
+            None => Ok(look),
+        }
     }
 
     async fn confirmed_or_newest(&self) -> Result<Look, Failure> {

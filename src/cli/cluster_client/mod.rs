@@ -152,11 +152,16 @@ impl Cluster {
             .members()
             .filter(|member| member.status == MemberStatus::Up);
         let seeds = up.map(|member| self.target(&member.host, member.grpc_port));
+        self.at_nodes(seeds.collect())
+    }
+
+    /// The same, with these nodes of one cluster as the seeds.
+    fn at_nodes(&self, seeds: Vec<Target>) -> Self {
         Self {
             from: self.from.clone(),
-            seeds: seeds.collect(),
+            seeds,
             monitor: SeedMonitor::default(),
-            // The members of one state need no comparison in advance.
+            // Nodes of one cluster need no comparison in advance.
             queried: OnceCell::from(Vec::new()),
             last: Mutex::default(),
             other_name: Mutex::default(),

@@ -13,6 +13,7 @@ use crate::ids::ClusterId;
 use crate::membership::split::{SeedClusters, Selection};
 use crate::rpc::control::Unanswered;
 use crate::rpc::pipeline::Target;
+use crate::topology::state::State;
 
 /// How long a seed's name may take to resolve.
 const RESOLVE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -38,11 +39,26 @@ impl Cluster {
         }
     }
 
+    /// A client for only the `selected` cluster's addresses, if `state` came from another cluster. That happens when a
+    /// name also resolves to nodes of a superseded cluster.
+    pub(super) fn redirected(&self, selected: Option<ClusterId>, state: &State) -> Option<Self> {
+        let selected = selected?;
+        if state.cluster() == selected || state.supersedes().contains(&selected) {
+            return None;
+        }
+        let known = self.monitor.known();
+        let seeds = known
+            .reports()
+            .filter(|(_, report)| report.cluster == selected)
+            .filter_map(|(address, _)| Target::parse(address, &self.from));
+        Some(self.at_nodes(seeds.collect()))
+    }
+
     /// The seeds and the addresses of their names, with those of the selected cluster last.
     pub(super) async fn candidates(&self) -> Result<Vec<Target>, Failure> {
         let selected = self.selected().await?;
         let known = self.monitor.known();
-        let cluster_of = |target: &Target| known.report(&target.to_string()).map(|it| it.cluster);
+        let cluster_of = |target: &Target| known.cluster_of(&target.to_string());
         let mut targets = self.seeds.clone();
         for address in self.addresses().await {
             if cluster_of(address).is_some() && !targets.contains(address) {
@@ -71,7 +87,7 @@ impl Cluster {
                 return Err(unsent(error));
             }
         }
-        let cluster = self.monitor.known().report(&address).map(|it| it.cluster);
+        let cluster = self.monitor.known().cluster_of(&address);
         match self.selected().await {
             Ok(selected) if selected == cluster => ask(target).await,
             Ok(_) => {

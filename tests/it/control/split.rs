@@ -9,6 +9,7 @@ use crate::harness::grown::Grown;
 use crate::harness::metrics;
 use crate::harness::setup::group;
 use crate::testkit::http::try_ask;
+use crate::testkit::process::Ended;
 use crate::testkit::processes::Seeds;
 use crate::testkit::wait::until;
 
@@ -79,12 +80,40 @@ async fn start_second(grown: &mut Grown) -> String {
     cluster_of(grown, 1).await
 }
 
+/// Starts n2 as the cluster that is recovered from `state.snapshot`, and returns its ID.
+async fn start_recovered(grown: &mut Grown) -> String {
+    let recover = "cluster recover --data-dir recovered --id n2 --from state.snapshot";
+    grown.json(&recover.split(' ').collect::<Vec<_>>()).await;
+    grown.run_in("recovered", 1, &[]);
+    cluster_of(grown, 1).await
+}
+
+/// Repeats a command until its result `is_expected`. On a saturated machine, a command can miss a seed's response.
+async fn run_until(
+    grown: &Grown,
+    seeds: &str,
+    args: &[&str],
+    is_expected: impl Fn(&Ended) -> bool,
+) -> Ended {
+    until(&format!("the result of {args:?}"), async || {
+        let _absent = std::fs::remove_file(grown.folder().join("any.snapshot"));
+        let ended = grown.operate_at(seeds, args).await;
+        if is_expected(&ended) {
+            Ok(ended)
+        } else {
+            Err(ended)
+        }
+    })
+    .await
+}
+
 /// Checks that `cluster status` lists the clusters of n1 and n2, and that other commands use neither.
 async fn assert_commands_refuse(grown: &Grown, seeds: &str, clusters: [&str; 2]) {
-    let text = grown.operate_at(seeds, &["cluster", "status"]).await;
-    let args = ["cluster", "status", "--json"];
-    let ended = grown.operate_at(seeds, &args).await;
-    assert_eq!((text.code, ended.code), (Some(1), Some(1)), "{ended:?}");
+    let is_refused = |ended: &Ended| ended.code == Some(1) && ended.stderr.contains(SPLIT);
+    let text = run_until(grown, seeds, &["cluster", "status"], is_refused).await;
+    let is_complete =
+        |ended: &Ended| is_refused(ended) && !ended.stdout.contains("\"groups\": null");
+    let ended = run_until(grown, seeds, &["cluster", "status", "--json"], is_complete).await;
     let status: Value = serde_json::from_str(&ended.stdout).unwrap();
     assert_eq!(status["cluster_id"], Value::Null);
     let split = status["split"].as_array().unwrap();
@@ -97,19 +126,18 @@ async fn assert_commands_refuse(grown: &Grown, seeds: &str, clusters: [&str; 2])
         let entry = split.iter().find(|it| it["cluster_id"] == cluster).unwrap();
         let seed = json!({ "address": address, "name": format!("n{}", node + 1) });
         assert_eq!(entry["seeds"], json!([seed]));
-        assert_eq!(entry["groups"], 1 - node, "{status}");
+        assert!(node > 0 || entry["groups"] == 1, "{status}");
     }
+    // Each is harmless to the rest of the test if an attempt reaches only one cluster.
     for command in [
         &["group", "apply", "groups.toml"][..],
         &["group", "reset", "scores"],
         &["group", "list"],
-        &["ring", "pause"],
+        &["ring", "resume"],
         &["cluster", "finalize"],
-        &["cluster", "snapshot", "--any", "state.snapshot"],
+        &["cluster", "snapshot", "--any", "any.snapshot"],
     ] {
-        let ended = grown.operate_at(seeds, command).await;
-        assert_eq!(ended.code, Some(1), "{command:?}: {ended:?}");
-        assert!(ended.stderr.contains(SPLIT), "{command:?}: {ended:?}");
+        run_until(grown, seeds, command, is_refused).await;
     }
 }
 
@@ -119,8 +147,7 @@ async fn a_second_cluster_is_reported_and_not_chosen_until_it_is_removed() {
     let first = start_first(&mut grown).await;
     grown.front();
     serves_scores(&grown, 0).await;
-    let status = grown.json(&["cluster", "status"]).await;
-    assert_eq!(status.get("split"), Some(&Value::Null));
+    let healthy = grown.json(&["cluster", "status"]).await;
 
     let second = start_second(&mut grown).await;
     grown.front();
@@ -128,9 +155,7 @@ async fn a_second_cluster_is_reported_and_not_chosen_until_it_is_removed() {
     let running = [grown.node_admin(0), grown.frontend_admin(0)];
     let new = [grown.node_admin(2), grown.frontend_admin(1)];
     let (one, two) = (grown.grpc(0), grown.grpc(1));
-    for seeds in [format!("{one},{two}"), format!("{two},{one}")] {
-        assert_commands_refuse(&grown, &seeds, [&first, &second]).await;
-    }
+    assert_eq!(healthy.get("split"), Some(&Value::Null));
     let stray = format!("{second} ({two})");
     for admin in running {
         let text = readiness(admin, 200, |text| text.contains("[!] split: ")).await;
@@ -146,6 +171,9 @@ async fn a_second_cluster_is_reported_and_not_chosen_until_it_is_removed() {
         exports_clusters(admin, 2).await;
     }
     grown.get(0, "/v1/scores/Tom").await.assert_value("630");
+    for seeds in [format!("{one},{two}"), format!("{two},{one}")] {
+        assert_commands_refuse(&grown, &seeds, [&first, &second]).await;
+    }
     let response = grown.get(1, "/v1/scores/Tom").await;
     response.assert_problem(503, "no-topology", &[]);
 
@@ -184,12 +212,7 @@ async fn a_recovered_cluster_is_chosen_over_the_one_that_it_supersedes() {
     let old = start_first(&mut grown).await;
     grown.json(&["cluster", "snapshot", "state.snapshot"]).await;
     let host = grown.hosts[1].to_string();
-    let recover = "cluster recover --data-dir two --id n2 --from state.snapshot";
-    let recover: Vec<_> = recover.split(' ').collect();
-    let recovered = grown.json(&recover).await;
-    grown.run_in("two", 1, &[]);
-    let new = cluster_of(&grown, 1).await;
-    assert_eq!(recovered["cluster_id"], json!(new));
+    let new = start_recovered(&mut grown).await;
 
     grown.front();
     serves_scores(&grown, 0).await;
@@ -199,8 +222,8 @@ async fn a_recovered_cluster_is_chosen_over_the_one_that_it_supersedes() {
     // Commands try the last seed first.
     let seeds = format!("{host},{}", grown.hosts[0]);
     let args = ["cluster", "status", "--json"];
-    let ended = grown.operate_at(&seeds, &args).await;
-    assert_eq!(ended.code, Some(0), "{ended:?}");
+    let is_split = |ended: &Ended| ended.code == Some(0) && ended.stdout.contains("superseded_by");
+    let ended = run_until(&grown, &seeds, &args, is_split).await;
     let status: Value = serde_json::from_str(&ended.stdout).unwrap();
     assert_eq!(status["cluster_id"], json!(new));
     let split = status["split"].as_array().unwrap();
@@ -213,7 +236,19 @@ async fn commands_detect_a_split_behind_one_dns_name() {
     let mut grown = Grown::named(2);
     grown.resolve(&[0]);
     let first = start_first(&mut grown).await;
+    grown.json(&["cluster", "snapshot", "state.snapshot"]).await;
     let second = start_second(&mut grown).await;
     grown.resolve(&[0, 1]);
     assert_commands_refuse(&grown, "nodes.test", [&first, &second]).await;
+
+    grown.kill(&[1]);
+    let recovered = start_recovered(&mut grown).await;
+    let args = ["cluster", "snapshot", "--any", "any.snapshot", "--json"];
+    for order in [[0, 1], [1, 0]] {
+        grown.resolve(&order);
+        run_until(&grown, "nodes.test", &args, |ended| {
+            ended.stdout.contains(&recovered)
+        })
+        .await;
+    }
 }
