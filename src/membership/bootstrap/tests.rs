@@ -3,6 +3,11 @@
 use std::net::{Ipv4Addr, Ipv6Addr};
 
 use super::*;
+use crate::ids::NodeId;
+use crate::topology::commands::{Agreed, Command};
+use crate::topology::fixtures::{named, status};
+use crate::topology::model::member::MemberStatus;
+use crate::topology::state::Founding;
 
 fn list(seeds: &[&str]) -> SeedList {
     SeedList::of(&seeds.iter().map(ToString::to_string).collect::<Vec<_>>())
@@ -111,4 +116,26 @@ fn a_cluster_of_an_older_release_is_joined() {
         ..peer("n2", 2)
     };
     assert_eq!(decide(vec![at(Ok(member))]), Action::Join(ClusterId(7)));
+}
+
+#[test]
+fn a_recovery_or_a_removal_ends_the_wait_for_a_majority() {
+    let found = |supersedes| {
+        State::found(Founding {
+            cluster: ClusterId(1),
+            supersedes,
+            settings: Agreed::ours(),
+            first: named("n1"),
+        })
+    };
+    assert!(is_past_bootstrap(&found(vec![ClusterId(7)])));
+    let mut state = found(Vec::new());
+    let second = NodeId(2);
+    state.apply(&Command::Join(named("n2"))).unwrap();
+    state.apply(&status(2, MemberStatus::Up)).unwrap();
+    state.apply(&state.plan_assign().unwrap()).unwrap();
+    state.apply(&state.plan_fail_over(second).unwrap()).unwrap();
+    assert!(!is_past_bootstrap(&state));
+    state.apply(&Command::RemoveMember(second)).unwrap();
+    assert!(is_past_bootstrap(&state));
 }
