@@ -1,6 +1,8 @@
 //! Plain reads on a warm connection, which take the frontend's fast path until something unusual happens.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
+
+use tokio::time::Instant;
 
 use super::fixture::{Fixture, RESP, SPECIAL, UUID, array, make_hot, ok};
 use crate::harness::control::logs;
