@@ -40,7 +40,7 @@ pub(in crate::cli) struct Advertise {
     /// Host name or IP address that others connect to, or from-hostname, if it differs from --host
     #[arg(long, value_name = "HOST", help_heading = NETWORK)]
     advertise_host: Option<String>,
-    /// Admin port that others connect to, if it differs from --admin-port
+    /// Admin port that others connect to; 0 means the same as --admin-port [default: 0]
     #[arg(long, value_name = "PORT", help_heading = NETWORK)]
     advertise_admin_port: Option<String>,
 }

@@ -51,10 +51,10 @@ pub(in crate::cli) struct Node {
     pub(in crate::cli) common: Common,
     #[command(flatten)]
     advertise: Advertise,
-    /// gRPC port that others connect to, if it differs from --grpc-port
+    /// gRPC port that others connect to; 0 means the same as --grpc-port [default: 0]
     #[arg(long, value_name = "PORT", help_heading = NETWORK)]
     advertise_grpc_port: Option<String>,
-    /// Raft port that other nodes connect to, if it differs from --raft-port
+    /// Raft port that other nodes connect to; 0 means the same as --raft-port [default: 0]
     #[arg(long, value_name = "PORT", help_heading = NETWORK)]
     advertise_raft_port: Option<String>,
 }
