@@ -47,8 +47,11 @@ async fn cluster_of(grown: &Grown, node: usize) -> String {
         if ended.code != Some(0) {
             return Err(ended);
         }
-        let status: Value = serde_json::from_str(&ended.stdout).unwrap();
-        Ok(status["cluster_id"].as_str().unwrap().to_owned())
+        let status: Value = serde_json::from_str(&ended.stdout).expect("valid JSON");
+        Ok(status["cluster_id"]
+            .as_str()
+            .expect("a cluster ID")
+            .to_owned())
     })
     .await
 }
@@ -114,16 +117,19 @@ async fn assert_commands_refuse(grown: &Grown, seeds: &str, clusters: [&str; 2])
     let is_complete =
         |ended: &Ended| is_refused(ended) && !ended.stdout.contains("\"groups\": null");
     let ended = run_until(grown, seeds, &["cluster", "status", "--json"], is_complete).await;
-    let status: Value = serde_json::from_str(&ended.stdout).unwrap();
+    let status: Value = serde_json::from_str(&ended.stdout).expect("valid JSON");
     assert_eq!(status["cluster_id"], Value::Null);
-    let split = status["split"].as_array().unwrap();
+    let split = status["split"].as_array().expect("a list of clusters");
     assert_eq!(split.len(), 2, "{status}");
     for (node, cluster) in clusters.into_iter().enumerate() {
         let address = grown.grpc(node).to_string();
         let mut rows = text.stdout.lines();
         let is_listed = rows.any(|row| row.starts_with(&address) && row.contains(cluster));
         assert!(is_listed, "{text:?}");
-        let entry = split.iter().find(|it| it["cluster_id"] == cluster).unwrap();
+        let entry = split
+            .iter()
+            .find(|it| it["cluster_id"] == cluster)
+            .expect("the cluster is listed");
         let seed = json!({ "address": address, "name": format!("n{}", node + 1) });
         assert_eq!(entry["seeds"], json!([seed]));
         assert!(node > 0 || entry["groups"] == 1, "{status}");
