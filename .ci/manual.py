@@ -179,6 +179,8 @@ def isolate(scratch: Path) -> None:
         shutil.copy2(ROOT / name, copy / name)
     for folder in filter(Path.is_dir, copy.rglob("*")):
         shutil.copystat(ROOT / folder.relative_to(copy), folder)
+    # The build embeds the commit, so a copy without the repository would be compiled again.
+    subprocess.run(["cp", "-a", ROOT / ".git", copy], check=True)
     target = ROOT / os.environ.get("CARGO_TARGET_DIR", "target")
     target.mkdir(exist_ok=True)
     artifacts.mkdir()
