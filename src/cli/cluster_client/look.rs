@@ -153,6 +153,8 @@ impl Cluster {
                     Symptom::TimedOut
                 } else if error.to_string().contains("Connection refused") {
                     Symptom::NotListening
+                } else if error.to_string().contains("failed to lookup address") {
+                    Symptom::Unresolved
                 } else {
                     Symptom::Other
                 };
@@ -190,7 +192,8 @@ impl Cluster {
                 self.doubt()
             ),
             false if shown.is_empty() => {
-                "the responding nodes have not joined a cluster yet".to_owned()
+                "the responding nodes have not joined a cluster yet; /readyz?verbose on their admin port says why"
+                    .to_owned()
             }
             false => why,
         })?;

@@ -84,6 +84,7 @@ pub(super) struct Cluster {
 enum Symptom {
     #[default]
     NotListening,
+    Unresolved,
     /// A TLS mismatch does not cause this: it closes the connection at once.
     TimedOut,
     Other,
@@ -317,12 +318,20 @@ impl Cluster {
 
     /// Why nodes may be silent that are well.
     fn doubt(&self) -> &'static str {
-        if *self.symptom.lock() == Symptom::TimedOut {
-            "; the requests timed out: the nodes may be unreachable, overloaded, or at node.max_connections"
-        } else if self.from.security.is_on() {
-            "; the nodes may not trust this command's certificate"
-        } else {
-            "; if the nodes require TLS, pass the operator bundle with --tls-bundle"
+        match *self.symptom.lock() {
+            Symptom::NotListening => {
+                "; the connection was refused: check that the nodes are running, and that the seeds name their gRPC port"
+            }
+            Symptom::Unresolved => "; a name does not resolve: check --seeds or GCACHE_SEEDS",
+            Symptom::TimedOut => {
+                "; the requests timed out: the nodes may be unreachable, overloaded, or at node.max_connections"
+            }
+            Symptom::Other if self.from.security.is_on() => {
+                "; the seeds may not name the gRPC port, or the nodes may not trust this command's certificate"
+            }
+            Symptom::Other => {
+                "; the seeds may not name the gRPC port, or the nodes require TLS: pass the operator bundle with --tls-bundle"
+            }
         }
     }
 

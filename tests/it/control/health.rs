@@ -84,6 +84,13 @@ async fn without_a_quorum_status_says_so_at_once_and_shows_the_newest_state() {
     let ended = grown.operate(&["cluster", "status"]).await;
     assert_eq!(ended.code, Some(1));
     assert!(ended.stderr.contains("no node responds at"), "{ended:?}");
+    // On a busy machine, the command may report a timeout instead.
+    until("the command names the refused connection", async || {
+        let ended = grown.operate(&["cluster", "status"]).await;
+        let is_named = ended.stderr.contains("connection was refused");
+        is_named.then_some(()).ok_or(ended)
+    })
+    .await;
 }
 
 /// Starts gcache where stderr is what `redirection` says, for a shell.
