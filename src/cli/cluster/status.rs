@@ -9,6 +9,7 @@ use crate::cli::cluster_client::{Cluster, Look, standing};
 use crate::cli::failure::Failure;
 use crate::cli::print::{plain, print_json, table, write};
 use crate::ids::{ClusterId, NodeId};
+use crate::membership::obstacle::listed;
 use crate::membership::split::{SeedClusters, Selection};
 use crate::rpc::control_proto::StatusReply;
 use crate::topology::losses::{Losses, losses};
@@ -43,8 +44,18 @@ pub(super) async fn status(reach: &Reach) -> Result<(), Failure> {
         let own = all.filter(|(member, _)| member.id == id);
         own.into_iter().any(|(_, said)| said.is_some())
     };
-    let losses = losses(state, answers);
+    let mut losses = losses(state, answers);
     let has_members = state.members().next().is_some();
+    // A leader has just confirmed the quorum, so it is this command that cannot reach the voters.
+    if look.old.is_none() && losses.voters.is_none() {
+        let silent = state.members().filter(|member| !answers(member.id));
+        let silent: Vec<_> = silent
+            .map(|member| format!("{} at {}", member.name, member.host))
+            .collect();
+        if !silent.is_empty() {
+            losses.lines[0] = format!("unknown: this command cannot reach {}", listed(&silent));
+        }
+    }
     let term = standings.iter().flatten().map(|said| said.term).max();
     let answer = json!({
         "cluster": state.cluster_name().map(|name| &**name),

@@ -269,6 +269,8 @@ impl Life {
         // The nonce of `own` is not used: the member keeps its directory's.
         let mut announcing = Announcing::new(ident.node, own);
         let began = Instant::now();
+        // A reason from before the admission must not hide why the member is not up.
+        let mut outdated = self.shared.obstacles.latest();
         loop {
             let state = running.raft.state().borrow().clone();
             let refused = match announcing.next(&state, running.leads()) {
@@ -303,17 +305,20 @@ impl Life {
             };
             if let Some(obstacle) = refused {
                 announcing.refused();
+                outdated = None;
                 self.shared.obstacles.note(obstacle);
             } else if began.elapsed() >= UP_PATIENCE {
-                self.note_silent_log(running);
+                self.note_silent_log(running, outdated.as_ref());
             }
         }
     }
 
-    /// Notes that nothing comes of this node's start, unless something has.
-    fn note_silent_log(&self, running: &Running) {
+    /// Reports that this member is not up yet, unless a reason other than `outdated` is already known.
+    fn note_silent_log(&self, running: &Running, outdated: Option<&Reason>) {
         let (shared, own) = (&self.shared, &self.shared.own);
-        if !*shared.has_been_up.borrow() && shared.obstacles.latest().is_none() {
+        let latest = shared.obstacles.latest();
+        let is_explained = latest.is_some() && latest.as_ref() != outdated;
+        if !*shared.has_been_up.borrow() && !is_explained {
             let place = Address {
                 host: own.host.to_string(),
                 port: own.raft_port,

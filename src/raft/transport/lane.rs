@@ -154,10 +154,11 @@ impl Keeper {
 
     fn show_unreachable(&self, is_reachable: &mut bool, reason: &str) {
         let (peer, lane) = (self.peer, label(self.lane));
+        let address = self.address.borrow().clone();
         if std::mem::replace(is_reachable, false) {
-            tracing::warn!(%peer, lane, reason, "raft peer unreachable");
+            tracing::warn!(%peer, %address, lane, reason, "raft peer unreachable");
         } else {
-            tracing::debug!(%peer, lane, reason, "raft peer still unreachable");
+            tracing::debug!(%peer, %address, lane, reason, "raft peer still unreachable");
         }
     }
 }

@@ -153,3 +153,44 @@ async fn a_name_that_maps_to_loopback_on_its_own_host_is_advertised_but_not_boun
     let targets = "n1.test:2112 n2.test:2112 n3.test:2112 n3.test:2113".split(' ');
     until_targets(cluster.node_admin(0), targets.map(String::from).collect()).await;
 }
+
+#[tokio::test]
+async fn a_misspelled_name_appears_in_readiness_logs_and_command_errors() {
+    let mut cluster = cluster();
+    cluster.write("hosts", &hosts(&cluster));
+    let flags = |name: &str| format!("--host 0.0.0.0 --advertise-host {name} --bootstrap-expect 3");
+    run(&mut cluster, 1, &flags("typo.test"));
+    cluster.tells(1, "waiting for all 3 initial members").await;
+    run(&mut cluster, 0, &flags("n1.test"));
+    run(&mut cluster, 2, &flags("n3.test"));
+    cluster.tells(1, "must be able to reach typo.test:").await;
+    logs(cluster.process(0), "typo.test:7000").await;
+
+    // On a busy machine, the command may report a timeout instead.
+    let status = until("the command names the failed lookup", async || {
+        let status = cluster
+            .operate_at("typo.test", &["cluster", "status"])
+            .await;
+        if status.stderr.contains("does not resolve") {
+            Ok(status)
+        } else {
+            Err(status)
+        }
+    })
+    .await;
+    assert_eq!(status.code, Some(1), "{status:?}");
+}
+
+#[tokio::test]
+async fn status_does_not_report_a_lost_quorum_when_only_the_command_cannot_reach_the_voters() {
+    let mut cluster = cluster();
+    cluster.write("hosts", &hosts(&cluster));
+    let flags = "--host 0.0.0.0 --advertise-host typo.test --bootstrap";
+    run(&mut cluster, 0, flags);
+    until("status names the unreachable address", async || {
+        let status = cluster.operate_at("n1.test", &["cluster", "status"]).await;
+        let line = "unknown: this command cannot reach n1 at typo.test";
+        status.stdout.contains(line).then_some(()).ok_or(status)
+    })
+    .await;
+}
