@@ -52,6 +52,8 @@ async fn the_printed_commands_make_generated_groups_follow_their_tables() {
     let notices = [
         "not ready for `follow` in 4 groups",
         "skipped `follow` in group totals",
+        "OWNER_URL must connect as a superuser",
+        "then run `gcache group apply groups.toml`",
     ];
     assert_contains_all(&before.stderr, &notices);
 
