@@ -193,7 +193,7 @@ pub(super) fn require(config: &Config, is_node: bool) -> Result<(), Failure> {
         ),
         (
             is_node && config.origin.url.is_none(),
-            "origin.url is not set: pass --origin, for example postgres://HOST/DATABASE or memory:config/dev.csv",
+            "origin.url is not set: pass --origin, for example postgres://USER:PASSWORD@HOST/DATABASE",
         ),
     ];
     let lacks: Vec<_> = needs
