@@ -106,6 +106,14 @@ async fn miss_an_update(f: &mut Followed) {
     })
     .await;
     f.current().await;
+    // A node whose login was refused backs off for up to 5 s. These keys have no rows, and reach every node.
+    for key in KEYS..2 * KEYS {
+        until("the key's owner can load again", async || {
+            let answer = f.get("origin", &key.to_string()).await;
+            (answer.status == 404).then_some(()).ok_or(answer)
+        })
+        .await;
+    }
 }
 
 /// Checks the entries without reloading them, which `only-if-cached` never does.
