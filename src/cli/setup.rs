@@ -193,7 +193,7 @@ pub(super) fn require(config: &Config, is_node: bool) -> Result<(), Failure> {
         ),
         (
             is_node && config.origin.url.is_none(),
-            "origin.url is not set: pass --origin, for example postgres://USER:PASSWORD@HOST/DATABASE",
+            "origin.url is not set: pass --origin, for example postgres://USER@HOST/DATABASE",
         ),
     ];
     let lacks: Vec<_> = needs
