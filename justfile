@@ -24,39 +24,86 @@ default:
     @just --list --unsorted
 
 # Run a three-node cluster in one process, on http://127.0.0.1:9999
+[group("everyday")]
 dev *ARGS: dev-binary
     @exec "${CARGO_TARGET_DIR:-target}/debug/gcache" dev "$@"
 
-# Build only the debug executable, target/debug/gcache
-dev-binary:
-    @cargo build --bin gcache {{ shared }}
-
-# Start a temporary PostgreSQL on loopback and print its URL
-pg *ARGS:
-    @exec tests/postgres "$@"
-
-# Start a temporary PostgreSQL primary with two replicas that can be delayed, frozen and promoted
-pg-cluster *ARGS:
-    @exec tests/pg-cluster "$@"
-
 # Run the tests that need no root, Git history or release build, or those that nextest's ARGS select
+[group("everyday")]
 test *ARGS:
     @exec tests/run "$@"
 
+# Format the code
+[group("everyday")]
+fmt:
+    cargo fmt --all
+
+# Run clippy and the script linters
+[group("everyday")]
+lint: lint-scripts
+    @# By pattern: those that are only run when named are not among all benches.
+    cargo clippy --locked --lib --bins --tests --examples --bench '*' --features simulation,fuzz -- -D warnings
+    cargo clippy --locked --package dashboards --all-targets -- -D warnings
+    cargo clippy --locked --package gcache-example --all-targets -- -D warnings
+
+# Start a temporary PostgreSQL on loopback and print its URL
+[group("everyday")]
+pg *ARGS:
+    @exec tests/postgres "$@"
+
+# Run everything that must pass before a push
+[group("everyday")]
+ci: ci-build && ci-rest
+    GCACHE_TESTED="{{ tested_executable }}" just test
+
+# Build only the debug executable, target/debug/gcache
+[group("build")]
+dev-binary:
+    @cargo build --bin gcache {{ shared }}
+
+# Build for development
+[group("build")]
+build:
+    cargo build --locked --all-targets
+
+# Build for production
+[group("build")]
+release:
+    cargo build --locked --release
+
+# Build the executable of images and benchmarks, with link-time optimization: target/dist/gcache
+[group("build")]
+dist-binary:
+    @case "{{ dist_profile }}" in dist | release) ;; *) echo "GCACHE_BUILD_PROFILE must be dist or release" >&2; exit 2 ;; esac
+    cargo build --locked --profile {{ dist_profile }}
+
+# Build the documentation; a broken link is an error
+[group("build")]
+doc:
+    RUSTDOCFLAGS="-D warnings" cargo doc --locked --quiet --lib {{ shared }} --no-deps --document-private-items
+
 # Run the tests that `test` skips: privileged tests, mixed versions, the soak test and simulations
+[group("more tests")]
 test-extended: && simulations
     @exec tests/run --extended
 
 # Run the origin tests on PostgreSQL 18, or those of them that nextest's ARGS select
+[group("more tests")]
 test-postgres-18 *ARGS: tested
     GCACHE_TEST_POSTGRES=18 GCACHE_TESTED="{{ tested_executable }}" \
         cargo nextest run --locked --features simulation --test it -E 'test(/^postgres::/)' "$@"
     cd ecs && GCACHE_TEST_POSTGRES=18 python3 -m unittest --quiet tool.preflight.test_database.ReaderSql
 
 # Run the simulations in the release profile, or those that ARGS select
+[group("more tests")]
 simulations *ARGS:
     @# The feature lets them make a driver's mistakes, to see that these are found.
     cargo test --release {{ optimized }} --test sim -- "$@"
+
+# Run every kind of simulation for SEEDS seeds, starting at SEED, and print the trace of a violation
+[group("more tests")]
+sim SEEDS SEED="0":
+    GCACHE_SIM_SEEDS="$1" GCACHE_SIM_SEED="$2" cargo test --release {{ optimized }} --test sim -- breaks_a_promise --nocapture
 
 # All that runs for long is optimised, and built at once: processes, simulations and counts. The tests themselves are not.
 [private]
@@ -66,10 +113,12 @@ tested:
     @install -D "${CARGO_TARGET_DIR:-target}/release/gcache" "{{ tested_executable }}"
 
 # Build the older executables for the mixed-version tests, once
+[group("more tests")]
 oldest-release:
     @tests/oldest-release
 
 # Test with third-party clients: Redis clients, schemathesis, grpcio, h2load and the code in examples/
+[group("more tests")]
 foreign: tested foreign-build
     @NODE_MODULES="$HOME/.cache/gcache/tools/foreign/" "$HOME/.cache/gcache/tools/foreign/bin/python" \
         tests/foreign/run.py "{{ tested_executable }}" "{{ target_directory }}/debug"
@@ -78,34 +127,329 @@ foreign: tested foreign-build
 foreign-build:
     cargo build --quiet --locked --package gcache-example --bins --examples
 
-# Run every kind of simulation for SEEDS seeds, starting at SEED, and print the trace of a violation
-sim SEEDS SEED="0":
-    GCACHE_SIM_SEEDS="$1" GCACHE_SIM_SEED="$2" cargo test --release {{ optimized }} --test sim -- breaks_a_promise --nocapture
+# Run the shell blocks of the manual as written, or those of the given PAGES; needs root
+[group("more tests")]
+manual *PAGES:
+    @# The pages run without a network.
+    cargo fetch --locked --quiet --target host-tuple
+    python3 .ci/manual.py "$@"
 
 # Check N invalidation histories against real processes while injecting faults
+[group("more tests")]
 histories N:
     GCACHE_HISTORIES="$1" cargo test --locked --features simulation --test it -- thousands_of_histories --nocapture
 
 # Run the soak test for MINUTES with the release executable; seed 0 enables every feature
+[group("more tests")]
 soak MINUTES="10" SEED="0": tested
     GCACHE_TESTED="{{ tested_executable }}" GCACHE_SOAK_SECONDS="$(($1 * 60))" GCACHE_SOAK_SEED="$2" \
         cargo test --locked --features simulation --test it -- under_mixed_load_and_faults --nocapture
 
 # Fuzz the parsers for 300 seconds per target: [SECONDS] [http keys wire state url settings pgoutput resp]
+[group("more tests")]
 fuzz *ARGS:
     @exec tests/fuzz/run "$@"
 
 # Replace all three voters N times under load
+[group("more tests")]
 rollovers N:
     GCACHE_ROLLOVERS="$1" cargo test --locked --features simulation --test it -- all_voters_are_replaced --nocapture
 
 # Print the trace of a cache stampede as a tree
+[group("more tests")]
 trace:
     cargo test --locked --features simulation --test it -- a_stampede_is_one_load --nocapture
 
-# Run everything that must pass before a push
-ci: ci-build && ci-rest
-    GCACHE_TESTED="{{ tested_executable }}" just test
+# Start a temporary PostgreSQL primary with two replicas that can be delayed, frozen and promoted
+[group("more tests")]
+pg-cluster *ARGS:
+    @exec tests/pg-cluster "$@"
+
+# Check the formatting
+[group("checks")]
+fmt-check:
+    cargo fmt --all -- --check
+
+# Check shell, Python, JavaScript, TypeScript and compose.yaml, and test the checks in .ci/
+[group("checks")]
+lint-scripts:
+    python3 .ci/lint_scripts.py
+    python3 -m unittest discover --quiet --start-directory .ci
+    docker-compose --file compose.yaml config --quiet
+
+# Check that every public Rust path of a release still exists
+[group("checks")]
+api-check: && doc
+    python3 .ci/compat.py check-rust
+
+# Check that each role accepts the built-in configuration
+[group("checks")]
+config-check: dev-binary
+    "${CARGO_TARGET_DIR:-target}/debug/gcache" node --print-config >/dev/null
+    "${CARGO_TARGET_DIR:-target}/debug/gcache" frontend --print-config >/dev/null
+
+# Check the dependencies: bans, licenses and sources
+[group("checks")]
+deny:
+    cargo deny --locked check bans licenses sources
+
+# Check the dependencies against the RustSec advisory database, which is fetched from GitHub
+[group("checks")]
+advisories:
+    cargo deny --locked check advisories
+
+# Compare instruction and allocation counts of the hot paths with the baseline; --bless updates it
+[group("benchmarks")]
+counts *ARGS:
+    cargo bench --quiet {{ optimized }} --bench counts -- "$@"
+
+# Run the benchmarks, or those that ARGS select
+[group("benchmarks")]
+bench *ARGS:
+    cargo bench "$@"
+
+# Compare CPU time per request of two executables in interleaved rounds: A B [ROUNDS]
+[group("benchmarks")]
+turns *ARGS:
+    @exec bench/turns "$@"
+
+# Profile a GET in the frontend and the node, and write docs/images/get.svg
+[group("benchmarks")]
+profile: dist-binary
+    bench/profile "{{ dist_executable }}" docs/images/get.svg
+
+# Benchmark against other caches and PostgreSQL; takes 30 minutes, 5 with --quick, or 12 with --only hits
+[group("benchmarks")]
+bench-rivals *ARGS:
+    @case " $* " in *" --gcache"[\ =]* | *" --help "* | *" -h "*) cargo bench {{ optimized }} --bench rivals -- "$@" ;; \
+        *) just dist-binary && cargo bench {{ optimized }} --bench rivals -- --gcache "{{ dist_executable }}" "$@" ;; esac
+
+# Measure Raft commit latency and idle load on three nodes
+[group("benchmarks")]
+bench-control *ARGS: dist-binary
+    GCACHE_TESTED="{{ dist_executable }}" cargo bench {{ optimized }} --bench cluster -- control "$@"
+
+# Measure bootstrap, failover and topology propagation times
+[group("benchmarks")]
+bench-faults *ARGS: dist-binary
+    GCACHE_TESTED="{{ dist_executable }}" cargo bench {{ optimized }} --bench cluster -- faults "$@"
+
+# Measure latency, rate, failover and staleness of groups with `follow`; ARGS select parts
+[group("benchmarks")]
+bench-follow *ARGS: dist-binary
+    GCACHE_TESTED="{{ dist_executable }}" cargo bench {{ optimized }} --bench cluster -- follow "$@"
+
+# Measure errors, hit ratio and latency while nodes join, leave and fail; ARGS select scenarios
+[group("benchmarks")]
+bench-moves *ARGS: dist-binary
+    GCACHE_TESTED="{{ dist_executable }}" cargo bench {{ optimized }} --bench cluster -- moves "$@"
+
+# Preview the dashboards without Grafana, on a local cluster with load and faults
+[group("monitoring")]
+monitor *ARGS: dev-binary preview
+    @exec node grafana/preview/monitor.mjs "$@"
+
+# Generate grafana/dashboards/ from grafana/panels/
+[group("monitoring")]
+dashboards:
+    cargo run --locked --quiet --package dashboards
+
+# Check that the generated dashboards are current, and test the alert rules
+[group("monitoring")]
+dashboards-check:
+    cargo test --locked --quiet --package dashboards
+    cargo run --locked --quiet --package dashboards -- --check
+    promtool check config --lint=none grafana/prometheus/prometheus.yml
+    promtool test rules grafana/prometheus/tests/*.yml
+    PYTHONPATH=grafana python3 -m unittest discover --quiet --start-directory grafana/drills/tests
+
+# Regenerate the screenshots in docs/images/dashboards/; takes six minutes
+[group("monitoring")]
+dashboards-preview: release preview
+    node grafana/preview/monitor.mjs --port 0 --gcache "${CARGO_TARGET_DIR:-target}/release/gcache" --shoot docs/images/dashboards
+
+[private]
+preview:
+    cd grafana/preview && npm install --ignore-scripts --legacy-peer-deps --no-audit --no-fund --no-package-lock --loglevel=error
+    cd grafana/preview && node build.mjs
+
+# Check that no alert fires during a join, a group change and a leave; takes ten minutes
+[group("monitoring")]
+alerts-silent: dev-binary preview
+    node grafana/preview/monitor.mjs --port 0 --calm
+
+# Stage incidents against a real Prometheus, or those that ARGS name, and check the alerts and the Overview tiles
+[group("monitoring")]
+drills *ARGS: release
+    @PYTHONPATH=grafana exec python3 -m drills --gcache "${CARGO_TARGET_DIR:-target}/release/gcache" "$@"
+
+# Build a deb, an archive and their checksums: target/packages/
+[group("packaging")]
+dist: dist-binary
+    @config/package/build "{{ dist_executable }}" "{{ target_directory }}/packages"
+
+# Build the container image without Docker: target/image/gcache.tar
+[group("packaging")]
+image: dist-binary
+    @ecs/image/build "{{ dist_executable }}" "${CARGO_TARGET_DIR:-target}/image"
+
+# Smoke-test the image in Docker with a node, a frontend and an operator command
+[group("packaging")]
+image-try: image
+    @ecs/image/try "${CARGO_TARGET_DIR:-target}/image/gcache.tar" \
+        "gcache:$("{{ dist_executable }}" --version | cut -d ' ' -f 2)"
+
+# Write a CycloneDX software bill of materials to gcache.cdx.json
+[group("packaging")]
+sbom:
+    cargo cyclonedx --quiet --format json --describe binaries --target x86_64-unknown-linux-gnu
+    @rm -f grafana/generator/*.cdx.json
+    @sed "s|file://$PWD|file:///gcache|g" gcache_bin.cdx.json >gcache.cdx.json && rm gcache_bin.cdx.json
+
+# Test the package's version, contents and example configuration, without installing it
+[group("packaging")]
+package-check: tested
+    GCACHE_TESTED="{{ tested_executable }}" python3 -m unittest discover --quiet --start-directory tests/release
+
+# Run the slow checks of a release, or the given STEPS: workflow lint deb archive upgrade systemd cargo-install kubernetes
+[group("packaging")]
+release-check *STEPS:
+    @# These two steps need no build.
+    @steps=$(tests/release/run --list "$@") && if echo "$steps" | grep -qvxE 'workflow|cargo-install'; then just dist; fi
+    @tests/release/run "{{ target_directory }}/packages" "$@"
+
+# Record this checkout as the release NAME, for the compatibility checks
+[group("packaging")]
+record-release NAME: dev-binary
+    python3 .ci/compat.py record "$1" "${CARGO_TARGET_DIR:-target}/debug/gcache"
+
+# Create or update a deployment on AWS: ENV [PARAMETER=VALUE ...] [--keep-images] [--groups FILE] [--dry-run]
+[group("AWS")]
+deploy *ARGS:
+    @# What is missing is said before minutes of building.
+    @case " $* " in *" --dry-run "* | *" --keep-images "* | *" Image="* | *" --help "* | *" -h "*) ;; *) just ecs-tool deploy --check "$@" && just image ;; esac
+    @just ecs-tool deploy "$@"
+
+# Apply a groups file to a deployment, and grant its nodes access to the tables
+[group("AWS")]
+groups ENV FILE:
+    @just ecs-tool groups "$@"
+
+# Print the SQL that creates gcache's read-only role in an existing database: ENV [--groups FILE]
+[group("AWS")]
+reader-sql *ARGS:
+    @just ecs-tool reader-sql "$@"
+
+# Print the CA certificate that clients need for a deployment without a domain name
+[group("AWS")]
+client-ca ENV:
+    @just ecs-tool client-ca "$@"
+
+# Roll back to the previous deployment
+[group("AWS")]
+rollback ENV:
+    @just ecs-tool rollback "$@"
+
+# Change the number or size of the nodes: ENV nodes=6 | cpu=4096 memory=8192
+[group("AWS")]
+scale *ARGS:
+    @just ecs-tool scale "$@"
+
+# Show the ECS services and the cluster status of a deployment
+[group("AWS")]
+status ENV:
+    @just ecs-tool status "$@"
+
+# Run an operator command inside the VPC: ENV cluster status
+[group("AWS")]
+operator *ARGS:
+    @just ecs-tool operator "$@"
+
+# Rotate the mTLS certificate authorities of a deployment without downtime
+[group("AWS")]
+certs ENV:
+    @just ecs-tool certs "$@"
+
+# Save a snapshot of the cluster state to S3, in addition to the daily one
+[group("AWS")]
+snapshot ENV:
+    @just ecs-tool snapshot "$@"
+
+# Recover from a lost quorum, using the Raft logs or a snapshot: ENV [--from NAME|latest] [--dry-run]
+[group("AWS")]
+recover *ARGS:
+    @just ecs-tool recover "$@"
+
+# Print the logs of a deployment
+[group("AWS")]
+logs *ARGS:
+    @just ecs-tool logs "$@"
+
+# Print the ECS task definitions, for use with another deployment tool
+[group("AWS")]
+task-definitions ENV:
+    @just ecs-tool task-definitions "$@"
+
+# Delete a deployment, after confirmation
+[group("AWS")]
+destroy *ARGS:
+    @just ecs-tool destroy "$@"
+
+# The tool needs an executable only for certificates and reports, so that of `release` will do.
+[private]
+ecs-tool *ARGS:
+    @target=${CARGO_TARGET_DIR:-target}; gcache="{{ dist_executable }}"; [ -x "$gcache" ] || gcache=$target/release/gcache; \
+        PYTHONPATH=ecs exec python3 -m local.launch --image "$target/image" --gcache "$gcache" "$@"
+
+# Start or stop the local ECS, or inject faults; `./justw deploy local` deploys to it
+[group("local ECS")]
+ecs-local *ARGS:
+    @just ecs-python local "$@"
+
+# Check the CloudFormation stacks with cfn-lint and project rules; --bless regenerates their documentation
+[group("local ECS")]
+infra-check *ARGS:
+    "$HOME/.cache/gcache/tools/ecs/bin/cfn-lint" --regions us-east-1 eu-central-1 ap-southeast-2 -- ecs/*.yaml
+    cd ecs && "$HOME/.cache/gcache/tools/ecs/bin/python" -m check "$@"
+    cd ecs && "$HOME/.cache/gcache/tools/ecs/bin/python" -m unittest --quiet check.tests check.test_exposition check.test_models local.tests local.test_health local.test_launch tool.tests
+    "$HOME/.cache/gcache/tools/ecs/bin/python" -m unittest discover --quiet --start-directory grafana/exporter/tests
+
+# Test deployments on the local ECS under load: a new database, an existing one, and an update of the previous release
+[group("local ECS")]
+infra-try: infra-check tested oldest-release
+    @just infra-scenarios
+
+# Each has its own local ECS, and mostly waits.
+[private, parallel]
+infra-scenarios: (infra-scenario "deployment") (infra-scenario "existing") (infra-scenario "upgrade")
+
+[private]
+infra-scenario NAME:
+    @just ecs-python "check.$1" "{{ tested_executable }}"
+
+# Run operational scenarios on the local ECS, or those that ARGS name, and write bench/results/ecs/
+[group("local ECS")]
+ecs-week *ARGS: dist-binary
+    @just ecs-python check.week "$(realpath "{{ dist_executable }}")" "$@"
+
+# Run an experiment on the local ECS: scaling, stampede, fault, zone, zone-balancer, zone-primary, cost or all [--quick]
+[group("local ECS")]
+experiment *ARGS: dist-binary
+    @executable=$(realpath "{{ dist_executable }}"); \
+        case " $* " in *" --naive "*) just naive; executable=$executable-naive ;; esac; \
+        just ecs-python check.experiment "$executable" "$@"
+
+# The executable that experiments are compared with: without singleflight and standbys
+[private]
+naive:
+    @cargo build --locked --quiet --profile {{ dist_profile }} --features naive --bin gcache
+    @cp "{{ dist_executable }}" "{{ dist_executable }}-naive"
+    @# Restores the regular executable.
+    @cargo build --locked --quiet --profile {{ dist_profile }} --bin gcache
+
+[private]
+ecs-python *ARGS:
+    @PYTHONPATH=ecs exec "$HOME/.cache/gcache/tools/ecs/bin/python" -m "$@"
 
 [private]
 ci-build:
@@ -157,276 +501,3 @@ ci-release-checks: simulations release
 
 [private]
 ci-debug-checks: lint dashboards-check api-check deny
-
-# Run the shell blocks of the manual as written, or those of the given PAGES; needs root
-manual *PAGES:
-    @# The pages run without a network.
-    cargo fetch --locked --quiet --target host-tuple
-    python3 .ci/manual.py "$@"
-
-# Check that every public Rust path of a release still exists
-api-check: && doc
-    python3 .ci/compat.py check-rust
-
-# Record this checkout as the release NAME, for the compatibility checks
-record-release NAME: dev-binary
-    python3 .ci/compat.py record "$1" "${CARGO_TARGET_DIR:-target}/debug/gcache"
-
-# Check that each role accepts the built-in configuration
-config-check: dev-binary
-    "${CARGO_TARGET_DIR:-target}/debug/gcache" node --print-config >/dev/null
-    "${CARGO_TARGET_DIR:-target}/debug/gcache" frontend --print-config >/dev/null
-
-# Generate grafana/dashboards/ from grafana/panels/
-dashboards:
-    cargo run --locked --quiet --package dashboards
-
-# Check that the generated dashboards are current, and test the alert rules
-dashboards-check:
-    cargo test --locked --quiet --package dashboards
-    cargo run --locked --quiet --package dashboards -- --check
-    promtool check config --lint=none grafana/prometheus/prometheus.yml
-    promtool test rules grafana/prometheus/tests/*.yml
-    PYTHONPATH=grafana python3 -m unittest discover --quiet --start-directory grafana/drills/tests
-
-# Preview the dashboards without Grafana, on a local cluster with load and faults
-monitor *ARGS: dev-binary preview
-    @exec node grafana/preview/monitor.mjs "$@"
-
-# Check that no alert fires during a join, a group change and a leave; takes ten minutes
-alerts-silent: dev-binary preview
-    node grafana/preview/monitor.mjs --port 0 --calm
-
-# Stage incidents against a real Prometheus, or those that ARGS name, and check the alerts and the Overview tiles
-drills *ARGS: release
-    @PYTHONPATH=grafana exec python3 -m drills --gcache "${CARGO_TARGET_DIR:-target}/release/gcache" "$@"
-
-# Regenerate the screenshots in docs/images/dashboards/; takes six minutes
-dashboards-preview: release preview
-    node grafana/preview/monitor.mjs --port 0 --gcache "${CARGO_TARGET_DIR:-target}/release/gcache" --shoot docs/images/dashboards
-
-[private]
-preview:
-    cd grafana/preview && npm install --ignore-scripts --legacy-peer-deps --no-audit --no-fund --no-package-lock --loglevel=error
-    cd grafana/preview && node build.mjs
-
-# Run the benchmarks, or those that ARGS select
-bench *ARGS:
-    cargo bench "$@"
-
-# Compare instruction and allocation counts of the hot paths with the baseline; --bless updates it
-counts *ARGS:
-    cargo bench --quiet {{ optimized }} --bench counts -- "$@"
-
-# Compare CPU time per request of two executables in interleaved rounds: A B [ROUNDS]
-turns *ARGS:
-    @exec bench/turns "$@"
-
-# Profile a GET in the frontend and the node, and write docs/images/get.svg
-profile: dist-binary
-    bench/profile "{{ dist_executable }}" docs/images/get.svg
-
-# Benchmark against other caches and PostgreSQL; takes 30 minutes, 5 with --quick, or 12 with --only hits
-bench-rivals *ARGS:
-    @case " $* " in *" --gcache"[\ =]* | *" --help "* | *" -h "*) cargo bench {{ optimized }} --bench rivals -- "$@" ;; \
-        *) just dist-binary && cargo bench {{ optimized }} --bench rivals -- --gcache "{{ dist_executable }}" "$@" ;; esac
-
-# Measure Raft commit latency and idle load on three nodes
-bench-control *ARGS: dist-binary
-    GCACHE_TESTED="{{ dist_executable }}" cargo bench {{ optimized }} --bench cluster -- control "$@"
-
-# Measure bootstrap, failover and topology propagation times
-bench-faults *ARGS: dist-binary
-    GCACHE_TESTED="{{ dist_executable }}" cargo bench {{ optimized }} --bench cluster -- faults "$@"
-
-# Measure latency, rate, failover and staleness of groups with `follow`; ARGS select parts
-bench-follow *ARGS: dist-binary
-    GCACHE_TESTED="{{ dist_executable }}" cargo bench {{ optimized }} --bench cluster -- follow "$@"
-
-# Measure errors, hit ratio and latency while nodes join, leave and fail; ARGS select scenarios
-bench-moves *ARGS: dist-binary
-    GCACHE_TESTED="{{ dist_executable }}" cargo bench {{ optimized }} --bench cluster -- moves "$@"
-
-# Format the code
-fmt:
-    cargo fmt --all
-
-# Check the formatting
-fmt-check:
-    cargo fmt --all -- --check
-
-# Run clippy and the script linters
-lint: lint-scripts
-    @# By pattern: those that are only run when named are not among all benches.
-    cargo clippy --locked --lib --bins --tests --examples --bench '*' --features simulation,fuzz -- -D warnings
-    cargo clippy --locked --package dashboards --all-targets -- -D warnings
-    cargo clippy --locked --package gcache-example --all-targets -- -D warnings
-
-# Check shell, Python, JavaScript, TypeScript and compose.yaml, and test the checks in .ci/
-lint-scripts:
-    python3 .ci/lint_scripts.py
-    python3 -m unittest discover --quiet --start-directory .ci
-    docker-compose --file compose.yaml config --quiet
-
-# Build the documentation; a broken link is an error
-doc:
-    RUSTDOCFLAGS="-D warnings" cargo doc --locked --quiet --lib {{ shared }} --no-deps --document-private-items
-
-# Build for development
-build:
-    cargo build --locked --all-targets
-
-# Build for production
-release:
-    cargo build --locked --release
-
-# Build the executable of images and benchmarks, with link-time optimization: target/dist/gcache
-dist-binary:
-    @case "{{ dist_profile }}" in dist | release) ;; *) echo "GCACHE_BUILD_PROFILE must be dist or release" >&2; exit 2 ;; esac
-    cargo build --locked --profile {{ dist_profile }}
-
-# Build a deb, an archive and their checksums: target/packages/
-dist: dist-binary
-    @config/package/build "{{ dist_executable }}" "{{ target_directory }}/packages"
-
-# Test the package's version, contents and example configuration, without installing it
-package-check: tested
-    GCACHE_TESTED="{{ tested_executable }}" python3 -m unittest discover --quiet --start-directory tests/release
-
-# Run the slow checks of a release, or the given STEPS: workflow lint deb archive upgrade systemd cargo-install kubernetes
-release-check *STEPS:
-    @# These two steps need no build.
-    @steps=$(tests/release/run --list "$@") && if echo "$steps" | grep -qvxE 'workflow|cargo-install'; then just dist; fi
-    @tests/release/run "{{ target_directory }}/packages" "$@"
-
-# Build the container image without Docker: target/image/gcache.tar
-image: dist-binary
-    @ecs/image/build "{{ dist_executable }}" "${CARGO_TARGET_DIR:-target}/image"
-
-# Smoke-test the image in Docker with a node, a frontend and an operator command
-image-try: image
-    @ecs/image/try "${CARGO_TARGET_DIR:-target}/image/gcache.tar" \
-        "gcache:$("{{ dist_executable }}" --version | cut -d ' ' -f 2)"
-
-# Create or update a deployment on AWS: ENV [PARAMETER=VALUE ...] [--keep-images] [--groups FILE] [--dry-run]
-deploy *ARGS:
-    @# What is missing is said before minutes of building.
-    @case " $* " in *" --dry-run "* | *" --keep-images "* | *" Image="* | *" --help "* | *" -h "*) ;; *) just ecs-tool deploy --check "$@" && just image ;; esac
-    @just ecs-tool deploy "$@"
-
-# Apply a groups file to a deployment, and grant its nodes access to the tables
-groups ENV FILE:
-    @just ecs-tool groups "$@"
-
-# Print the SQL that creates gcache's read-only role in an existing database: ENV [--groups FILE]
-reader-sql *ARGS:
-    @just ecs-tool reader-sql "$@"
-
-# Print the CA certificate that clients need for a deployment without a domain name
-client-ca ENV:
-    @just ecs-tool client-ca "$@"
-
-# Roll back to the previous deployment
-rollback ENV:
-    @just ecs-tool rollback "$@"
-
-# Change the number or size of the nodes: ENV nodes=6 | cpu=4096 memory=8192
-scale *ARGS:
-    @just ecs-tool scale "$@"
-
-# Show the ECS services and the cluster status of a deployment
-status ENV:
-    @just ecs-tool status "$@"
-
-# Run an operator command inside the VPC: ENV cluster status
-operator *ARGS:
-    @just ecs-tool operator "$@"
-
-# Rotate the mTLS certificate authorities of a deployment without downtime
-certs ENV:
-    @just ecs-tool certs "$@"
-
-# Save a snapshot of the cluster state to S3, in addition to the daily one
-snapshot ENV:
-    @just ecs-tool snapshot "$@"
-
-# Recover from a lost quorum, using the Raft logs or a snapshot: ENV [--from NAME|latest] [--dry-run]
-recover *ARGS:
-    @just ecs-tool recover "$@"
-
-# Print the logs of a deployment
-logs *ARGS:
-    @just ecs-tool logs "$@"
-
-# Print the ECS task definitions, for use with another deployment tool
-task-definitions ENV:
-    @just ecs-tool task-definitions "$@"
-
-# Delete a deployment, after confirmation
-destroy *ARGS:
-    @just ecs-tool destroy "$@"
-
-# The tool needs an executable only for certificates and reports, so that of `release` will do.
-[private]
-ecs-tool *ARGS:
-    @target=${CARGO_TARGET_DIR:-target}; gcache="{{ dist_executable }}"; [ -x "$gcache" ] || gcache=$target/release/gcache; \
-        PYTHONPATH=ecs exec python3 -m local.launch --image "$target/image" --gcache "$gcache" "$@"
-
-# Check the CloudFormation stacks with cfn-lint and project rules; --bless regenerates their documentation
-infra-check *ARGS:
-    "$HOME/.cache/gcache/tools/ecs/bin/cfn-lint" --regions us-east-1 eu-central-1 ap-southeast-2 -- ecs/*.yaml
-    cd ecs && "$HOME/.cache/gcache/tools/ecs/bin/python" -m check "$@"
-    cd ecs && "$HOME/.cache/gcache/tools/ecs/bin/python" -m unittest --quiet check.tests check.test_exposition check.test_models local.tests local.test_health local.test_launch tool.tests
-    "$HOME/.cache/gcache/tools/ecs/bin/python" -m unittest discover --quiet --start-directory grafana/exporter/tests
-
-# Test deployments on the local ECS under load: a new database, an existing one, and an update of the previous release
-infra-try: infra-check tested oldest-release
-    @just infra-scenarios
-
-# Each has its own local ECS, and mostly waits.
-[private, parallel]
-infra-scenarios: (infra-scenario "deployment") (infra-scenario "existing") (infra-scenario "upgrade")
-
-[private]
-infra-scenario NAME:
-    @just ecs-python "check.$1" "{{ tested_executable }}"
-
-# Start or stop the local ECS, or inject faults; `./justw deploy local` deploys to it
-ecs-local *ARGS:
-    @just ecs-python local "$@"
-
-# Run operational scenarios on the local ECS, or those that ARGS name, and write bench/results/ecs/
-ecs-week *ARGS: dist-binary
-    @just ecs-python check.week "$(realpath "{{ dist_executable }}")" "$@"
-
-# Run an experiment on the local ECS: scaling, stampede, fault, zone, zone-balancer, zone-primary, cost or all [--quick]
-experiment *ARGS: dist-binary
-    @executable=$(realpath "{{ dist_executable }}"); \
-        case " $* " in *" --naive "*) just naive; executable=$executable-naive ;; esac; \
-        just ecs-python check.experiment "$executable" "$@"
-
-# The executable that experiments are compared with: without singleflight and standbys
-[private]
-naive:
-    @cargo build --locked --quiet --profile {{ dist_profile }} --features naive --bin gcache
-    @cp "{{ dist_executable }}" "{{ dist_executable }}-naive"
-    @# Restores the regular executable.
-    @cargo build --locked --quiet --profile {{ dist_profile }} --bin gcache
-
-[private]
-ecs-python *ARGS:
-    @PYTHONPATH=ecs exec "$HOME/.cache/gcache/tools/ecs/bin/python" -m "$@"
-
-# Write a CycloneDX software bill of materials to gcache.cdx.json
-sbom:
-    cargo cyclonedx --quiet --format json --describe binaries --target x86_64-unknown-linux-gnu
-    @rm -f grafana/generator/*.cdx.json
-    @sed "s|file://$PWD|file:///gcache|g" gcache_bin.cdx.json >gcache.cdx.json && rm gcache_bin.cdx.json
-
-# Check the dependencies: bans, licenses and sources
-deny:
-    cargo deny --locked check bans licenses sources
-
-# Check the dependencies against the RustSec advisory database, which is fetched from GitHub
-advisories:
-    cargo deny --locked check advisories
