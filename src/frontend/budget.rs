@@ -1,5 +1,4 @@
-//! The retry budget: how many retries a frontend may make, so that a failing tier does not get
-//! more load the more it fails. Pure; time is an argument.
+//! The retry budget, which keeps retries from amplifying the load on failing nodes. Pure; time is an argument.
 //!
 //! As in Finagle's and tower's budgets: over the last ten seconds, retries may be a share of the
 //! first attempts plus a floor per second.
@@ -13,16 +12,16 @@ use crate::ids::Millis;
 const WINDOW_SECONDS: u64 = 10;
 const SLOTS: usize = WINDOW_SECONDS as usize;
 
-/// The bits of a [`Count`] that count; those above are its second.
+/// The low bits of a [`Count`], which hold the count. The high bits hold the timestamp in seconds.
 const COUNT_BITS: u32 = 32;
 
-/// How many there were in one second. Counting takes no lock.
+/// A lock-free counter of the events in one second.
 #[derive(Default)]
 struct Count(AtomicU64);
 
 impl Count {
     fn add(&self, second: u64, count: u64) {
-        // Whoever comes first in a second begins anew. One that is lost between the two looks does not matter.
+        // The first event of a second resets the count. Losing an update between the load and the store is harmless.
         if self.0.load(Ordering::Relaxed) >> COUNT_BITS == second {
             self.0.fetch_add(count, Ordering::Relaxed);
         } else {
@@ -31,7 +30,7 @@ impl Count {
         }
     }
 
-    /// How many there were, if not before `since`.
+    /// Returns the count, or 0 if its second precedes `since`.
     fn after(&self, since: u64) -> u64 {
         let counted = self.0.load(Ordering::Relaxed);
         match counted >> COUNT_BITS >= since {
@@ -41,10 +40,10 @@ impl Count {
     }
 }
 
-/// Those of the window, by the second.
+/// A ring buffer with one counter for each second of the window.
 type Counts = [Count; SLOTS];
 
-/// The one of `second`.
+/// Returns the counter for `second`.
 fn of(counts: &Counts, second: u64) -> &Count {
     &counts[(second % WINDOW_SECONDS) as usize]
 }
@@ -54,12 +53,12 @@ pub(super) struct RetryBudget {
     ratio: f64,
     floor_per_second: u32,
     first_attempts: Counts,
-    /// Locked while one is granted, so that no two are for the same share.
+    /// Locked while a retry is granted, so that concurrent retries cannot overspend the budget.
     retries: Mutex<Counts>,
 }
 
 impl RetryBudget {
-    /// `ratio` retries per first attempt, and `floor_per_second` in any case.
+    /// Allows `ratio` retries per first attempt, plus `floor_per_second`.
     pub(super) fn new(ratio: f64, floor_per_second: u32) -> Self {
         Self {
             ratio,
@@ -80,7 +79,7 @@ impl RetryBudget {
         of(&self.first_attempts, second).add(second, count);
     }
 
-    /// Grants a retry, or not.
+    /// Withdraws one retry from the budget. Returns false if the budget is exhausted.
     pub(super) fn may_retry(&self, now: Millis) -> bool {
         let retries = self.retries.lock();
         let second = now.0 / 1000;

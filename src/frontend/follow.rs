@@ -1,11 +1,11 @@
-//! The topology follower: where a frontend's view comes from.
+//! The topology watcher, which keeps a frontend's view up to date.
 //!
-//! It pulls the topology from the leader once, so that it begins with all that was acknowledged, and
-//! then follows any node's stream; where nobody leads it begins with the newest that any node shows. It
-//! keeps the last view when nobody answers. It takes a newer epoch of the same cluster, or a cluster that
-//! supersedes it, and leaves a node that is silent or cut off.
+//! It fetches the topology from the leader once, so that the first view includes every acknowledged change, and then
+//! streams updates from any node. Without a leader, it starts with the newest topology that any node has. It keeps the
+//! last view while no node responds. It accepts a newer epoch of the same cluster, or a cluster that supersedes it, and
+//! switches away from a node that is unresponsive or isolated.
 //!
-//! Before the first topology it queries all seeds, and follows no cluster while they belong to several.
+//! Before the first topology it queries all seeds, and selects no cluster while they belong to several.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -36,23 +36,23 @@ use crate::topology::view::View;
 /// How long a node may take to open a stream.
 const OPEN_PATIENCE: Duration = Duration::from_secs(1);
 
-/// How long a node may take before another one is tried beside it.
+/// The delay before the next node is tried in parallel.
 const STAGGER: Duration = Duration::from_millis(100);
 
-/// How long the leader may take to answer: a quorum round, and an election before it.
+/// The timeout of a request to the leader. It covers an election and a quorum round trip.
 const LEADER_PATIENCE: Duration = Duration::from_secs(4);
 
-/// How long all of them may take to lead to the leader, before the newest that any node shows is good enough
-/// to begin with: an election is over by then, and nodes that say nothing must not hold everybody up.
+/// The timeout of the search for the leader, after which the newest topology of any node is used. It covers an
+/// election, and keeps unresponsive nodes from blocking startup.
 const PULL_PATIENCE: Duration = Duration::from_secs(3);
 
-/// How long a stream may be silent: a node sends something every second.
+/// The idle timeout of a stream. Nodes send a message every second.
 const SILENCE_MAX: Duration = Duration::from_secs(3);
 
-/// How many messages in a row may say that their sender is cut off.
+/// The maximum number of consecutive messages in which a node may report that it is isolated.
 const ISOLATED_MAX: u32 = 5;
 
-/// Between two rounds, at most; half of it at least.
+/// The pause between two rounds. Jitter shortens it by up to half.
 const PAUSE: Duration = Duration::from_millis(400);
 
 /// Added to the pause between two queries of seeds that belong to different clusters.
@@ -64,23 +64,23 @@ const RESELECT_AFTER: Duration = Duration::from_secs(10);
 /// The longest that an unresponsive node can delay this frontend's shutdown.
 const STOP_NOTICE_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// Nodes that are asked in one round at most.
+/// The maximum number of nodes that are tried in one round.
 const ROUND_MAX: usize = 16;
 
-/// After the first warning that no node answers, the next one comes after this time; then after twice as long.
+/// The initial interval between warnings that no node responds. It doubles after each warning.
 const WARN_AFTER: Duration = Duration::from_secs(5);
 
 /// The longest time between two such warnings.
 const WARN_EVERY_MAX: Duration = Duration::from_secs(300);
 
-/// When to warn that no node shows the topology.
+/// Exponential backoff for the warning that no node provides the topology.
 #[derive(Debug, Default)]
 struct Silence {
     next: Option<(Instant, Duration)>,
 }
 
 impl Silence {
-    /// Whether a round without an answer, which ends now, is to be warned of.
+    /// Whether to log a round that failed at `now`. If so, advances the backoff.
     fn is_due(&mut self, now: Instant) -> bool {
         let (due, after) = self.next.unwrap_or((now, WARN_AFTER));
         if now < due {
@@ -91,7 +91,7 @@ impl Silence {
     }
 }
 
-/// Follows the topology from the seeds on.
+/// Discovers nodes through the seeds, and publishes their topology as views.
 pub(super) struct Follower {
     seeds: Seeds,
     known_clusters: Gauge,
@@ -103,13 +103,13 @@ pub(super) struct Follower {
     skipped: Vec<Target>,
     /// The cluster of the current view.
     cluster: watch::Sender<Option<ClusterId>>,
-    /// The node that it followed last.
+    /// The node whose stream ended most recently.
     left: Option<Target>,
     views: watch::Sender<Arc<View>>,
 }
 
 impl Follower {
-    /// A follower that knows nothing yet, and where its views will be. `own` is what it tells the nodes of itself.
+    /// Creates a watcher with an empty view, and the receiver of its views. `own` describes this frontend to the nodes.
     pub(super) fn new(
         discovery: Discovery,
         from: Caller,
@@ -139,7 +139,6 @@ impl Follower {
         (follower, view)
     }
 
-    /// Where it looks for nodes.
     pub(super) fn seeds(&self) -> Seeds {
         self.seeds.clone()
     }
@@ -148,8 +147,7 @@ impl Follower {
         *self.cluster.borrow()
     }
 
-    /// Follows until shutdown. Reports to the node that it follows which epoch requests are routed by, as
-    /// `routing` shows.
+    /// Watches the topology until shutdown, and reports the epoch of `routing` to the watched node.
     pub(super) async fn run(mut self, routing: watch::Receiver<Arc<Routing>>, shutdown: Shutdown) {
         let gauge = self.known_clusters.clone();
         let monitoring = Box::pin(self.seeds().watch(gauge, self.views.subscribe()));
@@ -164,7 +162,7 @@ impl Follower {
         }
     }
 
-    /// Tells all members that this frontend is stopping, so that none reports it as lost. Best effort.
+    /// Notifies all members that this frontend is stopping, so that none reports it as lost. Best effort.
     async fn announce_stop(&self) {
         let view = Arc::clone(&self.views.borrow());
         let members = view.members().iter();
@@ -247,7 +245,7 @@ impl Follower {
         }
     }
 
-    /// Opens a stream to the first node that shows something: who stops may take a stream, and end it at once.
+    /// Opens a stream to the first node that sends a message. A stopping node may accept a stream and close it at once.
     async fn open(
         &self,
         targets: &[Target],
@@ -268,7 +266,7 @@ impl Follower {
         .await
     }
 
-    /// The nodes to ask, in this order.
+    /// Returns the nodes to try, in order.
     fn targets(&self) -> Vec<Target> {
         let view = Arc::clone(&self.views.borrow());
         let members = view.members().iter();
@@ -281,7 +279,7 @@ impl Follower {
         round(members, seeds.into_iter(), self.left.as_ref())
     }
 
-    /// Takes the leader's topology; false if no leader answers.
+    /// Fetches and applies the leader's topology. Returns false if no leader responds.
     async fn pull(&mut self) -> bool {
         let mut targets = self.targets();
         fastrand::shuffle(&mut targets);
@@ -307,7 +305,7 @@ impl Follower {
         false
     }
 
-    /// Takes the newest topology that any node shows.
+    /// Fetches and applies the newest topology that any node has.
     async fn begin_with_newest(&mut self) {
         let asked = self.targets().into_iter().map(async |target| {
             let request = WatchRequest::default();
@@ -324,7 +322,7 @@ impl Follower {
         }
     }
 
-    /// Follows one node until it is silent, cut off or gone.
+    /// Applies one node's updates until the stream times out or closes, or the node is isolated.
     async fn stream(
         &mut self,
         target: &Target,
@@ -349,8 +347,8 @@ impl Follower {
         }
     }
 
-    /// Looks at the topology of a node of another cluster, whose epochs mean nothing here: it may
-    /// supersede this one.
+    /// Fetches the full topology from a node of another cluster, which may supersede the current one. Epochs are not
+    /// comparable across clusters.
     async fn judge(&mut self, target: &Target) -> Result<(), Unanswered> {
         let request = WatchRequest::default();
         let topology = first(target, request, OPEN_PATIENCE).await?;
@@ -358,8 +356,7 @@ impl Follower {
         Ok(())
     }
 
-    /// Takes a topology over if it is newer; false if it is of a cluster that this frontend must not
-    /// follow, or cannot be read.
+    /// Applies a topology if it is newer. Returns false if it is invalid or belongs to an unrelated cluster.
     fn accept(&mut self, target: &Target, topology: &Topology) -> bool {
         let state = match State::decode(&topology.state) {
             Ok(state) => state,
@@ -394,7 +391,7 @@ impl Follower {
     }
 }
 
-/// The epochs that requests are routed by, from now on.
+/// Streams the current routing epoch and its updates.
 fn epochs(routing: watch::Receiver<Arc<Routing>>) -> impl Stream<Item = Epoch> {
     stream::unfold((routing, true), async |(mut routing, is_first)| {
         if !is_first {
@@ -428,8 +425,8 @@ async fn next(
     next.ok_or_else(|| Unanswered::new(target, "the node closed the topology stream"))
 }
 
-/// Whom to ask in one round: some members, then seeds that are none, then the other members, since many of either kind
-/// may be gone. Whoever was `left` comes last: that had a reason.
+/// Orders the targets of one round: some members, then seeds that are not members, then the other members, because
+/// either list may be largely outdated. The node whose stream just ended comes last, as it is probably unhealthy.
 fn round<T: PartialEq>(
     mut members: Vec<T>,
     seeds: impl Iterator<Item = T>,

@@ -1,5 +1,4 @@
-//! The bounds on the look-ups of a frontend that are under way, and how long a caller that finds no place
-//! had better stay away.
+//! Load shedding: limits a frontend's in-flight lookups, and estimates `Retry-After` for rejected requests.
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -15,27 +14,25 @@ use crate::metrics::{ByGroup, Registry};
 use crate::overload::shares::{self, Bounds, Full, Place, Places};
 use crate::topology::model::group::Group;
 
-/// The longest that a caller is asked to stay away.
 const MAX_RETRY_AFTER: Duration = Duration::from_secs(30);
 
-/// How much a load counts in the mean of its group's latest loads: one part in so many. So the mean
-/// follows a change within some eight loads, and is not that of a single one.
+/// The inverse weight of a new sample in the moving average of load latency. The average adapts within about eight
+/// loads, and smooths out single outliers.
 const WEIGHT: u32 = 8;
 
-/// The look-ups under way. Shared by all requests of a frontend.
+/// The concurrency and memory limits. Shared by all requests of a frontend.
 pub(super) struct Gate {
     places: shares::Gate,
     unread: Unread,
-    /// How long the latest loads of each group took on the mean. As many as groups that were ever asked
-    /// for, which come from the topology.
+    /// The moving average of each group's load latency. Only groups from the topology get an entry.
     loads: Mutex<HashMap<GroupId, Duration>>,
-    /// How long the values of each group were on the mean when many were asked for at once.
+    /// The moving average of each group's value size in multi-gets.
     sizes: Mutex<HashMap<GroupId, u64>>,
     registry: Registry,
     refused: ByGroup<[Counter; LIMITS.len()]>,
 }
 
-/// The settings that may leave a look-up no place.
+/// The settings whose limits can reject a lookup.
 const LIMITS: [&str; 5] = [
     "frontend.max_waiting",
     "frontend.max_waiting_per_group",
@@ -56,13 +53,13 @@ impl Gate {
         }
     }
 
-    /// Takes a place for a look-up of `group`, or counts it, and says which setting left it none.
+    /// Acquires a permit for a lookup in `group`. Otherwise counts the refusal, and returns the limit that was reached.
     pub(super) fn enter(&self, group: &Group) -> Result<Place, NoAnswer> {
         let entered = self.places.enter(group.id);
         entered.map_err(|full| self.refuse_place(group, full))
     }
 
-    /// Takes between one and `wanted` places, or refuses one lookup as [`enter`](Self::enter) does.
+    /// Acquires between one and `wanted` permits, or refuses one lookup as [`enter`](Self::enter) does.
     pub(super) fn enter_up_to(&self, group: &Group, wanted: usize) -> Result<Places<'_>, NoAnswer> {
         let entered = self.places.enter_up_to(group.id, wanted);
         entered.map_err(|full| self.refuse_place(group, full))
@@ -110,7 +107,7 @@ impl Gate {
         self.refuse(group, "frontend.max_unread")
     }
 
-    /// Counts a call that the bounds of a pipeline left no place for, and says which setting did.
+    /// Counts a call that a full pipeline rejected, and returns the limit that was reached.
     pub(super) fn refused(&self, group: &Group, full: Full) -> NoAnswer {
         match full {
             Full::InAll => self.refuse(group, "pipeline.max_in_flight"),
@@ -128,12 +125,12 @@ impl Gate {
         NoAnswer::Overloaded(setting)
     }
 
-    /// How many look-ups are under way.
+    /// Returns the number of lookups in flight.
     pub(super) fn taken(&self) -> usize {
         self.places.taken()
     }
 
-    /// Begins to count refusals of a group, from 0.
+    /// Registers a group's refusal counters, so that they are exported before the first refusal.
     pub(super) fn begin(&self, group: &Group) {
         self.refusals(group, |_| ());
     }
@@ -150,27 +147,27 @@ impl Gate {
         self.refused.with(group, make, act);
     }
 
-    /// Notes how long a look-up that waited for a load took.
+    /// Records the latency of a lookup that waited for a load.
     pub(super) fn loaded(&self, group: GroupId, took: Duration) {
         let mut loads = self.loads.lock();
         let mean = loads.entry(group).or_insert(took);
         *mean = *mean * (WEIGHT - 1) / WEIGHT + took / WEIGHT;
     }
 
-    /// Notes how long the values of a request for many keys were on the mean.
+    /// Records the mean value size of a multi-get.
     pub(super) fn sized(&self, group: GroupId, bytes: u64) {
         let mut sizes = self.sizes.lock();
         let mean = sizes.entry(group).or_insert(bytes);
         *mean = u64::midpoint(*mean, bytes);
     }
 
-    /// Returns how long a value of `group` is expected to be, if a multi-get has read any.
+    /// Returns the expected size of a value of `group`, if a multi-get has read any.
     pub(super) fn expected_size(&self, group: GroupId) -> Option<u64> {
         self.sizes.lock().get(&group).copied()
     }
 
-    /// Says when a caller that found no place in `group` may try again: by then what waits now is answered, if
-    /// it takes as long as what came before.
+    /// Returns the retry delay for a rejected request: the group's average load latency, after which the current
+    /// lookups should have completed.
     pub(super) fn retry_after(&self, group: GroupId) -> Duration {
         let mean = self.loads.lock().get(&group).copied();
         mean.unwrap_or_default().min(MAX_RETRY_AFTER)

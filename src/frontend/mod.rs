@@ -48,44 +48,44 @@ use crate::shutdown::Shutdown;
 use crate::topology::view::View;
 use crate::trace::Tracer;
 
-/// What a frontend is made of beside its configuration. The listener is bound by the caller.
+/// The runtime dependencies of a frontend.
 pub struct Parts {
-    /// For HTTP.
+    /// The HTTP listener, bound by the caller.
     pub listener: TcpListener,
-    /// What serves its connections.
+    /// The runtimes that serve connections.
     pub cores: Cores,
-    /// Where its views come from.
+    /// The source of topology views.
     pub views: Views,
-    /// What it proves to nodes who it is with.
+    /// The mTLS credentials for connections to nodes.
     pub security: Security,
-    /// Which clients may ask for what, and what they are shown.
+    /// Client authorization and TLS.
     pub entrance: Entrance,
-    /// Where it counts.
+    /// The metrics registry.
     pub registry: Registry,
     /// The process's clock.
     pub clock: Clock,
-    /// When to stop. Every task of the frontend belongs to it.
+    /// The shutdown token, which owns every task of the frontend.
     pub shutdown: Shutdown,
 }
 
-/// What clients meet first. By default everybody is let in, in plain HTTP.
+/// Client-facing security. The default is plain HTTP without authentication.
 #[derive(Debug, Default)]
 pub struct Entrance {
-    /// Whose requests are answered.
+    /// The tokens, and the operations that require one.
     pub access: Access,
-    /// The certificate of the port.
+    /// The TLS certificate of the client ports.
     pub front: Option<Front>,
 }
 
 /// A frontend that has been started.
 pub struct Frontend {
-    /// Whether it can serve.
+    /// The readiness probe.
     pub ready: Probe,
-    /// Makes it unready, so that load balancers take note before it ends.
+    /// Drains the frontend, so that load balancers remove it before it stops.
     pub drainer: Drainer,
 }
 
-/// Takes leave of a frontend's clients.
+/// Drains a frontend's client connections before shutdown.
 #[derive(Clone, Debug, Default)]
 pub struct Drainer {
     is_draining: Arc<AtomicBool>,
@@ -94,7 +94,7 @@ pub struct Drainer {
 }
 
 impl Drainer {
-    /// Is unready from now on, and asks clients to leave, for as long as `delay`. Cancel-safe.
+    /// Reports unready from now on, starts closing client connections gracefully, and waits for `delay`. Cancel-safe.
     pub async fn drain(self, delay: Duration) {
         if delay.is_zero() {
             return;
@@ -109,21 +109,21 @@ impl Drainer {
     }
 }
 
-/// Where a frontend's views come from.
+/// The source of a frontend's topology views.
 pub enum Views {
-    /// From the caller that starts it: for tests of frontends that are behind.
+    /// Supplied by the caller, for tests of frontends with an outdated view.
     Given(watch::Receiver<Arc<View>>),
-    /// From the nodes.
+    /// Streamed from the nodes.
     Followed {
-        /// Where nodes may be found.
+        /// The seeds for node discovery.
         seeds: Vec<Seed>,
-        /// What the frontend tells them of itself.
+        /// The description of this frontend that is sent to the nodes.
         own: Process,
     },
 }
 
 impl Views {
-    /// The views, and the follower that is to be run for them.
+    /// Returns the watcher that the caller must run, if any, and the receiver of the views.
     fn take(
         self,
         from: Caller,
@@ -141,7 +141,7 @@ impl Views {
     }
 }
 
-/// The frontend as the caller of nodes.
+/// The identity that the frontend uses in RPCs to nodes.
 fn caller(config: &Config, security: Security) -> Caller {
     Caller {
         security,
@@ -217,7 +217,7 @@ pub(crate) fn start_with(config: &Config, parts: Parts, extras: Extras) -> Front
             drainer.clone(),
         )
     };
-    // Clients are not told where nodes are looked for.
+    // The client-facing probe must not reveal the seeds.
     let (ready, ready_for_clients) = (probe(seeds), probe(None));
     let ports = Ports {
         config,
@@ -261,7 +261,7 @@ fn pipelines(config: &Config, near_cache: &Arc<NearCache>, registry: &Registry) 
     }
 }
 
-/// What asks members for keys, within the bounds of the configuration.
+/// Builds the router with the configured limits.
 fn router(
     config: &Config,
     routing: watch::Receiver<Arc<nodes::Routing>>,
@@ -283,7 +283,7 @@ fn router(
 /// How long the collector may take to accept the last traces.
 const TRACES_PATIENCE: Duration = Duration::from_secs(1);
 
-/// What ends one after the other: a request that is being answered still needs its node.
+/// The shutdown stages, in order. Pipelines close last, because requests in flight still need them.
 struct Stages {
     connections: Shutdown,
     pipelines: Shutdown,
@@ -355,7 +355,7 @@ fn reaches(
     is_isolated: bool,
 ) -> Result<String, String> {
     match reachable {
-        // Else the first requests after a start would go to standbys without need.
+        // Otherwise the first requests after startup would fail over to standbys unnecessarily.
         _ if !is_judged => Err(format!("connecting, {reachable} of {all} reachable")),
         0 => Err(format!("0 of {all} reachable")),
         some if is_isolated => Err(format!(

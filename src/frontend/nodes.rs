@@ -1,7 +1,7 @@
 //! A frontend's pipelines, one per member for each core, and the view they belong to.
 //!
-//! Follows the view: a member that appears gets pipelines, one that left or moved loses them. When the frontend
-//! follows another cluster, all are opened anew.
+//! Pipelines are opened when a member appears in the view, and closed when it leaves or changes its address. All are
+//! reopened when the frontend switches to another cluster.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -19,7 +19,7 @@ use crate::shutdown::Shutdown;
 use crate::topology::model::member::{Member, MemberStatus};
 use crate::topology::view::{MemberIndex, View};
 
-/// A view and one core's pipelines to its members: what one request routes by.
+/// The routing snapshot of a request: a view, and one core's pipelines to its members.
 pub(super) struct Routing {
     pub(super) view: Arc<View>,
     /// Parallel to the view's members.
@@ -61,7 +61,7 @@ impl Routing {
         (reachable.count(), members)
     }
 
-    /// How this core sees the members that are not down. The others are lost to every frontend.
+    /// Counts the members that this core reaches. Members that are down are excluded, because no frontend reaches them.
     pub(super) fn live_reach(&self) -> Reach {
         let mut reach = Reach::default();
         for (index, member) in self.view.members().iter().enumerate() {
@@ -85,22 +85,21 @@ impl Routing {
     }
 }
 
-/// What each core routes by, in their order.
+/// The routing of each core, in core order.
 #[derive(Clone)]
 pub(super) struct Routings(Vec<watch::Receiver<Arc<Routing>>>);
 
 impl Routings {
-    /// Each of them.
     pub(super) fn all(&self) -> impl Iterator<Item = watch::Receiver<Arc<Routing>>> {
         self.0.iter().cloned()
     }
 
-    /// The one that follows the view last: once it has a view, all have it.
+    /// Returns the routing that is updated last: once it has a view, all cores have it.
     pub(super) fn last(&self) -> watch::Receiver<Arc<Routing>> {
         self.0[self.0.len() - 1].clone()
     }
 
-    /// The view that all cores have, or a newer one is on its way to.
+    /// Returns the newest view that all cores have received.
     pub(super) fn view(&self) -> Arc<View> {
         let last = &self.0[self.0.len() - 1];
         Arc::clone(&last.borrow().view)
@@ -128,20 +127,20 @@ impl Routings {
 struct Open {
     /// One for each core.
     pipelines: Vec<Pipeline>,
-    /// Where the member is, and the cluster that the pipeline is meant for.
+    /// The member's address and expected cluster.
     place: (Target, Arc<str>),
     ends: Shutdown,
 }
 
-/// What a frontend is to nodes.
+/// The properties of this frontend that its pipelines need.
 pub(super) struct Own {
     pub(super) caller: Caller,
-    /// Its zone: what crosses zones is counted apart.
+    /// Cross-zone traffic is counted separately.
     pub(super) zone: String,
     pub(super) near_cache: Arc<NearCache>,
 }
 
-/// Opens and closes pipelines as members come and go.
+/// Opens and closes pipelines as members join and leave.
 struct Opener {
     own: Own,
     epoch: Gauge,
@@ -152,7 +151,7 @@ struct Opener {
     open: HashMap<NodeId, Open>,
 }
 
-/// Starts following `views`. The result always holds routings for some view.
+/// Starts watching `views`. The result always holds routings for some view.
 pub(super) fn follow(
     mut views: watch::Receiver<Arc<View>>,
     own: Own,
@@ -176,7 +175,7 @@ pub(super) fn follow(
         loop {
             tokio::select! {
                 changed = views.changed() => if changed.is_err() {
-                // No other view will come.
+                // The sender is gone, so the current view is final.
                 return shutdown.begun().await;
             },
                 () = shutdown.begun() => return,
@@ -191,7 +190,7 @@ pub(super) fn follow(
 }
 
 impl Opener {
-    /// What each core is to route by.
+    /// Reconciles the pipelines with `view`, and returns the routing of each core.
     fn routings(&mut self, view: &Arc<View>) -> Vec<Arc<Routing>> {
         let cluster: Arc<str> = view.cluster().into();
         self.epoch.set(view.epoch().0 as f64);
@@ -250,7 +249,8 @@ impl Opener {
                 ends,
             }
         });
-        // A member in a new view may be back: one that was cut off hears of all at once.
+        // A new view may mean that the member is back or that a network partition has healed, so skip the reconnect
+        // backoff.
         open.pipelines.iter().for_each(Pipeline::hurry);
         open.pipelines.clone()
     }

@@ -34,7 +34,7 @@ pub(crate) struct RespPort {
     pub(crate) settings: config::Resp,
 }
 
-/// What both ports are made of.
+/// The dependencies that both ports share.
 pub(super) struct Ports<'a> {
     pub(super) config: &'a Config,
     pub(super) registry: &'a Registry,

@@ -1,15 +1,14 @@
-//! Which member is asked for a key, in what role, and what happens when it does not answer.
+//! Request routing and failover.
 //!
-//! The owner; in place of an owner found unreachable, or behind, its standby; in place of both the
-//! reachable member that ranks first for the key. A request tries each once and then fails honestly. Only
-//! where links break all at once, and one after the other is found to be lost, the last resort is the
-//! member that ranks next.
+//! A read goes to the key's owner. If the owner is unreachable or has an outdated view, it goes to the standby, and
+//! then to the last resort: the reachable member that ranks first for the key. Each is tried once before the read
+//! fails. Only if the last resort is also lost, as when many connections break at once, is the next in rank tried.
 //!
 //! Near-cache hits are served without a request to a member: see `near`.
 //!
-//! A member known to be unreachable is passed over at no cost, and so is an owner that is lost while the
-//! request waits: its standby coalesces what comes from there, so that the origin sees no storm. Any
-//! attempt after that draws on the retry budget.
+//! Skipping a member that is known to be unreachable uses no retry budget. Nor does failing over from an owner that is
+//! lost during the request, because the standby coalesces those reads and protects the origin. Any further attempt
+//! draws on the budget.
 //!
 //! An isolated frontend repeats all of this until the deadline: see `hold`.
 
@@ -53,10 +52,10 @@ use crate::topology::model::group::Group;
 use crate::topology::view::MemberIndex;
 use crate::trace::Span;
 
-/// How long a request waits for the view that a node says it lacks.
+/// How long a request waits for a newer view after a node has reported a higher epoch.
 const REFRESH_WAIT: Duration = Duration::from_millis(200);
 
-/// An answer, and in what role it was given.
+/// A node's reply, and the role in which the node served it.
 #[derive(Debug)]
 pub(super) struct Routed {
     pub(super) reply: Reply,
@@ -76,14 +75,14 @@ impl Routed {
     }
 }
 
-/// What a read has computed by the time that the near cache could not serve it.
+/// The state that a read carries from a near-cache miss to the remote lookup.
 pub(super) struct LocalMiss {
     began: Millis,
     hash: KeyHash,
     fill_mode: FillMode,
     /// Whether an isolated frontend holds the read if it fails.
     may_hold: bool,
-    /// What to ask the node about the value's hash. A held read asks nothing.
+    /// The entity tag request for the node. Retries of a held read send none.
     pub(super) validator: Validator,
 }
 
@@ -98,7 +97,7 @@ struct Metrics {
     held: Counter,
 }
 
-/// Routes calls. Shared by all requests of one core; its bounds are those of the whole frontend.
+/// Routes calls. Shared by all requests of one core; its limits apply to the whole frontend.
 #[derive(Clone)]
 pub(super) struct Router {
     routing: watch::Receiver<Arc<Routing>>,
@@ -110,10 +109,10 @@ pub(super) struct Router {
     metrics: Metrics,
 }
 
-/// Until when a request waits, and its span.
+/// A request's deadline and trace span.
 pub(super) type Asking<'a> = (Instant, &'a Span);
 
-/// A member to ask, and in what role.
+/// A member to call, and its role for the key.
 type Candidate = (MemberIndex, Role);
 
 impl Router {
@@ -148,7 +147,7 @@ impl Router {
         }
     }
 
-    /// The same for another core.
+    /// Returns a router that shares this one's limits, and uses another core's routing.
     pub(super) fn on(&self, routing: watch::Receiver<Arc<Routing>>) -> Self {
         Self {
             routing,
@@ -156,7 +155,7 @@ impl Router {
         }
     }
 
-    /// The view and pipelines of this moment.
+    /// Returns the current view and pipelines.
     pub(super) fn routing(&self) -> Arc<Routing> {
         Arc::clone(&self.routing.borrow())
     }
@@ -171,7 +170,7 @@ impl Router {
         self.routing.borrow().view.group_by_name(name).map(read)
     }
 
-    /// Look-ups under way. Also begins to count those of groups that are new.
+    /// Returns the number of lookups in flight. Also registers the refusal counters of new groups.
     pub(super) fn waiting(&self) -> usize {
         let routing = self.routing();
         routing
@@ -186,8 +185,8 @@ impl Router {
         &self.gate
     }
 
-    /// Looks a key up, by `until` at the latest, if there is a place for it to wait in; a near-cache hit needs
-    /// none. The caller must account for the value's memory. Cancel-safe.
+    /// Looks up a key before the request's deadline. Needs a permit, except for a near-cache hit. The caller must
+    /// account for the value's memory. Cancel-safe.
     pub(super) fn get(
         &self,
         target: (ReadMode, &Group),
@@ -260,7 +259,7 @@ impl Router {
             .ask_members(failover, target, key, asked, miss.validator, expired)
             .await;
         if miss.may_hold && self.holds(&routed) {
-            // Its time is not that of a load.
+            // The latency of a held read is not recorded as load latency.
             let find = || self.find(target, key, asked);
             return Box::pin(self.hold(routed, asked.0, find)).await;
         }
@@ -270,7 +269,7 @@ impl Router {
         routed
     }
 
-    /// Notes how long a lookup took, if it waited for a load.
+    /// Records the latency of a lookup, if it waited for a load.
     fn note_load_time(&self, group: &Group, answer: &Answer, began: Millis) {
         if waited_for_a_load(answer) {
             let took = self.clock.now().since(began);
@@ -278,9 +277,9 @@ impl Router {
         }
     }
 
-    /// Asks one member after the other. One that says that it is not the owner is asked again once this
-    /// frontend has the view that the answer names. One that still says so, or that is behind itself, because its Raft has ended or it has
-    /// only just started, is passed over as if it were unreachable. Only the owner fills the near cache.
+    /// Tries the candidates in order. After a `NotOwner` with a newer epoch, waits for that view and starts over. A
+    /// member that still rejects the call is skipped as if unreachable, as is one whose view is outdated because its
+    /// Raft driver has stopped or it has just started. Only the owner fills the near cache.
     fn find(
         &self,
         target: (ReadMode, &Group),
@@ -378,7 +377,7 @@ impl Router {
         Err(failover.failure())
     }
 
-    /// Deletes or expires a key at its owner, by `until` at the latest. No other member stands in.
+    /// Deletes or expires a key at its owner, before the request's deadline. There is no failover.
     pub(super) async fn invalidate(
         &self,
         op: Op,
@@ -442,7 +441,7 @@ impl Router {
         Err(NoAnswer::Unsettled)
     }
 
-    /// Waits a moment for a routing at least as new as `epoch`; whatever is there then is used.
+    /// Waits briefly for a routing at least as new as `epoch`, and returns the current one even after a timeout.
     async fn refresh(&self, known: &Routing, epoch: Epoch, until: Instant) -> Arc<Routing> {
         if epoch > known.view.epoch() {
             let mut routing = self.routing.clone();
@@ -473,12 +472,12 @@ impl Router {
     }
 }
 
-/// Whether the node had to ask the origin for this answer, or to wait until it gave up on it.
+/// Whether the node waited for the origin, successfully or until a timeout.
 fn waited_for_a_load(answer: &Answer) -> bool {
     match answer.status() {
         Status::Ok | Status::Absent => matches!(answer.via(), Via::Miss | Via::Expired),
         Status::OriginTimeout | Status::Deadline => true,
-        // An overloaded node may have refused at once: that is no time that a load takes.
+        // An overloaded node may reject a call immediately, which would skew the load latency.
         _ => false,
     }
 }

@@ -20,18 +20,18 @@ pub(super) struct Seeds {
     pub(super) discovery: Discovery,
     pub(super) monitor: SeedMonitor,
     pub(super) from: Caller,
-    /// The cluster that the frontend follows.
+    /// The cluster of the frontend's current view.
     pub(super) cluster: watch::Receiver<Option<ClusterId>>,
 }
 
 impl Seeds {
-    /// The addresses that discovery knows now.
+    /// Returns the currently discovered addresses.
     pub(super) fn targets(&self) -> Vec<Target> {
         let places = self.discovery.places().into_iter();
         places.map(|seed| Target::at(seed, &self.from)).collect()
     }
 
-    /// Monitors the seeds' clusters from the first topology until it is dropped. Before that, the follower queries them.
+    /// Monitors the seeds' clusters from the first topology until it is dropped. Before that, the watcher queries them.
     pub(super) async fn watch(mut self, gauge: Gauge, views: watch::Receiver<Arc<View>>) {
         let _follower_ended = self.cluster.wait_for(Option::is_some).await.is_err();
         let round = || Round {
@@ -42,7 +42,7 @@ impl Seeds {
         self.monitor.run(gauge, round).await;
     }
 
-    /// Adds the checks of the seeds. A split is only a warning for a frontend that already follows a cluster.
+    /// Adds the checks of the seeds. A split is only a warning for a frontend that already has a topology.
     pub(super) fn report(&self, readiness: &mut Readiness) {
         match self.discovery.heard() {
             None => {}

@@ -12,16 +12,15 @@ use crate::frontend::request::{AccessLog, MAX_LOGGED_CHARS, MAX_LOGGED_KEY_CHARS
 use crate::http::{Client, Reply};
 use crate::topology::model::rules::is_group_name;
 
-/// By which a request is found again in other logs.
+/// Correlates a request across logs.
 pub(super) const REQUEST_ID: HeaderName = HeaderName::from_static("x-request-id");
 
-/// The same where an ALB has made it.
+/// The request ID that an ALB assigns.
 const AMZN_TRACE_ID: HeaderName = HeaderName::from_static("x-amzn-trace-id");
 
-/// Whom a load balancer speaks for.
+/// The client's address, as reported by a load balancer.
 const FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
 
-/// What else says it, if the answer came from the cache.
 const CACHE_STATUS: HeaderName = HeaderName::from_static("cache-status");
 
 /// The fields of a line that are in neither the request nor the response.
@@ -76,7 +75,7 @@ pub(super) fn write(log: &AccessLog, head: &Parts, reply: &Reply, fields: &Field
     );
 }
 
-/// The path, with a key only if keys are wanted. What is no path of ours may have a key in it.
+/// Returns the path to log. Unless `has_keys`, redacts the key and any unknown path, which may contain a key.
 fn logged_path(path: &str, has_keys: bool) -> String {
     if has_keys {
         return path.chars().take(MAX_LOGGED_KEY_CHARS).collect();

@@ -81,7 +81,7 @@ impl KeyResult {
         Size { held, encoded }
     }
 
-    /// Appends it as a JSON object. serde would escape each field name again for every key.
+    /// Appends the result as a JSON object. serde would escape each field name again for every key.
     fn write(&self, out: &mut Vec<u8>) {
         out.push(b'{');
         self.name.write_field(out);
@@ -168,7 +168,7 @@ impl<'a> Batch<'a> {
         Ok(keys)
     }
 
-    /// Sets the result of the key at `index`. `outcome` is what a request for that key alone would count as.
+    /// Sets the result of the key at `index`. `outcome` is the metric outcome of that key alone.
     pub(super) fn set(
         &mut self,
         index: usize,

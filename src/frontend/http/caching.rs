@@ -1,5 +1,4 @@
-//! `Cache-Control`: what a request asks of this cache, and what an answer allows caches between here and the client.
-//! Pure.
+//! `Cache-Control`: parses request directives, and builds response directives for downstream HTTP caches. Pure.
 
 use std::time::Duration;
 
@@ -7,17 +6,17 @@ use http::{HeaderMap, HeaderName, HeaderValue, header};
 
 use super::list::{Quoted, members};
 
-/// What a request asks for.
+/// The supported request directives.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Asked {
-    /// Only what is cached (RFC 9111, 5.2.1.7).
+    /// Do not load on a miss (RFC 9111, 5.2.1.7).
     pub(super) only_if_cached: bool,
-    /// Nothing that was loaded before the request (5.2.1.4).
+    /// Do not serve a value that was loaded before the request (5.2.1.4).
     pub(super) no_cache: bool,
 }
 
 impl Asked {
-    /// Reads a request's directives. Those that are not ours to follow, such as `max-age`, are passed over.
+    /// Parses a request's directives, and ignores unsupported ones such as `max-age`.
     pub(super) fn of(headers: &HeaderMap) -> Self {
         let mut asked = Self::default();
         for value in headers.get_all(header::CACHE_CONTROL) {
@@ -30,10 +29,10 @@ impl Asked {
     }
 }
 
-/// What is on every answer that no cache may keep.
+/// The `Cache-Control` of responses that must not be cached.
 pub(super) const NO_STORE: HeaderValue = HeaderValue::from_static("no-store");
 
-/// The header by which a read names the commits that it must reflect.
+/// The header that specifies the commits that a read must reflect.
 pub(super) const AFTER: HeaderName = HeaderName::from_static(crate::rpc::after::HEADER);
 
 /// Restricts how HTTP caches reuse a value of a followed group that has `max_age`.
@@ -46,13 +45,13 @@ pub(super) fn restrict_followed(headers: &mut HeaderMap, must_be_current: bool) 
     }
 }
 
-/// What is on a value that is `age_ms` old, and may be used for `max_age` without asking here. Without such a time caches
-/// may keep it, and ask each time whether it still is the value: a delete counts at once.
+/// Returns the `Cache-Control` for a value that is `age_ms` old and may be reused for another `max_age`. If that is
+/// zero, caches must revalidate on every use, so a delete takes effect immediately.
 pub(super) fn of_value(max_age: Duration, age_ms: u64) -> HeaderValue {
     if max_age.is_zero() {
         return const { HeaderValue::from_static("no-cache") };
     }
-    // Caches take the Age off.
+    // Caches subtract the `Age` header.
     let seconds = max_age.as_secs() + age_ms / 1000;
     // Without `public`, a shared cache must not reuse the response if the client sent `Authorization`.
     let text = ["public, max-age=", itoa::Buffer::new().format(seconds)].concat();

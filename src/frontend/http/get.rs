@@ -24,13 +24,13 @@ use crate::rpc::etag::Validator;
 use crate::topology::model::group::Group;
 use crate::trace::Span;
 
-/// How far the fast path got without waiting.
+/// The result of the synchronous part of the fast path.
 pub(super) enum Begun {
     Done(Reply),
     Remote(RemoteRead),
 }
 
-/// An admitted plain `GET`.
+/// An authorized plain `GET`.
 struct PlainGet {
     began: Instant,
     group: Arc<Group>,
@@ -39,7 +39,7 @@ struct PlainGet {
     headers: HeaderMap,
 }
 
-/// A plain `GET` that a node must answer.
+/// A plain `GET` that must be sent to a node.
 pub(super) struct RemoteRead {
     get: PlainGet,
     key: Bytes,

@@ -3,8 +3,8 @@
 use http::request::Parts;
 use http::{HeaderValue, Version, header};
 
-/// Whether a request names one host, as HTTP/1.1 demands (RFC 9112, 3.2): else two servers may take it for different
-/// requests.
+/// Whether a request has exactly one valid `Host`, as HTTP/1.1 requires (RFC 9112, 3.2). Otherwise a proxy and the
+/// server could interpret the request differently.
 pub(super) fn has_host(head: &Parts) -> bool {
     if head.version < Version::HTTP_11 {
         return true;

@@ -1,4 +1,4 @@
-//! Many keys in the body of one request: `{"keys": ["Tom", 42], "keys_base64": ["AAE="]}`.
+//! Parses the key list in a request body: `{"keys": ["Tom", 42], "keys_base64": ["AAE="]}`.
 
 use std::time::Duration;
 
@@ -14,13 +14,13 @@ use tokio::time::timeout;
 use super::json::{self, escaped_len};
 use crate::frontend::request::{Core, Problem};
 
-/// So much of a body that is too large is read for the sake of its client.
+/// The maximum number of bytes that are drained from an oversized body.
 const MAX_UNWANTED_BYTES: u64 = 16 << 20;
 
-/// A client that sends nothing for so long waits for the answer.
+/// Draining stops after this idle time, when the client is assumed to be waiting for the response.
 const UNWANTED_PAUSE: Duration = Duration::from_millis(50);
 
-/// What a body may have.
+/// The schema of the request body.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Asked {
@@ -30,14 +30,14 @@ struct Asked {
     keys_base64: Option<Vec<String>>,
 }
 
-/// Reads a list that is there: null is none.
+/// Deserializes an optional field that is present, and rejects `null`.
 fn given<'de, T: Deserialize<'de>, D: Deserializer<'de>>(from: D) -> Result<Option<T>, D::Error> {
     T::deserialize(from).map(Some)
 }
 
 /// Returns the value of an integer in any JSON notation, such as `1.0`.
 fn integer(number: &Number) -> Option<i128> {
-    // Larger ones may have lost digits when they were read.
+    // Floats from 2^53 up may have lost precision during parsing.
     const BOUND: f64 = 9_007_199_254_740_992.0;
     if let Some(integer) = number.as_i128() {
         return Some(integer);
@@ -48,12 +48,12 @@ fn integer(number: &Number) -> Option<i128> {
     Some(number as i128)
 }
 
-/// A key as its client wrote it, which stands beside its answer.
+/// A key in the client's notation, which is echoed in its result.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) enum Name {
-    /// Text, or a whole number.
+    /// A string or an integer.
     Plain(Value),
-    /// Any bytes.
+    /// Arbitrary bytes in base64.
     Base64(String),
 }
 
@@ -104,7 +104,7 @@ impl Name {
 const EXPECTED: &str =
     "expected {\"keys\": [\"…\"]} with strings or integers, or {\"keys_base64\": [\"…\"]}";
 
-/// Reads a body: its keys in their order, those in base64 last.
+/// Reads the body, and returns its keys in order, with the base64 keys last.
 pub(super) async fn read(
     body: Incoming,
     core: &Core,
@@ -118,7 +118,7 @@ pub(super) async fn read(
     Ok(names)
 }
 
-/// A body of at most `max` bytes.
+/// Buffers a body of at most `max` bytes.
 async fn whole(mut body: Incoming, max: u64) -> Result<Vec<u8>, Problem> {
     let mut whole = Vec::new();
     let mut is_too_large = body.size_hint().lower() > max;
@@ -138,8 +138,8 @@ async fn whole(mut body: Incoming, max: u64) -> Result<Vec<u8>, Problem> {
     Err(Problem::body_too_large(max))
 }
 
-/// Reads what a client is sending all the same: a connection that ends with something unread is reset, and its client
-/// does not see the answer.
+/// Discards the rest of a rejected body. Closing a connection with unread input resets it, and the client would miss
+/// the response.
 async fn let_go(mut body: Incoming) {
     let mut read = 0;
     while read < MAX_UNWANTED_BYTES

@@ -1,6 +1,6 @@
 //! Splits a header that is a comma-separated list (RFC 9110, 5.6.1). Pure.
 
-/// What a list has between double quotes.
+/// The syntax of the quoted parts of a list.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Quoted {
     /// Quoted strings, in which a backslash escapes the next byte (5.6.4).
@@ -9,7 +9,7 @@ pub(super) enum Quoted {
     EntityTags,
 }
 
-/// The members of `list`, without surrounding whitespace. A comma between quotes separates nothing.
+/// The members of `list`, without surrounding whitespace. A quoted comma is not a separator.
 pub(super) fn members(list: &[u8], quoted: Quoted) -> impl Iterator<Item = &[u8]> {
     let (mut is_quoted, mut is_escaped) = (false, false);
     let is_separator = move |byte: &u8| {

@@ -79,7 +79,7 @@ struct MultiGet<'a> {
 }
 
 impl MultiGet<'_> {
-    /// Gives every key its result.
+    /// Reads all keys and stores their results.
     async fn all(&mut self, mode: ReadMode) -> Result<(), NoAnswer> {
         let mut keys = self.batch.pending_keys()?;
         let (_, span) = self.operation.asking;
@@ -106,7 +106,7 @@ impl MultiGet<'_> {
 
     /// Returns how many keys may be in flight.
     ///
-    /// A request that is likely to be refused asks for few values at a time: its replies would fill the receive buffers of
+    /// A request that is likely to be refused reads few values at a time: its replies would fill the receive buffers of
     /// the pipelines, which `frontend.max_unread` does not count, and delay other requests.
     fn window(&mut self) -> usize {
         let bytes = if self.reserve_ahead() {
@@ -282,7 +282,7 @@ impl SizeLimit {
         self.mean().or(self.expected_bytes)
     }
 
-    /// Returns the expected size of the values of so many more keys, as far as they fit.
+    /// Returns the expected total size of `keys` more values, capped at the remaining limit.
     fn expected_total(&self, keys: usize) -> u64 {
         let size = self.expected_size().unwrap_or(0);
         size.saturating_mul(keys as u64).min(self.remaining_bytes)

@@ -1,4 +1,4 @@
-//! From a request's path to a group's name and a key. Pure.
+//! Parses a request path into a group name and a key. Pure.
 
 use std::borrow::Cow;
 
@@ -7,7 +7,7 @@ use percent_encoding::percent_decode_str;
 use crate::frontend::request::{KeyError, check_key};
 use crate::hash::MAX_KEY_BYTES;
 
-/// What a path asks for.
+/// A parsed request path.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Path<'a> {
     /// `/v1/{group}/{key}`.
@@ -21,7 +21,7 @@ pub(super) enum Path<'a> {
     Other(&'a str),
 }
 
-/// Why the rest of a path is not a key.
+/// An invalid key in a path.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum BadKey {
     #[error("the key is empty; use /v1/{{group}}/{{key}} with a key of 1 to {MAX_KEY_BYTES} bytes")]
@@ -32,7 +32,7 @@ pub(super) enum BadKey {
     Malformed(usize),
 }
 
-/// Reads a path as it came, still percent-encoded.
+/// Parses a raw, percent-encoded path.
 ///
 /// # Errors
 /// [`BadKey`].
@@ -53,7 +53,7 @@ pub(super) fn parse(path: &str) -> Result<Path<'_>, BadKey> {
     }
 }
 
-/// A group's name. Whatever is malformed in it is left as it is: no group is named so.
+/// Decodes a group name. Malformed escapes are left unchanged, so the name matches no group.
 fn name(encoded: &str) -> Cow<'_, str> {
     if !encoded.as_bytes().contains(&b'%') {
         return Cow::Borrowed(encoded);
@@ -61,7 +61,7 @@ fn name(encoded: &str) -> Cow<'_, str> {
     percent_decode_str(encoded).decode_utf8_lossy()
 }
 
-/// The bytes of a percent-encoded key: every byte is allowed, slashes too, encoded or not.
+/// Decodes a percent-encoded key. Any byte is allowed, including unencoded slashes.
 fn decode(encoded: &str) -> Result<Cow<'_, [u8]>, BadKey> {
     let bytes = encoded.as_bytes();
     if !bytes.contains(&b'%') {

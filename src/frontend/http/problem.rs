@@ -19,7 +19,7 @@ impl Problem {
     /// Encodes the problem as a complete response.
     pub(super) fn reply(&self) -> Reply {
         let mut body = serde_json::to_vec(self).expect("strings and numbers always serialize");
-        // A person with curl gets the prompt on a line of its own.
+        // Keeps the shell prompt on its own line after curl prints the body.
         body.push(b'\n');
         let mut reply = with_type(self.status(), "application/problem+json", body);
         let headers = reply.headers_mut();
@@ -64,7 +64,7 @@ impl Problem {
         Self::invalid_key(detail.into())
     }
 
-    /// The HTTP library could not read the request.
+    /// The HTTP library could not parse the request.
     pub(super) fn unreadable(status: StatusCode) -> Self {
         let why = why_refused(status);
         Self::new(status, "unreadable", "invalid request", why)
@@ -90,14 +90,14 @@ impl Problem {
         .closing_connection()
     }
 
-    /// A query that may belong to the key.
+    /// An unexpected query string, which may be an unescaped part of the key.
     pub(super) fn no_query(shown: &str) -> Self {
         Self::bad_query(format!(
             "unexpected query {shown:?}; encode a ? in a key as %3F"
         ))
     }
 
-    /// Another query than a delete may have.
+    /// A query that delete does not accept.
     pub(super) fn not_expire(shown: &str) -> Self {
         Self::bad_query(format!(
             "unexpected query {shown:?}; a delete accepts only ?expire, which allows stale values to be \

@@ -1,7 +1,7 @@
-//! What may stand behind a `?`. Pure.
+//! Parses query strings. Pure.
 
-/// Whether `query` is the flag `known`, also as clients write it that give every parameter a value. The error shows what
-/// it is instead.
+/// Parses a query that is the boolean flag `known`. A value is accepted, because some clients always send one. The
+/// error contains the rejected query.
 pub(super) fn flag(query: Option<&str>, known: &str) -> Result<bool, String> {
     let Some(query) = query else {
         return Ok(false);
@@ -35,7 +35,7 @@ pub(super) fn format(query: Option<&str>) -> Result<Format, String> {
     }
 }
 
-/// That there is no query. The error shows what there is.
+/// Checks that there is no query. The error contains the rejected query.
 pub(super) fn none(query: Option<&str>) -> Result<(), String> {
     match query {
         None => Ok(()),
@@ -43,7 +43,7 @@ pub(super) fn none(query: Option<&str>) -> Result<(), String> {
     }
 }
 
-/// A query is not repeated at any length.
+/// Truncates a query for an error message.
 fn shown(query: &str) -> String {
     let start: String = query.chars().take(64).collect();
     format!("?{start}")

@@ -1,4 +1,4 @@
-//! From a node's answer to an HTTP response: `Cache-Status` (RFC 9211), `Age`, `ETag` and 304. Pure.
+//! Builds the HTTP response to a single-key read: `Cache-Status` (RFC 9211), `Age`, `ETag` and 304. Pure.
 
 use std::time::Duration;
 
@@ -21,7 +21,7 @@ use crate::topology::model::group::Group;
 /// More than the longest `Cache-Status`.
 const CACHE_STATUS_BYTES: usize = 128;
 
-/// What a request adds to the read of its key. The default is a plain `GET`.
+/// The HTTP options of a single-key read. The default is a plain `GET`.
 #[derive(Default)]
 pub(super) struct ValueRequest<'a> {
     pub(super) is_head: bool,
@@ -31,7 +31,8 @@ pub(super) struct ValueRequest<'a> {
 }
 
 impl ValueRequest<'_> {
-    /// Asks the node for a large value's hash, and to omit the value if the client's first entity tag of ours matches.
+    /// Requests a large value's hash from the node, which omits the value if the client's first gcache entity tag
+    /// matches.
     pub(super) fn validator(&self) -> Validator {
         let lists = self.if_none_match.iter().flatten();
         let mut tags = lists.flat_map(|list| members(list.as_bytes(), Quoted::EntityTags));
@@ -47,8 +48,8 @@ fn ascii(text: &[u8]) -> HeaderValue {
     HeaderValue::from_bytes(text).expect("made of visible ASCII")
 }
 
-/// The response to a GET or HEAD that a node answered. The empty map `headers` is reused if there is a value. `busy`
-/// returns how long a load of the group currently takes.
+/// Converts a node's reply to the response to a GET or HEAD. The empty map `headers` is reused if there is a value.
+/// `busy` returns the group's current load latency.
 pub(super) fn respond(
     mut routed: Routed,
     group: &Group,
@@ -115,7 +116,7 @@ fn value(
             headers.insert(header::CONTENT_TYPE, content_type);
         }
         if request.is_head {
-            // Elsewhere the library takes it from the body.
+            // For a GET, hyper derives the length from the body.
             headers.insert(header::CONTENT_LENGTH, body.len().into());
         }
     }
@@ -130,8 +131,8 @@ fn value(
     reply
 }
 
-/// The header for a group's media type; the usual ones need no allocation. The type was validated with the group, but
-/// one that is no header value after all is left out.
+/// Returns the header for a group's media type, without allocating for common types. The type was validated with the
+/// group, but is omitted if it is not a valid header value.
 fn content_type(media_type: &str) -> Option<HeaderValue> {
     const JSON: &str = "application/json";
     const TEXT: &str = "text/plain; charset=utf-8";
@@ -144,7 +145,7 @@ fn content_type(media_type: &str) -> Option<HeaderValue> {
     }
 }
 
-/// The bytes of an etag: a hash in hexadecimal between quotes.
+/// The length of an entity tag: a quoted hexadecimal hash.
 const ETAG_BYTES: usize = 34;
 
 /// A strong validator: the content's hash, so that it is the same on every node and after a reload.
@@ -158,7 +159,7 @@ fn etag(hash: ContentHash) -> [u8; ETAG_BYTES] {
     etag
 }
 
-/// Whether an `If-None-Match` list names `etag`. The comparison is weak, as RFC 9110 wants here.
+/// Whether an `If-None-Match` list matches `etag`, by the weak comparison that RFC 9110 requires.
 pub(super) fn matches(list: &[u8], etag: &[u8]) -> bool {
     members(list, Quoted::EntityTags)
         .any(|tag| tag == b"*" || tag.strip_prefix(b"W/").unwrap_or(tag) == etag)

@@ -1,4 +1,4 @@
-//! The HTTP API on 9999: from a request to what answers it.
+//! The HTTP API: dispatches requests to their handlers.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -32,10 +32,10 @@ use crate::rpc::proto::{Op, Status};
 use crate::topology::model::group::Group;
 use crate::trace::Span;
 
-/// What `/openapi.json` answers.
+/// The document served at `/openapi.json`.
 pub(super) const OPENAPI: &str = include_str!("openapi.json");
 
-/// Answers requests. Shared by all connections that one core serves.
+/// Handles requests. Shared by all connections that one core serves.
 pub(in crate::frontend) struct Service {
     pub(in crate::frontend) core: Arc<Core>,
     pub(in crate::frontend) body_timeout: Duration,
@@ -43,7 +43,7 @@ pub(in crate::frontend) struct Service {
     pub(in crate::frontend) dev_manifest: Option<Bytes>,
 }
 
-/// The service as the HTTP server has it.
+/// A cloneable handle that adapts [`Service`] to the HTTP server.
 #[derive(Clone)]
 pub(in crate::frontend) struct Door(pub(in crate::frontend) Arc<Service>);
 
@@ -83,28 +83,28 @@ impl crate::http::Service for Door {
     }
 }
 
-/// What came of a request: its answer, what it counts as, and whose token let it in.
+/// A response, its metric labels, and the name of the token that authorized the request.
 type Came<'a> = (Reply, Counted, Option<&'a str>);
 
 /// A handler's response with its outcome, or the problem that fails the whole request.
 type Handled = Result<(Reply, Outcome), Problem>;
 
-/// The answer to a request that is about no value of a group.
+/// The result of a request that accessed no key. Its outcome is derived from the status.
 fn of_status<'a>(op: Asked, reply: Reply) -> Came<'a> {
     let outcome = Outcome::of_status(reply.status());
     (reply, counted(op, outcome), None)
 }
 
-/// The header by which a client's trace goes on here.
+/// The W3C Trace Context header, which propagates the client's trace.
 const TRACEPARENT: &str = "traceparent";
 
-/// What a request counts as that is about no value of a group.
+/// The metric labels of a request that accessed no key.
 fn counted(op: Asked, outcome: Outcome) -> Counted {
     let group = None;
     Counted { op, outcome, group }
 }
 
-/// What a request about one key asks for, by its method.
+/// Maps the method of a single-key request to its operation.
 fn op_of(method: &Method) -> Asked {
     match *method {
         Method::GET | Method::HEAD => Asked::Get,
@@ -128,7 +128,7 @@ fn trace(span: &mut Span, counted: &Counted, status: StatusCode) {
 }
 
 impl Service {
-    /// Answers any request. A header that changes the response to a `GET` must also be known to the fast path in `get`.
+    /// Handles any request. A header that changes the response to a `GET` must also be known to the fast path in `get`.
     async fn answer(&self, request: Request<Incoming>, client: Client) -> Reply {
         let began = Instant::now();
         let (head, body) = request.into_parts();
@@ -173,7 +173,7 @@ impl Service {
             reply.headers_mut().insert(REQUEST_ID, id);
         }
         if reply.status() == StatusCode::SERVICE_UNAVAILABLE {
-            // What is no problem, such as not being ready, may have changed at the next question.
+            // A 503 without a problem body, such as a failed readiness check, is also transient.
             let headers = reply.headers_mut();
             headers.entry(header::RETRY_AFTER).or_insert(1.into());
         }
@@ -193,7 +193,7 @@ impl Service {
             Ok(Path::Group(group)) => (group, None),
             Ok(Path::Other(path)) => {
                 let reply = self.fixed(path, &head.method, head.uri.query());
-                // Not to be ready is no failure to say so.
+                // A health check that reports "not ready" is not a failed request.
                 let outcome = match reply.status() {
                     StatusCode::SERVICE_UNAVAILABLE => Outcome::Ok,
                     status => Outcome::of_status(status),
@@ -244,7 +244,7 @@ impl Service {
         (reply, Counted { op, outcome, group }, token)
     }
 
-    /// The answer to another method than `allowed`, if there is such a group.
+    /// Responds with 405 and the `allowed` methods, if the request is authorized and the group exists.
     fn no_method(&self, head: &Parts, group: &str, allowed: &'static str) -> Came<'_> {
         match self.enter(&head.headers, Scope::Read, group) {
             Ok(_) => of_status(Asked::Other, Problem::method(allowed)),
@@ -252,7 +252,7 @@ impl Service {
         }
     }
 
-    /// Admits a request to a group. The error is the response.
+    /// Authorizes a request and finds its group. The error is the response.
     pub(super) fn enter(
         &self,
         headers: &HeaderMap,
@@ -272,7 +272,7 @@ impl Service {
             })
     }
 
-    /// Makes the response private if it is that of a read which needed a token.
+    /// Marks the response as private if the read required a token.
     pub(super) fn restrict_caching(&self, reply: &mut Reply, scope: Scope) {
         if scope == Scope::Read && self.core.guard.needs(scope) {
             caching::make_private(reply.headers_mut());
@@ -287,7 +287,7 @@ impl Service {
         )
     }
 
-    /// The read mode that `Cache-Control` asks for. Only a client that may delete can force a load.
+    /// The read mode that `Cache-Control` specifies. Only a client that may delete can force a load.
     fn read_mode(&self, head: &Parts, group: &Group) -> ReadMode {
         let directives = caching::Asked::of(&head.headers);
         if directives.only_if_cached {
@@ -395,7 +395,7 @@ impl Service {
         response.map_err(|reason| operation.unanswered(reason))
     }
 
-    /// The keys in a body.
+    /// Reads the key list from the request body.
     async fn names(&self, head: &Parts, body: Incoming) -> Result<Vec<keys::Name>, Problem> {
         let mut codings = head.headers.get_all(header::TRANSFER_ENCODING).iter();
         let is_plain = |coding: &HeaderValue| coding.as_bytes().eq_ignore_ascii_case(b"chunked");
@@ -431,7 +431,7 @@ impl Service {
     }
 }
 
-/// The last part of the path by which many keys are deleted.
+/// The last path segment of a multi-delete.
 const DELETE_MANY: &str = "delete";
 
 /// The flag that expires instead of deleting.
@@ -444,7 +444,7 @@ fn after_of(head: &Parts, group: &Group) -> Result<Option<After>, Problem> {
         .map_err(|error| Problem::bad_after(error).with_detail(error.to_string()))
 }
 
-/// Repeats a valid `Gcache-After` header in the response, so that a client can tell that it was not ignored.
+/// Echoes a valid `Gcache-After` header in the response, so that a client can verify that it was not ignored.
 fn echo_after(head: &Parts, group: &Group, reply: &mut Reply) {
     if let Some(value) = head.headers.get(AFTER)
         && after_of(head, group).is_ok()
@@ -453,7 +453,7 @@ fn echo_after(head: &Parts, group: &Group, reply: &mut Reply) {
     }
 }
 
-/// The kind of invalidation that the query string asks for.
+/// The kind of invalidation that the query string specifies.
 fn invalidation(head: &Parts) -> Result<Op, Problem> {
     match query::flag(head.uri.query(), EXPIRE) {
         Ok(false) => Ok(Op::Delete),

@@ -15,12 +15,12 @@ const HOLD_AFTER_HEALING: Duration = Duration::from_secs(5);
 /// How long an unready frontend holds requests. A load balancer that still sends some after that has no better target.
 const HOLD_WHILE_UNREADY: Duration = Duration::from_secs(30);
 
-/// The members that are not known to be down, as one frontend sees them.
+/// The reachability, from one frontend, of the members that are not down.
 #[derive(Clone, Copy, Debug, Default)]
 pub(in crate::frontend) struct Reach {
     pub(in crate::frontend) members: usize,
     pub(in crate::frontend) reachable: usize,
-    /// Those that time out. A refused connection shows that the network works.
+    /// The members that time out. A refused connection shows that the network works.
     pub(in crate::frontend) silent: usize,
 }
 
@@ -34,7 +34,7 @@ impl Reach {
     }
 }
 
-/// What successive observations have shown. Times count from any fixed start.
+/// The isolation state, derived from successive observations. Times are relative to any fixed instant.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Detector {
     is_isolated: bool,
@@ -72,7 +72,7 @@ impl Detector {
         self.is_isolated
     }
 
-    /// Whether clients are better served by another frontend: this one is isolated, or hears from no node at all.
+    /// Whether clients should use another frontend: this one is isolated, or gets no response from any node.
     pub(super) fn is_partitioned(&self) -> bool {
         self.is_isolated || self.is_cut_off
     }

@@ -68,7 +68,7 @@ impl Isolation {
         self.detector.lock().is_isolated()
     }
 
-    /// Returns a receiver that changes whenever the frontend becomes isolated, or all nodes fall silent.
+    /// Returns a receiver that changes whenever the frontend becomes isolated, or all nodes stop responding.
     pub(super) fn onsets(&self) -> watch::Receiver<()> {
         self.onsets.subscribe()
     }

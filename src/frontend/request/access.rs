@@ -1,4 +1,4 @@
-//! Tokens: which client may ask for what.
+//! Token authentication and authorization.
 
 mod source;
 
@@ -12,7 +12,7 @@ use crate::config::{Access as Needed, Frontend, Scope, TokenSource};
 use crate::metrics::Registry;
 use crate::shutdown::Shutdown;
 
-/// What a client presented to authenticate.
+/// The credential that a client presented.
 #[derive(Clone, Copy)]
 pub(in crate::frontend) enum Credential {
     Missing,
@@ -50,15 +50,15 @@ impl std::fmt::Debug for Credential {
 /// Why a request is refused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::frontend) enum Refusal {
-    /// It has no token.
+    /// The request has no token.
     Missing,
-    /// Its `Authorization` is no `Bearer`.
+    /// The `Authorization` scheme is not `Bearer`.
     Scheme,
-    /// Its token is none of those that are known.
+    /// The token is unknown.
     Unknown,
-    /// Its token does not allow this.
+    /// The token lacks the required scope.
     Scope,
-    /// Its token is for other groups.
+    /// The token is restricted to other groups.
     Group,
 }
 
@@ -72,7 +72,7 @@ impl Refusal {
     ];
 }
 
-/// A token cannot be had. The operator's to correct.
+/// A configured token could not be loaded. This is a configuration error.
 #[derive(Debug, thiserror::Error)]
 #[error("frontend.tokens: {name}: {reason}")]
 pub struct TokenError {
@@ -87,9 +87,9 @@ pub struct Access {
     entries: Vec<Entry>,
 }
 
-/// What is counted of tokens.
+/// Authorization metrics.
 struct Counts {
-    /// Requests that were let in, by token.
+    /// Authorized requests, by token.
     accepted: Vec<Counter>,
     refused: [Counter; Refusal::ALL.len()],
 }
@@ -101,7 +101,7 @@ pub(in crate::frontend) struct Grant {
     entry: Option<usize>,
 }
 
-/// [`Access`] that is counted.
+/// Enforces [`Access`] and records its metrics.
 pub(in crate::frontend) struct Guard {
     access: Arc<Access>,
     counts: Counts,
@@ -183,7 +183,7 @@ impl Access {
 }
 
 impl Guard {
-    /// Counts, and reads files with tokens again when they change.
+    /// Registers the metrics, and starts reloading token files periodically.
     pub(in crate::frontend) fn new(
         access: Access,
         registry: &Registry,

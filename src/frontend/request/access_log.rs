@@ -1,4 +1,4 @@
-//! A line in the log for each request, or for some. It never has a value, and a key only if somebody asks for keys.
+//! The access log: one line per request, optionally sampled. Values are never logged, and keys only if configured.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -6,13 +6,13 @@ use std::time::Duration;
 use crate::config::{AccessLog as Which, Frontend};
 use crate::topology::model::rules::is_group_name;
 
-/// The longest text that is taken from a client.
+/// The maximum logged length of a client-supplied field.
 pub(in crate::frontend) const MAX_LOGGED_CHARS: usize = 128;
 
 /// The longest key that is logged, with the path around it if there is one.
 pub(in crate::frontend) const MAX_LOGGED_KEY_CHARS: usize = 4 * MAX_LOGGED_CHARS;
 
-/// What is written of requests.
+/// The access log settings.
 #[derive(Clone, Copy, Debug)]
 pub(in crate::frontend) struct AccessLog {
     which: Which,
@@ -20,7 +20,7 @@ pub(in crate::frontend) struct AccessLog {
     has_keys: bool,
 }
 
-/// The access log fields of a RESP command. The texts may come from the client as they are.
+/// The access log fields of a RESP command. The strings may be unescaped client input.
 pub(in crate::frontend) struct LogLine<'a> {
     /// The command's name.
     pub(in crate::frontend) method: &'a str,
@@ -62,7 +62,7 @@ impl AccessLog {
         self.has_keys
     }
 
-    /// Whether to log a request with this status. Sampling is random, so ask once per request.
+    /// Whether to log a request with this status. Sampling is random, so call this once per request.
     #[inline]
     pub(in crate::frontend) fn wants(&self, status: u16) -> bool {
         let is_error = || status >= 400 && status != 404;

@@ -1,4 +1,4 @@
-//! Which byte strings are valid keys. Pure.
+//! Key validation. Pure.
 
 use crate::hash::MAX_KEY_BYTES;
 

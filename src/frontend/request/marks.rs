@@ -1,4 +1,4 @@
-//! How a value was obtained and how outdated it may be: the text of `Cache-Status` (RFC 9211) and its marks. Pure.
+//! Builds `Cache-Status` (RFC 9211), which reports how a value was obtained and whether it is stale or degraded. Pure.
 
 use bytes::BufMut;
 
@@ -6,7 +6,7 @@ use crate::frontend::route::Routed;
 use crate::rpc::proto::{Answer, Detail, Role, Status, Via};
 use crate::rpc::{behind, replica_read};
 
-/// What `Cache-Status` tells a client about a value that may be outdated.
+/// The `Cache-Status` parameters that mark a value as possibly outdated.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(in crate::frontend) struct Marks {
     /// The parameter `detail`.
@@ -27,7 +27,7 @@ impl Marks {
     }
 }
 
-/// Whether the cache or the origin was asked at all.
+/// Whether a response with this status has a `Cache-Status`, because the cache or the origin was consulted.
 pub(in crate::frontend) fn tells_of_the_cache(status: Status) -> bool {
     match status {
         Status::Ok
@@ -48,8 +48,8 @@ pub(in crate::frontend) fn tells_of_the_cache(status: Status) -> bool {
     }
 }
 
-/// What was not as usual with an answer, as `Cache-Status` has it. What matters most to the reader comes first: how wrong the
-/// value may be.
+/// Returns the `detail` parameter of `Cache-Status`. If several apply, the one that best indicates how outdated the
+/// value may be takes precedence.
 pub(super) fn detail(answer: &Answer, role: Role) -> Option<&'static str> {
     match (answer.detail(), role, answer.via()) {
         (Detail::None, _, Via::StaleIfError) if replica_read::is_marked(answer) => {
@@ -77,7 +77,7 @@ fn ttl_seconds(answer: &Answer) -> i64 {
     }
 }
 
-/// Writes what `Cache-Status` says of an answer: at most 90 bytes.
+/// Writes the `Cache-Status` value of a response: at most 90 bytes.
 pub(in crate::frontend) fn cache_status(answer: &Answer, role: Role, text: &mut impl BufMut) {
     text.put_slice(b"gcache; ");
     text.put_slice(match answer.via() {

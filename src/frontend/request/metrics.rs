@@ -1,4 +1,4 @@
-//! What a frontend counts of its requests.
+//! Frontend request metrics.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -34,41 +34,41 @@ impl Protocol {
     }
 }
 
-/// What was asked for.
+/// The `op` label of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::frontend) enum Op {
-    /// A value.
+    /// Reads one key.
     Get,
-    /// Many values.
+    /// Reads multiple keys.
     GetMany,
-    /// To forget a value.
+    /// Deletes one key.
     Delete,
-    /// To load a value anew.
+    /// Expires one key.
     Expire,
-    /// To forget or load anew many values.
+    /// Deletes or expires multiple keys.
     DeleteMany,
-    /// Health and the like.
+    /// Any request without keys, such as a health check.
     Other,
 }
 
-/// What became of a request.
+/// The `outcome` label of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::frontend) enum Outcome {
     /// A value or "no such key" from the cache.
     Hit,
-    /// A value past its time.
+    /// An expired value.
     Stale,
     /// A value or "no such key" after a load.
     Miss,
-    /// Anything else that was done.
+    /// Any other success.
     Ok,
-    /// The origin, a node or a bound stood in the way.
+    /// An origin failure, a node failure or overload.
     Failed,
-    /// The request was wrong.
+    /// A client error.
     Refused,
 }
 
-/// What a request counts as: every request that is answered counts as exactly one.
+/// The metric labels of a request. Every request that gets a response is counted exactly once.
 pub(in crate::frontend) struct Counted {
     pub(in crate::frontend) op: Op,
     pub(in crate::frontend) outcome: Outcome,
@@ -97,7 +97,7 @@ impl Outcome {
         (Self::Refused, "refused"),
     ];
 
-    /// Returns what a node's answer to a look-up counts as.
+    /// Classifies a node's response to a lookup.
     pub(in crate::frontend) fn of(answer: &Answer) -> Self {
         match (answer.status(), answer.via()) {
             (Status::Ok | Status::Absent, Via::Hit) => Self::Hit,
@@ -108,7 +108,7 @@ impl Outcome {
         }
     }
 
-    /// What an answer with this status counts as, where it is no value.
+    /// Classifies a response without a value by its HTTP status.
     pub(in crate::frontend) fn of_status(status: StatusCode) -> Self {
         match status.as_u16() {
             500.. => Self::Failed,
@@ -126,7 +126,7 @@ impl Outcome {
         }
     }
 
-    /// Whether requests for `op` can end so.
+    /// Whether this outcome is possible for `op`.
     fn is_of(self, op: Op) -> bool {
         match self {
             Self::Hit | Self::Stale | Self::Miss => op == Op::Get,
@@ -139,7 +139,7 @@ impl Outcome {
 /// Status classes, from 1xx.
 const CLASSES: [&str; 5] = ["1xx", "2xx", "3xx", "4xx", "5xx"];
 
-/// The details that an answer's `Cache-Status` may have, which say that something stood in the way.
+/// The `Cache-Status` details that indicate a degraded response.
 pub(in crate::frontend) const DETAILS: [&str; 7] = [
     "isolated",
     "last-resort",
@@ -153,7 +153,7 @@ pub(in crate::frontend) const DETAILS: [&str; 7] = [
 /// The histograms of one operation, by outcome.
 type ByOutcome = [Option<Histogram>; Outcome::ALL.len()];
 
-/// Counts requests by what was asked, by outcome and status class, and how long they took.
+/// Request counts and latencies, by operation, outcome and status class.
 pub(in crate::frontend) struct Metrics {
     registry: Registry,
     protocol: Protocol,
@@ -191,7 +191,7 @@ impl Metrics {
         }
     }
 
-    /// Shows the groups in `view` and no others.
+    /// Restricts the exported per-group series to the groups in `view`.
     pub(super) fn show_groups(&self, view: &View) {
         self.registry.show_groups(view);
     }
@@ -200,7 +200,7 @@ impl Metrics {
         self.count_many(1, counted, status, sent_bytes, took);
     }
 
-    /// Counts `requests` that had the same result and latency, and `sent_bytes` in all.
+    /// Counts `requests` that had the same result and latency, with a total of `sent_bytes`.
     #[inline]
     pub(in crate::frontend) fn count_many(
         &self,
@@ -212,7 +212,7 @@ impl Metrics {
     ) {
         let class = usize::from(status / 100).clamp(1, CLASSES.len()) - 1;
         self.by_class[class].increment(requests);
-        // The discriminants are the places in ALL, which a test holds.
+        // The discriminants are the indexes in ALL, which a test checks.
         if let Some(seconds) = &self.seconds[counted.op as usize][counted.outcome as usize] {
             seconds.record_many(took, requests);
         }
@@ -233,7 +233,7 @@ impl Metrics {
         self.by_class[CLASSES.len() - 2].increment(1);
     }
 
-    /// Counts an answer whose `Cache-Status` has this detail.
+    /// Counts a response whose `Cache-Status` has this detail.
     pub(super) fn degraded(&self, detail: &str) {
         let counter = DETAILS.iter().zip(&self.degraded);
         let mut counter = counter.filter(|(known, _)| **known == detail);

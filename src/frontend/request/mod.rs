@@ -140,7 +140,7 @@ impl Core {
         )))
     }
 
-    /// Validates a client's key, and returns that of its cache entry.
+    /// Validates and normalizes a client's key.
     #[inline]
     pub(super) fn key(&self, group: &Group, mut key: Bytes) -> Result<Bytes, Problem> {
         check_key(&key).map_err(|error| Problem::invalid_key(error.to_string()))?;
@@ -148,7 +148,7 @@ impl Core {
         Ok(key)
     }
 
-    /// Replaces a valid key with that of its cache entry. Must precede routing, which hashes the key.
+    /// Normalizes a valid key in place. Must precede routing, which hashes the key.
     #[inline]
     pub(super) fn normalize(&self, group: &Group, key: &mut Bytes) {
         if let Some(normalized) = self.normalized(group, key) {
@@ -156,7 +156,7 @@ impl Core {
         }
     }
 
-    /// The key of a valid key's cache entry, if it is a different one.
+    /// Returns the normalized form of a valid key, if it differs.
     #[inline]
     pub(super) fn normalized(&self, group: &Group, key: &[u8]) -> Option<Vec<u8>> {
         let lowercase = lowercase_uuids(key, || group.spec.uuid_parts());

@@ -1,16 +1,16 @@
-//! Why a request got no node's answer: the outcomes of `gate` and `route` that `problem` makes answers of.
+//! Routing errors, which `gate` and `route` return and `problem` converts to client errors.
 
-/// Why no node answered.
+/// The reason that a request got no response from a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::frontend) enum NoAnswer {
-    /// No member that may answer can be reached, or the retry budget is spent.
+    /// No eligible member is reachable, or the retry budget is exhausted.
     Unreachable,
-    /// This setting's bound was reached.
+    /// The limit in this setting was reached.
     Overloaded(&'static str),
     /// The request's deadline passed.
     Deadline,
-    /// A delete was sent, and whether it was carried out is not known.
+    /// An invalidation was sent, and may or may not have been applied.
     Unknown,
-    /// The members did not agree in time on which of them answers for the key.
+    /// The members did not agree on the key's owner in time.
     Unsettled,
 }

@@ -1,4 +1,4 @@
-//! What a request does with each of its keys. Single-key and multi-key requests both go through here.
+//! The per-key steps that single-key and multi-key requests share.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -12,17 +12,16 @@ use super::no_answer::NoAnswer;
 use crate::rpc::after::AfterError;
 use crate::rpc::proto::{Answer, Status};
 
-/// How long a client should wait before it asks again where nothing better is known: members are
-/// connected to again, and agree on what each of them owns, within a second.
+/// The default retry delay. Reconnecting to a member and agreeing on ownership take less than a second.
 const SOON: Duration = Duration::from_secs(1);
 
-/// After this time a lost or isolated owner's keys are its standby's.
+/// The time after which the standby has replaced a failed or isolated owner.
 const TAKEN_OVER: Duration = Duration::from_secs(3);
 
 /// The start of every problem type; the slug follows.
 const TYPE_PREFIX: &str = "urn:gcache:problem:";
 
-/// What went wrong, as a client reads it.
+/// A client-facing error.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub(in crate::frontend) struct Problem {
     #[serde(rename = "type")]
@@ -31,7 +30,7 @@ pub(in crate::frontend) struct Problem {
     status: u16,
     #[serde(skip_serializing_if = "String::is_empty")]
     detail: String,
-    /// Seconds after which asking again may help: also the header of that name.
+    /// The retry delay in seconds, which is also sent as `Retry-After`.
     #[serde(skip_serializing_if = "Option::is_none")]
     retry_after: Option<u64>,
     /// The request was not read to its end, so its connection cannot be reused.
@@ -67,7 +66,7 @@ impl Problem {
         }
     }
 
-    /// The owner has to be replaced before the request can be carried out.
+    /// Sets the retry delay, if there is one, to the duration of an owner failover.
     pub(in crate::frontend) fn until_taken_over(self) -> Self {
         match self.retry_after {
             Some(_) => self.retry_after(TAKEN_OVER),
@@ -127,7 +126,7 @@ impl Problem {
     }
 
     pub(in crate::frontend) fn no_such_group(group: &str) -> Self {
-        // A name longer than any group's is not worth repeating.
+        // Truncates names that are too long to be valid.
         let shown: String = group.chars().take(64).collect();
         Self::new(
             StatusCode::NOT_FOUND,
@@ -224,7 +223,7 @@ impl Problem {
         Self::new(StatusCode::BAD_REQUEST, slug, title, detail)
     }
 
-    /// No place for the connection has become free in time.
+    /// No connection slot became available in time.
     pub(in crate::frontend) fn no_connection() -> Self {
         Self::overloaded(
             "too many open connections: frontend.max_connections reached",
@@ -260,7 +259,7 @@ impl Problem {
         )
     }
 
-    /// No node answered. `busy`: how long a load of the key's group takes these days.
+    /// No node responded. `busy` returns the group's current load latency.
     pub(in crate::frontend) fn no_answer(
         reason: NoAnswer,
         busy: impl FnOnce() -> Duration,
@@ -311,8 +310,8 @@ impl Problem {
         )
     }
 
-    /// A node answered, but not with a value; none if it did. `busy`: how long a load of the group takes
-    /// these days.
+    /// Converts a node's response to a problem, or returns `None` for a success. `busy` returns the group's current
+    /// load latency.
     pub(in crate::frontend) fn of_answer(
         answer: &Answer,
         group: &str,
@@ -339,7 +338,7 @@ impl Problem {
                 "origin unavailable",
                 detail,
             )
-            // Before that its failure is remembered, and it is not asked again.
+            // The node caches the failure for this long, so an earlier retry would not reach the origin.
             .retry_after(Duration::from_millis(answer.ttl_ms.max(0).unsigned_abs())),
             Status::OriginTimeout => Self::new(
                 StatusCode::GATEWAY_TIMEOUT,
@@ -379,7 +378,7 @@ impl Problem {
     }
 }
 
-/// Whole seconds, as `Retry-After` has them: rounded up, and one at least.
+/// Converts a delay for `Retry-After`: seconds, rounded up, and at least 1.
 fn seconds(wait: Duration) -> u64 {
     let up = wait.as_secs() + u64::from(wait.subsec_nanos() > 0);
     up.max(1)

@@ -21,7 +21,7 @@ pub(in crate::frontend) enum ReadMode {
     Reload,
     /// From the primary, by a load that starts after the request did.
     ///
-    /// The node is asked as a last resort. In that role every release ignores cached entries and replicas and stores
+    /// The node is called as a last resort. In that role every release ignores cached entries and replicas and stores
     /// nothing, but it may join a load that is already running.
     Bypass {
         /// The node at which this read has joined such a load and waited for its end.
@@ -96,12 +96,12 @@ impl ReadMode {
         None
     }
 
-    /// Returns the mode in which to repeat the read, if this answer of `node` in `role` may predate the request.
+    /// Returns the mode in which to repeat the read, if this response of `node` in `role` may predate the request.
     fn repeat(self, node: NodeId, role: Role, answer: &Answer) -> Option<Self> {
         match self {
             Self::Normal | Self::CachedOnly | Self::After { .. } => None,
             Self::Reload => {
-                // The mark `behind` can hide either of the two.
+                // The `behind` mark can mask both details.
                 let is_degraded = matches!(answer.detail(), Detail::Standby | Detail::Isolated)
                     || behind::is_marked(answer);
                 (is_degraded || role != Role::Owner).then_some(Self::BYPASS)

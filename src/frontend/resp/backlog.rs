@@ -19,7 +19,7 @@ pub(super) struct Backlog {
     /// Bytes of values and replies that wait for earlier replies.
     held: usize,
     reservation: Reservation,
-    /// What was counted last did not fit.
+    /// The last resize of the reservation exceeded the budget.
     is_over_budget: bool,
     /// The connection's limit, if this wake-up has needed it.
     limit: Option<usize>,
@@ -50,14 +50,14 @@ impl Backlog {
         wanted <= BACKLOG_MIN_BYTES || wanted <= *self.limit.get_or_insert_with(limit)
     }
 
-    /// Whether values of `bytes` in all may be in flight. They pass through the pipelines' receive buffers, which are not
-    /// counted, so all connections together may request only what `frontend.max_unread` could hold.
+    /// Whether values with a total of `bytes` may be in flight. They pass through the pipelines' receive buffers, which
+    /// are not counted, so all connections together may request only what `frontend.max_unread` could hold.
     pub(super) fn may_expect(&mut self, bytes: usize) -> bool {
         let limit = || self.reservation.available_for_estimates() / ESTIMATE_DIVISOR;
         bytes <= UNRESERVED_BYTES || bytes as u64 <= *self.expected_limit.get_or_insert_with(limit)
     }
 
-    /// Counts `bytes` until they are [released](Self::release), if they fit in `frontend.max_unread`. `is_next` says that
+    /// Counts `bytes` until they are [released](Self::release), if they fit in `frontend.max_unread`. If `is_next`,
     /// they belong to the reply that the client waits for, which may exceed the limit if no other response is counted.
     pub(super) fn try_hold(&mut self, bytes: usize, is_next: bool) -> bool {
         let wanted = (self.len() + bytes) as u64;
@@ -70,7 +70,7 @@ impl Backlog {
         fits
     }
 
-    /// Counts a short reply, which a client is owed even if it does not fit.
+    /// Counts a short reply, which must be sent even if it exceeds the budget.
     pub(super) fn hold(&mut self, bytes: usize) {
         self.held += bytes;
     }

@@ -1,7 +1,7 @@
 //! Decides when the frontend closes a connection: in a drain, on isolation, at its maximum age and at shutdown.
 //!
-//! RESP cannot ask a client to leave. So each connection is closed at a random time, once it owes no reply, and clients
-//! do not all reconnect together.
+//! RESP has no equivalent of `Connection: close`. So each connection is closed at a random time, once it has no pending
+//! reply, and clients do not all reconnect together.
 
 use std::time::Duration;
 
@@ -24,7 +24,7 @@ const AGE_JITTER: f64 = 0.1;
 /// How long a connection past its maximum age may stay busy.
 const AGE_GRACE: Duration = Duration::from_secs(10);
 
-/// Tells a connection to close once it is idle.
+/// Signals a connection to close once it is idle.
 pub(super) struct Close {
     /// The time after which it stops reading even if it is busy.
     pub(super) grace: Option<Duration>,

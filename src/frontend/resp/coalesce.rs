@@ -10,7 +10,7 @@ use tokio::time::Instant;
 /// How long after its command's arrival a reply may be held back. It covers a hit on a busy node, but not a slow miss.
 const DELAY_MAX: Duration = Duration::from_millis(2);
 
-/// This much output is worth a write of its own.
+/// Output of this size is written without delay.
 const OUTPUT_MAX_BYTES: usize = 16 << 10;
 
 /// A connection's unsent replies, and the command after them. A time is `None` for a command without keys.

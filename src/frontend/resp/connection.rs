@@ -75,13 +75,13 @@ pub(super) struct Connection<'a, S> {
     closes_when_idle: bool,
     /// Set once replies cannot be sent.
     abandoned: Option<Abandoned>,
-    /// When the socket's input ends, whatever the client does.
+    /// When reading from the socket stops unconditionally.
     stop_at: Option<Instant>,
     /// When a client that must authenticate and has not is disconnected.
     login_deadline: Option<Instant>,
     /// When the rest of the current command or transaction must have arrived.
     read_deadline: Option<Instant>,
-    /// When the full socket must have taken more.
+    /// When a blocked write times out.
     write_deadline: Option<Instant>,
     /// When the replies that wait for the rest of their pipeline are written anyway.
     held_until: Option<Instant>,
@@ -201,7 +201,7 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
         let mut round = None;
         for _ in 0..COMMANDS_PER_ROUND_MAX {
             if self.source == Source::None || !self.has_room() {
-                // The client is not to blame for this wait.
+                // Backpressure must not count toward the client's read timeout.
                 self.read_deadline = None;
                 return false;
             }
@@ -211,7 +211,7 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
                 Ok(false) => {
                     round = None;
                     if self.read(cx).is_pending() {
-                        // A task that has used up its turn is told to wait even if input has arrived.
+                        // Once the task's cooperative budget is exhausted, a read is pending even if input has arrived.
                         return has_budget_remaining() && self.enforce_read_deadline(now);
                     }
                 }

@@ -1,4 +1,4 @@
-//! Error replies, and the prefix that tells a client whether to retry. Pure.
+//! Error replies, whose prefix indicates whether a client should retry. Pure.
 
 use http::StatusCode;
 
@@ -15,7 +15,7 @@ const MESSAGE_MAX_CHARS: usize = 512;
 pub(super) struct ErrorReply {
     /// With the leading `-` and the CRLF.
     line: String,
-    /// What HTTP would respond, for metrics and logs.
+    /// The equivalent HTTP status, for metrics and logs.
     pub(super) status: StatusCode,
 }
 
@@ -35,7 +35,7 @@ impl ErrorReply {
         Self::new("ERR", message)
     }
 
-    /// The reply for a problem. `key` says which of several keys has it.
+    /// The reply for a problem. `key` identifies the failed key of a multi-key command.
     pub(super) fn of(problem: &Problem, key: Option<&[u8]>) -> Self {
         let detail = Some(problem.detail()).filter(|detail| !detail.is_empty());
         let mut message = format!("{}: {}", problem.slug(), detail.unwrap_or(problem.title()));

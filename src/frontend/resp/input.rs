@@ -6,7 +6,7 @@ use std::task::{Context, Poll, ready};
 
 use tokio::io::{AsyncRead, ReadBuf};
 
-/// The bounds of one read. Its size doubles whenever a read fills it.
+/// The size range of one read. The size doubles whenever a read fills the buffer.
 const READ_MIN_BYTES: usize = 2 << 10;
 const READ_MAX_BYTES: usize = 32 << 10;
 

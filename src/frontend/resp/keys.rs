@@ -29,7 +29,7 @@ impl KeyBuffer {
     }
 }
 
-/// What applies to all keys of a command.
+/// The properties that all keys of a command share.
 pub(super) struct Resolved<'a> {
     pub(super) mode: ReadMode,
     /// The name of the token, if one was needed.

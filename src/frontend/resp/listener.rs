@@ -26,14 +26,14 @@ const KEEPALIVE: TcpKeepalive = TcpKeepalive::new()
     .with_time(Duration::from_secs(60))
     .with_interval(Duration::from_secs(20));
 
-/// The most connections beyond the limit that are being told so. Further ones are closed without a reply.
+/// The maximum number of excess connections that are being sent an error. Further ones are closed without a reply.
 const REFUSALS_MAX: usize = 128;
 
-/// How long closing or refusing a connection may take, and how long its client must be silent before the close.
+/// The timeout for closing or refusing a connection, and the time without input that must precede the close.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 const CLOSE_SILENCE: Duration = Duration::from_millis(50);
 
-/// What the connections of the port share.
+/// The state that all RESP connections share.
 pub(in crate::frontend) struct Server {
     /// One for each CPU core, in their order.
     pub(in crate::frontend) request_cores: Vec<Arc<Core>>,
@@ -41,7 +41,7 @@ pub(in crate::frontend) struct Server {
     /// `resp.deadline`.
     pub(in crate::frontend) read_timeout: Duration,
     pub(in crate::frontend) front: Option<Front>,
-    /// The places of `frontend.max_connections`, shared with HTTP.
+    /// The permits of `frontend.max_connections`, shared with HTTP.
     pub(in crate::frontend) places: Arc<Semaphore>,
     pub(in crate::frontend) connections: Gauge,
     pub(in crate::frontend) closing: Closing,

@@ -11,7 +11,7 @@ use std::collections::{HashMap, VecDeque};
 
 use crate::hash::KeyHash;
 
-/// What an operation does with its key.
+/// The kind of access to a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Access {
     Read,

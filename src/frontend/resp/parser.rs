@@ -134,7 +134,7 @@ impl Parser {
         }))
     }
 
-    /// Forgets an incomplete or malformed request.
+    /// Discards an incomplete or malformed request.
     pub(super) fn reset(&mut self) {
         self.offset = 0;
     }

@@ -8,7 +8,7 @@ use crate::frontend::request::ReadMode;
 use crate::frontend::route::Router;
 use crate::hash::KeyHash;
 
-/// Less input holds too few keys for their waits to overlap.
+/// Shorter input has too few keys for their memory accesses to overlap.
 const INPUT_MIN_BYTES: usize = 96;
 
 /// The most input that one scan parses.
@@ -22,7 +22,7 @@ pub(super) struct Prefetcher {
     parser: Parser,
     /// The length of the unhandled input that needs no further scan.
     scanned_bytes: usize,
-    /// That of the previous key of a scan.
+    /// The group name of the previous key in the scan.
     group_name: Vec<u8>,
 }
 

@@ -19,7 +19,7 @@ use crate::trace::Span;
 /// The logged name of a command without keys. Its real name is the client's text, and may be anything.
 const OTHER: &str = "other";
 
-/// What is known about a command when it starts.
+/// The context that is captured when a command starts.
 pub(super) struct Started<'a> {
     pub(super) at: Instant,
     /// The name of its token, if it needed one.

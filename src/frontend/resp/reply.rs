@@ -168,7 +168,7 @@ impl Progress {
     }
 }
 
-/// What a command with so many keys counts as.
+/// Returns the `op` metric label of a command with this number of keys.
 pub(super) fn op(verb: Verb, keys: usize) -> Op {
     match verb {
         Verb::Get | Verb::GetWithStatus | Verb::Ttl | Verb::PreciseTtl => Op::Get,

@@ -23,7 +23,7 @@ const WRONG_USER_OR_TOKEN: &str =
 
 const OK: &[u8] = b"+OK\r\n";
 
-/// What the connection must do for a request.
+/// The connection's next step for a request.
 pub(super) enum Action<'a> {
     Reply(Vec<u8>),
     Keys(KeyCommand<'a>),
@@ -97,7 +97,7 @@ impl<'a> Session<'a> {
             }
             Ok(command) if self.is_in_transaction() => self.enqueue(command, request),
             Ok(command) => return self.run(command),
-            // Clients take the transaction for ended, and would take each later QUEUED for a value.
+            // Clients assume that EXEC ends the transaction, and would interpret each later QUEUED as a value.
             Err(error)
                 if self.is_in_transaction() && request.at(0).eq_ignore_ascii_case(b"exec") =>
             {

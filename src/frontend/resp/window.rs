@@ -13,7 +13,7 @@ pub(super) const IN_FLIGHT_MAX: usize = 1_024;
 /// clients' replies, before the first large value corrects the estimate.
 const BURST_MAX: usize = 256;
 
-/// The bounds of the unsent bytes at which a connection stops reading.
+/// The range of the backlog limit, at which a connection stops reading.
 pub(super) const BACKLOG_MIN_BYTES: usize = 64 << 10;
 const BACKLOG_MAX_BYTES: usize = 16 << 20;
 
@@ -73,7 +73,7 @@ impl Window {
         self.enter_many(1, expected_bytes);
     }
 
-    /// Adds `keys` whose values are expected to have `expected_bytes` in all.
+    /// Adds `keys` whose values have an expected total of `expected_bytes`.
     pub(super) fn enter_many(&mut self, keys: usize, expected_bytes: usize) {
         self.keys += keys;
         self.burst += keys;

@@ -8,7 +8,7 @@ use crate::rpc::proto::Role;
 use crate::rpc::wire::Reply;
 use crate::trace::{Span, SpanKind};
 
-/// The span of asking one member.
+/// The span of one call.
 pub(super) struct Attempt(Span);
 
 #[inline]
@@ -32,7 +32,7 @@ impl Attempt {
         self.0.context()
     }
 
-    /// Ends it with the call's result, which is `None` if the deadline came first.
+    /// Ends the span with the call's result, which is `None` if the deadline came first.
     #[inline]
     pub(super) fn ends(&mut self, answer: Option<&Result<Reply, CallError>>) {
         if !self.0.is_traced() {

@@ -1,4 +1,4 @@
-//! The members that one read has tried, and which it asks next.
+//! Failover: tracks the members that a read has tried, and selects the next.
 
 use std::sync::Arc;
 
@@ -12,7 +12,7 @@ use crate::ids::Epoch;
 use crate::rpc::proto::Role;
 use crate::topology::view::MemberIndex;
 
-/// Last resorts that a request may find to be lost one after the other.
+/// The maximum number of last-resort members that one read tries.
 const LAST_RESORTS_MAX: usize = 4;
 
 /// The attempts of one read. Member indexes are those of `routing`.
@@ -36,7 +36,7 @@ impl Failover {
         }
     }
 
-    /// The next member to ask for a key, if there is one.
+    /// Returns the next member to try for a key, if there is one.
     #[inline]
     pub(super) fn next(&self, hash: KeyHash) -> Option<Candidate> {
         next(&self.routing, hash, &self.tried, &self.lost)
@@ -61,7 +61,7 @@ impl Failover {
         self.was_rejected = true;
         let known = self.routing.view.epoch();
         if epoch < known {
-            // It answers no caller that knows more than it does.
+            // A member rejects any call with a newer epoch than its own.
             self.lost.push(candidate.0);
         }
         if epoch > known && !std::mem::replace(&mut self.has_refreshed, true) {
@@ -73,7 +73,7 @@ impl Failover {
         }
     }
 
-    /// The error of a read that has no member left to ask.
+    /// The error of a read that has no member left to try.
     pub(super) fn failure(&self) -> NoAnswer {
         if self.was_rejected {
             NoAnswer::Unsettled
@@ -83,8 +83,8 @@ impl Failover {
     }
 }
 
-/// The next member to ask: the first in order that is reachable and was not asked yet. One that was asked
-/// as something that it is not may be the last resort, but none that was `lost` or is behind.
+/// Selects the first reachable, untried candidate: owner, standby, then last resort. A member that rejected another
+/// role can still be the last resort, unless it is in `lost`.
 fn next(
     routing: &Routing,
     hash: KeyHash,

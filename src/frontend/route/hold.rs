@@ -139,7 +139,7 @@ async fn retry_until<F: Future<Output = Outcome>>(
             return failure;
         }
         pause = RETRY_PAUSE_MAX.min(pause * 2);
-        // After an invalidation that may have been applied, no later failure can say that it was not.
+        // Once an invalidation may have been applied, its outcome stays unknown even if a retry fails.
         let may_be_applied = matches!(failure, Err(NoAnswer::Unknown));
         let next = retry().await;
         match next.as_ref().map(|routed| routed.reply.answer.status()) {

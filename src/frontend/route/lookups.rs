@@ -50,7 +50,7 @@ type Outcome = Result<Routed, NoAnswer>;
 ///
 /// Call [`push`](Self::push), [`flush`](Self::flush) and then [`poll`](Self::poll), which does not wait for earlier
 /// flushes. The caller limits how many reads it pushes and accounts for the memory of their values. Dropping this
-/// cancels the reads and frees their places.
+/// cancels the reads and releases their permits.
 pub(in crate::frontend) struct Lookups<'a> {
     router: &'a Router,
     /// The reads of the next flush, each with its index in `classes`.
@@ -67,7 +67,7 @@ pub(in crate::frontend) struct Lookups<'a> {
     /// Results known at the flush: near-cache hits and refusals.
     finished: Vec<(u64, Outcome)>,
     fallbacks: Option<FuturesUnordered<BoxFuture<'a, (u64, Outcome)>>>,
-    /// The reads of the current flush that have a place.
+    /// The reads of the current flush that have a permit.
     outgoing: Vec<Outgoing>,
     deliveries: Vec<Delivery>,
 }
@@ -76,14 +76,14 @@ pub(in crate::frontend) struct Lookups<'a> {
 struct Class<'a> {
     group: Arc<Group>,
     mode: ReadMode,
-    /// How many of them the flush has yet to look at.
+    /// The number of reads that the flush has yet to process.
     remaining: usize,
-    /// The places that the flush has taken, and how many of those it has assigned to a read.
+    /// The permits that the flush has acquired, and how many of those it has assigned to a read.
     places: Option<Places<'a>>,
     assigned: usize,
 }
 
-/// Sorts into batches.
+/// The sort key that groups reads into batches.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct Outgoing {
     class: usize,
@@ -170,7 +170,7 @@ impl<'a> Lookups<'a> {
 
     /// Starts the queued reads, those of one key in order. `deadline` must not be earlier than that of a previous flush.
     ///
-    /// This wakes nobody: poll afterwards.
+    /// This wakes no task: poll afterwards.
     pub(in crate::frontend) fn flush(&mut self, deadline: Instant) {
         if self.queued.is_empty() {
             return;
@@ -210,7 +210,7 @@ impl<'a> Lookups<'a> {
         self.classes.clear();
     }
 
-    /// Serves each queued read from the near cache, refuses it, or gives it a place and adds it to `outgoing`.
+    /// Serves each queued read from the near cache, refuses it, or gives it a permit and adds it to `outgoing`.
     fn admit(&mut self, keys: &Bytes, routing: &Routing, began: Millis) {
         let (router, mut hits) = (self.router, 0);
         for (index, (class_index, read)) in self.queued.iter_mut().enumerate() {
@@ -376,7 +376,7 @@ impl<'a> Lookups<'a> {
         }
     }
 
-    /// Frees what an unusually large batch has allocated.
+    /// Frees the excess capacity after an unusually large batch.
     fn shrink(&mut self) {
         let largest = self.queued.capacity().max(self.deliveries.capacity());
         if (largest > IDLE_CAPACITY || self.sent.capacity() > IDLE_BATCHES)

@@ -1,4 +1,4 @@
-//! Serves reads from the near cache, and asks owners for the entries that it wants.
+//! Serves reads from the near cache, and requests fills from owners.
 
 use super::{Routed, Router};
 use crate::frontend::nodes::Routing;
@@ -126,7 +126,7 @@ impl Router {
         }
     }
 
-    /// Starts prefetching near-cache entries, if there are enough of them for that to pay.
+    /// Starts prefetching near-cache entries, if the near cache is large enough to benefit.
     pub(in crate::frontend) fn prefetch_local(&self) -> Option<Prefetch<'_, Stored>> {
         self.near_cache.prefetch()
     }
@@ -183,7 +183,7 @@ impl Router {
         }
     }
 
-    /// Asks for a fill in a call that is about to be sent to the key's owner.
+    /// Requests a fill in a call that is about to be sent to the key's owner.
     #[inline]
     pub(super) fn begin_fill(
         &self,

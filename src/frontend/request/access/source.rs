@@ -131,7 +131,7 @@ impl Entry {
     async fn read(&self, path: &Path, deadline: Instant) -> io::Result<TokenList> {
         let path = path.to_owned();
         let mut task = tokio::task::spawn_blocking(move || read_token_file(&path));
-        // The deadline may have passed while this process was suspended, which is not the file's fault.
+        // The deadline may have passed while this process was suspended, so allow a minimum time for the read.
         let deadline = deadline.max(Instant::now() + RELOAD_INTERVAL);
         if let Ok(result) = timeout_at(deadline, &mut task).await {
             return result?;

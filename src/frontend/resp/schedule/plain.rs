@@ -27,10 +27,10 @@ use crate::topology::model::group::Group;
 /// The largest value that is copied through the queue.
 const VALUE_MAX_BYTES: usize = 8 << 10;
 
-/// How many groups a round remembers.
+/// The number of group authorizations that a round caches.
 const ROUND_GROUPS: usize = 4;
 
-/// What consecutive commands that have all arrived can share: the time for leases, and the authorization of groups.
+/// State shared by consecutive buffered commands: the timestamp for lease checks, and the authorization of groups.
 ///
 /// Drop it before reading more input, and before any command that is not a plain read.
 pub(in crate::frontend::resp) struct Round<'a> {
@@ -42,7 +42,7 @@ pub(in crate::frontend::resp) struct Round<'a> {
 /// A group that the connection may read.
 #[derive(Clone, Copy)]
 struct Allowed {
-    /// In the queue.
+    /// The group's index in the queue.
     index: u8,
     grant: Grant,
     uses_near_cache: bool,
@@ -61,7 +61,7 @@ impl<'a> Round<'a> {
 /// The keys of a command that may yet be declined.
 #[derive(Default)]
 struct Tentative {
-    /// That of the first key.
+    /// The grant of the first key.
     grant: Option<Grant>,
     pending: usize,
     expected_bytes: usize,

@@ -98,7 +98,7 @@ impl Queue<'_> {
         key
     }
 
-    /// Frees what removed keys have used. An empty queue keeps room for `retained` keys.
+    /// Reclaims the memory of removed keys. An empty queue keeps capacity for `retained` keys.
     pub(super) fn tidy(&mut self, retained: usize) {
         if self.is_empty() {
             self.groups.clear();

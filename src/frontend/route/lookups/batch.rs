@@ -26,7 +26,7 @@ pub(super) struct Pushed {
     pub(super) fill_mode: FillMode,
 }
 
-/// Reads that have their places and share a run.
+/// Reads that hold permits and share a run.
 pub(super) struct Reads<'a> {
     pub(super) run: Run,
     /// The keys of the whole flush.
@@ -51,13 +51,13 @@ impl<'a> Reads<'a> {
     }
 }
 
-/// Reads in flight. Dropping it cancels them and frees their places.
+/// Reads in flight. Dropping the batch cancels them and releases their permits.
 pub(super) struct Batch<'a> {
     pub(super) reads: Reads<'a>,
     pub(super) owner: MemberIndex,
     /// Bit `i` is set while the read at index `i` has no result.
     unanswered: u64,
-    /// By index; empty if no read asks for a fill.
+    /// By index; empty if no read requests a fill.
     fills: Vec<Option<Fill>>,
     calls: pipeline::Batch,
 }

@@ -18,7 +18,7 @@ use crate::topology::model::group::Group;
 use crate::topology::view::MemberIndex;
 use crate::trace::Span;
 
-/// What the reads of one batch have in common.
+/// The parameters that the reads of one batch share.
 #[derive(Clone)]
 pub(super) struct Run {
     pub(super) group: Arc<Group>,
@@ -28,7 +28,7 @@ pub(super) struct Run {
     pub(super) deadline: Instant,
 }
 
-/// A read that has its place at the gate and is counted as a first attempt.
+/// A read that holds a permit and has been counted as a first attempt.
 pub(super) struct Read<'a> {
     pub(super) tag: u64,
     pub(super) key: Bytes,
@@ -40,7 +40,7 @@ pub(super) struct Read<'a> {
 
 /// Why a read left its batch.
 pub(super) enum Cause {
-    /// The key has no reachable owner, or asks for a per-key loan.
+    /// The key has no reachable owner, or needs a per-key loan.
     Unsent,
     /// The owner became unreachable.
     Lost { owner: MemberIndex },

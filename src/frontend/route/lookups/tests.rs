@@ -290,7 +290,7 @@ async fn results(lookups: &mut Lookups<'_>, count: usize) -> Vec<Brief> {
             Poll::Ready(())
         }
     });
-    // The timeout goes first: its wake-up must not stand in for a missing one.
+    // The timeout is polled first, so that its wake-up cannot mask a lost one.
     tokio::select! {
         biased;
         () = sleep(TIMEOUT) => panic!("the reads did not finish"),
