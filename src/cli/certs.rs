@@ -1,4 +1,4 @@
-//! `gcache certs`: the authorities that the processes of a cluster prove themselves by, and their replacement.
+//! `gcache certs`: creates and rotates a cluster's mTLS certificate authorities, and issues client certificates.
 
 use std::fs::File;
 use std::io::{self, Write as _};
@@ -17,7 +17,7 @@ use crate::file::{SECRET_MAX_BYTES, read_text};
 use crate::net::DEFAULT_CLUSTER;
 use crate::security::{Bundles, Role, Step, issue, new_bundles, rotate};
 
-/// The authorities' life, which a rotation ends long before.
+/// The default CA lifetime. CAs are expected to be rotated long before they expire.
 const VALID: &str = "3650d";
 
 /// The commands of `gcache certs`.
@@ -163,7 +163,7 @@ pub(super) fn certs(command: &CertsCommand) -> Result<(), Failure> {
     write(text.as_bytes(), false)
 }
 
-/// What is done after a step.
+/// Returns the instructions to print after a rotation step.
 fn next(step: Step) -> &'static str {
     match step {
         Step::Introduce => {
@@ -197,8 +197,8 @@ fn keep(folder: &Path, bundles: &Bundles) -> Result<(), Failure> {
     replace(&files)
 }
 
-/// Writes files for their user alone: first all of them beside those that are there, so that a full disk changes nothing.
-/// Each is replaced as a whole, since processes read them at any moment.
+/// Writes files with mode 0600. All are first written to temporary files, so that a full disk changes nothing. Each is
+/// then renamed atomically, because processes may read them at any time.
 fn replace(files: &[(PathBuf, &str)]) -> Result<(), Failure> {
     let mut drafts = Vec::new();
     let written = files.iter().try_for_each(|(path, text)| {

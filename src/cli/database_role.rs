@@ -1,4 +1,4 @@
-//! `gcache database-role`: makes the role that nodes read the database as.
+//! `gcache database-role`: provisions the read-only PostgreSQL role for nodes.
 
 use clap::Args as ClapArgs;
 
@@ -9,7 +9,7 @@ use super::setup::{Configured, configure, variable};
 use crate::config::{Flag, OriginUrl};
 use crate::origin::{Reader, ReaderAccess, provision_reader};
 
-/// Where the role's name and password are: an argument would show the latter to everybody on the machine.
+/// The environment variables for the role's name and password. An argument would be visible in the process list.
 const NAME: &str = "GCACHE_READER";
 const PASSWORD: &str = "GCACHE_READER_PASSWORD";
 
@@ -32,7 +32,7 @@ pub(super) struct DatabaseRole {
 }
 
 impl DatabaseRole {
-    /// The settings that flags stand for.
+    /// Returns the setting overrides from the flags.
     pub(super) fn flags(&self) -> Vec<Flag> {
         let own = flag("--origin", "origin.url", &self.origin);
         self.common.flags().chain(own).collect()

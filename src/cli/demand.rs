@@ -1,6 +1,6 @@
 //! The nodes' estimates of demand, for `hotkeys`, `sizing` and `top`.
 //!
-//! Each node estimates it of the keys that it owns. The state says which nodes there are, so none that is up is forgotten.
+//! Each node reports on the keys that it owns. All members in the cluster state are queried.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -20,19 +20,19 @@ use crate::rpc::proto::{DemandReply, DemandRequest};
 use crate::topology::model::member::MemberRecord;
 use crate::topology::state::State;
 
-/// How long one node may take to connect, and again to answer.
+/// The timeout for connecting to a node, and again for its response.
 const PATIENCE: Duration = Duration::from_secs(1);
 
-/// A cluster's answers.
+/// The demand estimates of all nodes.
 pub(super) struct Heard {
     state: State,
-    /// By the names of the nodes.
+    /// The responding members, each with its estimate.
     pub(super) answers: Vec<(MemberRecord, DemandReply)>,
     pub(super) silent: Vec<String>,
 }
 
 impl Heard {
-    /// Asks all nodes.
+    /// Queries all nodes.
     pub(super) async fn of(
         reach: &Reach,
         group: Option<&str>,
@@ -43,7 +43,7 @@ impl Heard {
         Self::collect(&cluster, state, group, max_keys).await
     }
 
-    /// Asks all members in `state`. Fails if none responds.
+    /// Queries all members in `state`. Fails if none responds.
     pub(super) async fn collect(
         cluster: &Cluster,
         state: State,

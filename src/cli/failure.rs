@@ -1,18 +1,18 @@
-//! Why a command did not succeed, and which exit code says so.
+//! Command errors and their exit codes.
 
 use crate::client::ClientError;
 
 /// Why a command did not succeed.
 #[derive(Debug)]
 pub(super) enum Failure {
-    /// Asked wrongly: exit 2.
+    /// Invalid arguments or configuration: exit code 2.
     Usage(String),
-    /// Could not be done: exit 1.
+    /// A runtime failure: exit code 1.
     Failed(String),
 }
 
 impl Failure {
-    /// In words.
+    /// Returns the error message.
     pub(super) fn text(self) -> String {
         let (Self::Usage(text) | Self::Failed(text)) = self;
         text

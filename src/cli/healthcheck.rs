@@ -66,7 +66,7 @@ pub(super) async fn healthcheck(args: Healthcheck) -> Result<(), Failure> {
         if let Some(url) = &args.url {
             return Ok(ask(url).await?);
         }
-        // In a task a process may listen on either address.
+        // In an ECS task, the process may listen on loopback or on the task's address.
         if args.host == BindHost::Address(Host::Auto)
             && let Ok(answer) = ask(&format!(
                 "http://{}:{}",

@@ -1,4 +1,4 @@
-//! The name, zone and address of a process whose settings leave them to the metadata of its ECS task.
+//! Resolves a process's name, zone, address and resource limits from ECS task metadata.
 
 use std::net::Ipv4Addr;
 
@@ -22,11 +22,11 @@ impl From<IdentityError> for Failure {
     }
 }
 
-/// Completes the settings with what they leave to the process: its name, zone and address, how its machine is paid for,
-/// and for a node whether it may vote. In an ECS task all of it is in the metadata.
+/// Resolves the automatic settings: name, zone, address, capacity type and, for a node, voter eligibility. In an ECS
+/// task, all of these come from the task metadata.
 ///
-/// In a task the threads and the memory that are left to the process are those of the task. If the metadata cannot be
-/// read for them and the zone alone, the process finds out what the kernel tells, and has no zone.
+/// The automatic worker count and memory also use the task's limits. If the metadata is unavailable and is needed only
+/// for those and the zone, the process falls back to the kernel's limits and has no zone.
 pub(super) async fn complete(
     mut configured: Configured,
     is_node: bool,
@@ -52,14 +52,14 @@ pub(super) async fn complete(
     Ok(configured)
 }
 
-/// Leaves nothing of the address to the process: `dev` is for the machine that it runs on, also in a task.
+/// Resolves an automatic host to loopback: `gcache dev` is local, even in an ECS task.
 pub(super) fn on_loopback(config: &mut Config) {
     if config.process.host == Host::Auto {
         config.process.host = Host::Literal(Ipv4Addr::LOCALHOST.into());
     }
 }
 
-/// Takes from a task what the settings leave to it.
+/// Fills in the automatic settings from the task's metadata.
 async fn take(
     config: &mut Config,
     task: Task,
@@ -74,7 +74,7 @@ async fn take(
     if matches!(process.host, Host::Auto | Host::FromTaskMetadata) {
         let of_task = identity::address(endpoint).await;
         process.host = Host::Literal(match of_task {
-            // The task shares the machine's network, or is behind it: only who says so is to be reached.
+            // With host or bridge networking, listening beyond loopback requires an explicit `--host`.
             Err(error @ IdentityError::Lacks { .. }) if process.host == Host::Auto => {
                 tracing::warn!(%error, "no ECS task address found, listening on loopback only");
                 Ipv4Addr::LOCALHOST.into()
@@ -98,7 +98,7 @@ async fn take(
     Ok(())
 }
 
-/// The first setting that is left to the metadata.
+/// Returns the first setting that requires task metadata.
 fn needs(config: &Config, is_node: bool, is_in_task: bool) -> Option<&'static str> {
     let process = &config.process;
     let votes = config.raft.may_vote == MayVote::FromTaskMetadata;
@@ -120,12 +120,12 @@ fn needs(config: &Config, is_node: bool, is_in_task: bool) -> Option<&'static st
     first.map(|(setting, _)| setting)
 }
 
-/// Takes over what the task may use, where the settings leave that to the process. The kernel does not tell a container
-/// what its task may use.
+/// Applies the task's CPU and memory limits to automatic settings. The kernel does not expose task-level limits to a
+/// container.
 fn use_limits(config: &mut Config, limits: Limits) {
     if let (0, Some(cores)) = (config.process.workers, limits.cores) {
         let of_machine = std::thread::available_parallelism().map_or(usize::MAX, usize::from);
-        // A part of a core is a thread, too.
+        // A fractional core is rounded up to one thread.
         let cores = (1..of_machine).find(|whole| *whole as f64 >= cores);
         config.process.workers = cores.unwrap_or(0);
     }
@@ -146,7 +146,7 @@ fn may_vote(task: &Task) -> Result<bool, Failure> {
     })
 }
 
-/// The zone that is `set`, or that of the task.
+/// Returns the configured zone, or else the task's.
 fn zone(set: &ProcessZone, of_task: Option<String>) -> Result<ProcessZone, Failure> {
     match (set, of_task) {
         (ProcessZone::Literal(given), _) => Ok(ProcessZone::Literal(given.clone())),
@@ -164,7 +164,7 @@ fn zone(set: &ProcessZone, of_task: Option<String>) -> Result<ProcessZone, Failu
     }
 }
 
-/// The variable of the setting `process.host`, which commands in the same container read, too.
+/// The environment variable for `process.host`, which commands in the same container also read.
 const HOST_VARIABLE: &str = "GCACHE__PROCESS__HOST";
 
 /// The address or name that a process with this `--host` listens on.
@@ -189,7 +189,7 @@ pub(super) async fn listening_host(host: BindHost) -> Result<String, Failure> {
     })
 }
 
-/// Returns where the metadata are that `setting` needs.
+/// Returns the task metadata endpoint. The error names the `setting` that requires it.
 pub(super) fn endpoint(setting: &str) -> Result<String, Failure> {
     std::env::var(VARIABLE).map_err(|_| {
         Failure::Usage(format!(

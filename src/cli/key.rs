@@ -93,7 +93,7 @@ pub(super) async fn del(args: Del) -> Result<(), Failure> {
     check(&ask_as(&visitor, Method::DELETE, &url, args.url.bounds()).await?)
 }
 
-/// Any status but a success is a failure, in the frontend's words.
+/// Fails with the frontend's error message unless the status is 2xx.
 fn check(answer: &Answer) -> Result<(), Failure> {
     if answer.status.is_success() {
         return Ok(());

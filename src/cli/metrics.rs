@@ -1,4 +1,4 @@
-//! `gcache metrics`: the catalogue of metrics.
+//! `gcache metrics`: the metric catalog.
 
 use clap::Args as ClapArgs;
 use serde_json::{Value, json};

@@ -1,7 +1,7 @@
 //! The command line: one module per command with its arguments; `args` has the command list and shared flags.
 //!
-//! Exit codes: 0 done, 1 could not be done, 2 wrongly asked (flags, configuration). Nothing but the
-//! result goes to stdout.
+//! Exit codes: 0 for success, 1 for a runtime failure, 2 for invalid flags or configuration. Only the result goes to
+//! stdout.
 
 mod addresses;
 mod args;
@@ -46,7 +46,7 @@ use self::setup::{Configured, configure};
 use crate::net::Cores;
 use crate::{escape, machine};
 
-/// Runs the process's command line and says how the process should end.
+/// Parses the command line, runs the command, and returns the exit code.
 #[must_use]
 pub fn main() -> ExitCode {
     let read = Args::command().try_get_matches().and_then(|matches| {
@@ -55,15 +55,15 @@ pub fn main() -> ExitCode {
     });
     let (matches, args) = match read.map_err(redact::parser_error) {
         Ok(read) => read,
-        // What was typed may be no command at all.
+        // Parsing failed, so `--json` is detected in the raw arguments.
         Err(error) if error.use_stderr() && std::env::args_os().any(|word| word == "--json") => {
             return end(Failure::Usage(error.to_string()), true);
         }
-        // The parser prints a value parser's message as it is.
+        // clap would print a value parser's message unescaped.
         Err(error) if error.use_stderr() && has_unprintable_argument() => {
             return end(Failure::Usage(error.to_string()), false);
         }
-        // Help, too.
+        // This includes `--help` and `--version`.
         Err(error) => error.exit(),
     };
     let as_json = wants_json(&matches);
@@ -79,7 +79,7 @@ fn has_unprintable_argument() -> bool {
 
 /// Whether the command was given `--json`.
 fn wants_json(matches: &ArgMatches) -> bool {
-    // loadgen's is the name of a file, and no flag.
+    // In `loadgen`, `--json` takes a file name and is not a boolean.
     let here = matches.try_get_one::<bool>("json").ok().flatten();
     let below = matches.subcommand();
     here.copied().unwrap_or(false) || below.is_some_and(|(_, below)| wants_json(below))
@@ -145,7 +145,7 @@ fn begin(command: Command, as_json: bool) -> Result<(), Failure> {
     }
 }
 
-/// Beside so many threads that serve connections there is one for everything else.
+/// The number of connection workers per background thread.
 const SERVING_PER_OTHER: usize = 4;
 
 /// The role of a long-running process.
@@ -189,7 +189,7 @@ where
     result
 }
 
-/// Runs `command` on so many threads, or one per core for 0.
+/// Runs `command` on a runtime with `workers` threads, or one per core for 0.
 fn run<T>(workers: usize, command: impl Future<Output = Result<T, Failure>>) -> Result<T, Failure> {
     let mut builder = tokio::runtime::Builder::new_multi_thread();
     if workers > 0 {
@@ -200,7 +200,7 @@ fn run<T>(workers: usize, command: impl Future<Output = Result<T, Failure>>) -> 
         .build()
         .map_err(|error| Failure::Failed(format!("failed to start the runtime: {error}")))?;
     let result = runtime.block_on(command);
-    // Every task had its time; what still runs then is cut off.
+    // The grace period is over, so any remaining tasks are abandoned.
     runtime.shutdown_background();
     result
 }

@@ -1,4 +1,4 @@
-//! What operators' commands print: tables for people, JSON for programs.
+//! Command output: text tables and JSON.
 //!
 //! Everything but [`write_raw`] escapes control characters, so callers pass text as it is.
 
@@ -24,7 +24,7 @@ pub(super) fn write_raw(bytes: &[u8]) -> Result<(), Failure> {
     let mut out = std::io::stdout().lock();
     let written = out.write_all(bytes);
     match written.and_then(|()| out.flush()) {
-        // A reader that had enough, such as head, is no failure.
+        // A closed pipe, as with `head`, is not an error.
         Err(error) if error.kind() == std::io::ErrorKind::BrokenPipe => Ok(()),
         other => {
             other.map_err(|error| Failure::Failed(format!("failed to write to stdout: {error}")))
@@ -32,12 +32,12 @@ pub(super) fn write_raw(bytes: &[u8]) -> Result<(), Failure> {
     }
 }
 
-/// Prints JSON, with a line's end.
+/// Prints indented JSON and a newline.
 pub(super) fn print_json(value: &Value) -> Result<(), Failure> {
     write_raw(escape::serialized(&format!("{value:#}\n")).as_bytes())
 }
 
-/// A moment as people and programs read it (RFC 3339); none where it is not known.
+/// Formats a timestamp as RFC 3339. Returns `None` if it is zero or out of range.
 pub(super) fn day_and_time(unix_ms: u64) -> Option<String> {
     let seconds = i64::try_from(unix_ms / 1000).ok().filter(|at| *at > 0)?;
     let at = time::OffsetDateTime::from_unix_timestamp(seconds).ok()?;
@@ -45,7 +45,7 @@ pub(super) fn day_and_time(unix_ms: u64) -> Option<String> {
     Some(format!("{}T{hour:02}:{minute:02}:{second:02}Z", at.date()))
 }
 
-/// Rows as columns for people: as wide as the widest, with a headline.
+/// Formats rows as an aligned table with a header.
 pub(super) fn table(columns: &[&str], rows: &[Value]) -> String {
     let cell = |row: &Value, column: &str| plain(&row[column]);
     let width = |column: &&str| {
@@ -80,7 +80,7 @@ pub(super) fn plain(value: &Value) -> String {
     }
 }
 
-/// Fields as lines: a name and its value each; lists without brackets.
+/// Formats one name and value per line. Arrays become comma-separated lists.
 pub(super) fn fields(names: &[&str], value: &Value) -> String {
     let width = names.iter().map(|name| name.len()).max();
     let width = width.unwrap_or_default();

@@ -9,20 +9,20 @@ pub(super) use crate::metrics::sample::Sample;
 use crate::metrics::sample::parse;
 use crate::rpc::control_proto::Process;
 
-/// A process that takes longer is taken for away.
+/// A process that exceeds these limits is treated as unreachable.
 const BOUNDS: Bounds = Bounds {
     deadline: Duration::from_millis(900),
     body_bytes: 16 << 20,
 };
 
-/// What a process said; no samples if it did not answer.
+/// The metrics of a process. There are no samples if it did not respond.
 #[derive(Clone, Debug)]
 pub(super) struct Scrape {
     pub(super) process: Process,
     pub(super) samples: Vec<Sample>,
 }
 
-/// Reads what `process` counts.
+/// Fetches and parses `/metrics` from `process`.
 pub(super) async fn scrape(process: Process) -> Scrape {
     let host = match process.host.contains(':') {
         true => format!("[{}]", process.host),

@@ -1,4 +1,4 @@
-//! Who this process is towards the others of its cluster.
+//! Loads the TLS credentials and tokens of processes and commands.
 
 use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
@@ -16,16 +16,16 @@ use crate::identity::VARIABLE;
 use crate::security::{Front, Identity, Role, Security, SecurityError, Visitor, read_token_file};
 use crate::telemetry::complain;
 
-/// The variable with the place of an operator's bundle.
+/// The environment variable with the location of the operator bundle.
 const BUNDLE_VARIABLE: &str = "GCACHE_TLS_BUNDLE";
 
-/// The variable with the place of a frontend's, for who asks nodes as one.
+/// The environment variable with the location of the frontend bundle, for commands that read values from nodes.
 const FRONTEND_VARIABLE: &str = "GCACHE_FRONTEND_TLS_BUNDLE";
 
-/// The one that a node or frontend has it from: a command that is run beside it goes by it, too.
+/// The environment variable for `tls.bundle`. A command in a node's or frontend's environment falls back to it.
 const SETTING_VARIABLE: &str = "GCACHE__TLS__BUNDLE";
 
-/// The variable with a process's mode.
+/// The environment variable for `tls.mode`.
 const MODE_VARIABLE: &str = "GCACHE__TLS__MODE";
 
 /// How long an operator's certificate is valid. Only `gcache top` may run for longer, and renews it.
@@ -60,7 +60,7 @@ pub(super) struct Credentials {
     tls_ca: Option<PathBuf>,
 }
 
-/// What a node or a frontend proves who it is with.
+/// Loads the mTLS credentials of a node or frontend.
 pub(super) fn of_process(config: &Config, role: Role) -> Result<Security, Failure> {
     let identity = Identity::new(&config.cluster.name, role, &name(config));
     let security = Security::open(&config.tls, identity, config.process.address())?;
@@ -78,11 +78,10 @@ pub(super) fn of_process(config: &Config, role: Role) -> Result<Security, Failur
     Ok(security)
 }
 
-/// How long a load balancer of AWS may take to know that a target is unready: two checks, five seconds apart, and what
-/// it is telling itself.
+/// How long an ALB may take to stop using an unready target: two health checks five seconds apart, plus propagation.
 const ALB_KNOWS: Duration = Duration::from_secs(15);
 
-/// How long a frontend serves on where nobody has said it: in an ECS task there is a load balancer.
+/// The default drain delay. A frontend in an ECS task is assumed to be behind a load balancer.
 pub(super) fn drain_delay() -> Duration {
     match std::env::var_os(VARIABLE) {
         Some(_) => ALB_KNOWS,
@@ -90,10 +89,10 @@ pub(super) fn drain_delay() -> Duration {
     }
 }
 
-/// The variable with the token of a client.
+/// The environment variable with the client's token.
 const TOKEN_VARIABLE: &str = "GCACHE_TOKEN";
 
-/// Who a command is towards a frontend.
+/// Loads the CA certificates and token that a command uses to connect to a frontend.
 pub(super) fn visitor(args: &args::Visitor) -> Result<Visitor, Failure> {
     let token = match &args.token_file {
         Some(path) => token_in(path)?,
@@ -128,7 +127,7 @@ fn token_in(path: &Path) -> Result<Option<String>, Failure> {
     Ok(token.map(str::to_owned))
 }
 
-/// What clients of the HTTP port meet.
+/// Loads the tokens and TLS certificate of a frontend's client ports.
 pub(super) fn entrance(config: &Config) -> Result<Entrance, Failure> {
     let frontend = &config.frontend;
     let access = Access::open(frontend).map_err(|error| Failure::Usage(error.to_string()))?;
@@ -143,7 +142,7 @@ pub(super) fn entrance(config: &Config) -> Result<Entrance, Failure> {
     })
 }
 
-/// All of `gcache dev` is one process: what it would encrypt never leaves it.
+/// Validates the TLS settings of `gcache dev`. It has no mTLS, because cluster traffic stays within one process.
 pub(super) fn check_dev(config: &Config) -> Result<(), Failure> {
     let (tls, host) = (&config.tls, config.process.address());
     if tls.bundle.is_some() || tls.certificate.is_some() {
@@ -172,7 +171,8 @@ fn place_of_bundle(text: &str) -> Result<TextSource, Failure> {
     })
 }
 
-/// What a command proves to be a frontend with, to whom alone nodes show values; none if it was given nothing for that.
+/// Loads frontend credentials for a command, because nodes serve values only to frontends. Returns `None` if no bundle
+/// is configured.
 pub(super) fn of_frontend(
     given: Option<String>,
     cluster: &str,
@@ -196,7 +196,7 @@ pub(super) fn of_frontend(
 }
 
 impl Credentials {
-    /// What it proves that with in a cluster; plain text if nothing is given.
+    /// Loads the operator's mTLS credentials. Without any, connections use plaintext.
     pub(super) fn open(&self, cluster: &str) -> Result<Security, Failure> {
         let given = match (&self.tls_bundle, &self.tls_certificate) {
             (Some(text), _) => Some(text.clone()),
@@ -204,7 +204,7 @@ impl Credentials {
             (None, None) => variable(BUNDLE_VARIABLE).or_else(|| variable(SETTING_VARIABLE)),
         };
         let bundle = given.map(|text| place_of_bundle(&text));
-        // While a cluster is changed to TLS, a command beside a node speaks as that does.
+        // During a migration to TLS, a command in a node's environment uses the node's mode.
         let is_migrating = variable(MODE_VARIABLE).as_deref() == Some(TlsMode::Migrate.word());
         let tls = Tls {
             mode: match is_migrating && bundle.is_some() {
@@ -219,7 +219,7 @@ impl Credentials {
         };
         let user = variable("USER").unwrap_or_else(|| "operator".to_owned());
         let identity = Identity::new(cluster, Role::Operator, &user);
-        // Without a bundle it speaks plain text wherever it goes: it is the nodes that refuse that.
+        // Without a bundle, the command uses plaintext for any address. Enforcing TLS is up to the nodes.
         Ok(Security::open_as_given(
             &tls,
             identity,

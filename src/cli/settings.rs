@@ -1,7 +1,7 @@
-//! `gcache settings`: the settings that the log replicates, so that all members share them.
+//! `gcache settings`: shows and changes the cluster-wide settings, which Raft replicates.
 //!
-//! What may be set, within which bounds, is in [`crate::topology::model::timing`] and
-//! [`crate::topology::model::connections`]. All changes of one call are one command: they come together or not at all.
+//! [`crate::topology::model::timing`] and [`crate::topology::model::connections`] define the settings and their ranges.
+//! All changes of one invocation are committed atomically.
 
 use clap::Subcommand;
 use serde_json::{Value, json};
@@ -78,7 +78,7 @@ async fn show(reach: &Reach) -> Result<(), Failure> {
     write(text.as_bytes(), false)
 }
 
-/// Sets what is asked for, or only reports what that would do. What is so already is no failure.
+/// Applies the changes, or previews them in a dry run. Idempotent.
 async fn set(changes: &[String], is_dry_run: bool, reach: &Reach) -> Result<(), Failure> {
     let wanted = Wanted::read(changes).map_err(|mistakes| Failure::Usage(mistakes.join("; ")))?;
     let cluster = Cluster::of(reach).await?;
@@ -129,7 +129,7 @@ async fn set(changes: &[String], is_dry_run: bool, reach: &Reach) -> Result<(), 
     write(format!("{}\n{end}\n", list(&rows)).as_bytes(), false)
 }
 
-/// The values that an operator wants; none stays as it is.
+/// The requested values. `None` leaves a setting unchanged.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 struct Wanted {
     lease_ms: Option<u64>,
@@ -138,7 +138,7 @@ struct Wanted {
 }
 
 impl Wanted {
-    /// Reads `KEY=VALUE` pairs, or returns all that is wrong with them.
+    /// Parses `KEY=VALUE` pairs, or returns all errors.
     fn read(changes: &[String]) -> Result<Self, Vec<String>> {
         let (mut wanted, mut wrong) = (Self::default(), Vec::new());
         for change in changes {
@@ -186,7 +186,7 @@ impl Wanted {
         }
     }
 
-    /// The times and the number of connections that are wanted, beside what stays; or all that is wrong with them.
+    /// Merges the requested values with the current ones. Returns the timing and connection limit, or all errors.
     fn beside(&self, state: &State) -> Result<(Timing, u32), String> {
         let timing = state.timing();
         let are_times = self.lease_ms.is_some() || self.down_ms.is_some();
@@ -216,7 +216,7 @@ impl Wanted {
     }
 }
 
-/// The settings of `state`, with these in the place of its own.
+/// Formats the settings as rows, with `timing` and `connections` instead of the values in `state`.
 fn rows(state: &State, timing: &Timing, connections: u32) -> Vec<Value> {
     let row = |setting: Setting, ms, becomes_ms: Option<u64>| {
         json!({
@@ -283,7 +283,7 @@ mod tests {
         Wanted::read(&changes)
     }
 
-    /// A cluster of one member in which these times were set, one after the other.
+    /// A single-member cluster with these timing changes applied in order.
     fn state(times: &[(u64, u64)]) -> State {
         let mut state = State::found(Founding {
             cluster: ClusterId(1),

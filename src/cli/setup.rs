@@ -1,4 +1,4 @@
-//! From flags and files to what a role is started with. Every mistake found here is a usage error.
+//! Loads and validates the configuration and groups files at startup. Invalid input is a usage error.
 
 use std::net::IpAddr;
 use std::path::Path;
@@ -30,7 +30,7 @@ impl From<ConfigError> for Failure {
     }
 }
 
-/// What a long-running command is started with.
+/// The loaded configuration of a long-running command.
 pub(super) struct Configured {
     pub(super) config: Config,
     pub(super) resp: Resp,
@@ -38,13 +38,13 @@ pub(super) struct Configured {
     pub(super) frontend_host: Option<IpAddr>,
     pub(super) addresses: Addresses,
     pub(super) bootstrap_expect: usize,
-    /// The lines of the log that are lost, from the start of logging on.
+    /// Counts the log lines dropped since logging started.
     pub(super) lost: LostLines,
 }
 
-/// Loads the configuration and starts logging. `built_in` stands in for a `--config` that is not given.
+/// Loads the configuration and starts logging. `built_in` is the default for `--config`.
 ///
-/// None if `--print-config` was asked for and has been answered.
+/// Returns `None` after handling `--print-config`.
 pub(super) fn configure(
     common: &Common,
     flags: Vec<Flag>,
@@ -131,8 +131,8 @@ pub(super) fn enable_near_cache(groups: &mut [(String, GroupSpec)]) {
     }
 }
 
-/// The groups that a file describes, or stdin if the path is `-`, or the variable of the environment in `env:NAME`: in an
-/// ECS task there is no shell that would write a file.
+/// Reads groups from a file, from stdin (`-`) or from an environment variable (`env:NAME`). The last is for ECS tasks,
+/// which have no shell to write a file.
 pub(super) fn groups_of(path: &Path) -> Result<Vec<(String, GroupSpec)>, Failure> {
     let name = path.display().to_string();
     let text = match name.strip_prefix("env:") {
@@ -178,7 +178,7 @@ fn check_sizes(config: &Config, file: &str, groups: &[(String, GroupSpec)]) -> R
     }
 }
 
-/// Fails with all that a role needs and was not given: of the seeds, the data directory and the origin.
+/// Checks that a node has seeds, a data directory and an origin, and reports all that are missing.
 pub(super) fn require(config: &Config, is_node: bool) -> Result<(), Failure> {
     let cluster = &config.cluster;
     let needs = [
@@ -207,7 +207,7 @@ pub(super) fn require(config: &Config, is_node: bool) -> Result<(), Failure> {
     }
 }
 
-/// Returns what this process is called.
+/// Returns the name of this process.
 pub(super) fn name(config: &Config) -> String {
     match &config.process.id {
         ProcessId::Literal(name) => name.clone(),
@@ -216,7 +216,7 @@ pub(super) fn name(config: &Config) -> String {
     }
 }
 
-/// Listens on `port` of `host`; `purpose` says in an error what for.
+/// Listens on `port` of `host`. `purpose` identifies the port in errors.
 pub(super) fn bind(
     host: IpAddr,
     port: u16,
@@ -235,8 +235,8 @@ pub(super) fn origin(config: &Config) -> Result<Option<Arc<dyn Origin>>, Failure
         .transpose()
 }
 
-/// Opens the origin at `url`, which `setting` was given as, within the bounds of `config`. `name` is what the server is
-/// told of who connects.
+/// Opens the origin at `url` with the limits in `config`. `setting` identifies the URL's source in errors, and `name`
+/// is the PostgreSQL `application_name`.
 pub(super) fn open_origin(
     setting: &str,
     url: &OriginUrl,
@@ -252,7 +252,7 @@ pub(super) fn open_origin(
     }
 }
 
-/// Returns how the embedded origin is to misbehave.
+/// Returns the fault injection settings of the in-memory origin.
 pub(super) fn faults(section: &config::Origin) -> Faults {
     Faults {
         latency: section.memory_latency,

@@ -56,7 +56,7 @@ pub(in crate::cli) struct Cluster {
     cluster_name: Option<String>,
 }
 
-/// A flag that was given.
+/// Returns the setting override for a flag, if the flag was passed.
 pub(in crate::cli) fn flag(
     name: &'static str,
     setting: &'static str,

@@ -1,4 +1,4 @@
-//! What may be typed. Flags that stand for a setting are overrides of the configuration, no more.
+//! The command-line syntax. A flag that corresponds to a setting only overrides the configuration.
 
 pub(super) mod common;
 pub(super) mod help;

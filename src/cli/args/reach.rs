@@ -1,4 +1,4 @@
-//! The flags of every operator's command.
+//! The cluster connection flags that all operator commands share.
 
 use clap::Args as ClapArgs;
 

@@ -289,7 +289,7 @@ fn render_groups(summary: &Value) -> String {
 fn render_problems(summary: &Value) -> String {
     let mut text = String::new();
     for (kind, list, field) in [("Group", "groups", "detail"), ("Node", "nodes", "problem")] {
-        // No node can connect to a reader that is not streaming, and its state says why.
+        // No node can connect to a reader that is not streaming, and its state already shows the cause.
         if list == "nodes" && summary["state"] != "streaming" {
             continue;
         }

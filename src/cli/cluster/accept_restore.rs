@@ -10,7 +10,7 @@ use crate::ids::Epoch;
 use crate::topology::commands::{Command, DatabaseCommand};
 use crate::topology::model::databases::DATABASES_VERSION;
 
-/// Returns once every node that holds a lease has forgotten its timelines and reset its groups.
+/// Returns once every node that holds a lease has cleared its known timelines and reset its groups.
 pub(super) async fn accept_restore(reach: &Reach) -> Result<(), Failure> {
     let cluster = Cluster::of(reach).await?;
     let state = cluster.state().await?;

@@ -1,4 +1,4 @@
-//! `cluster audit`: who has changed members, groups and settings.
+//! `gcache cluster audit`: the audit log of changes to members, groups and settings.
 
 use serde_json::{Value, json};
 
@@ -8,7 +8,7 @@ use crate::cli::failure::Failure;
 use crate::cli::print::{day_and_time, print_json, table, write};
 use crate::topology::model::audit::Noted;
 
-/// Prints the changes that the members remember, the oldest first.
+/// Prints the retained entries, oldest first.
 pub(super) async fn audit(reach: &Reach) -> Result<(), Failure> {
     let look = Cluster::of(reach).await?.look().await?;
     let changes: Vec<_> = look.state.audit().iter().map(row).collect();

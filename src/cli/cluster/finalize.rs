@@ -1,4 +1,4 @@
-//! `gcache cluster finalize`: takes the newest version that every member knows into use.
+//! `gcache cluster finalize`: activates a new cluster version once every member supports it.
 
 use serde_json::json;
 
@@ -9,8 +9,7 @@ use crate::cli::print::{print_json, write};
 use crate::topology::commands::{COMMAND_VERSION, Command, Finalize, UNFINALIZED_VERSION};
 use crate::topology::state::State;
 
-/// Takes the version of this executable into use, or only reports what that would do. What is so already is no
-/// failure.
+/// Activates this executable's cluster version, or previews that in a dry run. Idempotent.
 pub(super) async fn finalize(is_dry_run: bool, reach: &Reach) -> Result<(), Failure> {
     let cluster = Cluster::of(reach).await?;
     let state = cluster.state().await?;
@@ -35,7 +34,7 @@ pub(super) async fn finalize(is_dry_run: bool, reach: &Reach) -> Result<(), Fail
     write(format!("{text}\n").as_bytes(), false)
 }
 
-/// The version to take into use; none if it is in use. `own` is the highest that this executable knows.
+/// Returns the version to activate, or `None` if it is active. `own` is the highest that this executable supports.
 fn plan(state: &State, own: u32) -> Result<Option<u32>, String> {
     let in_use = state.version();
     if in_use > own {
@@ -82,7 +81,7 @@ mod tests {
     use crate::topology::fixtures::named;
     use crate::topology::state::Founding;
 
-    /// A cluster at version 2 whose second member knows `version`.
+    /// A cluster at version 2 whose second and third members support `version`.
     fn state(version: u32) -> State {
         let first = Joiner {
             version: 2,

@@ -9,7 +9,7 @@ use crate::cli::print::{print_json, table, write};
 use crate::topology::model::member::{MemberRecord, Tombstone};
 use crate::topology::state::State;
 
-/// Prints everything that is known of every member, from the leader's state.
+/// Prints all member records from the leader's state.
 pub(super) async fn members(reach: &Reach) -> Result<(), Failure> {
     let state = Cluster::of(reach).await?.state().await?;
     let members: Vec<_> = state.members().map(|record| row(&state, record)).collect();

@@ -19,7 +19,7 @@ pub(in crate::cli) struct Remove {
     reach: Reach,
 }
 
-/// Removes a member whose node is gone, for ever.
+/// Permanently removes a member whose node is gone.
 pub(super) async fn remove(args: &Remove) -> Result<(), Failure> {
     let Remove { member, reach } = args;
     let cluster = Cluster::of(reach).await?;
@@ -45,7 +45,7 @@ pub(super) async fn remove(args: &Remove) -> Result<(), Failure> {
     write(text.as_bytes(), false)
 }
 
-/// Adds what helps where there is no quorum: a cluster that is to lose a member may have lost too many.
+/// Adds the remedy to a "no quorum" error, which is likely if several members have been lost.
 fn with_way_out(failure: Failure) -> Failure {
     match failure {
         Failure::Failed(why) if why.starts_with("no quorum") => Failure::Failed(format!(
@@ -56,8 +56,7 @@ fn with_way_out(failure: Failure) -> Failure {
     }
 }
 
-/// The id of the member, or of the one that was removed, that `text` names: by its name, else by its id.
-/// Of a name that several had, it is that of the one that has it now.
+/// Resolves `text` to a current or removed member, by name or else by ID. A reused name resolves to its current holder.
 fn named(state: &State, text: &str) -> Result<NodeId, String> {
     let of_name = || state.members().filter(|record| *record.name == *text);
     if let Some(holder) = of_name().find(|record| record.replaced_by.is_none()) {
@@ -112,12 +111,12 @@ mod tests {
         state.apply(&Command::RemoveMember(NodeId(3))).unwrap();
         let ids = [
             ("n1", 1),
-            // The one that has the name now, and the one that lost it.
+            // The current holder of the name, and the member that it replaced.
             ("n2", 5),
             ("2", 2),
             ("n3", 3),
             ("3", 3),
-            // A name before an id.
+            // A name takes precedence over an ID.
             ("1", 4),
         ];
         for (text, id) in ids {

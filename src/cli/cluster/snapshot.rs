@@ -1,4 +1,4 @@
-//! `cluster snapshot`: the cluster's state as a file, for `cluster recover`.
+//! `gcache cluster snapshot`: saves the cluster state to a file for `cluster recover`.
 
 use std::fs::File;
 use std::io::{self, Write as _};
@@ -30,11 +30,11 @@ pub(in crate::cli) struct Snapshot {
     reach: Reach,
 }
 
-/// Writes the state to a new file, and says what it holds.
+/// Writes the state to a new file, and prints a summary.
 pub(super) async fn snapshot(args: &Snapshot) -> Result<(), Failure> {
     let Snapshot { file, any, reach } = args;
     let cluster = Cluster::of(reach).await?;
-    // Said before the cluster is asked; the link below is what holds.
+    // Fails early. The hard link that creates the file is the race-free check.
     if file.symlink_metadata().is_ok() {
         return Err(taken(file));
     }
@@ -73,7 +73,7 @@ fn taken(file: &Path) -> Failure {
     ))
 }
 
-/// The state in the file `path`.
+/// Reads and decodes a snapshot file.
 pub(super) fn read(path: &Path) -> Result<State, Failure> {
     let file = read_bytes(path, SNAPSHOT_MAX_BYTES)
         .map_err(|error| Failure::Usage(format!("cannot read {}: {error}", path.display())))?;
@@ -82,7 +82,7 @@ pub(super) fn read(path: &Path) -> Result<State, Failure> {
     })
 }
 
-/// Returns what a state holds, as operators see it.
+/// Summarizes a state for command output.
 pub(super) fn holds(state: &State) -> Value {
     let groups: Vec<_> = state.groups().map(|group| group.name.to_string()).collect();
     let members = state.members().map(|member| member.name.to_string());
@@ -96,7 +96,7 @@ pub(super) fn holds(state: &State) -> Value {
     })
 }
 
-/// Makes the file `path`, for its user alone: whole and synced, or not at all. Fails if it is there.
+/// Creates `path` atomically and durably, with mode 0600. Fails if it exists.
 fn keep(path: &Path, content: &[u8]) -> io::Result<()> {
     let name = path.file_name().ok_or(io::ErrorKind::InvalidInput)?;
     let folder = match path.parent() {
@@ -141,7 +141,7 @@ mod tests {
         let taken = keep(&path, b"second").unwrap_err();
         assert_eq!(taken.kind(), io::ErrorKind::AlreadyExists);
         assert_eq!(std::fs::read(&path).unwrap(), b"first");
-        // No draft stays.
+        // No temporary file remains.
         assert_eq!(std::fs::read_dir(folder.path()).unwrap().count(), 1);
         assert!(keep(&folder.path().join("no/folder"), b"").is_err());
         assert!(keep(Path::new("/"), b"").is_err());

@@ -35,7 +35,7 @@ pub(super) async fn status(reach: &Reach) -> Result<(), Failure> {
         .map(async |member| standing(&cluster.target(&member.host, member.grpc_port)).await);
     let standings = futures_util::future::join_all(asked).await;
     let known = standings.iter().flatten().filter(|said| said.leader != 0);
-    // The latest term has the leader, if there is one.
+    // The node with the highest term reports the current leader, if there is one.
     let led = known.max_by_key(|said| said.term);
     let led = led.filter(|_| look.old.is_none());
     let leader = led.map(|said| NodeId(said.leader));
@@ -214,7 +214,7 @@ fn drawn(look: &Look, answer: &Value, losses: &Losses) -> String {
 }
 
 fn members(state: &State, leader: Option<NodeId>, standings: &[Option<StatusReply>]) -> Vec<Value> {
-    // Of the nodes that answer, one has what is committed.
+    // Lag is measured from the highest commit index of the responding nodes.
     let commit = standings.iter().flatten().map(|said| said.commit).max();
     let member = |(member, said): (&MemberRecord, &Option<StatusReply>)| {
         let role = match leader == Some(member.id) {
@@ -235,7 +235,7 @@ fn members(state: &State, leader: Option<NodeId>, standings: &[Option<StatusRepl
             "partitions": state.table().owned_by(member.id),
             "connections": state.shares_connections().then_some(member.share.most),
             "lag": lag,
-            // A node of an older release does not say.
+            // Nodes of older releases do not report their TLS mode.
             "tls": said.as_ref().map(|said| said.tls.as_str()).filter(|mode| !mode.is_empty()),
         })
     };

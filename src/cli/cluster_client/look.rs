@@ -1,4 +1,4 @@
-//! What the nodes of a cluster show of themselves and of its state, also where nobody leads.
+//! Reads the cluster state and node statuses, with a fallback for when there is no leader.
 
 use std::fmt;
 
@@ -15,17 +15,17 @@ use crate::rpc::control_proto::StatusReply;
 use crate::rpc::pipeline::Target;
 use crate::topology::state::State;
 
-/// A state that was looked at.
+/// A cluster state, which may be stale.
 pub(in crate::cli) struct Look {
     pub(in crate::cli) state: State,
-    /// None if the leader has confirmed that the state is as new as everything that was acknowledged.
+    /// `None` if the leader has confirmed that the state includes every acknowledged change.
     pub(in crate::cli) old: Option<Old>,
 }
 
 /// A state that no leader has confirmed.
 pub(in crate::cli) struct Old {
     epoch: Epoch,
-    /// The name of the node that shows it.
+    /// The name of the node that returned the state.
     by: String,
 }
 
@@ -40,21 +40,21 @@ impl fmt::Display for Old {
 }
 
 impl Look {
-    /// What to write before a table: the mark of a state that may be old.
+    /// Returns the staleness warning that precedes text output; empty if the state is confirmed.
     pub(in crate::cli) fn mark(&self) -> String {
         let old = self.old.as_ref();
         old.map_or_else(String::new, |old| format!("{old}\n\n"))
     }
 
-    /// The same for a field of JSON: null if the state is confirmed.
+    /// Returns the staleness warning for JSON output; null if the state is confirmed.
     pub(in crate::cli) fn json(&self) -> Value {
         self.old.as_ref().map(ToString::to_string).into()
     }
 }
 
 impl Cluster {
-    /// The newest state that any node shows, with or without a quorum: first the seeds are asked, then
-    /// the members that they know.
+    /// Returns the newest state on any node, with or without a quorum. Queries the seeds, and then the members that
+    /// they list.
     pub(in crate::cli) async fn newest(&self) -> Result<State, Failure> {
         let (selected, state) = tokio::try_join!(self.selected(), Box::pin(self.find_newest()))?;
         match self.redirected(selected, &state) {
@@ -66,7 +66,7 @@ impl Cluster {
     async fn find_newest(&self) -> Result<State, Failure> {
         let mut states = shown(&self.seeds).await;
         if states.is_empty() {
-            // Asks again to tell an unreachable node from one of another cluster, or of none.
+            // Queries the statuses to distinguish an unreachable node from one in another cluster, or in none.
             let found = self.newest_of(&self.standings().await).await;
             return found.map(|(state, _)| state).map_err(Failure::Failed);
         }
@@ -81,8 +81,8 @@ impl Cluster {
         newest(states).map_err(Failure::Failed)
     }
 
-    /// The state as new as everything that was acknowledged; at once the newest that any node shows if none that
-    /// answers knows a leader.
+    /// Returns the leader's confirmed state. If no responding node knows a leader, returns the newest state on any node
+    /// without waiting for an election.
     pub(in crate::cli) async fn look(&self) -> Result<Look, Failure> {
         let (selected, look) =
             tokio::try_join!(self.selected(), Box::pin(self.confirmed_or_newest()))?;
@@ -124,7 +124,7 @@ impl Cluster {
         Ok(Look { state, old })
     }
 
-    /// What the seeds, and the members that they know, say of themselves; those that do not answer are left out.
+    /// Queries the status of the seeds and of the members that they list. Omits nodes that do not respond.
     async fn standings(&self) -> Vec<(Target, StatusReply)> {
         let mut answers = self.stand(self.seeds.clone()).await;
         let members = answers.iter().flat_map(|(_, status)| &status.members);
@@ -143,7 +143,7 @@ impl Cluster {
         answers
     }
 
-    /// What these nodes say of themselves; those that do not answer are left out.
+    /// Queries the status of `targets`. Omits nodes that do not respond, and records how they failed.
     async fn stand(&self, targets: Vec<Target>) -> Vec<(Target, StatusReply)> {
         let asked = targets.into_iter().map(async |target| {
             let start = Instant::now();
@@ -170,7 +170,7 @@ impl Cluster {
         answers.into_iter().flatten().collect()
     }
 
-    /// The newest state that one of the nodes shows which answered, and the name of that node.
+    /// Returns the newest state among the responding nodes, and the name of the node that has it.
     async fn newest_of(
         &self,
         standings: &[(Target, StatusReply)],
@@ -203,7 +203,7 @@ impl Cluster {
     }
 }
 
-/// The states that nodes show by themselves, however old.
+/// Fetches each node's local state, which may be stale.
 async fn shown(targets: &[Target]) -> Vec<State> {
     let asked = targets
         .iter()
@@ -212,7 +212,7 @@ async fn shown(targets: &[Target]) -> Vec<State> {
     shown.into_iter().flatten().collect()
 }
 
-/// The newest of states: of the cluster that supersedes all others that are shown.
+/// Selects the newest state of the cluster that supersedes all others in `states`.
 fn newest(states: Vec<State>) -> Result<State, String> {
     let superseded = |state: &State| {
         let mut others = states.iter();

@@ -1,5 +1,5 @@
-//! How an operator's command reaches the cluster: any node may be asked, and says which node leads. `look` asks all of
-//! them, also where nobody leads.
+//! The control-plane client of operator commands. It contacts any node, and follows redirects to the leader. Without a
+//! leader, reads can fall back to the nodes' local states.
 
 mod look;
 mod seeds;
@@ -36,34 +36,34 @@ use crate::topology::state::State;
 pub(super) const START_HINT: &str =
     "start one with `gcache dev`, or name a cluster with --seeds HOST[:PORT],… or GCACHE_SEEDS";
 
-/// How long a command may take in all: longer than an election.
+/// The overall timeout of an operation, which must outlast an election.
 const DEADLINE: Duration = Duration::from_secs(10);
 
-/// How long one node may take to answer.
+/// The timeout of one request to one node.
 const PATIENCE: Duration = Duration::from_secs(4);
 
-/// How long a leader may take to remove a member: several steps, each of them committed.
+/// The timeout for removing a member, which takes several commits.
 const REMOVE_PATIENCE: Duration = Duration::from_secs(9);
 
-/// Members that are asked for their state beside the seeds.
+/// The maximum number of members that are queried in addition to the seeds.
 const ASKED_MAX: usize = 64;
 
-/// How long a node may take to say how it stands.
+/// The timeout of a status request.
 const STATUS_PATIENCE: Duration = Duration::from_secs(1);
 
-/// The same for a question that must be over within a second together with another one.
+/// A shorter status timeout, so that two consecutive rounds take less than a second.
 const STAND_PATIENCE: Duration = Duration::from_millis(400);
 
-/// How long the followers of one node may take to go by a new topology: it waits for a second.
+/// The timeout for a node to confirm that its frontends have a new topology. The node waits for up to a second.
 const REACH_PATIENCE: Duration = Duration::from_millis(1_500);
 
-/// Connections leave from whatever address the kernel chooses.
+/// The kernel chooses the source address of connections.
 const FROM: Ipv4Addr = Ipv4Addr::UNSPECIFIED;
 
-/// Between two rounds of asking.
+/// The pause between two rounds of requests.
 const PAUSE: Duration = Duration::from_millis(200);
 
-/// A cluster that can be asked.
+/// A client for one cluster.
 pub(super) struct Cluster {
     from: Caller,
     seeds: Vec<Target>,
@@ -71,15 +71,15 @@ pub(super) struct Cluster {
     monitor: SeedMonitor,
     /// The addresses of the seeds, set once `monitor` has queried them.
     queried: OnceCell<Vec<Target>>,
-    /// The node that did last what only the leader can do: it is asked first.
+    /// The last known leader, which is tried first.
     last: Mutex<Option<Target>>,
-    /// How a node refused this command because it is of a cluster of another name.
+    /// The error from a node that rejected this client's cluster name.
     other_name: Mutex<Option<String>>,
-    /// The most telling way in which a status request has failed.
+    /// The most informative failure of a status request so far.
     symptom: Mutex<Symptom>,
 }
 
-/// How a request to a node failed, from the least to the most telling.
+/// How a request to a node failed, from the least to the most informative.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 enum Symptom {
     #[default]
@@ -90,11 +90,11 @@ enum Symptom {
     Other,
 }
 
-/// What a node that was asked for something that only the leader can do has to say.
+/// A node's response to a request that only the leader can serve.
 enum Said<T> {
     Done(T),
     Ask(Redirect),
-    /// Not yet, and why: asking again goes on from there.
+    /// Incomplete for this reason. A retry resumes the operation.
     Wait(String),
     Never(String),
     Unknown(String),
@@ -147,7 +147,7 @@ impl Cluster {
         })
     }
 
-    /// The same, by the members that are up in this state: none of those may be left that were named once.
+    /// Returns a client whose seeds are the `up` members of `state`, because the original seeds may all be gone.
     pub(super) fn at_members_of(&self, state: &State) -> Self {
         let up = state
             .members()
@@ -156,7 +156,7 @@ impl Cluster {
         self.at_nodes(seeds.collect())
     }
 
-    /// The same, with these nodes of one cluster as the seeds.
+    /// Returns a client with the given seeds, which must belong to one cluster.
     fn at_nodes(&self, seeds: Vec<Target>) -> Self {
         Self {
             from: self.from.clone(),
@@ -170,27 +170,27 @@ impl Cluster {
         }
     }
 
-    /// The name of the cluster that is meant.
+    /// The expected cluster name.
     pub(super) fn name(&self) -> &ClusterName {
         &self.from.cluster
     }
 
-    /// A node of it.
+    /// Builds the RPC target for a node's address.
     pub(super) fn target(&self, host: &str, port: u16) -> Target {
         Target::new(host, port, self.from.clone())
     }
 
-    /// As whom nodes are asked.
+    /// The identity that this client presents to nodes.
     pub(super) fn from(&self) -> Caller {
         self.from.clone()
     }
 
-    /// The nodes that were named, one of which must answer.
+    /// The seeds, at least one of which must respond.
     pub(super) fn seeds(&self) -> &[Target] {
         &self.seeds
     }
 
-    /// The state, as new as everything that was acknowledged.
+    /// Reads the state from the leader. The read is linearizable.
     pub(super) async fn state(&self) -> Result<State, Failure> {
         self.ask(false, async |target| {
             let request = WatchRequest {
@@ -230,7 +230,7 @@ impl Cluster {
         .await
     }
 
-    /// Hands the leadership to `to`.
+    /// Transfers Raft leadership to `to`.
     pub(super) async fn transfer(&self, to: NodeId) -> Result<(), Failure> {
         self.ask(true, async |target| {
             let reply = control::transfer(target, to, PATIENCE).await?;
@@ -243,8 +243,8 @@ impl Cluster {
         .await
     }
 
-    /// Waits until all nodes that may answer have applied `epoch`, which is committed. While a leader is
-    /// new that takes some seconds.
+    /// Waits until all nodes with a lease have applied the committed `epoch`. This takes a few seconds after a leader
+    /// change.
     pub(super) async fn settle(&self, epoch: Epoch) -> Result<(), Failure> {
         let asked = self.ask(false, async |target| {
             let reply = control::settle(target, epoch, PATIENCE).await?;
@@ -262,8 +262,8 @@ impl Cluster {
         })
     }
 
-    /// Waits a moment until all frontends that follow these members go by `epoch`. How many did, and how
-    /// many did not in time.
+    /// Waits briefly for the frontends that watch these members to apply `epoch`. Returns how many did, and how many
+    /// timed out.
     pub(super) async fn reach(&self, state: &State, epoch: Epoch) -> (u64, u64) {
         let up = state
             .members()
@@ -279,15 +279,14 @@ impl Cluster {
         })
     }
 
-    /// The processes of the cluster with this state: its members, and the frontends that follow one of them. Who does
-    /// not say in time who follows it is taken to have no followers.
+    /// Lists the members in `state` and the frontends that watch them. Omits the frontends of members that time out.
     pub(super) async fn processes(&self, state: &State) -> Vec<Process> {
         let followers = self.followers(state).await.followers;
         let members = state.members().map(control::process);
         members.chain(followers).collect()
     }
 
-    /// Lists the current and recently departed followers of all members that respond in time.
+    /// Lists the current and recently departed topology watchers of all members that respond in time.
     pub(super) async fn followers(&self, state: &State) -> FollowerList {
         let up = state
             .members()
@@ -300,9 +299,9 @@ impl Cluster {
         FollowerList::merge(futures_util::future::join_all(asked).await)
     }
 
-    /// Removes `member` for ever.
+    /// Removes `member` permanently.
     pub(super) async fn remove(&self, member: NodeId) -> Result<Removed, Failure> {
-        // Whatever was done before is not done again.
+        // Removal is idempotent, so it is safe to retry.
         self.ask(false, async |target| {
             let reply = control::remove(target, member, REMOVE_PATIENCE).await?;
             Ok(match reply.outcome {
@@ -316,7 +315,7 @@ impl Cluster {
         .await
     }
 
-    /// Why nodes may be silent that are well.
+    /// Returns a troubleshooting hint for when no node responds.
     fn doubt(&self) -> &'static str {
         match *self.symptom.lock() {
             Symptom::NotListening => {
@@ -339,8 +338,8 @@ impl Cluster {
         self.seeds.iter().map(ToString::to_string).collect()
     }
 
-    /// Asks one node after the other, and the leader that they name, until it is done or the time is up.
-    /// What changes something is not asked for again once it may have been done.
+    /// Tries the nodes in turn and follows redirects, until the request completes or the deadline passes. A change is
+    /// not retried once it may have been applied.
     async fn ask<T>(
         &self,
         is_change: bool,
@@ -351,7 +350,7 @@ impl Cluster {
         while Instant::now() < deadline {
             let mut targets = self.candidates().await?;
             let most = 3 * targets.len();
-            // A change that is sent to a node which hangs is of unknown outcome, whichever node leads.
+            // The last leader is tried first, because a change that is sent to any hung node has an unknown outcome.
             targets.extend(self.last.lock().take());
             let before = (std::mem::take(&mut tried), is_led);
             is_led = false;
@@ -370,7 +369,7 @@ impl Cluster {
                         Said::Unknown(format!("no response within {DEADLINE:?}"))
                     }
                     Err(_) => {
-                        // What the round before heard says more than a question that was cut off.
+                        // The previous round's errors are more informative than those of an interrupted round.
                         if !before.0.is_empty() {
                             (tried, is_led) = before;
                         }
@@ -409,7 +408,7 @@ impl Cluster {
     }
 }
 
-/// The name of the cluster that is meant: `--cluster-name` or `GCACHE_CLUSTER_NAME`, or else `dev_name`.
+/// The expected cluster name: `--cluster-name` or `GCACHE_CLUSTER_NAME`, or else `dev_name`.
 fn name_of(reach: &args::Reach, dev_name: Option<&str>) -> Result<ClusterName, Failure> {
     let variable = || crate::cli::setup::variable(NAME_VARIABLE);
     let flag = reach
@@ -425,7 +424,7 @@ fn name_of(reach: &args::Reach, dev_name: Option<&str>) -> Result<ClusterName, F
     read.map_err(|expects| Failure::Usage(format!("{name} is {text:?}; expected {expects}")))
 }
 
-/// Asks how the node at `target` stands; none if it does not answer.
+/// Queries the status of the node at `target`. Returns `None` if it does not respond.
 pub(super) async fn standing(target: &Target) -> Option<StatusReply> {
     control::status(target, STATUS_PATIENCE).await.ok()
 }

@@ -22,10 +22,10 @@ use crate::topology::model::changes::connections_to_follow;
 use crate::topology::model::group::GroupSpec;
 use crate::topology::state::State;
 
-/// How a change ends that was made.
+/// The final status of a committed change.
 const APPLIED: &str = "applied";
 
-/// How a plan with changes ends.
+/// The final status of a plan with changes.
 const PLANNED: &str = "not applied";
 
 #[derive(Debug, ClapArgs)]
@@ -45,11 +45,11 @@ pub(in crate::cli) struct GroupFile {
     pub(super) reach: Reach,
 }
 
-/// What a groups file would change.
+/// The difference between a groups file and the cluster's groups.
 struct Difference {
     upserts: Vec<(Arc<str>, GroupSpec)>,
     removed: Vec<Arc<str>>,
-    /// Those of `upserts` whose statement or followed tables the origin has not seen.
+    /// The `upserts` with a new statement or new followed tables, which need validation against the origin.
     unseen: Vec<(Arc<str>, GroupSpec)>,
     /// The other `upserts` whose `max_value_bytes` grows, possibly beyond what a node can send.
     enlarged: Vec<(Arc<str>, GroupSpec)>,
@@ -148,7 +148,7 @@ pub(super) async fn change(args: &GroupFile, is_applied: bool) -> Result<(), Fai
     }
 }
 
-/// Fails if the cluster would refuse the change. For a change that is applied, the leader has the last word.
+/// Fails if the cluster would refuse the change. If the change is applied, the leader performs the final validation.
 fn check_accepted(
     state: &State,
     difference: &Difference,
@@ -224,14 +224,14 @@ async fn settle(
         note,
     });
     let epoch = Epoch(cluster.commit(&command).await?.epoch);
-    // It is committed whatever becomes of these: everybody knows it soon.
+    // The change is committed and will propagate even if these waits fail.
     cluster.settle(epoch).await?;
     note_late(cluster.reach(state, epoch).await);
     let now = (state.revision() + 1, epoch.0);
     report(&difference, now, APPLIED, reach)
 }
 
-/// Says how many frontends do not go by what was committed yet.
+/// Warns if some frontends have not applied the change yet.
 fn note_late((reached, behind): (u64, u64)) {
     if behind > 0 {
         let all = reached + behind;
@@ -289,6 +289,6 @@ pub(super) async fn rollback(number: u64, reach: &Reach) -> Result<(), Failure> 
     let wanted = wanted.map(|(name, spec)| (name.to_string(), GroupSpec::clone(spec)));
     let difference = difference(&state, wanted.collect(), true);
     let note = format!("back to revision {number}");
-    // Not checked: the nodes have loaded by these statements before, and an operator who rolls back is in a hurry.
+    // Validation is skipped: the statements have been in use before, and a rollback is usually urgent.
     settle(&cluster, &state, difference, note, reach).await
 }

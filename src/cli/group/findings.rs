@@ -1,4 +1,4 @@
-//! What the nodes' origin finds in groups before they are applied.
+//! Validates groups against the origin, through a node, before they are applied.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,26 +11,27 @@ use crate::rpc::control_proto::{CheckGroupsReply, CheckedGroup};
 use crate::topology::commands::{Command, SetGroups};
 use crate::topology::model::group::GroupSpec;
 
-/// How long a node may take to say that it is there.
+/// The timeout of the status request that precedes validation.
 const STATUS_PATIENCE: Duration = Duration::from_secs(1);
 
-/// How long a node may take to check all groups: longer than it takes at most (`node/inspect`).
+/// The timeout for validating all groups. It exceeds the node's own time limit.
 const CHECK_PATIENCE: Duration = Duration::from_secs(30);
 
-/// What was found, as it is printed.
+/// The validation results, in their output format.
 #[derive(Debug, Default)]
 pub(in crate::cli) struct Findings {
-    /// `group`, which is null where all are meant, `severity` and `text`.
+    /// Objects with `group`, `severity` and `text`. `group` is null if the finding applies to all groups.
     pub(in crate::cli) rows: Vec<Value>,
-    /// How many of them are errors.
+    /// The number of rows that are errors.
     pub(in crate::cli) errors: usize,
 }
 
-/// Groups that a line names; of more the number is given.
+/// The maximum number of group names on one line. Further groups are only counted.
 const MAX_NAMED: usize = 3;
 
 impl Findings {
-    /// The same for people: errors first, and what is said of several groups once, at the end, so that it hides nothing.
+    /// Returns the rows for text output, errors first. Identical findings of several groups are merged and sorted last,
+    /// so that they do not bury specific ones.
     pub(in crate::cli) fn lines(&self) -> Vec<Value> {
         let mut of_text: Vec<(&Value, Vec<&Value>)> = Vec::new();
         for row in &self.rows {
@@ -55,8 +56,8 @@ impl Findings {
     }
 }
 
-/// Asks the first node that answers. What cannot be found out is a warning: an origin that is away is
-/// no mistake of the groups.
+/// Validates `groups` on the first node that responds. A check that cannot be completed is only a warning, because an
+/// unavailable origin does not make a group invalid.
 pub(in crate::cli) async fn find(
     cluster: &Cluster,
     groups: Vec<(Arc<str>, GroupSpec)>,
@@ -74,7 +75,7 @@ pub(in crate::cli) async fn find(
     let command = command.encode();
     let mut tried = Vec::new();
     for target in cluster.seeds() {
-        // Asked first, so that a node that is frozen costs no half minute.
+        // Detects an unresponsive node without waiting for the long validation timeout.
         if let Err(error) = control::status(target, STATUS_PATIENCE).await {
             tried.push(error.to_string());
             continue;

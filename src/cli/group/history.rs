@@ -7,7 +7,7 @@ use crate::cli::cluster_client::Cluster;
 use crate::cli::failure::Failure;
 use crate::cli::print::{day_and_time, print_json, table, write};
 
-/// Prints the revisions that are kept, the latest last.
+/// Prints the retained revisions, oldest first.
 pub(super) async fn history(reach: &Reach) -> Result<(), Failure> {
     let state = Cluster::of(reach).await?.state().await?;
     let revisions = state.revisions().iter().map(|revision| {

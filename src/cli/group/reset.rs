@@ -11,7 +11,7 @@ use crate::topology::commands::{Command, GroupRef};
 
 pub(super) async fn reset(name: &str, reach: &Reach) -> Result<(), Failure> {
     let cluster = Cluster::of(reach).await?;
-    // Finds the leader by a question that may be repeated.
+    // Locates the leader with a read, which is safe to retry.
     cluster.state().await?;
     let command = Command::ResetGroup(GroupRef::Name(name.into()));
     let epoch = Epoch(cluster.commit(&command).await?.epoch);

@@ -72,7 +72,7 @@ pub(super) async fn show(name: &str, reach: &Reach) -> Result<(), Failure> {
     write(text.as_bytes(), false)
 }
 
-/// The value of `follow` as the groups file has it.
+/// The value of `follow` in the notation of the groups file.
 fn followed_tables(follow: &Follow) -> Value {
     if follow.tables.is_empty() {
         return Value::Bool(true);

@@ -1,4 +1,4 @@
-//! `gcache loadgen`: from its flags to a run, and from its report to an exit code.
+//! `gcache loadgen`: runs a load test and prints its report.
 
 pub(super) mod args;
 pub(super) mod experiment;
@@ -75,7 +75,7 @@ pub(super) async fn loadgen(mut args: Loadgen) -> Result<(), Failure> {
         .map_or(Ok(()), |reason| Err(Failure::Failed(reason)))
 }
 
-/// Runs to the end, or to an early one if a signal asks for it.
+/// Runs the load test. A first signal stops it gracefully, and a second aborts it.
 async fn until_signal(run: Run) -> Result<Outcome, Failure> {
     let mut signals = Signals::catch().map_err(anyhow::Error::from)?;
     let shutdown = run.shutdown.clone();
@@ -112,7 +112,7 @@ fn plan(args: Loadgen, verifies: bool) -> Result<Plan, Failure> {
     .map_err(|error| Failure::Usage(error.to_string()))
 }
 
-/// Returns where to look up what should have been served; none if nobody asked.
+/// Opens the origin that responses are verified against. Returns `None` without `--verify-with`.
 fn truth(args: &Loadgen) -> Result<Option<Truth>, Failure> {
     let (Some(url), Some(path)) = (&args.verify_with, &args.groups) else {
         return Ok(None);
@@ -131,7 +131,7 @@ fn truth(args: &Loadgen) -> Result<Option<Truth>, Failure> {
     Ok(Some(Truth {
         origin,
         group: Group {
-            // The cluster's number is not needed: the origin goes by the table.
+            // A placeholder: the origin needs the group's definition, not its ID in the cluster.
             id: GroupId(1),
             name: name.into(),
             generation: Generation(1),
@@ -141,7 +141,7 @@ fn truth(args: &Loadgen) -> Result<Option<Truth>, Failure> {
     }))
 }
 
-/// Returns how the database may be asked: as a node would, by the environment and the defaults.
+/// Loads the origin settings from the environment and the defaults, as a node does.
 fn bounds() -> Result<config::Config, Failure> {
     let mut loaded = config::load(&Layers {
         file: None,

@@ -42,7 +42,7 @@ const FILES: [(&str, &str); 21] = files![
 /// Grafana logs an error at startup for each missing provisioning directory.
 const EMPTY_DIRECTORIES: [&str; 2] = ["provisioning/alerting", "provisioning/plugins"];
 
-/// Text of an embedded file, and what replaces it.
+/// A string in an embedded file, and its replacement.
 type Substitution = (&'static str, String);
 
 /// Writes the files into the output directory.

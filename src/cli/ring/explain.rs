@@ -1,7 +1,7 @@
-//! `gcache ring explain`: which members answer for a key, and what they hold of it.
+//! `gcache ring explain`: shows a key's owner and standby, and their cache entries for it.
 //!
-//! The ring comes from the leader where there is one, else from the newest topology that any node
-//! shows; what is cached is asked of the owner and the standby themselves. Nothing is loaded.
+//! The partition table comes from the leader or, without one, from the newest topology on any node. The owner and the
+//! standby are queried directly. Nothing is loaded.
 
 use std::ffi::OsStr;
 use std::fmt::Write as _;
@@ -28,13 +28,13 @@ use crate::topology::model::group::Group;
 use crate::topology::model::member::MemberRecord;
 use crate::topology::state::State;
 
-/// How long to look for a leader: longer than an election takes.
+/// The timeout for finding the leader, which must outlast an election.
 const LEADER_PATIENCE: Duration = Duration::from_secs(4);
 
-/// How long one node may take to connect, and again to answer.
+/// The timeout for connecting to a node, and again for its response.
 const PATIENCE: Duration = Duration::from_secs(1);
 
-/// What is printed of a key in lines, in this order.
+/// The key's fields in the text output, in order.
 const FIELDS: [&str; 10] = [
     "group",
     "key",
@@ -48,7 +48,7 @@ const FIELDS: [&str; 10] = [
     "confirmed",
 ];
 
-/// What is printed of each member that was asked, in this order.
+/// Each member's fields in the text output, in order.
 const MEMBER_FIELDS: [&str; 19] = [
     "name",
     "zone",
@@ -105,7 +105,7 @@ pub(in crate::cli) async fn explain(
     write(text.as_bytes(), false)
 }
 
-/// The newest state that can be had, and whether it is as new as all that was acknowledged.
+/// Returns the newest available state, and whether the leader has confirmed it.
 async fn state(cluster: &Cluster) -> Result<(State, bool), Failure> {
     let confirmed = timeout(LEADER_PATIENCE, cluster.state()).await;
     if let Ok(Ok(state)) = confirmed {
@@ -130,7 +130,7 @@ pub(in crate::cli) fn named<'a>(state: &'a State, name: &str) -> Result<&'a Grou
     })
 }
 
-/// Says everything about a key, the answers of its owner and its standby included.
+/// Builds the report for a key, including the responses of its owner and standby.
 async fn as_json(
     cluster: &Cluster,
     state: &State,
@@ -161,7 +161,7 @@ async fn as_json(
     })
 }
 
-/// Asks a member what it holds of a key.
+/// Queries a member for its cache entry.
 async fn ask(
     cluster: &Cluster,
     role: &str,
@@ -209,7 +209,7 @@ async fn ask(
     row
 }
 
-/// Returns what a member holds, in the fields that are there in any case.
+/// Returns the fields of a member's cache entry. All are null if there is no entry.
 fn entry(answer: Option<&ExplainReply>) -> [(&'static str, Value); 10] {
     let held = answer.and_then(|answer| answer.entry.as_ref());
     let of = |show: fn(&CachedEntry) -> Value| held.map_or(Value::Null, show);
@@ -250,7 +250,7 @@ fn phase(phase: EntryPhase) -> &'static str {
     }
 }
 
-/// Whether the stamps let the member answer with it.
+/// Describes whether the entry's tenure and generation allow it to be served.
 fn stamps(held: &CachedEntry) -> &'static str {
     match held.standing() {
         _ if held.standing == STANDING_RETAINED => "retained",

@@ -1,4 +1,4 @@
-//! `gcache ring pause` and `ring resume`: whether partitions may move.
+//! `gcache ring pause` and `ring resume`: disable and enable rebalancing.
 
 use serde_json::json;
 
@@ -9,12 +9,12 @@ use crate::cli::print::{print_json, write};
 use crate::topology::commands::Command;
 use crate::topology::state::State;
 
-/// What every command that shows the ring says of one that is paused.
+/// The notice that `ring` commands print while rebalancing is paused.
 pub(super) const PAUSED: &str = "paused: no rebalancing until gcache ring resume";
 
-/// Pauses the ring or lets it go on, and reports how it stands then. What is so already is no failure.
+/// Pauses or resumes rebalancing, and prints the resulting state. Idempotent.
 ///
-/// Once it has returned nothing begins to move any more: a plan that the leader made before is refused.
+/// No move starts after a pause has returned: a plan that the leader computed earlier is rejected.
 pub(super) async fn set_paused(is_paused: bool, reach: &Reach) -> Result<(), Failure> {
     let cluster = Cluster::of(reach).await?;
     let before = cluster.state().await?;
@@ -39,7 +39,7 @@ pub(super) async fn set_paused(is_paused: bool, reach: &Reach) -> Result<(), Fai
     write(format!("{text}\n").as_bytes(), false)
 }
 
-/// Returns how many partitions move.
+/// Returns the number of partition moves in progress.
 fn moving(state: &State) -> usize {
     let moves = state.table().iter();
     moves.filter(|(_, at)| at.move_to.is_some()).count()

@@ -1,5 +1,4 @@
-//! `gcache ring plan`: what a join, a leave or another weight would move, and what load the origin would
-//! see. Nothing is changed.
+//! `gcache ring plan`: previews the partition moves and origin load of a join, leave or weight change.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -81,7 +80,7 @@ fn number(text: &str) -> Result<u32, String> {
     weight.map_err(|_| format!("invalid weight {text:?}: expected an integer"))
 }
 
-/// Prints what the changes would move.
+/// Prints the partition moves that the changes would cause.
 pub(super) async fn plan(args: &Plan) -> Result<(), Failure> {
     let state = Cluster::of(&args.reach).await?.state().await?;
     let changes = [&args.weight[..], &args.join, &args.leave].concat();
@@ -103,12 +102,11 @@ pub(super) async fn plan(args: &Plan) -> Result<(), Failure> {
     write(text(&answer).as_bytes(), false)
 }
 
-/// What each member said that answered.
+/// The sample of each responding member.
 type Sampled = BTreeMap<NodeId, Sample>;
 
-/// Returns what one partition of a member is worth: its share of what the member has and is asked, which are
-/// counted for the member as a whole. Partitions are many and spread evenly over the keys, so that an even
-/// share is close, but for single keys that are very hot or very large.
+/// Estimates one partition's size and traffic as an equal share of its owner's totals. Keys are spread evenly over many
+/// partitions, so this is accurate unless single keys are very hot or very large.
 fn per_partition(share: &Share, sampled: &Sampled) -> Option<Sample> {
     let all = sampled.get(&share.member.id)?;
     let part = |of: f64| of / share.before.max(1) as f64;
@@ -177,7 +175,7 @@ fn as_json(state: &State, forecast: &Forecast, sampled: &Sampled) -> Value {
     })
 }
 
-/// Returns what would become of the member.
+/// Describes the planned change to a member, if any.
 fn change(state: &State, share: &Share) -> Option<String> {
     let member = &share.member;
     let Some(was) = state.member(member.id) else {
@@ -198,7 +196,7 @@ fn tenth(number: f64) -> f64 {
     (number * 10.0).round() / 10.0
 }
 
-/// The plan for people.
+/// Renders the plan as text.
 fn text(answer: &Value) -> String {
     let columns = [
         "name",

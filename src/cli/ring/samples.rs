@@ -1,5 +1,4 @@
-//! What members cache and how often they are asked, as they count it themselves: from the metrics on
-//! their admin ports, looked at twice.
+//! Measures each member's cache size and request rates by scraping its metrics twice.
 
 use std::time::Duration;
 
@@ -12,16 +11,16 @@ use crate::metrics::sample::parse;
 use crate::metrics::{CACHE_ENTRIES, CACHE_MEMORY, LOADED_KEYS, NODE_CALLS};
 use crate::topology::model::member::MemberRecord;
 
-/// Between the two looks. Long enough for a rate, short enough for a person who waits for it.
+/// The interval between the scrapes: long enough to compute a rate, and short enough for interactive use.
 const BETWEEN: Duration = Duration::from_secs(2);
 
-/// How long a member may take to answer, and how much it may say.
+/// The timeout and size limit of a scrape.
 const BOUNDS: Bounds = Bounds {
     deadline: Duration::from_secs(1),
     body_bytes: 16 << 20,
 };
 
-/// Outcomes of look-ups that the cache answered; see [`NODE_CALLS`].
+/// Outcomes of lookups that were served from the cache; see [`NODE_CALLS`].
 const HITS: [&str; 5] = [
     "hit",
     "negative-hit",
@@ -30,24 +29,24 @@ const HITS: [&str; 5] = [
     "stale-if-error",
 ];
 
-/// Outcomes of look-ups that waited for a load.
+/// Outcomes of lookups that waited for a load.
 const MISSES: [&str; 2] = ["miss", "collapsed"];
 
-/// What a member caches, and what it is asked.
+/// A member's cache size and request rates.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub(super) struct Sample {
-    /// Charged to entries.
+    /// The memory charged to entries.
     pub(super) bytes: f64,
     pub(super) entries: f64,
-    /// Look-ups per second.
+    /// Lookups per second.
     pub(super) requests: f64,
-    /// Those that the cache answered, per second.
+    /// Cache hits per second.
     pub(super) hits: f64,
-    /// Keys asked of the origin per second.
+    /// Keys loaded from the origin per second.
     pub(super) loads: f64,
 }
 
-/// Samples each of the members; none for one that does not answer both times.
+/// Samples each member. A member's sample is `None` unless both scrapes succeed.
 pub(super) async fn of(members: &[&MemberRecord]) -> Vec<Option<Sample>> {
     let began = Instant::now();
     let first = look(members).await;
@@ -59,9 +58,9 @@ pub(super) async fn of(members: &[&MemberRecord]) -> Vec<Option<Sample>> {
         .collect()
 }
 
-/// The counts are of two moments; the sizes of the later one.
+/// Converts two readings of the counters to rates. Sizes come from the second reading.
 fn rate(first: Sample, second: Sample, seconds: f64) -> Sample {
-    // A count that went down was begun anew: the node has restarted between the two.
+    // A counter decreases if the node restarted between the scrapes.
     let rate = |first: f64, second: f64| (second - first).max(0.0) / seconds;
     Sample {
         requests: rate(first.requests, second.requests),
@@ -85,7 +84,7 @@ async fn look(members: &[&MemberRecord]) -> Vec<Option<Sample>> {
     .await
 }
 
-/// The counts of one member in an exposition, which in `gcache dev` is of all of them.
+/// Extracts one member's values from a scrape, which in `gcache dev` covers all members.
 fn read(text: &str, member: &str) -> Sample {
     let is_own = |node: &str| node.is_empty() || node == member;
     let own: Vec<_> = parse(text).filter(|it| is_own(it.label("node"))).collect();

@@ -1,4 +1,4 @@
-//! `gcache ring show`: what every member owns and is standby for, and how even the shares are.
+//! `gcache ring show`: the distribution of owned and standby partitions over the members.
 
 use serde_json::{Value, json};
 
@@ -11,13 +11,13 @@ use crate::hash::PARTITIONS;
 use crate::topology::model::member::{MemberRecord, MemberStatus};
 use crate::topology::state::State;
 
-/// How wide the longest bar is, in characters: with the columns before it, it fits a line of 120.
+/// The width of the longest bar, chosen so that the table fits 120 columns.
 const BAR_WIDTH: usize = 48;
 
 const OWNED: &str = "█";
 const STANDBY: &str = "░";
 
-/// Prints the ring: from the leader's state, or without a leader from the newest that any node shows, marked so.
+/// Prints the distribution from the leader's state. Without a leader, uses the newest state on any node and warns.
 pub(super) async fn show(reach: &Reach) -> Result<(), Failure> {
     let look = Cluster::of(reach).await?.look().await?;
     let state = &look.state;
@@ -63,7 +63,7 @@ fn members(state: &State) -> Vec<Value> {
     state.members().map(member).collect()
 }
 
-/// Returns what a member counts for: only one that is up is given partitions.
+/// Returns a member's effective weight. Only members that are up are assigned partitions.
 fn weight(member: &MemberRecord) -> u64 {
     match member.status {
         MemberStatus::Up => member.weight.into(),
@@ -71,12 +71,12 @@ fn weight(member: &MemberRecord) -> u64 {
     }
 }
 
-/// The members with a bar each, drawn to one scale.
+/// Renders the table, with one bar per member on a common scale.
 fn drawn(members: &[Value]) -> String {
     let count = |member: &Value, field: &str| member[field].as_u64().unwrap_or_default() as usize;
     let both = |member: &Value| count(member, "partitions") + count(member, "standby");
     let most = members.iter().map(both).max().unwrap_or_default().max(1);
-    // The ends are rounded and not the parts, so that bars of equal sums are equally long.
+    // Cumulative widths are rounded, so that equal totals give bars of equal length.
     let width = |partitions: usize| (partitions * BAR_WIDTH + most / 2) / most;
     let bar = format!("{OWNED} owned {STANDBY} standby");
     let rows: Vec<Value> = members

@@ -1,4 +1,4 @@
-//! What a node reports of itself to others, from its configuration.
+//! Builds a node's member record and control-plane settings from its configuration.
 
 use std::net::SocketAddr;
 
@@ -17,7 +17,7 @@ use crate::topology::commands::{Agreed, COMMAND_VERSION, Joiner};
 use crate::topology::model::member::{MAX_WEIGHT, Zone};
 use crate::topology::model::rules::is_name;
 
-/// Fails if a node cannot go by its name or its address.
+/// Validates the node's name and advertised address.
 pub(super) fn check(config: &Config, addresses: &Addresses) -> Result<(), Failure> {
     let name = name(config);
     if !is_name(&name) {
@@ -39,10 +39,10 @@ fn node_host(config: &Config, addresses: &Addresses) -> Result<String, Failure> 
     })
 }
 
-/// The part in the control plane of a node whose gRPC listens on `grpc_port`. Its weight is its memory.
+/// Builds the control-plane parts of a node that serves gRPC on `grpc_port`. Its weight is its cache memory in MiB.
 ///
 /// # Errors
-/// The Raft port is taken.
+/// The Raft port is in use.
 ///
 /// # Panics
 /// `cluster.data_dir` is not set, which `require` refuses.
@@ -107,13 +107,13 @@ pub(super) fn parts(
     })
 }
 
-/// The highest version of a command that this node says it knows.
+/// The highest command version that this node advertises.
 #[cfg(not(feature = "simulation"))]
 fn command_version() -> u32 {
     COMMAND_VERSION
 }
 
-/// The same; a test may let it say less, as an older executable would.
+/// The highest command version that this node advertises. Tests can lower it to simulate an older release.
 #[cfg(feature = "simulation")]
 fn command_version() -> u32 {
     let said = std::env::var("GCACHE_SIMULATED_VERSION").ok();

@@ -21,7 +21,7 @@ use crate::raft::latch::Root;
 use crate::shutdown::{Shutdown, Signals};
 use crate::topology::model::group::GroupSpec;
 
-/// What `dev` uses where nothing was given.
+/// The built-in configuration, used without `--config`.
 pub(in crate::cli) const DEV_CONFIG: SourceFile<'_> = SourceFile {
     name: "config/dev.toml (built in)",
     text: include_str!("../../../config/dev.toml"),
@@ -33,7 +33,7 @@ const DEV_GROUPS: SourceFile<'_> = SourceFile {
 const DEV_ROWS: &str = include_str!("../../../config/dev.csv");
 /// The table that [`DEV_GROUPS`] names.
 const DEV_TABLE: &str = "dev";
-/// A row of [`DEV_ROWS`], to try.
+/// A key in [`DEV_ROWS`], for the banner's examples.
 const DEV_SAMPLE: &str = "scores/Tom";
 
 #[derive(Debug, ClapArgs)]
@@ -79,7 +79,7 @@ pub(in crate::cli) struct GroupSource {
     options: init::Options,
 }
 
-/// The groups that the flags ask for.
+/// The groups that the flags specify.
 #[derive(Default)]
 struct OwnGroups {
     specs: Option<Vec<(String, GroupSpec)>>,
@@ -162,7 +162,7 @@ impl GroupSource {
 }
 
 impl Dev {
-    /// The settings that flags stand for.
+    /// Returns the setting overrides from the flags.
     pub(in crate::cli) fn flags(&self) -> Vec<Flag> {
         let own = [
             flag("--data-dir", "cluster.data_dir", &self.data_dir),
@@ -228,7 +228,7 @@ pub(in crate::cli) async fn dev(
         () = shutdown.begun() => Ok(None),
     };
     let Ok(Some(endpoints)) = started else {
-        // The logs are closed before their directory goes.
+        // Close the Raft logs before their directory is deleted.
         shutdown.finish(config.process.shutdown_grace).await;
         return match shutdown.failure() {
             Some(failed) => Err(Failure::Failed(failed.to_string())),
@@ -252,7 +252,7 @@ pub(in crate::cli) async fn dev(
     end(&config, signals, &shutdown, async {}).await
 }
 
-/// Where the logs of a `dev` are.
+/// The data directory of `gcache dev`.
 enum Folder {
     Kept(PathBuf),
     /// Removed when this is dropped.
@@ -295,7 +295,7 @@ impl fmt::Display for Folder {
     }
 }
 
-/// Whether a cluster was founded in a data directory.
+/// Whether a cluster has been bootstrapped in a data directory.
 fn has_cluster(data_dir: &Path) -> Result<bool, Failure> {
     let cluster = Root::peek(data_dir).map_err(anyhow::Error::from)?;
     Ok(cluster.is_some())

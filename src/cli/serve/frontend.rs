@@ -36,7 +36,7 @@ pub(in crate::cli) struct Frontend {
 }
 
 impl Frontend {
-    /// The settings that flags stand for.
+    /// Returns the setting overrides from the flags.
     pub(in crate::cli) fn flags(&self) -> Vec<Flag> {
         let own = flag("--port", "frontend.port", &self.port);
         self.common
@@ -49,7 +49,7 @@ impl Frontend {
     }
 }
 
-/// The seeds of a frontend: without any it looks at its own address, where `gcache node` beside it listens by default.
+/// Returns the configured seeds, or else the default address of a node on the frontend's own host.
 fn seeds_of_frontend(config: &Config) -> Vec<Seed> {
     if !config.cluster.seeds.is_empty() {
         return config.cluster.seeds.clone();
@@ -144,7 +144,7 @@ pub(in crate::cli) async fn frontend(configured: Configured, cores: Cores) -> Re
     process.run(&config, asked, leave).await
 }
 
-/// What a frontend tells nodes of itself. Without a host, they use the source address of its connection.
+/// Describes this frontend to the nodes. Without a host, they use the source address of its connection.
 fn described(config: &Config, addresses: &Addresses) -> Result<control_proto::Process, Failure> {
     let admin_port = addresses.advertise_admin_port;
     Ok(control_proto::Process {

@@ -60,7 +60,7 @@ pub(in crate::cli) struct Node {
 }
 
 impl Node {
-    /// The settings that flags stand for.
+    /// Returns the setting overrides from the flags.
     pub(in crate::cli) fn flags(&self) -> Vec<Flag> {
         let own = [
             flag("--id", "process.id", &self.id),

@@ -10,7 +10,7 @@ use crate::net::{BACKLOG, Cores, listen, raise_open_files};
 use crate::shutdown::{Shutdown, Signals};
 use crate::telemetry::LostLines;
 
-/// What every long-running process has: metrics, the admin port, and an end.
+/// The metrics, admin port and shutdown handling that every long-running process has.
 pub(super) struct Process {
     pub(super) registry: Registry,
     admin: tokio::net::TcpListener,
@@ -33,7 +33,7 @@ impl Process {
         let registry = Registry::new().labelled("node", &name(config));
         lost.register(&registry);
         let shutdown = Shutdown::new();
-        // Timers are late where requests are.
+        // Timer lag is measured on the runtimes that serve requests.
         machine::watch(&registry, &cores.everywhere(&shutdown));
         machine::scale_workers(cores, &registry, &shutdown);
         Ok(Self {
@@ -44,7 +44,7 @@ impl Process {
         })
     }
 
-    /// Serves the admin port until a signal, then leaves and ends every task within the grace.
+    /// Serves the admin port until a signal arrives, then runs `leave` and stops all tasks within the grace period.
     pub(super) async fn run(
         self,
         config: &Config,
@@ -63,7 +63,7 @@ impl Process {
     }
 }
 
-/// Waits for a signal, then until the process has left what it is part of, then for every task.
+/// Waits for a signal, then for `leave`, and then for all tasks. A fatal error skips `leave`.
 pub(super) async fn end(
     config: &Config,
     mut signals: Signals,

@@ -1,11 +1,11 @@
-//! What a cluster costs an hour with more or less memory, nodes and database together. Pure.
+//! Estimates the hourly cost of nodes and database at different memory sizes. Pure.
 
 use bytesize::ByteSize;
 use serde_json::{Value, json};
 
 use crate::config::Prices;
 
-/// What one node runs on.
+/// The resources of one node.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) struct Machine {
     pub(super) cores: f64,
@@ -13,7 +13,7 @@ pub(super) struct Machine {
     pub(super) is_spot: bool,
 }
 
-/// What all groups together would be with so many times the memory.
+/// The estimated traffic of all groups at a multiple of the current memory.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub(super) struct Size {
     pub(super) times_memory: f64,
@@ -22,7 +22,7 @@ pub(super) struct Size {
     pub(super) loads_per_second: f64,
 }
 
-/// The heads of [`rows`].
+/// The column headers for [`rows`].
 pub(super) const COLUMNS: [&str; 7] = [
     "task memory",
     "hit ratio",
@@ -37,7 +37,7 @@ pub(super) const COLUMNS: [&str; 7] = [
 pub(super) const NOTE: &str = "TASK MEMORY is what the nodes are priced by: the sum of their container memory limits.\n\
     A node without a limit counts with all the memory of its machine.";
 
-/// What each size costs, for programs.
+/// Returns the costs of each size as JSON.
 pub(super) fn costs(prices: &Prices, machines: &[Machine], sizes: &[Size]) -> Vec<Value> {
     let cost = |size: &Size| {
         let nodes = machines.iter().map(|machine| {
@@ -64,7 +64,7 @@ pub(super) fn costs(prices: &Prices, machines: &[Machine], sizes: &[Size]) -> Ve
     sizes.iter().map(cost).collect()
 }
 
-/// The same for people: the present size and the cheapest are marked.
+/// Formats the costs as table rows, and marks the current and the cheapest size.
 pub(super) fn rows(costs: &[Value]) -> Vec<Value> {
     let number = |cost: &Value, field: &str| cost[field].as_f64().unwrap_or_default();
     let totals = costs.iter().map(|cost| number(cost, "usd_per_hour"));

@@ -1,6 +1,6 @@
-//! `gcache sizing`: what hit ratio callers would have with more or less memory, and what that would cost.
+//! `gcache sizing`: estimates the hit ratio and cost at other memory sizes.
 //!
-//! Each node estimates it of the keys that it owns.
+//! Each node provides the estimate for the keys that it owns.
 
 mod costs;
 
@@ -39,7 +39,7 @@ pub(super) struct Sizing {
     pub(super) reach: Reach,
 }
 
-/// Prints them for each group, and the costs for all together.
+/// Prints the estimates for each group, and the total costs.
 pub(super) async fn sizing(args: Sizing) -> Result<(), Failure> {
     let prices = args
         .prices
@@ -102,7 +102,7 @@ pub(super) async fn sizing(args: Sizing) -> Result<(), Failure> {
     }
 }
 
-/// The prices in a file; without one those that this release knows.
+/// Reads the prices from `file`, or returns the built-in ones.
 fn prices(file: Option<&Path>) -> Result<Prices, Failure> {
     let Some(path) = file else {
         return Ok(Prices::ours());
@@ -112,7 +112,7 @@ fn prices(file: Option<&Path>) -> Result<Prices, Failure> {
     Prices::read(&text).map_err(failed)
 }
 
-/// What the nodes run on that answer, as their metrics say.
+/// Scrapes the CPU limit, memory limit and capacity type of the responding nodes.
 async fn machines(heard: &Heard) -> Result<Vec<Machine>, Failure> {
     // The nodes of `dev` share one process.
     let mut seen = BTreeSet::new();
@@ -143,7 +143,7 @@ async fn machines(heard: &Heard) -> Result<Vec<Machine>, Failure> {
     }
 }
 
-/// All groups together, by size.
+/// Sums the estimates of all groups by size.
 fn together<'a>(groups: impl Iterator<Item = &'a Sizes>) -> Vec<Size> {
     let mut all: Vec<Size> = Vec::new();
     for (calls, sizes) in groups {
@@ -171,11 +171,10 @@ fn together<'a>(groups: impl Iterator<Item = &'a Sizes>) -> Vec<Size> {
     all
 }
 
-/// What one group is asked for each second, and how many of these calls are hits and how many keys are loaded with so many
-/// times the memory.
+/// A group's lookups per second and, for each memory multiple, its hits and loads per second.
 type Sizes = (f64, Vec<(f64, (f64, f64))>);
 
-/// The sums over all nodes, by group; the smallest memory first. Groups that nobody asks for are left out.
+/// Sums the estimates of all nodes by group, in ascending order of memory. Omits idle groups.
 fn merge<'a>(answers: impl Iterator<Item = &'a DemandReply>) -> BTreeMap<u32, Sizes> {
     let mut groups: BTreeMap<u32, Sizes> = BTreeMap::new();
     for group in answers.flat_map(|answer| &answer.groups) {

@@ -1,7 +1,7 @@
-//! `cluster recover`: a new cluster from what is left of one whose majority is gone for good.
+//! `gcache cluster recover`: bootstraps a new cluster from the state of one that has permanently lost its quorum.
 //!
-//! On ECS the command is a task of its own, and no other task will ever have its name: so it founds, and then is the
-//! node that has founded.
+//! On ECS, the command runs as a separate task, and task IDs are never reused. So that task must also run the bootstrap
+//! node.
 
 mod text;
 
@@ -23,7 +23,7 @@ use crate::identity;
 use crate::raft::recovery::{Found, Founder, Plan, Recovered, RecoveryError, Survey};
 use crate::topology::state::State;
 
-/// How an id says that it is this ECS task's.
+/// The `--id` value that selects this ECS task's ID.
 const FROM_TASK: &str = "from-task-metadata";
 
 /// The arguments of `cluster recover`.
@@ -59,7 +59,7 @@ pub(in crate::cli) struct Recover {
     node: Vec<String>,
 }
 
-/// Founds the new cluster, or says what would be done. With `--run` it returns only if it fails.
+/// Bootstraps the new cluster, or previews that in a dry run. With `--run` it returns only if it fails.
 pub(in crate::cli) async fn recover(args: &Recover) -> Result<(), Failure> {
     let is_task = args.id.as_deref() == Some(FROM_TASK);
     if let Some(text) = &args.cluster_name {
@@ -90,7 +90,7 @@ pub(in crate::cli) async fn recover(args: &Recover) -> Result<(), Failure> {
     }
 }
 
-/// This task as the founder.
+/// Describes this ECS task as the bootstrap node.
 async fn task() -> Result<Founder, Failure> {
     let endpoint = endpoint("--id")?;
     let task = identity::task(&endpoint).await?;
@@ -101,7 +101,7 @@ async fn task() -> Result<Founder, Failure> {
     })
 }
 
-/// Makes this process the founder. Returns only if that fails.
+/// Replaces this process with the bootstrap node. Returns only if `exec` fails.
 fn run(args: &Recover, founder: &str, is_task: bool) -> Failure {
     let mut command = match std::env::current_exe() {
         Ok(own) => Command::new(own),
@@ -121,8 +121,8 @@ fn run(args: &Recover, founder: &str, is_task: bool) -> Failure {
     Failure::Failed(format!("failed to run gcache node: {error}"))
 }
 
-/// Founds the new cluster, or goes on with one that was founded. What a task founds is never asked twice: tasks
-/// whose logs are there never start again.
+/// Bootstraps the new cluster, or resumes an earlier recovery. An ECS task implies `--force`, because the tasks that
+/// own the existing Raft logs never restart.
 fn found(args: &Recover, founder: Option<&Founder>, is_task: bool) -> Result<Value, Failure> {
     let saved = args.from.as_deref().map(read).transpose()?;
     let mut survey = Survey::take(&args.data_dir, saved.is_none()).map_err(failure_of)?;
@@ -141,7 +141,7 @@ fn found(args: &Recover, founder: Option<&Founder>, is_task: bool) -> Result<Val
     let done = survey
         .done()
         .filter(|(founder, _)| id.is_none_or(|id| id == *founder));
-    // A task whose container was started again is the founder by now.
+    // If the task's container was restarted, the task is already a member of the new cluster.
     let own = || {
         id.filter(|_| is_task)
             .and_then(|id| Some((id, survey.member(id)?)))
@@ -156,7 +156,7 @@ fn found(args: &Recover, founder: Option<&Founder>, is_task: bool) -> Result<Val
     found_anew(args, saved, founder, is_forced, survey)
 }
 
-/// Founds a cluster, where something is lost or the operator says so.
+/// Starts a new recovery. Unless it is forced, fails if no data appears to be lost.
 fn found_anew(
     args: &Recover,
     saved: Option<State>,
@@ -204,7 +204,7 @@ fn found_anew(
     Ok(answer)
 }
 
-/// Finishes a recovery that was cut off after the new cluster was there.
+/// Finishes a recovery that was interrupted after it had created the new cluster.
 fn finish(args: &Recover, id: Option<&str>, survey: Survey) -> Result<Value, Failure> {
     let unfinished = survey.unfinished();
     let (founder, state) = unfinished.expect("the caller has looked");
@@ -218,7 +218,7 @@ fn finish(args: &Recover, id: Option<&str>, survey: Survey) -> Result<Value, Fai
     Ok(answer)
 }
 
-/// The answer about a recovery that was begun before this command.
+/// Builds the report for a recovery that an earlier command started.
 fn begun(from: &str, founder: &str, state: &State, survey: &Survey) -> Value {
     let found = survey.found().iter();
     json!({
@@ -249,7 +249,7 @@ fn answer_with(answer: &mut Value, recovered: &Recovered) {
     answer["set_aside"] = json!(aside.as_ref().map(|aside| aside.display().to_string()));
 }
 
-/// A log as a row, where `taken` is the one that is continued.
+/// Formats a Raft log as a table row. `taken` is the log that is restored.
 fn log(found: &Found, taken: Option<&str>) -> Value {
     match &found.log {
         Ok(log) => json!({
@@ -267,7 +267,7 @@ fn log(found: &Found, taken: Option<&str>) -> Value {
     }
 }
 
-/// Entries that are continued though the log's node did not know them to be committed.
+/// Counts the restored Raft log entries beyond the log's commit index.
 fn uncommitted(survey: &Survey, plan: &Plan) -> u64 {
     let found = survey.found().iter();
     let mut taken = found.filter(|found| Some(&found.directory) == plan.log.as_ref());
@@ -282,7 +282,7 @@ fn removed(state: &State) -> Vec<Value> {
         .collect()
 }
 
-/// Which logs hold more than the file that is continued.
+/// Returns a warning for each Raft log that is newer than the restored snapshot file.
 fn behind(saved: &State, found: &[Found]) -> Vec<String> {
     let logs = found
         .iter()
@@ -302,7 +302,7 @@ fn behind(saved: &State, found: &[Found]) -> Vec<String> {
     .collect()
 }
 
-/// Keeps what was wrongly asked apart from what could not be done.
+/// Distinguishes usage errors from runtime failures.
 fn failure_of(error: RecoveryError) -> Failure {
     match error {
         RecoveryError::NoDirectory { .. }

@@ -1,4 +1,4 @@
-//! The answer of `cluster recover` for people.
+//! The text output of `gcache cluster recover`.
 
 use std::fmt::Write as _;
 
@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 
 use crate::cli::print::{plain, table};
 
-/// The answer for people.
+/// Renders the JSON report as text.
 pub(super) fn text(answer: &Value) -> String {
     let mut text = String::new();
     let mut logs = list(&answer["logs"]);
@@ -34,7 +34,7 @@ pub(super) fn text(answer: &Value) -> String {
     text
 }
 
-/// Returns what is continued, and what is not.
+/// Returns the lines about the restored and the lost state.
 fn before(answer: &Value) -> Vec<(&'static str, String)> {
     let continues = &answer["continues"];
     let from = format!(
@@ -73,7 +73,7 @@ fn before(answer: &Value) -> Vec<(&'static str, String)> {
     lines
 }
 
-/// Returns what was done, or would be, and what comes next.
+/// Returns the lines about the result and the next step.
 fn after(answer: &Value) -> Vec<(&'static str, String)> {
     let founder = plain(&answer["founder"]);
     if answer["is_recovered"] != true {

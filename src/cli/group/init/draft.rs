@@ -35,7 +35,7 @@ const TEMPLATE: &str = "\
 #   ttl = \"60s\"
 ";
 
-/// The generated groups, and what was left out.
+/// The generated groups and the skipped tables.
 #[derive(Default)]
 pub(in crate::cli) struct Draft {
     groups: Vec<Generated>,
@@ -142,7 +142,7 @@ impl Draft {
         text
     }
 
-    /// What the user should know without reading the file, as printable lines.
+    /// Returns a summary of the file as printable lines.
     pub(super) fn summary(&self) -> Vec<String> {
         let count = self.groups.len();
         let mut lines = vec![format!(

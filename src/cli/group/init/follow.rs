@@ -1,4 +1,4 @@
-//! Decides which generated groups get `follow`, and says what to run for the others. Pure.
+//! Decides which generated groups get `follow`, and lists the setup steps for the others. Pure.
 
 use super::Options;
 use crate::escape;
@@ -20,9 +20,9 @@ pub(in crate::cli) enum FollowMode {
 #[derive(PartialEq, Eq)]
 pub(super) enum Decision {
     Follows,
-    /// It could, once the database is set up.
+    /// The database must be set up first.
     NotReady,
-    /// It cannot as generated, for this reason.
+    /// The generated group does not support `follow`, for this reason.
     Unsupported(String),
 }
 

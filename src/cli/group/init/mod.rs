@@ -208,7 +208,7 @@ async fn propose_groups(
     let view_error = view_error.map(|error| error.message);
     let mut proposer = Proposer::new(&tables, options, !names.is_empty(), view_error);
     let mut draft = Draft::default();
-    // A check that cannot be completed is only a warning in `group plan`. Further ones would also wait in vain.
+    // A check that cannot be completed is only a warning in `group plan`. Further checks would also time out.
     let mut can_check = true;
     for proposal in selected
         .iter()

@@ -15,7 +15,7 @@ use crate::topology::model::names::{quote_identifier, spelling};
 
 const DEFAULT_TTL: &str = "60s";
 
-/// A group, or the reason for the lack of one.
+/// A generated group, or the reason that it was skipped.
 pub(super) enum Proposal {
     Group(Box<Generated>),
     Skipped(Skipped),
@@ -24,7 +24,7 @@ pub(super) enum Proposal {
 /// A generated group.
 pub(in crate::cli) struct Generated {
     pub(in crate::cli) name: String,
-    /// What `text` parses to.
+    /// The parsed form of `text`.
     pub(in crate::cli) spec: GroupSpec,
     /// Its form with `follow`, or why it has none.
     pub(super) followed: Result<Followed, String>,
@@ -65,7 +65,7 @@ impl Generated {
     }
 }
 
-/// A key of a table, and what a lookup by it returns.
+/// A lookup key of a table.
 struct Key<'a> {
     columns: Vec<&'a Column>,
     role: Role,
@@ -190,7 +190,7 @@ impl<'a> Proposer<'a> {
         format!("{cause}; write a group whose key_column identifies a row")
     }
 
-    /// The keys that the options ask for. A foreign key that is unique has one row.
+    /// The additional keys that the options enable. A foreign key that is unique has one row.
     fn other_keys<'t>(&self, table: &'t Table) -> Vec<(&'t [i16], Role)> {
         let mut keys: Vec<(&[i16], Role)> = Vec::new();
         if self.options.unique_keys {
@@ -460,7 +460,7 @@ fn heading(table: &Table, key: &Key<'_>, subject: &str) -> String {
     }
 }
 
-/// What makes a group serve less than all of its table.
+/// Returns notes on the rows and columns that a group cannot serve.
 fn notes(table: &Table, key: &Key<'_>) -> Vec<String> {
     let mut notes = Vec::new();
     let denied: Vec<_> = table.columns.iter().filter(|it| !it.is_readable).collect();

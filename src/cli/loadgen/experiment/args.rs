@@ -77,12 +77,12 @@ pub(in crate::cli) struct Experiment {
 }
 
 impl Experiment {
-    /// Whether there is to be one.
+    /// Whether an experiment or a scenario was requested.
     pub(in crate::cli) fn is_wanted(&self) -> bool {
         self.experiment.is_some() || self.scenario.is_some()
     }
 
-    /// How its cluster is reached.
+    /// Moves the cluster connection flags out of these arguments.
     pub(in crate::cli) fn reach(&mut self) -> Reach {
         Reach {
             seeds: self.seeds.take(),

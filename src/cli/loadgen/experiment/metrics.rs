@@ -1,4 +1,4 @@
-//! Where Prometheus finds the metrics of an experiment: at a port of this process, which nodes list beside their own.
+//! Serves an experiment's metrics, and registers the port with the nodes for Prometheus service discovery.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 use std::sync::Arc;
@@ -19,7 +19,7 @@ use crate::rpc::control::follow;
 use crate::rpc::control_proto::{Process, WatchRequest};
 use crate::shutdown::Shutdown;
 
-/// The role that it has in what nodes list.
+/// The role of this process in the nodes' list of scrape targets.
 pub(in crate::cli) const LOADGEN: &str = "loadgen";
 
 /// The default port. If it is in use, a free one is taken, which Prometheus discovers.
@@ -30,10 +30,10 @@ const BACKLOG: u32 = 16;
 /// How long a node may take to open a stream.
 const OPEN_PATIENCE: Duration = Duration::from_secs(1);
 
-/// How long a stream may be silent: a node sends something every second.
+/// The idle timeout of a stream. Nodes send a message every second.
 const SILENCE_MAX: Duration = Duration::from_secs(3);
 
-/// Before another node is told.
+/// The pause between two rounds of registration attempts.
 const PAUSE: Duration = Duration::from_millis(500);
 
 /// How long the port may take to close.
@@ -42,7 +42,7 @@ const GRACE: Duration = Duration::from_secs(1);
 /// The longest expected gap between scrapes: the interval in `grafana/prometheus/prometheus.yml`, with a margin.
 const MAX_SCRAPE_GAP: Duration = Duration::from_secs(6);
 
-/// An experiment that is seen.
+/// The metrics endpoint of a running experiment.
 pub(super) struct Shown {
     pub(super) live: Live,
     last_scrape: watch::Receiver<Option<Instant>>,
@@ -121,8 +121,8 @@ fn bind(eyes: &Eyes, port: u16) -> Result<(TcpListener, SocketAddr), Failure> {
     Ok((listener, address))
 }
 
-/// Tells one node after the other of this process, for as long as each of them listens. It never says by which topology it
-/// goes: nobody waits for that.
+/// Keeps this process registered as a topology watcher, and moves to the next node when a stream ends. It reports the
+/// maximum epoch and no updates, so that no command waits for it.
 async fn announce(eyes: &Eyes, own: Process) {
     loop {
         for target in eyes.cluster().seeds() {
@@ -131,7 +131,7 @@ async fn announce(eyes: &Eyes, own: Process) {
                 follower: Some(own.clone()),
                 ..WatchRequest::default()
             };
-            // Who has nothing more to say is no follower.
+            // Closing the request stream would end the registration.
             let epochs = stream::pending();
             if let Ok(mut heard) = follow(target, request, OPEN_PATIENCE, epochs).await {
                 while let Ok(Ok(Some(_))) = timeout(SILENCE_MAX, heard.message()).await {}
@@ -141,14 +141,14 @@ async fn announce(eyes: &Eyes, own: Process) {
     }
 }
 
-/// The address by which nodes see this process.
+/// Returns the local address that has a route to the nodes.
 fn own_address(eyes: &Eyes) -> Option<IpAddr> {
     let cluster = eyes.cluster();
     let node = cluster.seeds().first()?;
     let families: [IpAddr; 2] = [Ipv4Addr::UNSPECIFIED.into(), Ipv6Addr::UNSPECIFIED.into()];
     families.into_iter().find_map(|any| {
         let socket = UdpSocket::bind((any, 0)).ok()?;
-        // It sends nothing: the kernel says which way it would.
+        // Connecting a UDP socket sends no packet, but selects the source address.
         socket.connect((node.host.as_str(), node.port)).ok()?;
         Some(socket.local_addr().ok()?.ip())
     })

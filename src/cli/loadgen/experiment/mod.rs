@@ -1,4 +1,4 @@
-//! `gcache loadgen --experiment`: from its flags to a run, and from its record to a report and an exit code.
+//! `gcache loadgen --experiment`: sets up and runs an experiment, cleans up, and reports the results.
 
 pub(in crate::cli) mod args;
 mod locate;
@@ -40,22 +40,22 @@ use crate::shutdown::{Shutdown, Signals};
 use crate::topology::commands::{Command, SetGroups};
 use crate::topology::model::group::GroupSpec;
 
-/// The folder of a local ECS, which its own commands find it by, too.
+/// The environment variable with the directory of the local ECS emulator.
 const LOCAL_VARIABLE: &str = "GCACHE_ECS_LOCAL";
 
-/// How long nodes may take to count a new group, whose name may be known from before.
+/// How long nodes may take to export the metrics of a new group, whose name may have been used before.
 const COUNTED_AFTER: Duration = Duration::from_secs(2);
 
-/// What an executable lacks that was built for comparisons.
+/// Describes the baseline build (feature `naive`) in reports.
 const NAIVE: &str = "without singleflight and without standbys";
 
 /// The size limit for a scenario file, which includes a groups file.
 const SCENARIO_MAX_BYTES: u64 = 1 << 20;
 
-/// Groups as a revision has them.
+/// Group definitions with their names.
 type Groups = Vec<(Arc<str>, GroupSpec)>;
 
-/// Carries an experiment out, and writes its report.
+/// Runs an experiment and writes its report.
 pub(in crate::cli) async fn experiment(mut args: Loadgen) -> Result<(), Failure> {
     let scenario = scenario(&args.experiment)?;
     check_protocol(&scenario, &args.urls)?;
@@ -67,7 +67,7 @@ pub(in crate::cli) async fn experiment(mut args: Loadgen) -> Result<(), Failure>
     let visitor = security::visitor(&args.visitor)?;
     let folder = folder.map(create).transpose()?;
     raise_open_files();
-    // From here on something may be left behind.
+    // From here on, a signal must not skip the cleanup.
     let mut signals = Signals::with_hangup().map_err(anyhow::Error::from)?;
     let eyes = Arc::new(Eyes::new(cluster, frontend));
     let (begun, members) = begin(&scenario, &eyes, args.experiment.note.take(), is_debug).await?;
@@ -113,7 +113,7 @@ pub(in crate::cli) async fn experiment(mut args: Loadgen) -> Result<(), Failure>
             break;
         }
     }
-    // Whatever became of it, nothing is left behind.
+    // Clean up regardless of the outcome.
     if let Some(driver) = &driver {
         let ended = driver.end().await.map_err(Failure::Failed);
         runs.failures.extend(ended.err());
@@ -124,7 +124,7 @@ pub(in crate::cli) async fn experiment(mut args: Loadgen) -> Result<(), Failure>
     runs.end(args.experiment.upload.as_deref()).await
 }
 
-/// Where reports go; none if they are sent away: a task may have no file system to write to.
+/// Returns the report directory. There is no default with `--upload`, because a task's file system may be read-only.
 fn folder(args: &mut Experiment, name: &str) -> Option<PathBuf> {
     let given = args.out.take();
     given.or_else(|| match args.upload {
@@ -133,16 +133,15 @@ fn folder(args: &mut Experiment, name: &str) -> Option<PathBuf> {
     })
 }
 
-/// What came of an experiment, once or several times.
+/// The results of an experiment's repetitions.
 struct Runs {
-    /// Where reports go.
+    /// The report directory.
     folder: Option<PathBuf>,
     records: Vec<Results>,
     failures: Vec<Failure>,
 }
 
 impl Runs {
-    /// None yet.
     fn to(folder: Option<PathBuf>) -> Self {
         Self {
             folder,
@@ -151,7 +150,7 @@ impl Runs {
         }
     }
 
-    /// Carries it out once more, into a record of what is known before. False if there is to be no other.
+    /// Runs the experiment once, starting from the metadata in `record`. Returns false if no further run should start.
     async fn add(
         &mut self,
         scenario: &Spec,
@@ -175,7 +174,7 @@ impl Runs {
         goes_on
     }
 
-    /// Writes the reports, those of single runs too, and says what was refuted or went wrong.
+    /// Writes the merged and per-run reports. Fails if a hypothesis was refuted or an error occurred.
     async fn end(mut self, upload: Option<&str>) -> Result<(), Failure> {
         if !self.records.is_empty() {
             let results = publish(&self.records, self.folder.as_deref())?;
@@ -192,11 +191,11 @@ impl Runs {
     }
 }
 
-/// Sends a record to where whoever has started this can fetch it.
+/// Uploads the results with an HTTP PUT.
 async fn send(record: &Results, url: &str) -> Result<(), Failure> {
     let sent = send_text(Method::PUT, url, record.json(), OF_COMMANDS).await;
     let unsent = |error: ClientError| {
-        // The URL is a secret as long as its signature holds.
+        // A presigned URL is a secret until it expires.
         Failure::Failed(format!(
             "--upload: {}",
             error.to_string().replace(url, "URL")
@@ -259,14 +258,14 @@ fn driver(args: &Experiment) -> Result<Option<Driver>, Failure> {
         Wanted::Ecs => {
             let name = args.cluster_name.clone();
             let name = name.or_else(|| crate::cli::setup::variable(crate::config::NAME_VARIABLE));
-            // As the stacks of ecs/ name it.
+            // The naming scheme of the stacks in ecs/.
             Kind::Ecs(format!("gcache-{}", name.unwrap_or_else(|| "dev".into())))
         }
     };
     Ok(Some(Driver::new(kind)))
 }
 
-/// What is known before anything has happened, and how many members there are.
+/// Returns a record with the run's metadata, and the number of members that are up.
 async fn begin(
     scenario: &Spec,
     eyes: &Eyes,
@@ -309,7 +308,7 @@ async fn begin(
     Ok((record, members))
 }
 
-/// Runs to the end, or to an early one if a signal asks for it.
+/// Runs the experiment. A first signal stops it gracefully, and a second aborts it.
 async fn until_signal(
     scenario: &Spec,
     setting: &Setting<'_, Eyes>,
@@ -330,7 +329,8 @@ async fn until_signal(
     }
 }
 
-/// Adds the groups of a scenario, and waits until frontends know them. None if the origin cannot make up such rows.
+/// Adds a scenario's groups, waits until frontends have them, and returns their names. Adds none if the origin cannot
+/// generate their rows.
 async fn add_groups(
     cluster: &Cluster,
     scenario: &Spec,
@@ -366,11 +366,11 @@ async fn add_groups(
         return Ok(Vec::new());
     }
     if let Err(failure) = set_groups(cluster, groups, Vec::new()).await {
-        // It may have been committed all the same.
+        // The change may have been committed despite the error.
         let _removed = remove_groups(cluster, names).await;
         return Err(failure);
     }
-    // Nodes show again within a second what they had counted of a group of this name.
+    // If a group of this name existed before, its old counters reappear within a second.
     tokio::time::sleep(COUNTED_AFTER).await;
     Ok(names)
 }
@@ -410,7 +410,7 @@ async fn set_groups(
     Ok(())
 }
 
-/// The first group that the cluster has.
+/// Returns the name of the cluster's first group.
 async fn first_group(cluster: &Cluster) -> Result<String, Failure> {
     let state = cluster.state().await?;
     let first = state.groups().next().map(|group| group.name.to_string());

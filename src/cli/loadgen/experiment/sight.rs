@@ -1,4 +1,4 @@
-//! What an experiment sees of a cluster: its state, and the metrics of its nodes.
+//! Observes a cluster during an experiment: polls its state and scrapes its nodes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -24,26 +24,26 @@ use crate::topology::model::member::{MemberRecord, MemberStatus};
 use crate::topology::state::State;
 use crate::topology::view::View;
 
-/// How long a member may take to show its state: one that is frozen must not hold everybody up.
+/// The timeout for fetching a member's state. It is short, so that a frozen member does not stall sampling.
 const PATIENCE: Duration = Duration::from_millis(400);
 
-/// How long one may take to commit a change: without the others it waits for them.
+/// The timeout of a commit, which blocks while there is no quorum.
 const COMMIT_PATIENCE: Duration = Duration::from_secs(5);
 
-/// What the last bucket of a histogram, which has no bound, is taken for.
+/// The finite upper bound that replaces a histogram's `+Inf`.
 const LONGEST_SECONDS: f64 = 3600.0;
 
-/// Outcomes that are no look-ups, or were asked again elsewhere.
+/// The outcomes of invalidations, and of lookups that the node did not serve.
 const NO_LOOKUPS: [&str; 4] = ["deleted", "expired", "not-owner", "refused"];
 
-/// A cluster that is looked at again and again.
+/// Polls a cluster.
 pub(super) struct Eyes {
     cluster: Cluster,
-    /// As whom nodes are asked for values, where that is another.
+    /// The frontend credentials for direct lookups on nodes, if they were given.
     frontend: Option<Security>,
-    /// The last state: its members are asked next, since all seeds may be gone by then.
+    /// The latest state. Its members are queried next, because all seeds may have been replaced.
     last: Mutex<Option<State>>,
-    /// How many of the keys are in each partition.
+    /// The number of sample keys in each partition.
     keys: Vec<u32>,
 }
 
@@ -57,7 +57,7 @@ impl Eyes {
         }
     }
 
-    /// The cluster, where its members are now.
+    /// Returns a client for the current members.
     pub(super) fn cluster(&self) -> Cluster {
         let last = self.last.lock();
         let last = last.as_ref();
@@ -65,7 +65,7 @@ impl Eyes {
             .at_members_of(last.expect("whoever has eyes looks first"))
     }
 
-    /// The newest state that any member shows.
+    /// Fetches the newest state from any member.
     async fn state(&self) -> Result<State, String> {
         let known = self.last.lock().clone();
         let members = known.iter().flat_map(State::members);
@@ -104,7 +104,7 @@ impl sight::Cluster for Eyes {
             return false;
         };
         let target = self.cluster.target(&member.host, member.grpc_port);
-        // The ring is not paused: nothing would move else.
+        // A no-op, because experiments run with rebalancing enabled.
         let nothing = Command::SetPaused(false).encode();
         let reply = commit(&target, nothing, COMMIT_PATIENCE).await;
         reply.is_ok_and(|reply| matches!(reply.outcome, Some(Outcome::Committed(_))))
@@ -174,7 +174,7 @@ fn look(state: &State, scrapes: &[Scrape], keys: &[u32]) -> Look {
     }
 }
 
-/// The figures of one node in an exposition, which several may share; none if it says nothing.
+/// Extracts one node's statistics from a scrape that may cover several nodes. Returns `None` if the node is missing.
 fn figures(samples: &[Sample], node: &str) -> Option<Figures> {
     let is_own = |sample: &&Sample| ["", node].contains(&sample.label("node"));
     let named = |name: &'static str| {
