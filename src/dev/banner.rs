@@ -7,8 +7,7 @@ use percent_encoding::percent_decode_str;
 
 use super::{Addresses, Endpoints, SEEDS_SHOWN, inside};
 
-/// Returns what a person who started it wants to know. `sample` is a path that has a value, `data` says where
-/// the nodes' logs are.
+/// Returns the startup banner. `sample` is an existing `GROUP/KEY`, and `data` describes the data directory.
 #[must_use]
 pub fn banner(origin: &str, addresses: &Addresses, sample: Option<&str>, data: &str) -> String {
     let endpoints = Endpoints {

@@ -1,7 +1,7 @@
-//! From started nodes to a cluster that serves: what `dev` waits for before it says that it is ready.
+//! Cluster formation: the conditions that `gcache dev` waits for before it reports ready.
 //!
-//! It asks the nodes over gRPC what anybody may ask them, and commits groups as an operator does. Every
-//! wait here has the deadline of its caller.
+//! It polls the nodes and commits groups through the same gRPC calls as operator commands. The caller must apply a
+//! deadline to every wait.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -21,33 +21,33 @@ use crate::topology::model::group::GroupSpec;
 use crate::topology::model::member::MemberStatus;
 use crate::topology::state::State;
 
-/// How long a node of this very process may take to answer.
+/// The timeout of a request to a node in this process.
 const PATIENCE: Duration = Duration::from_secs(2);
 
-/// Between two looks.
+/// The polling interval.
 pub(super) const POLL: Duration = Duration::from_millis(20);
 
-/// Voters that there are to be where there are members enough.
+/// The required number of voters, if there are enough members.
 const VOTERS: usize = 3;
 
-/// What the revision of the groups is for.
+/// The note on the revision of the groups.
 const NOTE: &str = "gcache dev";
 
-/// The nodes that are to be a cluster, all of which belong to this process.
+/// The nodes of this process while they form a cluster.
 pub(super) struct Forming<'a> {
-    /// Where they answer, in the order of their numbers.
+    /// The gRPC addresses, ordered by node number.
     pub(super) nodes: Vec<Target>,
     pub(super) data_dir: &'a Path,
 }
 
-/// What one node shows.
+/// One node's local state.
 struct Shown {
     state: State,
     is_isolated: bool,
 }
 
 impl Forming<'_> {
-    /// Waits until the first node leads a cluster of its own.
+    /// Waits until the first node has bootstrapped the cluster and is its leader.
     pub(super) async fn founded(&self) -> anyhow::Result<()> {
         loop {
             if let Some(first) = self.nodes.first()
@@ -64,7 +64,7 @@ impl Forming<'_> {
         }
     }
 
-    /// Waits until the nodes are one cluster: all up, at their addresses, with a lease and their share.
+    /// Waits until all nodes are up at their current addresses, hold a lease and own their share of the partitions.
     pub(super) async fn formed(&self) -> anyhow::Result<()> {
         while let Err(lack) = self.look().await {
             if let Lack::ForEver(why) = lack {
@@ -75,7 +75,7 @@ impl Forming<'_> {
         Ok(())
     }
 
-    /// Returns what is in the way of being ready, for a message.
+    /// Describes why the cluster is not ready.
     pub(super) async fn lacks(&self) -> String {
         match self.look().await {
             Ok(_) => "the frontend is not serving yet".to_owned(),
@@ -83,7 +83,7 @@ impl Forming<'_> {
         }
     }
 
-    /// The state that all nodes show, if there is nothing to wait for.
+    /// Returns the state if all nodes agree on it and the cluster has formed.
     async fn look(&self) -> Result<State, Lack> {
         let asked = self.nodes.iter().map(shown);
         let shown = futures_util::future::join_all(asked).await;
@@ -110,7 +110,7 @@ impl Forming<'_> {
         Ok(newest.clone())
     }
 
-    /// Says why a node shows nothing.
+    /// Diagnoses a node that returned no state.
     async fn silent(&self, number: u16, why: &str) -> Lack {
         let node = &self.nodes[usize::from(number - 1)];
         match status(node, PATIENCE).await {
@@ -125,7 +125,7 @@ impl Forming<'_> {
         }
     }
 
-    /// Whether every node is up, and where it is now; and that none is missing here.
+    /// Checks that every node is up at its current address, and that the cluster has no more nodes than this process.
     fn check_members(&self, state: &State) -> Result<(), Lack> {
         for (number, node) in (1..).zip(&self.nodes) {
             let name = name(number);
@@ -154,7 +154,7 @@ impl Forming<'_> {
         }
     }
 
-    /// Makes the groups what `wanted` says, as one revision; others stay.
+    /// Creates or updates the `wanted` groups in one revision. Other groups are kept.
     pub(super) async fn apply(
         &self,
         wanted: &[(String, GroupSpec)],
@@ -184,14 +184,14 @@ impl Forming<'_> {
                 match reply.outcome {
                     Some(Outcome::Committed(_)) => break,
                     Some(Outcome::Refused(why)) => {
-                        // An earlier attempt, whose answer did not come, may have been first.
+                        // An earlier attempt may have been committed although its response was lost.
                         let now = self.look().await.ok();
                         if now.is_some_and(|now| now.revision() == state.revision()) {
                             bail!("failed to apply the groups: {why}");
                         }
                         break;
                     }
-                    // Another leads; or it is unknown, and the next look shows it.
+                    // Not the leader, or an unknown outcome that the next poll resolves.
                     Some(Outcome::Redirect(_) | Outcome::Unknown(_)) | None => {}
                 }
             }
@@ -199,7 +199,7 @@ impl Forming<'_> {
         }
     }
 
-    /// Waits until all nodes act for what they own, and the frontend goes by the latest topology.
+    /// Waits until the latest epoch is settled, and the frontend has applied it and is ready.
     pub(super) async fn served(&self, ready: &Probe) -> anyhow::Result<()> {
         loop {
             if let Ok(state) = self.look().await
@@ -236,15 +236,15 @@ pub(super) fn name(number: u16) -> String {
     format!("node-{number}")
 }
 
-/// Why there is no cluster to be used.
+/// The reason that the cluster is not ready.
 enum Lack {
-    /// It may come about.
+    /// Waiting may resolve the problem.
     Yet(String),
-    /// It will not.
+    /// Startup must fail.
     ForEver(String),
 }
 
-/// The groups that are not as they are wanted.
+/// Returns the `wanted` groups that are missing from `state` or differ from it.
 fn missing(state: &State, wanted: &[(String, GroupSpec)]) -> Vec<(Arc<str>, GroupSpec)> {
     let is_there = |name: &str, spec: &GroupSpec| {
         let mut groups = state.groups();
@@ -256,7 +256,7 @@ fn missing(state: &State, wanted: &[(String, GroupSpec)]) -> Vec<(Arc<str>, Grou
         .collect()
 }
 
-/// Whether enough members vote and every member owns what it should.
+/// Checks that there are enough voters and that the partitions are balanced.
 fn check_shares(state: &State, nodes: usize) -> Result<(), Lack> {
     let quorum = state.quorum();
     let voters = if nodes < VOTERS { 1 } else { VOTERS };
@@ -270,7 +270,7 @@ fn check_shares(state: &State, nodes: usize) -> Result<(), Lack> {
     }
 }
 
-/// Asks a node what it shows by itself.
+/// Fetches a node's local state.
 async fn shown(node: &Target) -> Result<Shown, String> {
     let request = WatchRequest::default();
     let opened = watch(node, request, PATIENCE).await;

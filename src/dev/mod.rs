@@ -1,8 +1,7 @@
-//! `gcache dev`: a whole cluster in one process, for a laptop.
+//! `gcache dev`: a complete development cluster in one process.
 //!
-//! Its nodes are the very nodes that `gcache node` runs: each has its own gRPC and Raft ports, they agree
-//! with each other over them, and an operator's commands work on them. What they share is the process: an
-//! origin, a data directory, one admin port.
+//! Its nodes run the same code as `gcache node`: each has its own gRPC and Raft ports, and operator commands work on
+//! them. They share an origin, a data directory and an admin port.
 
 mod banner;
 mod form;
@@ -46,40 +45,39 @@ use crate::topology::model::group::GroupSpec;
 use crate::topology::model::member::{MAX_WEIGHT, Zone};
 use crate::{frontend, machine, node};
 
-/// The most nodes one process takes.
+/// The maximum number of nodes in one process.
 pub const MAX_NODES: u16 = 32;
 
-/// How long it may take until everything serves: a new cluster takes about a second, and one that was
-/// killed waits besides for what its disks owe.
+/// The startup timeout. A new cluster takes about a second, and one that was killed also waits for pending disk writes.
 const START_DEADLINE: Duration = Duration::from_secs(30);
 
 /// How long the start waits for followed groups to become current. They serve meanwhile, marked `behind`.
 const FOLLOW_WAIT: Duration = Duration::from_secs(5);
 
-/// Members are spread over this many made-up zones.
+/// The simulated zones that members are spread over.
 const ZONES: [&str; 3] = ["zone-a", "zone-b", "zone-c"];
 
-/// What the frontend is called, in metrics too.
+/// The frontend's name, which is also its `node` label in metrics.
 const FRONTEND: &str = "frontend";
 
-/// Seeds that the banner names: one would do, and a few more may outlive it.
+/// The number of seeds in the banner. One is enough; the others are fallbacks.
 const SEEDS_SHOWN: usize = 3;
 
-/// What to start.
+/// The parameters of a development cluster.
 pub struct Parts {
-    /// How many nodes, 1 to [`MAX_NODES`].
+    /// The number of nodes, 1 to [`MAX_NODES`].
     pub nodes: u16,
-    /// What all of them load from.
+    /// The origin that all nodes share.
     pub origin: Arc<dyn Origin>,
-    /// The groups that there are to be; others that the cluster has already stay.
+    /// The groups to create or update. Other existing groups are kept.
     pub groups: Vec<(String, GroupSpec)>,
-    /// The directory of all nodes' logs: a cluster that is there goes on, else one is founded.
+    /// The directory for all nodes' Raft logs. An existing cluster is resumed; otherwise a new one is bootstrapped.
     pub data_dir: PathBuf,
-    /// The date, as the revision of the groups keeps it for people.
+    /// The timestamp to record in the revision of the groups.
     pub at_unix_ms: u64,
-    /// The lines of the log that were lost.
+    /// The counter of dropped log lines.
     pub lost: LostLines,
-    /// When to stop. Every task belongs to it.
+    /// The shutdown token, which owns every task.
     pub shutdown: Shutdown,
 }
 
@@ -94,14 +92,14 @@ pub(crate) struct Extras {
     pub(crate) cores: Cores,
 }
 
-/// Where a running `dev` listens.
+/// The listening addresses of a running `gcache dev`.
 #[derive(Clone, Debug)]
 pub struct Addresses {
-    /// The frontend's HTTP.
+    /// The frontend's HTTP address.
     pub http: SocketAddr,
-    /// Metrics and health of everything.
+    /// The shared admin address, for metrics and health checks.
     pub admin: SocketAddr,
-    /// The gRPC of each node, in their order.
+    /// The nodes' gRPC addresses, ordered by node number.
     pub nodes: Vec<SocketAddr>,
 }
 
@@ -168,12 +166,12 @@ impl Ports {
     }
 }
 
-/// Starts nodes on free ports, a frontend and one admin port. Returns once all members are up, own their
-/// share and may act for it, enough of them vote, the groups are there and the frontend serves them.
+/// Starts nodes on free ports, a frontend and one admin port. Returns once all members are up and serve their share of
+/// the partitions, there are enough voters, and the frontend serves the groups.
 ///
 /// # Errors
-/// A taken port; a data directory of a larger cluster, or one that another process holds; tokens that cannot be
-/// loaded; or a cluster that does not come about within 30 s, with what it lacked.
+/// A port is in use; the data directory belongs to a larger cluster or is locked by another process; tokens cannot be
+/// loaded; or the cluster is not ready within 30 s, in which case the error names the unmet condition.
 pub async fn start(config: &Config, parts: Parts) -> anyhow::Result<Addresses> {
     let endpoints = Box::pin(start_with(config, parts, Extras::default())).await?;
     Ok(endpoints.addresses)
@@ -212,14 +210,14 @@ pub(crate) async fn start_with(
     };
     let deadline = Instant::now() + START_DEADLINE;
     let mut ports = listeners.nodes.into_iter();
-    // The founder is a cluster before the others ask for one, so that they need not ask twice. The nodes
-    // of a cluster that is there already can do nothing before most of them are.
+    // A new cluster is bootstrapped before the other nodes start, so that they join at the first attempt. The nodes of
+    // an existing cluster start together, because they need a quorum.
     let is_founded = Root::peek(&parts.data_dir)?.is_some();
     let first_of_all = if is_founded { None } else { ports.next() };
     let next = if is_founded { 1 } else { 2 };
     let mut targets = None;
     if let Some(ports) = first_of_all {
-        // It would ask ports that nobody serves yet, and wait for them in vain.
+        // The other seeds are bound but not served yet, so requests to them would time out.
         let own = world.seeds().into_iter().take(1).collect();
         targets = world.node(1, ports, own)?;
         by(deadline, &forming, Box::pin(forming.founded())).await?;
@@ -232,7 +230,7 @@ pub(crate) async fn start_with(
     let ready = world.frontend(listeners.http, resp, access);
     let has_groups = Arc::new(AtomicBool::new(false));
     let nodes = world.node_probes.lock().clone();
-    // All nodes share the origin, so the first one speaks for them about groups.
+    // All nodes share the origin, so the first node's group checks apply to all.
     let node = nodes.first().cloned();
     let whole = with_groups(Arc::clone(&ready), node, Arc::clone(&has_groups));
     world.admin(listeners.admin, whole, targets);
@@ -264,7 +262,7 @@ async fn wait_until_current(nodes: &[Probe]) {
     }
 }
 
-/// A frontend that is ready, and that has the groups it was started for. Includes what `node` reports about them.
+/// Extends the frontend's probe to require that the initial groups are applied, and adds the group checks of `node`.
 fn with_groups(ready: Probe, node: Option<Probe>, has_groups: Arc<AtomicBool>) -> Probe {
     Arc::new(move || {
         let mut readiness = ready();
@@ -279,7 +277,7 @@ fn with_groups(ready: Probe, node: Option<Probe>, has_groups: Arc<AtomicBool>) -
     })
 }
 
-/// Returns where nodes listen of a process that listens at `host`: an address that they can give each other.
+/// Returns the address that nodes bind and advertise: `host`, or loopback if that is a wildcard.
 fn inside(host: IpAddr) -> IpAddr {
     match host {
         IpAddr::V4(host) if host.is_unspecified() => Ipv4Addr::LOCALHOST.into(),
@@ -288,7 +286,7 @@ fn inside(host: IpAddr) -> IpAddr {
     }
 }
 
-/// Waits for one step of the start.
+/// Runs one startup step. If `deadline` passes, the error names the unmet condition.
 async fn by(
     deadline: Instant,
     forming: &Forming<'_>,
@@ -303,12 +301,12 @@ async fn by(
     }
 }
 
-/// What every role of the process shares.
+/// The resources that all roles of the process share.
 struct World<'a> {
     config: &'a Config,
     near_cache: &'a NearCache,
     cores: &'a Cores,
-    /// Where its nodes listen and connect from.
+    /// The address that nodes listen on and connect from.
     inside: IpAddr,
     data_dir: &'a Path,
     origin: Arc<dyn Origin>,
@@ -345,12 +343,12 @@ impl World<'_> {
         Caller {
             address: self.inside,
             cluster: self.config.cluster.name.as_str().into(),
-            // All of it is one process.
+            // Traffic within one process needs no mTLS.
             security: Security::default(),
         }
     }
 
-    /// Starts a node; returns where it says that processes are.
+    /// Starts a node, and returns its provider of Prometheus scrape targets.
     fn node(&self, number: u16, ports: Ports, seeds: Vec<Seed>) -> anyhow::Result<Option<Targets>> {
         let own = self.own(number, &ports)?;
         let registry = self.registry.labelled("node", &own.name);
@@ -365,13 +363,13 @@ impl World<'_> {
             clock: self.clock,
             shutdown: self.shutdown.clone(),
         };
-        // What the process waits for at its start is more than a node alone can say.
+        // Startup waits for the whole cluster, not for the readiness of single nodes.
         let started = node::start_with(self.config, self.near_cache, None, parts);
         self.node_probes.lock().push(started.ready);
         Ok(started.targets)
     }
 
-    /// Returns what a node says of itself.
+    /// Builds the record with which a node joins.
     fn own(&self, number: u16, ports: &Ports) -> anyhow::Result<Joiner> {
         let mebibytes =
             u32::try_from(machine::cache_bytes(self.config.node.memory) >> 20).unwrap_or(u32::MAX);
@@ -414,7 +412,7 @@ impl World<'_> {
             voters: self.config.raft.voters,
             is_warm: self.config.transfer.enabled,
             listener,
-            // All of them stop at once.
+            // All nodes stop together, so none could take over partitions.
             hands_over: false,
             has_own_origin: false,
             agent: None,

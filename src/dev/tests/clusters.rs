@@ -1,5 +1,5 @@
-//! A node that belongs to another cluster than its frontend follows: after a recovery, or because another environment
-//! has its address now. Groups have the same numbers there, and epochs soon too.
+//! Tests a node that belongs to another cluster than its frontend, as after a recovery or when another environment
+//! reuses its address. Group IDs and epochs can collide between clusters.
 
 use http::{Method, StatusCode};
 
@@ -11,10 +11,10 @@ use crate::origin::embedded;
 use crate::origin::memory::Faults;
 use crate::topology::placement::place;
 
-/// A table of the first cluster, and one of the other at the same number.
+/// The only group of each cluster. Both have the same ID.
 const GROUPS: [&str; 2] = ["ours", "theirs"];
 
-/// The view of a cluster of this id whose only group is `group`.
+/// Builds a view of `cluster` whose only group is `group`.
 fn view_of(cluster: &str, member: &Member, group: &str) -> Arc<View> {
     let text = format!(
         "[groups.{group}]\ntable = 't'\nkey_column = 'k'\nvalue_column = 'v'\nttl = '60s'\n"
@@ -62,13 +62,13 @@ async fn a_node_answers_nobody_who_follows_another_cluster() {
     let get = async |url: &str| -> Answer { ask(Method::GET, url).await.unwrap() };
     assert_eq!(get(&ours_url).await.status, StatusCode::OK);
 
-    // The node's cluster was recovered, for example; the frontend has not heard of it.
+    // The node switches clusters, as in a recovery, before the frontend does.
     nodes.send_replace(Arc::clone(&theirs));
     for method in [Method::GET, Method::DELETE] {
         let answer = ask(method.clone(), &ours_url).await.unwrap();
         assert_eq!(answer.status, StatusCode::SERVICE_UNAVAILABLE, "{method}");
     }
-    // It follows the other cluster from now on.
+    // The frontend switches too.
     frontends.send_replace(theirs);
     until_ready(&ready).await.unwrap();
     assert_eq!(get(&theirs_url).await.status, StatusCode::OK);

@@ -1,4 +1,4 @@
-//! Every critical task is ended, by a return and by a panic: the process stops and says which it was.
+//! Tests that the process stops and names the task when any critical task returns or panics.
 
 use std::collections::BTreeSet;
 
@@ -10,7 +10,7 @@ use crate::origin::embedded;
 use crate::origin::memory::Faults;
 use crate::shutdown::drill::End;
 
-/// Those of two nodes and a frontend in one process. Discovery has one only for seeds that are names.
+/// The critical tasks of two nodes and a frontend in one process. Discovery has a task only for seeds that are names.
 const CRITICAL: [&str; 30] = [
     "HTTP port",
     "RESP port",
@@ -44,7 +44,7 @@ const CRITICAL: [&str; 30] = [
     "worker scaler",
 ];
 
-/// How many processes are run at once.
+/// The number of test cases that run concurrently.
 const AT_ONCE: usize = 4;
 
 fn config() -> AllSections {
@@ -59,7 +59,7 @@ fn config() -> AllSections {
     load_all(&layers).unwrap()
 }
 
-/// Starts all roles, until all are ready or the process stops itself; true if they got ready.
+/// Starts all roles, waits until they are ready or a task fails, and stops them. Returns whether they became ready.
 async fn start_all(shutdown: &Shutdown) -> bool {
     let AllSections { loaded, resp, .. } = config();
     let extras = crate::dev::Extras {
@@ -80,7 +80,7 @@ async fn start_all(shutdown: &Shutdown) -> bool {
         started = Box::pin(start_with(&loaded.config, parts, extras)) => started.map(drop).is_ok(),
         () = shutdown.begun() => false,
     };
-    // What begins only after the start is looked at too.
+    // Also covers tasks that begin only after startup.
     assert!(
         shutdown.finish(Duration::from_secs(20)).await,
         "{:?}",

@@ -1,4 +1,4 @@
-//! P3: after an acknowledged delete no frontend answers with the older value, also while it loads.
+//! Tests that no frontend serves the old value after an acknowledged delete, even if a load is in flight (P3).
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -17,7 +17,7 @@ const KEYS: usize = 6;
 const WRITES: u64 = 60;
 const READERS: usize = 12;
 
-/// Short lifetimes and long windows: every way of serving a value is taken all the time.
+/// A short TTL and long stale windows, so that the fresh, stale and miss paths are all exercised.
 const GROUPS: &str = "
 [groups.g]
 table = \"t\"
@@ -28,8 +28,8 @@ stale = \"1h\"
 stale_if_error = \"1h\"
 ";
 
-/// An origin whose values are versions. It reads at the beginning of a load and answers later, as a
-/// database does whose answer is on its way while a write commits.
+/// An origin whose values are version numbers. It reads at the start of a load and responds later, which simulates a
+/// write that commits while a query result is in transit.
 #[derive(Debug, Default)]
 struct Versions {
     now: [AtomicU64; KEYS],
@@ -67,7 +67,7 @@ impl Origin for Versions {
     }
 }
 
-/// Three nodes and two frontends; the frontends' addresses.
+/// Starts three nodes and two frontends, and returns the frontends' addresses.
 async fn start(origin: &Arc<Versions>, shutdown: &Shutdown) -> [SocketAddr; 2] {
     let config = load(&Layers::default()).unwrap().config;
     let host = IpAddr::from([127, 0, 0, 1]);
@@ -110,7 +110,7 @@ async fn after_an_acknowledged_delete_no_frontend_answers_with_the_older_value()
         let any = frontends[fastrand::usize(..2)];
         key_url(&format!("http://{any}"), "g", key.to_string().as_bytes())
     };
-    // What a read that begins now must at least return.
+    // The minimum version that a read which starts now must return.
     let acknowledged: [AtomicU64; KEYS] = Default::default();
     let writer = async |key: usize| {
         for version in 1..=WRITES {
@@ -151,6 +151,6 @@ async fn after_an_acknowledged_delete_no_frontend_answers_with_the_older_value()
         reads > WRITES && loads > WRITES,
         "{reads} reads, {loads} loads: no race was run"
     );
-    // Less than the patience that a node has with a frontend which does not end its stream.
+    // Shorter than the node's timeout for a frontend that does not close its stream.
     assert!(shutdown.finish(Duration::from_millis(1_900)).await);
 }

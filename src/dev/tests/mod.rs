@@ -1,5 +1,4 @@
-//! Roles together in one process, for what takes an origin or a view that a test controls: nodes and
-//! frontends that are given their view here, and ask nobody for it.
+//! In-process tests of nodes and frontends that need a controlled origin or view. Views are injected, without Raft.
 
 mod clusters;
 mod critical;
@@ -17,7 +16,7 @@ use crate::topology::view::fixed::fixed_view;
 /// How long a frontend may take to reach its nodes.
 const PATIENCE: Duration = Duration::from_secs(10);
 
-/// What every role of a test shares.
+/// The resources that all roles of a test share.
 struct Given<'a> {
     config: &'a Config,
     view: watch::Receiver<Arc<View>>,

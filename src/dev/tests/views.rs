@@ -1,4 +1,4 @@
-//! Roles together in one process whose views differ for a while, as they do when a topology changes.
+//! Tests routing while nodes and frontends have different views, as during a topology change.
 
 use http::{Method, StatusCode};
 
@@ -14,8 +14,7 @@ use crate::topology::place;
 const GROUPS: &str =
     "[groups.g]\ntable = \"t\"\nkey_column = \"k\"\nvalue_column = \"v\"\nttl = \"60s\"\n";
 
-/// Two nodes of which the first owned everything at epoch 1 and the second its half at epoch 2, and a
-/// frontend.
+/// Two nodes and a frontend. The first node owns all partitions at epoch 1, and each owns half at epoch 2.
 struct Cluster {
     old: Arc<View>,
     new: Arc<View>,
@@ -180,11 +179,11 @@ async fn an_owner_that_does_not_know_yet_that_it_is_one_is_stood_in_for() {
     assert!(cluster.shutdown.finish(Duration::from_secs(5)).await);
 }
 
-/// How often a look-up is sent at most: to the owner, to the one that a newer view names, to its standby, and to the
-/// last resort.
+/// The maximum number of calls for one lookup: to the owner, the owner in a newer view, its standby and the last
+/// resort.
 const CALLS_MAX: f64 = 4.0;
 
-/// The sum of the samples of a metric, and whose they are.
+/// Returns the sum of a metric's samples, and their labels.
 fn counted(registry: &Registry, name: &str) -> (f64, Vec<String>) {
     let text = registry.render();
     let samples = text.lines().filter_map(|line| line.strip_prefix(name));
@@ -220,10 +219,10 @@ async fn whatever_members_think_of_each_other_no_look_up_goes_round_in_circles()
             }
             let (taken, _) = counted(&cluster.registry, "gcache_node_calls_total");
             let (sent, _) = counted(&cluster.registry, "gcache_pipeline_sent_batch_calls_sum");
-            // A node that is behind counts no call: it knows too little of it.
+            // A node with an outdated view rejects a call without counting it.
             let is_so = taken <= sent && (1.0..=CALLS_MAX).contains(&sent);
             assert!(is_so, "{number}: {sent} sent, {taken} taken");
-            // Nobody but the frontend has a line to a node.
+            // Only the frontend has pipelines: nodes never forward a lookup.
             let (_, lines) = counted(&cluster.registry, "gcache_pipeline_connects_total");
             assert!(
                 lines
