@@ -1,7 +1,7 @@
-//! Where a node keeps its log: `ROOT/nodes/NAME`, for its user alone.
+//! A node's directory, `ROOT/nodes/NAME`, which holds its Raft log and is accessible only to its owner.
 //!
-//! `ROOT` may be shared by all nodes of a cluster. A directory whose log must not be used is set aside
-//! under another name, never repaired and never deleted; its node joins anew under a new id.
+//! All nodes of a cluster may share `ROOT`. A directory with an unusable log is quarantined by renaming it, not
+//! repaired or deleted, and its node rejoins with a new ID.
 
 use std::fs::{DirBuilder, File};
 use std::io::{self, Write as _};
@@ -10,53 +10,53 @@ use std::path::{Path, PathBuf};
 
 use crate::topology::model::rules::is_name;
 
-/// The longest name of a node.
+/// Maximum length of a node name.
 pub const MAX_NAME_BYTES: usize = 128;
 
-/// How many directories of one name are set aside before somebody has to look.
+/// Maximum number of quarantined directories per node name. Beyond it, an operator must intervene.
 pub const MAX_SET_ASIDE: u32 = 100;
 
-/// What is written beside a log that was set aside.
+/// Records why a directory was quarantined.
 const REASON_FILE: &str = "SET-ASIDE";
 
-/// Where the number is that a node joins with.
+/// Holds the node's join nonce.
 const NONCE_FILE: &str = "NONCE";
 
 /// Holds the name of the node that this one allows to create the cluster.
 const VOTE_FILE: &str = "VOTE";
 
-/// What the name of a draft begins with, before the node's. No node's name begins with a dot.
+/// Name prefix of a recovery draft directory. Node names cannot start with a dot.
 pub(super) const DRAFT_PREFIX: &str = ".recovery~";
 
 /// A node's directory cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum DirectoryError {
-    /// The name cannot be a directory's.
+    /// The name is not a valid directory name.
     #[error(
         "{name:?} is not a valid node name: use 1 to {MAX_NAME_BYTES} ASCII letters, digits, `.`, `-` or `_`, not \
          starting with `.`"
     )]
     Name {
-        /// What was given.
+        /// The rejected name.
         name: String,
     },
-    /// Too many logs were set aside already.
+    /// The limit of quarantined directories has been reached.
     #[error(
         "{MAX_SET_ASIDE} quarantined directories already exist for {}: inspect them, then delete them",
         .path.display()
     )]
     TooMany {
-        /// The directory that is to be set aside.
+        /// The directory that could not be quarantined.
         path: PathBuf,
     },
-    /// The file system refuses.
+    /// A file system operation failed.
     #[error("failed to {action} {}: {error}", .path.display())]
     Failed {
-        /// What was tried.
+        /// The operation.
         action: &'static str,
-        /// On what.
+        /// The affected path.
         path: PathBuf,
-        /// Why not.
+        /// The underlying error.
         error: io::Error,
     },
 }
@@ -69,11 +69,11 @@ pub struct Directory {
 }
 
 impl Directory {
-    /// That of the node called `name` below `root`. Touches nothing.
+    /// Returns the directory of node `name` under `root`. Performs no I/O.
     ///
     /// # Errors
-    /// [`DirectoryError::Name`], for one with a slash or a tilde among others: a name never leaves
-    /// `root` and is never that of a directory that was set aside.
+    /// [`DirectoryError::Name`] if the name is invalid. Slashes and tildes are rejected, so that a name cannot escape
+    /// `root` or collide with a quarantined directory.
     pub fn new(root: &Path, name: &str) -> Result<Self, DirectoryError> {
         let is_plain =
             |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_' | b'.');
@@ -98,14 +98,13 @@ impl Directory {
         self.nodes.join(&self.name)
     }
 
-    /// Returns where the disk is opened.
+    /// Returns the path of the RocksDB directory.
     #[must_use]
     pub fn log(&self) -> PathBuf {
         self.path().join("log")
     }
 
-    /// Makes it and the log's within, and what is above it, unless they are there. Others may not read
-    /// it.
+    /// Creates the directory, its log subdirectory and any missing parents, with mode 0700.
     ///
     /// # Errors
     /// [`DirectoryError::Failed`].
@@ -120,8 +119,8 @@ impl Directory {
             .map_err(failed("create", &path))
     }
 
-    /// A number drawn once for this directory, so that a node which asks to join twice, because it did
-    /// not hear the first answer, joins once. Never 0.
+    /// Returns the directory's nonzero random nonce, creating it on first use. The nonce makes a join request
+    /// idempotent, so that it can be retried after a lost response.
     ///
     /// # Errors
     /// [`DirectoryError::Failed`].
@@ -172,7 +171,7 @@ impl Directory {
             .map_err(failed("write", &path))
     }
 
-    /// Deletes the log: one that was founded and never published, so that nobody has heard of it.
+    /// Deletes the Raft log. Only for a cluster that was bootstrapped but never published.
     ///
     /// # Errors
     /// [`DirectoryError::Failed`].
@@ -181,8 +180,8 @@ impl Directory {
         std::fs::remove_dir_all(&log).map_err(failed("delete", &log))
     }
 
-    /// Returns where a log is made that is to take this one's place: a name that no node has and that is not
-    /// one of a directory that was set aside.
+    /// Returns the draft directory in which recovery builds a replacement log. Its name cannot collide with a node's
+    /// directory or a quarantined one.
     pub(super) fn draft(&self) -> Self {
         Self {
             nodes: self.nodes.clone(),
@@ -190,7 +189,7 @@ impl Directory {
         }
     }
 
-    /// Deletes all of it, if it is there: a draft of which nobody has heard.
+    /// Deletes the whole directory if it exists. Only for unpublished drafts.
     pub(super) fn erase(&self) -> Result<(), DirectoryError> {
         let path = self.path();
         match std::fs::remove_dir_all(&path) {
@@ -201,7 +200,7 @@ impl Directory {
         }
     }
 
-    /// Puts `draft`, whose log is closed, in this place, where nothing is.
+    /// Renames `draft` to this directory, which must not exist. The draft's log must be closed.
     pub(super) fn adopt(&self, draft: &Self) -> Result<(), DirectoryError> {
         let path = self.path();
         std::fs::rename(draft.path(), &path)
@@ -209,8 +208,8 @@ impl Directory {
             .map_err(failed("move the recovered Raft log to", &path))
     }
 
-    /// Renames it to `NAME~N`, the first that is free, and writes the reason into it. The log
-    /// is closed. Returns the new path.
+    /// Quarantines the directory: renames it to the first unused `NAME~N` and records `reason` in it. The Raft log must
+    /// be closed. Returns the new path.
     ///
     /// # Errors
     /// [`DirectoryError::TooMany`], [`DirectoryError::Failed`].
@@ -223,8 +222,8 @@ impl Directory {
         std::fs::rename(&path, &aside)
             .and_then(|()| sync(&self.nodes))
             .map_err(failed("quarantine", &path))?;
-        // The rename is what counts; the note is for people who find the directory. It stands there
-        // when the log says so.
+        // The reason file is only informational, so a failure is not fatal. Write it first, so that it exists when the
+        // quarantine is logged.
         if let Err(error) = note(&aside, reason) {
             tracing::warn!(aside = %aside.display(), %error, "failed to record why a raft log was quarantined");
         }
@@ -233,7 +232,7 @@ impl Directory {
     }
 }
 
-/// A name in a directory outlives a loss of power only once the directory is synced.
+/// Syncs a directory, which makes its entries durable.
 fn sync(path: &Path) -> io::Result<()> {
     File::open(path)?.sync_all()
 }

@@ -1,18 +1,18 @@
-//! The disk below the log: rows in two columns, written in atomic batches.
+//! The storage interface under the Raft log: rows in two columns, written in atomic batches.
 //!
-//! Two implementations: `RocksDisk`, and the simulator's in `tests/sim`, which loses what was not
-//! synced. All that gives rows a meaning is above this line, so both run the same code.
+//! It is implemented by `RocksDisk` and by the simulated disk in `tests/sim`, which can lose unsynced writes. Rows are
+//! interpreted only above this interface, so both run the same code.
 
 use std::fmt;
 
 use crate::metrics::Registry;
 
-/// Where a row is. Keys are ordered as bytes within a column.
+/// A column family. Keys are ordered bytewise within a column.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Column {
     /// Entries of the log.
     Log,
-    /// All that is not an entry: hard state, snapshot, identity.
+    /// Metadata: hard state, snapshot and identity.
     Meta,
 }
 
@@ -24,7 +24,7 @@ impl Column {
 /// One change of a batch.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Write {
-    /// Sets a row, whether or not it is there.
+    /// Inserts or overwrites a row.
     Put {
         /// The row's column.
         column: Column,
@@ -33,25 +33,25 @@ pub enum Write {
         /// The row's new value.
         value: Vec<u8>,
     },
-    /// Deletes the rows from `from` on and before `to`, as many as there are.
+    /// Deletes all rows with keys in `[from, to)`.
     DeleteRange {
         /// The rows' column.
         column: Column,
-        /// The first key that is deleted.
+        /// Inclusive start key.
         from: Vec<u8>,
-        /// The first key above that is not.
+        /// Exclusive end key.
         to: Vec<u8>,
     },
 }
 
-/// Changes that happen together or not at all, in this order.
+/// A sequence of writes that is applied atomically.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Batch {
     writes: Vec<Write>,
 }
 
 impl Batch {
-    /// A batch of nothing.
+    /// Creates an empty batch.
     #[must_use]
     pub fn new() -> Self {
         Self::default()
@@ -86,22 +86,21 @@ impl Batch {
         &self.writes
     }
 
-    /// Whether it changes nothing.
+    /// Whether the batch has no writes.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.writes.is_empty()
     }
 }
 
-/// The disk failed. What it holds is unknown from here on: a caller that gets this writes no more, since a
-/// write that is tried again after a failed fsync may be reported as done and be lost
-/// (Rebello et al., ATC 2020).
+/// A disk failure, after which the disk's content is unknown. The caller must stop writing: a retry after a failed
+/// fsync can report success and still lose data (Rebello et al., ATC 2020).
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct DiskError(pub String);
 
 impl DiskError {
-    /// The error that says `reason`.
+    /// Creates an error with the message `reason`.
     pub fn new(reason: impl fmt::Display) -> Self {
         Self(reason.to_string())
     }
@@ -110,22 +109,21 @@ impl DiskError {
 /// A row: its key and its value.
 pub type Row = (Vec<u8>, Vec<u8>);
 
-/// Rows that outlive the process.
+/// Persistent key-value storage.
 pub trait Disk: Send {
     /// Every row of `column`, in ascending order of the keys. Read once, when the log is opened.
     ///
     /// # Errors
-    /// The disk cannot be read, or is not as it was written.
+    /// The disk is unreadable or corrupt.
     fn rows(&self, column: Column) -> Result<Vec<Row>, DiskError>;
 
-    /// Writes `batch`: all of it or nothing is there after a crash. With `is_synced` it outlives a loss
-    /// of power when this returns, and so does every batch before it. Without, it may be lost, and then
-    /// so is every batch after it.
+    /// Writes `batch` atomically. With `is_synced`, this batch and all earlier ones are durable on return. Otherwise a
+    /// power loss may discard it, together with all later batches.
     ///
     /// # Errors
     /// The disk failed; whether the batch was written is unknown.
     fn write(&mut self, batch: &Batch, is_synced: bool) -> Result<(), DiskError>;
 
-    /// Begins to count in `registry`, if the disk has something to count.
+    /// Registers the disk's metrics, if it has any.
     fn register(&mut self, _registry: &Registry) {}
 }

@@ -1,35 +1,35 @@
-//! What crosses the network: a Raft message in an envelope that names sender and addressee.
+//! Message envelopes: an encoded Raft message with its sender and recipient.
 
 use bytes::Bytes;
 
 use crate::ids::{ClusterId, Incarnation, NodeId};
 
-/// A message of one node to another, as the transport carries it.
+/// A Raft message between two nodes, as carried by the transport.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Envelope {
     /// The sender's cluster.
     pub cluster: ClusterId,
     /// The sender.
     pub from: NodeId,
-    /// Which start of the sender this is.
+    /// The sender's incarnation.
     pub incarnation: Incarnation,
-    /// The addressee.
+    /// The recipient.
     pub to: NodeId,
-    /// An index and the hash of the sender's state when it had applied that many entries: a peer that
-    /// has another there has diverged.
+    /// An applied index and the sender's state hash at that index. A different hash at the recipient indicates
+    /// divergence.
     pub checkpoint: Option<(u64, u64)>,
     /// An encoded `raft.eraftpb.Message`.
     pub message: Bytes,
 }
 
-/// What an envelope says of its sender, and all that a refusal is addressed by.
+/// The sender identity claimed by an envelope. Used to address rejections.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Sender {
-    /// The cluster it belongs to.
+    /// The sender's cluster.
     pub cluster: ClusterId,
-    /// The node it says it is.
+    /// The sender's node ID.
     pub node: NodeId,
-    /// Which start of it.
+    /// The sender's incarnation.
     pub incarnation: Incarnation,
 }
 
@@ -43,12 +43,12 @@ impl From<&Envelope> for Sender {
     }
 }
 
-/// Which queue of the transport a message goes to: none waits behind another's.
+/// A transport queue. Lanes are independent, which avoids head-of-line blocking.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Lane {
-    /// Heartbeats, votes and their answers: small, and late ones are worth nothing.
+    /// Heartbeats, votes and their responses, which are small and latency-sensitive.
     Heartbeat,
-    /// Entries and their answers.
+    /// Appends and their responses.
     Append,
     /// A snapshot. Its outcome must be reported.
     Snapshot,

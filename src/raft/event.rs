@@ -1,4 +1,4 @@
-//! What goes into the driver and what comes out of it.
+//! The driver's inputs (events) and outputs (effects).
 
 use std::sync::Arc;
 
@@ -15,59 +15,59 @@ use crate::topology::leader;
 use crate::topology::model::quorum::{Progress, QuorumChange};
 use crate::topology::state::State;
 
-/// A question of the driver's caller, which chooses the number and never reuses it in one process.
+/// Identifies a request to the driver. Chosen by the caller, and unique within a process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct RequestId(pub u64);
 
-/// What happens to a driver.
+/// An input to the driver.
 #[derive(Clone, Debug)]
 pub enum Event {
     /// A tick of the clock has passed.
     Tick,
-    /// A message arrived. The driver checks all of it: it may be anything.
+    /// A message arrived. It is untrusted, and the driver validates it.
     Receive(Envelope),
     /// Commit this encoded command.
     Propose(RequestId, Bytes),
     /// Change the voters or the learners.
     ChangeQuorum(RequestId, QuorumChange),
-    /// Say when the applied state is at least as new as everything acknowledged before this question.
+    /// Linearizable read: resolves once the applied state includes every previously acknowledged change.
     Read(RequestId),
-    /// Hand the leadership to this voter.
+    /// Transfer leadership to this voter.
     Transfer(RequestId, NodeId),
     /// Take a snapshot now and drop the entries before it.
     Compact(RequestId),
     /// A message to this node was lost, or may have been.
     Unreachable(NodeId),
-    /// The snapshot for this node arrived, or it did not.
+    /// A snapshot transfer to this node finished. The flag is true if it succeeded.
     SnapshotSent(NodeId, bool),
 }
 
-/// What a driver wants done, in this order.
+/// An output of the driver. Effects must be handled in order.
 #[derive(Clone, Debug)]
 pub enum Effect {
-    /// Send this, or report that it could not be: [`Event::Unreachable`] for any lane, and
-    /// [`Event::SnapshotSent`] for each snapshot, whatever became of it.
+    /// Send a message. Report a failure with [`Event::Unreachable`], and the outcome of every snapshot with
+    /// [`Event::SnapshotSent`].
     Send(Lane, Envelope),
-    /// The answer to a request. Each gets one; one without it is unknown.
+    /// The outcome of a request, emitted once. An unresolved request has an unknown outcome.
     Resolved(RequestId, Outcome),
     /// The state changed.
     Applied(Arc<State>),
-    /// Another node leads, or in another term.
+    /// The leader or the term changed.
     Role(Role),
-    /// A message was refused, and why.
+    /// A message was rejected for this reason.
     Refused(Sender, MessageRefusal),
-    /// This peer's state at this index is another than ours. One of the two is wrong.
+    /// This peer's state differs from the local state at this index. Either may be wrong.
     Diverged(NodeId, u64),
 }
 
-/// What a node knows of the leader.
+/// A node's view of the current leadership.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Role {
     /// The term.
     pub term: u64,
     /// The leader, if one is known.
     pub leader: Option<NodeId>,
-    /// Whether this node leads.
+    /// Whether this node is the leader.
     pub is_leader: bool,
 }
 
@@ -81,23 +81,23 @@ impl From<Role> for Leads {
     }
 }
 
-/// What others see of the driver.
+/// The driver's published status.
 #[derive(Clone, Debug, Default)]
 pub struct Standing {
-    /// Which node leads, and in which term.
+    /// The current leader and term.
     pub role: Role,
     /// The last index that was applied.
     pub applied: u64,
     /// The last index that is known to be committed.
     pub commit: u64,
-    /// How far each peer is, if this node leads.
+    /// Each peer's replication progress. Empty unless this node is the leader.
     pub progress: Vec<Progress>,
-    /// What this node has heard each peer promise since it has started.
+    /// The votes and acknowledgments received from each peer since this node started.
     pub promised: Vec<(NodeId, Promised)>,
 }
 
 impl Standing {
-    /// What the leader of this node goes by.
+    /// Returns the part of the status that the leader's planning uses.
     #[must_use]
     pub fn leading(&self) -> leader::Standing {
         leader::Standing {
@@ -109,33 +109,31 @@ impl Standing {
     }
 }
 
-/// What became of a request.
+/// The outcome of a request.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Outcome {
-    /// The command or the change of the quorum was committed at this index and applied, and the state
-    /// says what it did: a refusal changed nothing.
+    /// The command or configuration change was committed and applied.
     Applied {
-        /// The index of its entry.
+        /// The entry's index.
         index: u64,
-        /// What it did.
+        /// The state machine's result. A rejected entry changes nothing.
         result: Result<Change, Refusal>,
     },
-    /// The state applied by now, at this index, holds everything that was acknowledged before the
-    /// question was asked.
+    /// The state at this applied index includes every change acknowledged before the read began.
     Readable(u64),
-    /// Done: the transfer began, the snapshot was taken.
+    /// The leadership transfer has started, or the snapshot was taken.
     Done,
-    /// Nothing was proposed since this node does not lead, or what was proposed was replaced and can
-    /// never be committed. The leader, if one is known.
+    /// This node is not the leader, or the proposed entry was overwritten and can never commit. Contains the leader, if
+    /// known.
     NotLeader(Option<NodeId>),
-    /// Nothing was proposed, and why.
+    /// The request was rejected for this reason, and had no effect.
     Refused(&'static str),
-    /// It may have been committed, or may yet be, or never.
+    /// The proposal may or may not be committed, now or later.
     Unknown,
 }
 
 impl Outcome {
-    /// The outcome of a question whether this node leads, as a leader sees it: applied if it is readable.
+    /// Converts the outcome of a leadership check for the leader's planning. `Readable` maps to `Applied`.
     #[must_use]
     pub fn of_question(self) -> leader::event::Outcome {
         match self {
@@ -146,7 +144,7 @@ impl Outcome {
 }
 
 impl From<Outcome> for leader::event::Outcome {
-    /// The outcome of a step, as a leader sees it.
+    /// Converts the outcome of a step that the leader proposed.
     fn from(outcome: Outcome) -> Self {
         match outcome {
             Outcome::Applied { result: Ok(_), .. } => Self::Applied,

@@ -1,8 +1,7 @@
-//! The inbound filter: nothing reaches Raft that could harm it.
+//! Validates inbound messages before they reach raft-rs.
 //!
-//! `raft` panics on some messages and obeys others that no node of ours sends. A message passes only
-//! if it is for this node, of this cluster, from a peer that is not removed and not an older start of
-//! itself, and of a kind that one node has reason to send to another.
+//! raft-rs panics on some messages, and acts on others that gcache never sends. A message is accepted only if it is for
+//! this node and cluster, its sender is neither removed nor a stale incarnation, and its type is valid between nodes.
 
 use prost_for_raft::Message as _;
 use raft::eraftpb::{EntryType, Message, MessageType};
@@ -12,37 +11,37 @@ use super::snapshot;
 use crate::ids::{ClusterId, Incarnation, NodeId};
 use crate::topology::state::State;
 
-/// The largest message that is read, a snapshot included.
+/// Maximum size of a message, including snapshots.
 pub const MAX_MESSAGE_BYTES: usize = 16 << 20;
 
-/// Why a message was refused.
+/// The reason for rejecting a message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, thiserror::Error)]
 pub enum MessageRefusal {
-    /// It belongs to another cluster.
+    /// The message belongs to another cluster.
     #[error("the message belongs to another cluster")]
     Cluster,
-    /// It is for another node: an address is now somebody else's.
+    /// The message is for another node, typically because an address was reassigned.
     #[error("the message is for another node")]
     Addressee,
-    /// Its sender was removed from the cluster.
+    /// The sender was removed from the cluster.
     #[error("the sender was removed from the cluster")]
     Tombstoned,
-    /// Its sender has started again since, or a copy of its directory has.
+    /// The sender, or a copy of its directory, has since started with a newer incarnation.
     #[error("the message is from an earlier incarnation of the sender")]
     Incarnation,
-    /// It is larger than [`MAX_MESSAGE_BYTES`].
+    /// The message exceeds [`MAX_MESSAGE_BYTES`].
     #[error("the message is too large")]
     Size,
-    /// It cannot be decoded, contradicts its envelope or itself.
+    /// The message cannot be decoded, is inconsistent, or does not match its envelope.
     #[error("the message is malformed")]
     Malformed,
-    /// No node sends this to another.
+    /// The message type is not valid between nodes.
     #[error("the message type is not valid between nodes")]
     Kind,
 }
 
 impl MessageRefusal {
-    /// Every reason with its name in metrics.
+    /// All reasons, with their metric labels.
     pub const ALL: [(Self, &'static str); 7] = [
         (Self::Cluster, "cluster"),
         (Self::Addressee, "addressee"),
@@ -54,16 +53,16 @@ impl MessageRefusal {
     ];
 }
 
-/// What the filter knows of this node.
+/// The local state against which a message is validated.
 pub(super) struct Facts<'a> {
     pub(super) cluster: ClusterId,
     pub(super) node: NodeId,
     pub(super) state: &'a State,
-    /// The newest start of the sender that was heard of, if any was.
+    /// The highest incarnation received from the sender, if any.
     pub(super) heard: Option<Incarnation>,
 }
 
-/// The message in `envelope`, if it may be stepped.
+/// Decodes and validates the message in `envelope`.
 pub(super) fn admit(envelope: &Envelope, facts: &Facts<'_>) -> Result<Message, MessageRefusal> {
     if envelope.cluster != facts.cluster {
         return Err(MessageRefusal::Cluster);
@@ -97,7 +96,7 @@ pub(super) fn admit(envelope: &Envelope, facts: &Facts<'_>) -> Result<Message, M
 }
 
 fn check_kind(message: &Message) -> Result<(), MessageRefusal> {
-    // `raft` panics on a number that is none of the kinds.
+    // raft-rs panics on an unknown message type.
     let kind = MessageType::from_i32(message.msg_type).ok_or(MessageRefusal::Kind)?;
     match kind {
         MessageType::MsgAppend => check_entries(message),
@@ -109,7 +108,7 @@ fn check_kind(message: &Message) -> Result<(), MessageRefusal> {
             let read = snapshot::read(snapshot.get_metadata(), snapshot.get_data());
             read.map(|_| ()).map_err(|_| MessageRefusal::Malformed)
         }
-        // Nobody of ours asks for a snapshot of some index.
+        // gcache followers never request a snapshot.
         MessageType::MsgAppendResponse if message.request_snapshot != 0 => {
             Err(MessageRefusal::Malformed)
         }
@@ -121,8 +120,8 @@ fn check_kind(message: &Message) -> Result<(), MessageRefusal> {
         | MessageType::MsgTimeoutNow
         | MessageType::MsgRequestPreVote
         | MessageType::MsgRequestPreVoteResponse => Ok(()),
-        // Local ones; and what only a leader does for itself here: forwarded proposals, reads and
-        // transfers would take an index of their own and could come twice.
+        // Local messages, and requests that only the leader accepts directly. A forwarded proposal, read or transfer
+        // would not be tracked by index, and could arrive twice.
         MessageType::MsgHup
         | MessageType::MsgBeat
         | MessageType::MsgPropose
@@ -135,7 +134,7 @@ fn check_kind(message: &Message) -> Result<(), MessageRefusal> {
     }
 }
 
-/// Entries follow each other and the index that they are said to follow.
+/// Checks that the entries directly follow `message.index` without gaps, and have valid terms and types.
 fn check_entries(message: &Message) -> Result<(), MessageRefusal> {
     let mut before = (message.index, message.log_term);
     for entry in message.get_entries() {

@@ -1,4 +1,4 @@
-//! The property of Raft snapshots.
+//! Fuzz property for Raft snapshots.
 
 use prost_for_raft::Message;
 use raft::eraftpb::Snapshot;
@@ -14,7 +14,7 @@ pub(crate) const PROPERTIES: &[Property] = &[Property {
     tokens: "",
 }];
 
-/// An accepted snapshot has the data that its state is written as.
+/// Re-encoding an accepted snapshot's state yields the same data.
 fn round_trip(input: &[u8]) {
     if let Ok(read) = Snapshot::decode(input)
         && let Ok(state) = snapshot::read(read.get_metadata(), &read.data)

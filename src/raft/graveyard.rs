@@ -1,7 +1,7 @@
-//! Directories below `ROOT/nodes` that belong to no member: listed, marked, and deleted once their log says so.
+//! Garbage collection of directories under `ROOT/nodes` that belong to no member.
 //!
-//! Called by the leader's node, for [`crate::membership::collecting`]. Everything blocks. Only the data directory
-//! that was given is touched.
+//! The leader calls it for [`crate::membership::collecting`]. All functions block, and access only the given data
+//! directory.
 
 use std::fs;
 use std::io;
@@ -13,20 +13,20 @@ use super::log::{Ident, Log, OpenError};
 use super::rocks::{RocksDisk, RocksError};
 use crate::membership::collecting::Lying;
 
-/// Beside the log: since when the directory belongs to no member, in seconds since 1970.
+/// Holds the Unix time, in seconds, since which the directory has belonged to no member.
 const MARK_FILE: &str = "UNUSED-SINCE";
 
-/// What the name of a directory begins with that is being deleted. No node's name begins with a dot.
+/// Name prefix of a directory that is being deleted. Node names cannot start with a dot.
 const CONDEMNED_PREFIX: &str = ".collected~";
 
-/// The directories of one data directory.
+/// Lists, marks and deletes the node directories of one data directory.
 #[derive(Clone, Debug)]
 pub struct Graveyard {
     nodes: PathBuf,
 }
 
 impl Graveyard {
-    /// That of `root`.
+    /// Creates a collector for the data directory `root`.
     #[must_use]
     pub fn of(root: &Path) -> Self {
         Self {
@@ -34,10 +34,10 @@ impl Graveyard {
         }
     }
 
-    /// Every directory that is a node's, or was set aside by one. Finishes what was being deleted.
+    /// Lists all node directories, including quarantined ones, and completes interrupted deletions.
     ///
     /// # Errors
-    /// The file system refuses.
+    /// A file system operation failed.
     pub fn look(&self) -> io::Result<Vec<Lying>> {
         let mut lying = Vec::new();
         for entry in fs::read_dir(&self.nodes)? {
@@ -63,22 +63,22 @@ impl Graveyard {
     fn marked(&self, directory: &str) -> Option<Duration> {
         let text = fs::read_to_string(self.mark_of(directory)).ok()?;
         let since = Duration::from_secs(text.trim().parse().ok()?);
-        // A mark of the future is by another machine's clock.
+        // Clock skew between machines can put a mark in the future.
         Some(now().saturating_sub(since))
     }
 
-    /// Notes that a directory belongs to no member from now on.
+    /// Marks a directory as unused, with the current time.
     ///
     /// # Errors
-    /// The file system refuses.
+    /// A file system operation failed.
     pub fn mark(&self, directory: &str) -> io::Result<()> {
         fs::write(self.mark_of(directory), format!("{}\n", now().as_secs()))
     }
 
-    /// Takes the mark away.
+    /// Removes a directory's mark, if any.
     ///
     /// # Errors
-    /// The file system refuses.
+    /// A file system operation failed.
     pub fn unmark(&self, directory: &str) -> io::Result<()> {
         match fs::remove_file(self.mark_of(directory)) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
@@ -86,11 +86,11 @@ impl Graveyard {
         }
     }
 
-    /// Deletes a directory whose log nobody has open, and whose member `is_removed`; also one without a log, whose
-    /// node never joined. False if it stays. A directory whose log cannot be read stays: somebody should look at it.
+    /// Deletes a directory if its log is unlocked and its member `is_removed`, or if it has no log because its node
+    /// never joined. Returns whether it was deleted. An unreadable log is kept for inspection.
     ///
     /// # Errors
-    /// The file system refuses.
+    /// A file system operation failed.
     pub fn collect(
         &self,
         directory: &str,
@@ -98,7 +98,7 @@ impl Graveyard {
     ) -> io::Result<bool> {
         let path = self.nodes.join(directory);
         let log = path.join("log");
-        // Its lock is held until nobody finds it any more.
+        // Hold the log's lock until the directory has been renamed.
         let _held = match log.join("CURRENT").exists() {
             false => None,
             true => match RocksDisk::open_now(&log).map(Log::read) {
@@ -122,7 +122,7 @@ impl Graveyard {
     }
 }
 
-/// The time since 1970.
+/// The time since the Unix epoch.
 #[expect(
     clippy::disallowed_methods,
     reason = "a mark is read by other processes, after restarts: a jump of the clock only shortens or prolongs a day"

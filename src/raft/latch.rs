@@ -1,11 +1,10 @@
-//! The latch: which cluster a data directory belongs to, decided once and for all nodes that share it.
+//! The cluster latch: a write-once file that binds a data directory, and all nodes sharing it, to one cluster.
 //!
-//! `ROOT/CLUSTER` names the cluster. It appears whole or not at all, and only once, until an operator
-//! recovers the cluster under another id: a founder writes it
-//! under another name, syncs it, and links it into place (link(2) fails where a name is taken, also on
-//! NFS). `ROOT/ROOT` is a random number by which nodes know that they share a directory. `ROOT/FOUNDER` is where
-//! the cluster's only voter was when it started last: nodes that join ask there too, since it may be in nobody's
-//! seeds. It is a hint, and a file of its own: earlier executables read `ROOT/CLUSTER` as an id and nothing else.
+//! - `ROOT/CLUSTER` holds the cluster ID. The bootstrap node writes and syncs a temporary file, then hard-links it into
+//!   place: link(2) fails if the name exists, also on NFS. Only cluster recovery replaces it.
+//! - `ROOT/ROOT` holds a random ID, with which nodes detect that they share the directory.
+//! - `ROOT/FOUNDER` holds the sole voter's address as of its last start. Joining nodes try it too, because it may not
+//!   be among their seeds. This hint is a separate file because older versions expect only an ID in `ROOT/CLUSTER`.
 
 use std::fs::File;
 use std::io::{self, Write as _};
@@ -15,16 +14,16 @@ use uuid::Uuid;
 
 use crate::ids::ClusterId;
 
-/// Where the cluster's id is.
+/// Holds the cluster ID.
 const LATCH_FILE: &str = "CLUSTER";
 
-/// Where the only voter's address is.
+/// Holds the sole voter's address.
 const FOUNDER_FILE: &str = "FOUNDER";
 
-/// The longest address that is read there: a DNS name and a port have less.
+/// Maximum size of the address file. Enough for any DNS name and port.
 const MAX_ADDRESS_BYTES: usize = 300;
 
-/// A data directory that says which cluster it belongs to.
+/// A data directory with its cluster latch.
 #[derive(Clone, Debug)]
 pub struct Root {
     path: PathBuf,
@@ -34,17 +33,17 @@ pub struct Root {
 /// A data directory cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum RootError {
-    /// The file system refuses.
+    /// A file system operation failed.
     #[error("failed to {action} {}: {error}", .path.display())]
     Failed {
-        /// What was tried.
+        /// The operation.
         action: &'static str,
-        /// On what.
+        /// The affected path.
         path: PathBuf,
-        /// Why not.
+        /// The underlying error.
         error: io::Error,
     },
-    /// A file holds something else.
+    /// A file does not contain a valid ID.
     #[error(
         "{} does not contain a valid id: the directory is not a gcache data directory, or it is corrupt",
         .path.display()
@@ -55,17 +54,17 @@ pub enum RootError {
     },
 }
 
-/// What became of publishing a cluster.
+/// The result of publishing a cluster ID.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Published {
-    /// The directory belongs to it from now on.
+    /// The directory belongs to the published cluster.
     Won,
-    /// It belongs to this one already.
+    /// The directory already belongs to this other cluster.
     Lost(ClusterId),
 }
 
 impl Root {
-    /// The data directory at `path`, made if it is not there.
+    /// Opens the data directory at `path`, creating it if necessary.
     ///
     /// # Errors
     /// [`RootError`].
@@ -73,7 +72,7 @@ impl Root {
         std::fs::create_dir_all(path).map_err(failed("create", path))?;
         let own = path.join("ROOT");
         if read_id(&own)?.is_none() {
-            // Another process may be first: then its number counts.
+            // If another process wins the race, its ID is used.
             publish(path, &own, Uuid::new_v4())?;
         }
         let id = read_id(&own)?.ok_or_else(|| RootError::Foreign { path: own.clone() })?;
@@ -83,7 +82,7 @@ impl Root {
         })
     }
 
-    /// The cluster that the data directory at `path` belongs to, if it is one and says so. Makes nothing.
+    /// Reads the cluster ID of the data directory at `path`, if any, without creating files.
     ///
     /// # Errors
     /// [`RootError`].
@@ -97,13 +96,13 @@ impl Root {
         &self.path
     }
 
-    /// The number that all nodes which share it know it by.
+    /// The directory's random ID, which is the same for all nodes that share it.
     #[must_use]
     pub fn id(&self) -> u128 {
         self.id
     }
 
-    /// The cluster that it belongs to, if one was founded.
+    /// Returns the directory's cluster, if one has been bootstrapped.
     ///
     /// # Errors
     /// [`RootError`].
@@ -111,10 +110,10 @@ impl Root {
         Ok(read_id(&self.latch())?.map(ClusterId))
     }
 
-    /// Says that it belongs to `cluster`, unless it belongs to one.
+    /// Binds the directory to `cluster`, unless it already belongs to a cluster.
     ///
     /// # Errors
-    /// [`RootError`]; then it is unknown whether it was said.
+    /// [`RootError`]. The write may still have taken effect.
     pub fn publish(&self, cluster: ClusterId) -> Result<Published, RootError> {
         let latch = self.latch();
         publish(&self.path, &latch, Uuid::from_u128(cluster.0))?;
@@ -125,11 +124,10 @@ impl Root {
         }
     }
 
-    /// Says that it belongs to `cluster`, whichever it belonged to: for the recovery of a cluster that is
-    /// lost, and for nodes that follow one. After a crash it says the one or the other, never neither.
+    /// Atomically rebinds the directory to `cluster`. Used by recovery, and by nodes that move to a recovered cluster.
     ///
     /// # Errors
-    /// [`RootError`]; then it is unknown whether it was said.
+    /// [`RootError`]. The write may still have taken effect.
     pub fn replace(&self, cluster: ClusterId) -> Result<(), RootError> {
         let latch = self.latch();
         let draft = draft(&self.path, &id_text(Uuid::from_u128(cluster.0)));
@@ -139,10 +137,10 @@ impl Root {
             .map_err(failed("replace", &latch))
     }
 
-    /// Says where the only voter of the directory's cluster is: whole or not at all, whatever was said before.
+    /// Atomically replaces the recorded address of the cluster's sole voter.
     ///
     /// # Errors
-    /// [`RootError`]; then it is unknown whether it was said.
+    /// [`RootError`]. The write may still have taken effect.
     pub fn name_founder(&self, address: &str) -> Result<(), RootError> {
         let path = self.path.join(FOUNDER_FILE);
         let draft = draft(&self.path, address);
@@ -152,7 +150,7 @@ impl Root {
             .map_err(failed("replace", &path))
     }
 
-    /// Returns where the only voter was, if there was one. It may have moved, or be gone.
+    /// Returns the recorded address of the sole voter, if any. It may be stale.
     ///
     /// # Errors
     /// [`RootError`].
@@ -171,15 +169,15 @@ impl Root {
     }
 }
 
-/// Makes the file `path` of `id` in the directory `root`, unless it is there. Whole and synced.
+/// Atomically and durably creates `path` in `root` with the content `id`, unless it exists.
 fn publish(root: &Path, path: &Path, id: Uuid) -> Result<(), RootError> {
     let written = draft(root, &id_text(id)).and_then(|draft| {
         let linked = match std::fs::hard_link(&draft, path) {
-            // An answer of NFS may be lost and the link made all the same: the file shows it.
+            // After a lost NFS response, a successful link can return `EEXIST`. The caller checks the content.
             Err(error) if error.kind() != io::ErrorKind::AlreadyExists => Err(error),
             _ => File::open(root)?.sync_all(),
         };
-        // A draft that stays is harmless.
+        // A leftover temporary file is harmless.
         let _left = std::fs::remove_file(&draft);
         linked
     });
@@ -190,7 +188,7 @@ fn id_text(id: Uuid) -> String {
     id.hyphenated().to_string()
 }
 
-/// A file with this line under a name that nobody else has, whole and synced.
+/// Writes `line` to a uniquely named temporary file and syncs it.
 fn draft(root: &Path, line: &str) -> io::Result<PathBuf> {
     let draft = root.join(format!(".draft-{}", Uuid::new_v4().simple()));
     let mut file = File::options().write(true).create_new(true).open(&draft)?;
@@ -244,7 +242,7 @@ mod tests {
     fn only_a_recovery_makes_it_another_clusters() {
         let folder = tempfile::tempdir().unwrap();
         let root = Root::open(folder.path()).unwrap();
-        // Also where nobody had said anything: the latch may be what was lost.
+        // This also works without a latch file, which may itself have been lost.
         for id in [5, 6, 6] {
             root.replace(ClusterId(id)).unwrap();
             assert_eq!(root.cluster().unwrap(), Some(ClusterId(id)));

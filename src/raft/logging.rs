@@ -1,9 +1,9 @@
-//! What `raft` says goes to our log, one level lower than it thinks: an election is news here, the
-//! steps of one are not.
+//! Forwards the `slog` output of raft-rs to `tracing`. Levels other than errors are lowered by one, because operators
+//! need the result of an election but not its steps.
 
 use slog::{Drain, Level, Logger, Never, OwnedKVList, Record};
 
-/// A logger that writes to ours.
+/// Returns a logger that forwards to `tracing`.
 pub(super) fn logger() -> Logger {
     Logger::root(OurLog, slog::o!())
 }

@@ -1,17 +1,17 @@
-//! Raft: agreement on the topology, and on nothing else.
+//! Raft consensus, which replicates only the cluster topology.
 //!
 //! ```text
-//! thread    ticks, inbox, watchdog: the only thread that owns a driver
-//! driver    events → effects; the order of a Ready; README.md there is the overview
-//!   filter    which messages may reach raft
-//!   log       raft's storage: in memory, over a disk
-//! disk      rows in atomic batches: RocksDB, or the simulator's
+//! thread    owns the driver: ticks, inbox, watchdog
+//! driver    events → effects, and Ready processing; see its README.md
+//!   filter    validation of inbound messages
+//!   log       Raft log, in memory and written through to disk
+//! disk      rows in atomic batches: RocksDB or a simulated disk
 //! transport gRPC streams between nodes
-//! graveyard what removed members have left in the data directory
-//! recovery  offline: a new cluster from the logs of a lost one
+//! graveyard garbage collection of the directories of removed members
+//! recovery  offline recovery after quorum loss
 //! ```
 //!
-//! `raft`'s types and those of its old protobuf stay in here.
+//! The types of raft-rs and of its older protobuf version are confined to this module.
 
 pub mod directory;
 pub mod disk;

@@ -1,4 +1,4 @@
-//! Between the topology's words for a quorum and `raft`'s.
+//! Conversions between the topology's quorum types and the configuration types of raft-rs.
 
 use std::collections::BTreeSet;
 
@@ -20,7 +20,7 @@ pub(super) fn quorum(conf: &ConfState) -> Quorum {
     }
 }
 
-/// `quorum` as `raft` describes it. A joint configuration is always left by our own proposal.
+/// Converts `quorum` to a `ConfState`. A joint configuration is always left by an explicit proposal.
 pub(super) fn conf_state(quorum: &Quorum) -> ConfState {
     let list = |ids: &BTreeSet<NodeId>| ids.iter().map(|id| id.0).collect::<Vec<_>>();
     ConfState {
@@ -32,8 +32,8 @@ pub(super) fn conf_state(quorum: &Quorum) -> ConfState {
     }
 }
 
-/// The entry that makes `change`. More than one at once goes through a joint configuration, which the
-/// leader leaves explicitly: `raft`'s own leaving can be lost with the leader (etcd#12136).
+/// Encodes `change`. Multiple changes use a joint configuration, which the leader leaves explicitly, because auto-leave
+/// can be lost on a leader change (etcd#12136).
 pub(super) fn conf_change(change: &QuorumChange) -> ConfChangeV2 {
     let mut entry = ConfChangeV2::default();
     let transition = if change.changes.len() > 1 {
@@ -58,7 +58,7 @@ pub(super) fn conf_change(change: &QuorumChange) -> ConfChangeV2 {
     entry
 }
 
-/// Returns what the entry `change` asks for; empty: to leave the joint configuration.
+/// Decodes `change`. An empty result means leaving the joint configuration.
 pub(super) fn quorum_change(change: &ConfChangeV2) -> QuorumChange {
     let changes = change.get_changes().iter().map(|single| {
         let role = match single.get_change_type() {

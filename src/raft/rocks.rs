@@ -1,7 +1,7 @@
-//! The disk of a node: RocksDB with the settings that a Raft log needs.
+//! RocksDB storage for the Raft log.
 //!
-//! Opened by the node before its Raft thread starts, and written by that thread alone. A synced batch is
-//! one append to the write-ahead log and one fdatasync. Nothing here repairs anything.
+//! The node opens it before starting the Raft thread, which is the only writer. A synced batch costs one append to
+//! RocksDB's write-ahead log and one fdatasync. Corruption is never repaired.
 
 #[cfg(any(test, feature = "fuzz"))]
 pub(crate) mod fuzz;
@@ -21,57 +21,57 @@ use crate::metrics::{Histogram, Registry};
 use crate::raft::disk::{Batch, Column, Disk, DiskError, Row, Write};
 use crate::shutdown::Shutdown;
 
-/// How long a lock is waited for that another process holds. On a network file system the lock of a
-/// killed task stays until its client's lease ends: 90 s where that is Linux, unsaid for EFS.
+/// Timeout for acquiring a lock held by another process. On a network file system, a killed task's lock persists until
+/// its client's lease expires: 90 s on a Linux server, undocumented for EFS.
 pub const LOCK_PATIENCE: Duration = Duration::from_secs(180);
 
-/// The wait before the lock is tried again, doubled each time up to [`LOCK_LONGEST_WAIT`].
+/// Initial backoff between lock attempts. It doubles up to [`LOCK_LONGEST_WAIT`].
 const LOCK_FIRST_WAIT: Duration = Duration::from_millis(100);
 
-/// The longest wait before the lock is tried again.
+/// Maximum backoff between lock attempts.
 const LOCK_LONGEST_WAIT: Duration = Duration::from_secs(5);
 
-/// How RocksDB says that somebody has its lock: this process, or another one, as the kernel puts it.
+/// RocksDB error texts for a lock held by this process or another one.
 const LOCK_HELD: [&str; 3] = [
     "lock hold by current process",
     "Resource temporarily unavailable",
     "No locks available",
 ];
 
-/// How RocksDB says that there are column families which it was not asked to open.
+/// RocksDB's error text for a database with unexpected column families.
 const UNKNOWN_COLUMN: &str = "Column families not opened";
 
-/// A memtable's bytes: the log of an hour, written out a few times a day.
+/// Memtable size: about an hour of Raft log, flushed a few times a day.
 const MEMTABLE_BYTES: usize = 4 << 20;
 
-/// The write-ahead log's bytes, read again at each start, before the memtables are written out.
+/// WAL size at which the memtables are flushed. It limits the replay at startup.
 const WAL_BYTES: u64 = 16 << 20;
 
-/// The manifest's bytes before it begins anew.
+/// Manifest size at which a new manifest is started.
 const MANIFEST_BYTES: usize = 1 << 20;
 
 /// A disk cannot be opened.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RocksError {
-    /// Another process has it open.
+    /// Another process holds the lock.
     #[error("{} is still locked by another process after {waited:?}: {reason}", .path.display())]
     Held {
         /// The directory.
         path: PathBuf,
-        /// How long it was waited for.
+        /// The time spent waiting for the lock.
         waited: Duration,
-        /// What RocksDB says.
+        /// RocksDB's error message.
         reason: String,
     },
-    /// What is there is not what was written. Never to be repaired.
+    /// The database is corrupt, and must not be repaired.
     #[error("{} is corrupt: {reason}", .path.display())]
     Corrupt {
         /// The directory.
         path: PathBuf,
-        /// What RocksDB says.
+        /// A description of the corruption.
         reason: String,
     },
-    /// It has a column that this executable does not know: a later version made it, or it is no log of gcache.
+    /// The database has an unknown column family: it is from a newer version, or not a gcache Raft log.
     #[error(
         "{} has a column family unknown to this executable: it was created by a newer version of gcache, or it is \
          not a gcache Raft log. Nothing was changed: start the newer version again ({reason})", .path.display()
@@ -79,21 +79,21 @@ pub enum RocksError {
     Unknown {
         /// The directory.
         path: PathBuf,
-        /// What RocksDB says.
+        /// RocksDB's error message.
         reason: String,
     },
-    /// The process was asked to stop before it had the disk.
+    /// Shutdown began before the database was opened.
     #[error("shutdown requested while waiting for the lock on {}", .path.display())]
     Stopped {
         /// The directory.
         path: PathBuf,
     },
-    /// Anything else: permissions, space, the file system.
+    /// Any other failure, such as missing permissions or a full disk.
     #[error("failed to open {}: {reason}", .path.display())]
     Failed {
         /// The directory.
         path: PathBuf,
-        /// What RocksDB says.
+        /// The underlying error message.
         reason: String,
     },
 }
@@ -125,28 +125,27 @@ impl RocksError {
             ErrorKind::InvalidArgument if reason.contains(UNKNOWN_COLUMN) => {
                 Self::Unknown { path, reason }
             }
-            // An option of somebody else's: not our log.
+            // `InvalidArgument` means incompatible options, so the database is not a gcache Raft log.
             ErrorKind::Corruption | ErrorKind::InvalidArgument => Self::Corrupt { path, reason },
             _ => Self::Failed { path, reason },
         }
     }
 }
 
-/// RocksDB in one directory, which no other process has open.
+/// An exclusively locked RocksDB database.
 pub struct RocksDisk {
     db: DB,
     synced: WriteOptions,
     unsynced: WriteOptions,
-    /// How long synced writes take.
+    /// Latency of synced writes.
     syncs: Option<Histogram>,
 }
 
 impl RocksDisk {
-    /// Opens the directory, which is made if there is none, and reads all of it once, so that whatever
-    /// is corrupt is found now. A lock that another process holds is waited for up to [`LOCK_PATIENCE`],
-    /// or until `shutdown` begins.
+    /// Opens or creates the database, and reads all of it to detect corruption early. If another process holds the
+    /// lock, waits up to [`LOCK_PATIENCE`] or until `shutdown` begins.
     ///
-    /// Cancel-safe: an attempt that is under way ends by itself and closes what it opened.
+    /// Cancel-safe: an attempt in progress finishes in the background and closes the database.
     ///
     /// # Errors
     /// [`RocksError`].
@@ -191,7 +190,7 @@ impl RocksDisk {
     /// One attempt at [`RocksDisk::open`]. Blocks.
     ///
     /// # Errors
-    /// [`RocksError`], of which [`RocksError::Held`] may pass.
+    /// [`RocksError`]. [`RocksError::Held`] may be transient.
     pub fn open_now(path: &Path) -> Result<Self, RocksError> {
         let damage = tail::damage(path).map_err(|error| RocksError::Failed {
             path: path.to_owned(),
@@ -220,8 +219,8 @@ impl RocksDisk {
         Ok(disk)
     }
 
-    /// Whether there is a disk at `path` on which nothing is written, also while another process has it open.
-    /// Blocks; neither waits for the lock nor takes it.
+    /// Whether `path` contains an empty database. Blocks, but takes no lock, so it works while another process has the
+    /// database open.
     #[must_use]
     pub fn is_unwritten(path: &Path) -> bool {
         let columns =
@@ -318,12 +317,12 @@ fn database_options() -> Options {
     let mut options = Options::default();
     options.create_if_missing(true);
     options.create_missing_column_families(true);
-    // The default opens with what lies before the first bad record, whatever lies behind it: synced
-    // votes would be gone without a word. This mode forgives an unfinished record at the end alone.
+    // The default mode silently discards everything after the first bad record, which could lose synced votes. This
+    // mode tolerates only an incomplete last record.
     options.set_wal_recovery_mode(DBRecoveryMode::TolerateCorruptedTailRecords);
     options.set_track_and_verify_wals_in_manifest(true);
     options.set_paranoid_checks(true);
-    // Both columns reach their files together, so neither keeps old write-ahead logs alive.
+    // Flush both column families together, so that neither retains old WAL files.
     options.set_atomic_flush(true);
     options.set_max_total_wal_size(WAL_BYTES);
     options.set_max_manifest_file_size(MANIFEST_BYTES);
@@ -333,7 +332,7 @@ fn database_options() -> Options {
     options.set_allow_mmap_writes(false);
     options.set_use_direct_reads(false);
     options.set_use_direct_io_for_flush_and_compaction(false);
-    // Its own log would be one more file that stalls with a network file system: ours has it instead.
+    // RocksDB's info log would be another file that can stall on a network file system. Use `tracing` instead.
     options.set_keep_log_file_num(1);
     options.set_stats_dump_period_sec(0);
     options.set_info_logger(InfoLogger::new_callback_logger(LogLevel::Warn, log));
@@ -351,7 +350,7 @@ fn log(level: LogLevel, message: &str) {
     match level {
         LogLevel::Warn => tracing::warn!(message, "rocksdb warning"),
         LogLevel::Error | LogLevel::Fatal => tracing::error!(message, "rocksdb error"),
-        // Its options, a thousand lines of them at each start, come whatever the level is.
+        // RocksDB dumps about a thousand lines of options at startup, regardless of the level.
         _ => tracing::trace!(message, "rocksdb message"),
     }
 }

@@ -1,4 +1,4 @@
-//! A snapshot's data: the state with its hash, so that a state that came about otherwise is noticed.
+//! Snapshot encoding: the state, prefixed with a hash that detects corruption.
 
 use raft::eraftpb::{Snapshot, SnapshotMetadata};
 
@@ -6,21 +6,21 @@ use super::quorum::{conf_state, quorum};
 use crate::topology::state::State;
 use crate::topology::state::codec::DecodeError;
 
-/// Bytes of the hash before the state.
+/// Size of the hash prefix.
 const HASH_BYTES: usize = 8;
 
 /// A snapshot that this executable cannot use.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum BadSnapshot {
-    /// No executable writes such bytes, or they are damaged.
+    /// The snapshot is invalid or corrupt.
     #[error("unusable Raft snapshot: {0}")]
     Malformed(String),
-    /// A later executable wrote it.
+    /// A newer version wrote the snapshot.
     #[error("unusable Raft snapshot: {}", DecodeError::UnknownVersion { found: *found, known: *known })]
     Newer {
-        /// The version of its state.
+        /// The version of the state.
         found: u32,
-        /// The highest version that this executable knows.
+        /// The highest supported version.
         known: u32,
     },
 }
@@ -34,7 +34,7 @@ impl From<DecodeError> for BadSnapshot {
     }
 }
 
-/// The data of a snapshot of `state`.
+/// Encodes `state` as snapshot data.
 pub(super) fn data(state: &State) -> Vec<u8> {
     let encoded = state.encode();
     let mut data = Vec::with_capacity(HASH_BYTES + encoded.len());
@@ -43,7 +43,7 @@ pub(super) fn data(state: &State) -> Vec<u8> {
     data
 }
 
-/// The snapshot of `state`, which is what applying all entries up to `index` made.
+/// Builds a snapshot of `state`, the result of applying all entries up to `index`.
 pub(super) fn of(state: &State, index: u64, term: u64) -> Snapshot {
     let mut snapshot = Snapshot {
         data: data(state),
@@ -56,11 +56,11 @@ pub(super) fn of(state: &State, index: u64, term: u64) -> Snapshot {
     snapshot
 }
 
-/// The state in the snapshot of `meta` and `data`.
+/// Validates a snapshot and decodes its state.
 ///
 /// # Errors
-/// It has no index, does not decode, is not what its sender hashed, or was made for another quorum; or it is
-/// of a later version.
+/// The snapshot has no index or term, cannot be decoded, has a mismatched hash or configuration, or is from a newer
+/// version.
 pub(super) fn read(meta: &SnapshotMetadata, data: &[u8]) -> Result<State, BadSnapshot> {
     let bad = |reason: &str| BadSnapshot::Malformed(reason.to_owned());
     if meta.index == 0 || meta.term == 0 {

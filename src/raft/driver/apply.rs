@@ -1,4 +1,4 @@
-//! From committed entries to the state, and from the state to snapshots.
+//! Applies committed entries to the state machine, and compacts the Raft log.
 
 use std::sync::Arc;
 
@@ -14,11 +14,11 @@ use crate::raft::snapshot;
 use crate::topology::commands::{Change, Command};
 use crate::topology::{DecodeError, Refusal};
 
-/// Hashes of the state that are kept to compare with those of peers.
+/// Number of state hashes retained for comparison with peers.
 const CHECKPOINTS_KEPT: usize = 8;
 
 impl<D: Disk> Driver<D> {
-    /// Applies `entries`, which follow what was applied.
+    /// Applies `entries`, which must directly follow the applied index.
     pub(super) fn apply(&mut self, entries: Vec<Entry>, effects: Sink<'_>) -> Result<(), Fatal> {
         if entries.is_empty() {
             return Ok(());
@@ -50,14 +50,14 @@ impl<D: Disk> Driver<D> {
             self.offer_snapshot();
         }
         effects(Effect::Applied(self.state.clone()));
-        // After the state that holds them: a caller that hears of an outcome looks into the state.
+        // Publish the state first: a caller reads it as soon as its request resolves.
         for (request, outcome) in outcomes {
             effects(Effect::Resolved(request, outcome));
         }
         Ok(())
     }
 
-    /// Applies an entry; returns what it did, nothing for the one with which a leader begins its term.
+    /// Applies one entry. Returns `None` for an empty entry, such as the no-op of a new leader.
     fn apply_one(&mut self, entry: &Entry) -> Result<Option<Result<Change, Refusal>>, Fatal> {
         let unreadable = |error: String| Fatal::Entry {
             index: entry.index,
@@ -99,8 +99,8 @@ impl<D: Disk> Driver<D> {
         }
     }
 
-    /// The refusal of a command that this executable cannot read, if all members refuse it: one of them, which
-    /// may be this one, does not know its version. None if others apply it.
+    /// Rejects a command of an unknown version if the state lists any member, possibly this one, that does not support
+    /// it: all members then reject it. Returns `None` if other members will apply it.
     fn refuse_unknown(&self, error: &DecodeError) -> Option<Option<Result<Change, Refusal>>> {
         let DecodeError::UnknownVersion { found, .. } = *error else {
             return None;
@@ -109,7 +109,7 @@ impl<D: Disk> Driver<D> {
         Some(Some(Err(refusal)))
     }
 
-    /// Changes who votes. Refused alike on every node: it depends on the applied state alone.
+    /// Applies a configuration change. Rejection depends only on the applied state, so all nodes agree on it.
     fn apply_quorum(&mut self, entry: &ConfChangeV2) -> Result<Change, Refusal> {
         self.state.may_change_quorum(&quorum_change(entry))?;
         let conf = self
@@ -121,21 +121,21 @@ impl<D: Disk> Driver<D> {
         Ok(Change::Quorum)
     }
 
-    /// A leader that votes no more follows at once. No leader removes itself, but a voter that wins an
-    /// election with its own removal in its log commits it. `raft` would let it lead for ever without
-    /// proposals of its own, and panic at the next entry that it persists (raft-rs#584).
+    /// Steps down if this leader is no longer a voter. A leader never proposes its own removal, but it can be elected
+    /// with that entry in its log. raft-rs would keep it as leader, drop its proposals, and panic when it next persists
+    /// an entry (raft-rs#584).
     fn step_down_if_removed(&mut self) {
         let is_removed = !self.state.quorum().is_voter(self.ident.node);
         if self.leads() && is_removed && !self.makes(Mistake::LeaderRemovesItself) {
-            // What an earlier entry of this Ready made a leader say, no follower may (`advance`). That
-            // the removal is committed was said before.
+            // Drop messages queued while applying earlier entries of this `Ready`: `advance` allows them only on a
+            // leader. The commit of the removal has already been broadcast.
             self.raw.raft.msgs.clear();
             let term = self.raw.raft.term;
             self.raw.raft.become_follower(term, raft::INVALID_ID);
         }
     }
 
-    /// The outcome for the request that proposed this entry, or another one in its place.
+    /// Resolves the proposal that is pending at this entry's index, if any.
     fn resolve(
         &mut self,
         entry: &Entry,
@@ -143,26 +143,26 @@ impl<D: Disk> Driver<D> {
     ) -> Option<(RequestId, Outcome)> {
         let (term, request) = self.requests.take_proposal(entry.index)?;
         let outcome = match result {
-            // The index is taken by another leader's entry: ours can never be committed.
+            // Another leader's entry took the index, so the proposal can never commit.
             _ if term != entry.term => Outcome::NotLeader(self.leader()),
             Some(result) => Outcome::Applied {
                 index: entry.index,
                 result,
             },
-            // `raft` puts an empty entry in the place of a change of the quorum that came too early.
+            // raft-rs replaces a premature configuration change with an empty entry.
             None => Outcome::Refused("another voter change was in progress"),
         };
         Some((request, outcome))
     }
 
-    /// Answers reads whose index was applied.
+    /// Resolves the reads whose read index has been applied.
     pub(super) fn answer_reads(&mut self, effects: Sink<'_>) {
         for request in self.requests.readable(self.applied) {
             effects(Effect::Resolved(request, Outcome::Readable(self.applied)));
         }
     }
 
-    /// Lets the log answer requests for a snapshot with what is applied now.
+    /// Makes the applied state available to the log for snapshot requests.
     pub(super) fn offer_snapshot(&mut self) {
         if self.applied == 0 {
             return;
@@ -178,7 +178,7 @@ impl<D: Disk> Driver<D> {
         self.raw.mut_store().set_applied(index, conf, encode);
     }
 
-    /// Takes a snapshot and drops older entries if there are enough of them, or if someone asked.
+    /// Compacts the log on request, or when the entry count or size threshold is reached.
     pub(super) fn compact_if_due(&mut self, effects: Sink<'_>) -> Result<(), Fatal> {
         let since = self.applied - self.snapshot_index;
         let is_long = since >= self.settings.snapshot_every;
@@ -201,12 +201,12 @@ impl<D: Disk> Driver<D> {
         Ok(())
     }
 
-    /// Whether the entries since the last snapshot are larger than they may be.
+    /// Whether the entries since the last snapshot exceed the size limit.
     fn is_log_large(&self) -> bool {
         self.raw.store().bytes_after(self.snapshot_index) > self.settings.log_bytes
     }
 
-    /// The command that is applied for `command`: the same, unless this node's clock is to count.
+    /// Returns `command` unchanged, unless the `ClockApplied` bug is injected.
     fn as_applied(&self, mut command: Command) -> Command {
         if self.makes(Mistake::ClockApplied)
             && let Command::SetGroups(set) = &mut command
@@ -216,14 +216,14 @@ impl<D: Disk> Driver<D> {
         command
     }
 
-    /// Makes the state another than that of the others, for the simulator to see that they report it. Returns
-    /// whether it is another now.
+    /// Applies `command` on this node only, so that the simulator can test divergence detection. Returns whether the
+    /// command was accepted.
     #[cfg(feature = "simulation")]
     pub fn diverge(&mut self, command: &Command) -> bool {
         Arc::make_mut(&mut self.state).apply(command).is_ok()
     }
 
-    /// The mistake of giving a removed member's id away.
+    /// Injects the `IdReused` bug if it is enabled.
     #[cfg(feature = "simulation")]
     fn forget_ids(&mut self) {
         if self.makes(Mistake::IdReused) {

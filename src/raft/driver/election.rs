@@ -1,20 +1,19 @@
-//! Election timeouts, drawn by us from a seed: `raft` draws from the thread's generator, and then no
-//! run could be repeated.
+//! Seeded election timeouts. raft-rs uses the thread-local RNG, which would make runs irreproducible.
 
 use raft::{Raft, StateRole, Storage};
 
-/// When this node campaigns.
+/// A node's randomized election timeout.
 pub(super) struct Election {
     rng: fastrand::Rng,
-    /// The shortest timeout.
+    /// The minimum timeout.
     least: usize,
     ticks: usize,
-    /// Term, role and leader when the timeout was drawn: a change of any is a reason to draw again.
+    /// Term, role and leader when the timeout was drawn. It is redrawn when any of them changes.
     drawn_for: Option<(u64, StateRole, u64)>,
 }
 
 impl Election {
-    /// The timeouts of a node that campaigns after `least` ticks at the earliest.
+    /// Creates a generator of timeouts of at least `least` ticks.
     pub(super) fn new(seed: u64, least: usize) -> Self {
         Self {
             rng: fastrand::Rng::with_seed(seed),
@@ -24,7 +23,7 @@ impl Election {
         }
     }
 
-    /// Puts our timeout in place of the one that `raft` may have drawn since. After every step.
+    /// Overrides any timeout that raft-rs has drawn. Must be called after every step.
     pub(super) fn pin<S: Storage>(&mut self, raft: &mut Raft<S>) {
         let now = (raft.term, raft.state, raft.leader_id);
         if self.drawn_for != Some(now) {
@@ -34,7 +33,8 @@ impl Election {
         raft.set_randomized_election_timeout(self.ticks);
     }
 
-    /// After a tick: a node that campaigned in vain draws again, or two that drew the same would meet for ever.
+    /// Must be called after every tick. Redraws after a failed campaign, because two nodes with equal timeouts could
+    /// otherwise split the vote indefinitely.
     pub(super) fn ticked<S: Storage>(&mut self, raft: &Raft<S>) {
         if raft.election_elapsed == 0 && raft.state != StateRole::Leader {
             self.draw();

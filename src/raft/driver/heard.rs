@@ -1,4 +1,4 @@
-//! What a driver remembers of each peer: when it heard of it last, and what it has heard it promise.
+//! Per-peer activity: the time of the last message, and the votes and acknowledgments received.
 
 use raft::eraftpb::{EntryType, Message, MessageType};
 use raft::{GetEntriesContext, Storage as _};
@@ -9,20 +9,20 @@ use crate::membership::promises::{OwnLog, Promise, Promised};
 use crate::raft::disk::Disk;
 use crate::raft::log::OpenError;
 
-/// A peer that was heard of.
+/// The observed activity of one peer.
 #[derive(Clone, Copy, Default)]
 pub(super) struct Heard {
-    /// When, in ticks.
+    /// The tick at which the last message arrived.
     pub(super) tick: u64,
     pub(super) promised: Promised,
 }
 
 impl Heard {
-    /// Notes a message.
+    /// Records a message from the peer.
     pub(super) fn note(&mut self, tick: u64, incarnation: Incarnation, message: &Message) {
         self.tick = tick;
         let promise = match message.get_msg_type() {
-            // Of a term that its sender may never enter: nothing is written for them.
+            // Pre-votes are not persisted, and carry a term that the sender may never enter.
             MessageType::MsgRequestPreVote | MessageType::MsgRequestPreVoteResponse => {
                 return self.promised.note(incarnation, 0, Promise::Nothing);
             }
@@ -30,7 +30,7 @@ impl Heard {
                 Promise::Acknowledges(message.index)
             }
             MessageType::MsgRequestVoteResponse if !message.reject => Promise::Votes,
-            // For itself.
+            // A candidate votes for itself.
             MessageType::MsgRequestVote => Promise::Votes,
             _ => Promise::Nothing,
         };
@@ -39,17 +39,17 @@ impl Heard {
 }
 
 impl<D: Disk> Driver<D> {
-    /// What this node has heard each peer promise since it has started.
+    /// Returns the votes and acknowledgments received from each peer since this node started.
     #[must_use]
     pub fn heard_promises(&self) -> Vec<(NodeId, Promised)> {
         let heard = self.heard.iter();
         heard.map(|(node, heard)| (*node, heard.promised)).collect()
     }
 
-    /// The log as it was opened, before the first turn.
+    /// Summarizes the local Raft log. Call it before the first turn.
     ///
     /// # Errors
-    /// The log contradicts itself.
+    /// The log is inconsistent.
     pub fn own_log(&self) -> Result<OwnLog, OpenError> {
         let log = self.raw.store();
         let hard = log.hard_state();

@@ -1,65 +1,64 @@
-//! Mistakes that a driver can be set to make, so that the simulator shows that it would find them.
+//! Bugs that can be injected into the driver to verify that the simulator detects them.
 //!
-//! Only with the feature `simulation`; without it [`Mistake`] has the same names and nobody can ask
-//! for one.
+//! [`Mistake`] is always defined, but injection requires the `simulation` feature.
 
-/// A mistake that others have made.
+/// An injectable bug, modeled on a known pitfall of Raft implementations.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Mistake {
-    /// Votes and acknowledgements leave before what they promise is written.
+    /// Votes and acknowledgments are sent before they are persisted.
     SendBeforePersist,
-    /// Nothing is synced.
+    /// Writes are never synced.
     SkippedSync,
     /// The vote is not written.
     VoteNotPersisted,
-    /// A snapshot says that it is of the commit index, and holds what was applied (Qdrant).
+    /// A snapshot of the applied state is labeled with the commit index (Qdrant).
     SnapshotAtCommit,
-    /// Entries that were overwritten by shorter ones stay on the disk (raft-rs#428).
+    /// Stale entries remain on disk when a shorter suffix overwrites them (raft-rs#428).
     SuffixNotTruncated,
-    /// A removed member's id is given to the next one.
+    /// A removed member's ID is reused.
     IdReused,
     /// An entry is applied twice.
     AppliedTwice,
-    /// A read is answered without asking a quorum.
+    /// A read is served without quorum confirmation.
     ReadWithoutQuorum,
     /// Reads share one context (etcd#20418).
     ContextReused,
-    /// A change of the quorum is proposed while another is pending.
+    /// A configuration change is proposed while another is pending.
     ConfChangeWhilePending,
     /// The leader removes itself (raft-rs#584).
     LeaderRemovesItself,
-    /// Nothing is reported to Raft of what became of a snapshot.
+    /// The outcome of a snapshot transfer is not reported to Raft.
     LostSnapshotReport,
-    /// A write or a sync that failed is taken for one that was done.
+    /// A failed write or sync is treated as successful.
     DiskErrorIgnored,
     /// A joint configuration is never left.
     JointNeverLeft,
-    /// Messages of another cluster are heard.
+    /// Messages from another cluster are accepted.
     OtherClusterHeard,
-    /// Messages for another node are heard.
+    /// Messages for another node are accepted.
     OtherAddresseeHeard,
-    /// Members that were removed are heard.
+    /// Messages from removed members are accepted.
     RemovedHeard,
-    /// Earlier starts of a member are heard.
+    /// Messages from stale incarnations are accepted.
     OldStartHeard,
-    /// What a message says is not checked.
+    /// Message contents are not validated.
     MalformedHeard,
-    /// A node campaigns without asking whether it could win.
+    /// Pre-vote is disabled.
     NoPreVote,
-    /// A leader does not look whether a quorum hears it.
+    /// The leader's quorum check is disabled.
     NoQuorumCheck,
-    /// What a command does depends on the clock of the node that applies it.
+    /// A command's effect depends on the local clock.
     ClockApplied,
-    /// A command is proposed, and carried out, before every member knows it.
+    /// A command is proposed and applied before every member supports it.
     UnknownCommandApplied,
-    /// A command that a node does not know is skipped.
+    /// An unknown command is skipped.
     UnknownCommandSkipped,
     /// States at the same index are not compared.
     StatesNotCompared,
 }
 
 impl Mistake {
-    /// Every mistake.
+    /// All injectable bugs.
     pub const ALL: [Self; 25] = [
         Self::SendBeforePersist,
         Self::SkippedSync,

@@ -1,11 +1,10 @@
-//! The driver: one node's Raft, as a function from events to effects.
+//! The Raft driver: runs Raft for one node, as a function from events to effects.
 //!
-//! [`Driver::turn`] takes what happened and gives what is to be done; it asks for no time, starts no
-//! thread and opens no socket, so the simulator runs the very code that a node runs. It writes to its
-//! disk itself, since what may be sent depends on what was written: `ready` has that order.
+//! [`Driver::turn`] uses no clock, thread or socket, so the simulator runs the production code. The driver does write
+//! to its disk, because sends must be ordered relative to writes (see `ready`).
 //!
-//! Called by `raft::thread` on a thread of its own, and by `tests/sim`. README.md beside this file is
-//! the overview, with the rules D1 to D21 and the test of each.
+//! It is called by `raft::thread` and `tests/sim`. The README.md in this directory has an overview, and lists the
+//! invariants D1 to D21 with their tests.
 
 mod apply;
 mod election;
@@ -43,19 +42,18 @@ pub use self::settings::{
     CHECKPOINT_EVERY, ELECTION_TICKS, HEARTBEAT_TICKS, MAX_INFLIGHT_MESSAGES, Settings,
 };
 
-/// Why a driver ended. It never turns again, and nothing more may be sent in its name.
+/// An error that stops the driver permanently. The node must send no further Raft messages.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Fatal {
-    /// The disk failed: what it holds is unknown.
+    /// The disk failed, and its content is unknown.
     #[error("disk failure: {0}")]
     Disk(#[from] DiskError),
-    /// An entry that this executable cannot read was committed. Skipping it would make this node's
-    /// state another than the others'.
+    /// A committed entry cannot be decoded. Skipping it would make this node's state diverge.
     #[error("failed to apply Raft entry {index}: {error}")]
     Entry {
-        /// Its index.
+        /// The entry's index.
         index: u64,
-        /// What is wrong with it.
+        /// The decoding error.
         error: String,
     },
     /// Raft itself failed.
@@ -63,7 +61,7 @@ pub enum Fatal {
     Raft(String),
 }
 
-/// The Raft of one node. See the module.
+/// The Raft instance of one node.
 pub struct Driver<D: Disk> {
     raw: RawNode<Log<D>>,
     settings: Settings,
@@ -76,30 +74,30 @@ pub struct Driver<D: Disk> {
     requests: Requests,
     role: Role,
     ticks: u64,
-    /// When each peer was last heard of, and what it has promised.
+    /// The last contact, votes and acknowledgments of each peer.
     heard: BTreeMap<NodeId, Heard>,
-    /// The last hashes of the state, by index.
+    /// Recent state hashes, by index.
     checkpoints: BTreeMap<u64, u64>,
-    /// The requests for a snapshot in this turn.
+    /// Compaction requests received in this turn.
     compactions: Vec<RequestId>,
-    /// What a message said that ends it.
+    /// Set when a message reveals that the local log has lost entries.
     lost: Option<Fatal>,
-    /// Why it ended.
+    /// The error that stopped the driver.
     ended: Option<Fatal>,
 }
 
-/// Where the effects of a turn go, in their order.
+/// Receives a turn's effects in order.
 type Sink<'a> = &'a mut dyn FnMut(Effect);
 
 impl<D: Disk> Driver<D> {
-    /// Handles `events`, and then everything that follows from them.
+    /// Processes `events` and all resulting Raft work.
     ///
-    /// Effects come out while the turn runs: a message that must not leave before a write comes out
-    /// after it. When this returns, every event is handled and all that is to be sent was given.
+    /// Effects are emitted during the turn, and a message that depends on a write is emitted after that write. On
+    /// return, all events have been handled and all messages emitted.
     ///
     /// # Errors
-    /// The driver is at its end. Effects that came out before are valid; requests without an answer
-    /// are unknown.
+    /// The driver has stopped permanently. Effects already emitted remain valid, and unresolved requests have an
+    /// unknown outcome.
     pub fn turn(
         &mut self,
         events: &mut dyn Iterator<Item = Event>,
@@ -151,11 +149,12 @@ impl<D: Disk> Driver<D> {
         self.raw.tick();
         self.election.ticked(&self.raw.raft);
         if self.is_alone() && !self.leads() {
-            // Waiting is for a node that might hear of a leader; committed changes of the quorum come first.
+            // A sole voter need not wait for the election timeout. The campaign has no effect until committed
+            // configuration changes are applied.
             let _too_early = self.raw.campaign();
         }
-        // Silence is news too, and makes no Ready on a node that does not vote. A new term is reported
-        // after it is written.
+        // A leader timeout produces no `Ready` on a learner, so report it here. A new term is reported only after it is
+        // persisted.
         if self.term() == self.role.term && !self.leads() {
             self.report_role(effects);
         }
@@ -202,12 +201,12 @@ impl<D: Disk> Driver<D> {
         {
             effects(Effect::Diverged(from, index));
         }
-        // An error here says that the message came too late to mean anything.
+        // An error here only means that the message is stale.
         let _late = self.raw.step(message);
     }
 
-    /// Whether the leader counts on entries that are not there. It commits on this node what this node
-    /// has acknowledged: so its log was lost, and it must not vote.
+    /// Whether a heartbeat commits entries that this node lacks. The leader caps the commit index at the entries that
+    /// this node has acknowledged, so the log has lost data and the node must not vote.
     fn has_lost_its_log(&self, message: &Message) -> bool {
         message.get_msg_type() == MessageType::MsgHeartbeat
             && message.term >= self.term()
@@ -242,7 +241,7 @@ impl<D: Disk> Driver<D> {
         self.raw.report_snapshot(peer.0, status);
     }
 
-    /// Puts messages in envelopes. Each belongs to the lane that its loss would hurt least.
+    /// Wraps each message in an envelope and emits it on the lane for its type.
     fn send(&mut self, messages: Vec<Message>, effects: Sink<'_>) {
         let checkpoint = self.checkpoints.last_key_value();
         let checkpoint = checkpoint.map(|(index, hash)| (*index, *hash));
@@ -289,14 +288,14 @@ impl<D: Disk> Driver<D> {
         self.raw.raft.state == StateRole::Leader
     }
 
-    /// Whether nobody else votes, as far as this node has applied: then nobody else can lead.
+    /// Whether this node is the only voter in the applied configuration.
     fn is_alone(&self) -> bool {
         let quorum = self.state.quorum();
         !quorum.is_joint() && quorum.voters.iter().eq([&self.ident.node])
     }
 
-    /// The leader, as far as this node has heard lately. `raft` remembers a leader for ever on a node
-    /// that does not vote, since that one never campaigns.
+    /// The current leader, if it was in contact recently. On a learner, which never campaigns, raft-rs retains the
+    /// leader indefinitely.
     fn leader(&self) -> Option<NodeId> {
         let raft = &self.raw.raft;
         let is_silent = !self.leads() && raft.election_elapsed >= 2 * self.settings.election_ticks;
@@ -304,7 +303,7 @@ impl<D: Disk> Driver<D> {
         (leader != raft::INVALID_ID && !is_silent).then_some(NodeId(leader))
     }
 
-    /// The message in an envelope that was refused, if it is a mistake of this driver to hear it.
+    /// Decodes a rejected message if an injected bug disables the check that rejected it.
     fn heard_anyway(&self, envelope: &Envelope, refusal: MessageRefusal) -> Option<Message> {
         let mistake = match refusal {
             MessageRefusal::Cluster => Mistake::OtherClusterHeard,
@@ -319,12 +318,12 @@ impl<D: Disk> Driver<D> {
         prost_for_raft::Message::decode(message).ok()
     }
 
-    /// Whether this driver is to make this mistake, to see whether the simulator finds it.
+    /// Whether the simulator has injected this bug.
     fn makes(&self, mistake: Mistake) -> bool {
         self.settings.makes(mistake)
     }
 
-    /// Returns what was applied so far.
+    /// Returns the applied state.
     #[must_use]
     pub fn state(&self) -> &Arc<State> {
         &self.state
@@ -342,7 +341,7 @@ impl<D: Disk> Driver<D> {
         self.raw.raft.raft_log.committed
     }
 
-    /// The index of the first entry that is still there.
+    /// The index of the first entry that has not been compacted.
     #[must_use]
     pub fn first_index(&self) -> u64 {
         self.raw.raft.raft_log.first_index()
@@ -354,7 +353,7 @@ impl<D: Disk> Driver<D> {
         self.raw.raft.raft_log.last_index()
     }
 
-    /// The term.
+    /// The current term.
     #[must_use]
     pub fn term(&self) -> u64 {
         self.raw.raft.term
@@ -366,30 +365,30 @@ impl<D: Disk> Driver<D> {
         self.role
     }
 
-    /// Which node this is, and which start of it.
+    /// This node's cluster, ID and incarnation.
     #[must_use]
     pub fn ident(&self) -> &Ident {
         &self.ident
     }
 
-    /// Which start of the node this is.
+    /// This node's incarnation, which increases with every start.
     #[must_use]
     pub fn incarnation(&self) -> Incarnation {
         self.ident.incarnation
     }
 
-    /// Begins to count what the disk takes in `registry`.
+    /// Registers the disk's metrics.
     pub fn register(&mut self, registry: &Registry) {
         self.raw.mut_store().register(registry);
     }
 
-    /// Returns how many writes and how many of them synced the disk has done.
+    /// Returns the number of batches written, and the number of those that were synced.
     #[must_use]
     pub fn writes(&self) -> (u64, u64) {
         (self.raw.store().writes(), self.raw.store().syncs())
     }
 
-    /// Entries from `from` on that are committed and still there: index, term and encoding.
+    /// Returns the index, term and encoding of the retained committed entries, starting at `from`.
     #[must_use]
     pub fn entries(&self, from: u64) -> Vec<(u64, u64, Bytes)> {
         let low = from.max(self.first_index());
@@ -408,7 +407,7 @@ impl<D: Disk> Driver<D> {
             .collect()
     }
 
-    /// What others see of this driver.
+    /// Returns the driver's current status.
     #[must_use]
     pub fn standing(&self) -> Standing {
         Standing {
@@ -420,7 +419,7 @@ impl<D: Disk> Driver<D> {
         }
     }
 
-    /// Returns how far each peer is, as a leader sees it; nothing from others.
+    /// Returns each peer's replication progress. Empty unless this node is the leader.
     #[must_use]
     pub fn progress(&self) -> Vec<Progress> {
         if !self.leads() {

@@ -1,4 +1,4 @@
-//! How a driver begins: a log is founded or joined, and opened.
+//! Driver startup: initializes the Raft log for a bootstrap or a join, and opens it.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -16,14 +16,14 @@ use crate::raft::log::{Ident, Log, OpenError};
 use crate::raft::snapshot::{self, BadSnapshot};
 use crate::topology::state::State;
 
-/// The index of the snapshot that founds a cluster. Not 0: a joiner that replays a log from its very
-/// beginning would never hear which node is the first voter.
+/// Index of the bootstrap snapshot. It is nonzero so that joining nodes need a snapshot: replaying the log alone would
+/// not reveal the first voter.
 const FOUNDING_INDEX: u64 = 1;
-/// The term of that snapshot.
+/// Term of the bootstrap snapshot.
 const FOUNDING_TERM: u64 = 1;
 
 impl<D: Disk> Driver<D> {
-    /// Makes `disk` the directory of the first node of a cluster whose first state is `state`.
+    /// Initializes `disk` for the bootstrap node of a cluster with the initial state `state`.
     ///
     /// # Errors
     /// The disk failed.
@@ -42,7 +42,7 @@ impl<D: Disk> Driver<D> {
         Log::found(disk, &ident, &snapshot)
     }
 
-    /// Makes `disk` the directory of a node that was given the id `node` and knows nothing yet.
+    /// Initializes `disk` with an empty log for a joining node that was assigned the ID `node`.
     ///
     /// # Errors
     /// The disk failed.
@@ -55,15 +55,14 @@ impl<D: Disk> Driver<D> {
         Log::join(disk, &ident)
     }
 
-    /// Starts the node whose directory `disk` is, as its next incarnation.
+    /// Opens the Raft log on `disk` and increments the node's incarnation.
     ///
     /// # Errors
-    /// The disk cannot be read, is empty, or holds what no node of ours has written: then the node
-    /// must not start, since it may have forgotten what it promised. [`OpenError::Newer`] if a later version
-    /// wrote it: then nothing is changed.
+    /// The disk is unreadable, empty or corrupt. The node must not use the log, because it may have lost votes or
+    /// acknowledged entries. [`OpenError::Newer`] if a newer version wrote the log, which is left unchanged.
     pub fn open(disk: D, settings: Settings) -> Result<Self, OpenError> {
         let mut log = Log::read(disk)?;
-        // Before this start is counted: a log of a later version stays as it is.
+        // Decode the state before incrementing the incarnation, so that a newer version's log is not modified.
         state_of(&log)?;
         log.count_start()?;
         if settings.makes(Mistake::DiskErrorIgnored) {
@@ -72,7 +71,7 @@ impl<D: Disk> Driver<D> {
         Self::of(log, settings)
     }
 
-    /// The driver of `log`, whose start was counted or which will never be run.
+    /// Creates a driver for `log`. The incarnation must have been incremented, unless the driver will never run.
     pub(super) fn of(log: Log<D>, settings: Settings) -> Result<Self, OpenError> {
         let ident = log.ident().clone();
         let meta = log.snapshot_meta();
@@ -106,7 +105,7 @@ impl<D: Disk> Driver<D> {
     }
 }
 
-/// The state that the log begins from.
+/// Decodes the state in the log's snapshot.
 fn state_of<D: Disk>(log: &Log<D>) -> Result<State, OpenError> {
     let meta = log.snapshot_meta();
     if meta.index == 0 {

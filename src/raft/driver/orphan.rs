@@ -1,6 +1,6 @@
-//! A log whose cluster is lost: what it says in the end, for another cluster to be founded from it.
+//! Replays the Raft log of a lost cluster, so that a new cluster can be bootstrapped from its final state.
 //!
-//! Read by `raft::recovery` alone, while no node runs. Nothing is written, and no start is counted.
+//! Used only by `raft::recovery`, while the nodes are stopped. It writes nothing, not even a new incarnation.
 
 use std::sync::Arc;
 
@@ -11,24 +11,24 @@ use crate::raft::disk::Disk;
 use crate::raft::log::{Ident, Log, OpenError, Position};
 use crate::topology::state::State;
 
-/// A log of a node that will never run on it again, with all of its entries applied.
+/// The Raft log of a lost cluster's node, with all entries applied.
 pub struct Orphan<D: Disk> {
     ident: Ident,
     state: Arc<State>,
     end: Position,
     commit: u64,
-    /// Nobody else may open its disk meanwhile.
+    /// Holds the disk's lock.
     held: Option<Driver<D>>,
 }
 
 impl<D: Disk> Orphan<D> {
-    /// Reads the log on `disk` and applies every entry, committed or not. What was acknowledged was
-    /// committed, and an entry may be committed without this node having heard of it: so all of them
-    /// count. One that was not committed in the end is a change whose outcome was reported as unknown.
+    /// Reads the log on `disk` and applies every entry, even beyond the commit index.
+    ///
+    /// An entry may have been committed and acknowledged without this node's knowledge. Applying an entry that never
+    /// committed is safe, because its outcome was reported as unknown.
     ///
     /// # Errors
-    /// The disk cannot be read, is empty, or holds what no node of ours has written or what only a later
-    /// executable understands.
+    /// The disk is unreadable, empty or corrupt, or was written by a newer version.
     pub fn read(disk: D) -> Result<Self, OpenError> {
         let log = Log::read(disk)?;
         let end = log.end();
@@ -54,31 +54,31 @@ impl<D: Disk> Orphan<D> {
         })
     }
 
-    /// Closes the disk, which others may open from now on. What was read stays.
+    /// Closes the disk and releases its lock. The replayed state remains available.
     pub fn give_disk_back(&mut self) {
         self.held = None;
     }
 
-    /// Whose log it is, and how often it was opened.
+    /// The log's cluster, node and incarnation.
     #[must_use]
     pub fn ident(&self) -> &Ident {
         &self.ident
     }
 
-    /// The state after the last entry. It has no members if the node had joined and heard nothing yet.
+    /// The state after the last entry. It has no members if the node never received its first snapshot.
     #[must_use]
     pub fn state(&self) -> &Arc<State> {
         &self.state
     }
 
-    /// Returns where the log ends. Of two logs of one cluster, the one with the later term, or with the later
-    /// index in the same term, holds everything that was committed and is in the other.
+    /// Returns the position of the last entry. Of two logs of one cluster, the one with the greater (term, index)
+    /// contains every committed entry of the other.
     #[must_use]
     pub fn end(&self) -> Position {
         self.end
     }
 
-    /// The last entry that the node knew to be committed.
+    /// The node's last known commit index.
     #[must_use]
     pub fn commit(&self) -> u64 {
         self.commit

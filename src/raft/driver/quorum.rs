@@ -1,4 +1,4 @@
-//! What a leader proposes, and when it must not: commands, changes of the quorum, reads.
+//! Validates and submits leader requests: proposals, configuration changes and reads.
 
 use bytes::Bytes;
 use raft::Error;
@@ -12,7 +12,7 @@ use crate::raft::quorum::conf_change;
 use crate::topology::commands::Command;
 use crate::topology::model::quorum::{QuorumChange, QuorumRole};
 
-/// Why `raft` drops a proposal.
+/// The reasons for which raft-rs drops a proposal.
 const DROPPED: &str = "a leadership transfer is in progress, or too many entries are uncommitted";
 
 impl<D: Disk> Driver<D> {
@@ -46,7 +46,7 @@ impl<D: Disk> Driver<D> {
         Ok(())
     }
 
-    /// Whether a proposal of this node may be taken now.
+    /// Checks that this node is the leader and has capacity for another proposal.
     fn must_lead(&self) -> Result<(), Outcome> {
         if !self.leads() {
             return Err(Outcome::NotLeader(self.leader()));
@@ -64,7 +64,7 @@ impl<D: Disk> Driver<D> {
         }
     }
 
-    /// The entry that was just appended is the request's.
+    /// Associates `request` with the entry that was just appended.
     fn note_proposal(&mut self, request: RequestId, effects: Sink<'_>) {
         let (index, term) = (self.last_index(), self.term());
         if let Some(lost) = self.requests.proposed(index, term, request) {
@@ -133,7 +133,7 @@ impl<D: Disk> Driver<D> {
         Ok(())
     }
 
-    /// Whether `peer` was heard of lately, or is this node.
+    /// Whether `peer` is this node or has sent a message recently.
     fn is_heard(&self, peer: NodeId) -> bool {
         let heard = self.heard.get(&peer);
         let silent_ticks = 2 * self.settings.election_ticks as u64;
@@ -141,8 +141,8 @@ impl<D: Disk> Driver<D> {
             || heard.is_some_and(|heard| self.ticks - heard.tick <= silent_ticks)
     }
 
-    /// Leaves a joint configuration as soon as it can be, which is a leader's duty: the leader that entered it
-    /// may be gone. A leader that would not be a voter afterwards hands over first.
+    /// Leaves a joint configuration as soon as possible. Any leader does this, because the one that entered it may have
+    /// failed. A leader that would stop being a voter transfers leadership first.
     pub(super) fn leave_joint(&mut self) {
         let quorum = self.state.quorum();
         let is_busy = self.raw.raft.has_pending_conf() || self.raw.raft.lead_transferee.is_some();
@@ -166,7 +166,7 @@ impl<D: Disk> Driver<D> {
         let outcome = if !self.leads() {
             Outcome::NotLeader(self.leader())
         } else if !self.raw.raft.commit_to_current_term() {
-            // `raft` would drop the question without a word.
+            // raft-rs would silently drop the read request.
             Outcome::Refused("the leader has not committed an entry in its term yet")
         } else if self.requests.ask(request) {
             return;
@@ -176,7 +176,7 @@ impl<D: Disk> Driver<D> {
         effects(Effect::Resolved(request, outcome));
     }
 
-    /// Asks a quorum once for all reads of this turn.
+    /// Issues one read index request for all reads of this turn.
     pub(super) fn ask_quorum(&mut self, effects: Sink<'_>) {
         if !self.leads() {
             for request in self.requests.lose_reads() {

@@ -1,16 +1,16 @@
-//! The order of a Ready: what is written before what is sent, and what is applied after both.
+//! `Ready` processing: the order of writes, sends and applies.
 //!
-//! The order is `raft`'s own contract for one thread (`RawNode`, thesis §10.2.1):
+//! The order is the single-threaded contract of raft-rs (`RawNode`; Raft thesis §10.2.1):
 //!
-//! 1. a leader's messages leave: its followers may write while it does (after the write if the term or
-//!    the vote is new: a lone voter leads before anything is written);
-//! 2. snapshot, entries and hard state are written in one batch, synced if anything depends on it;
-//! 3. what promises something of that batch leaves: votes and acknowledgements;
-//! 4. reads whose quorum answered are noted;
-//! 5. committed entries are applied;
-//! 6. `advance`: the new commit index is noted, unsynced, and what it allows is sent and applied.
+//! 1. Send the leader's messages, so that followers write in parallel. If the term or vote is new, send them after step
+//!    2, because a sole voter becomes leader before anything is persisted.
+//! 2. Write the snapshot, entries and hard state in one batch, synced if required.
+//! 3. Send the messages that depend on that batch: votes and acknowledgments.
+//! 4. Record the reads that a quorum has confirmed.
+//! 5. Apply committed entries.
+//! 6. Call `advance`, write the new commit index without syncing, and process the resulting messages and entries.
 //!
-//! Between `ready` and `advance` nothing else reaches `raft`.
+//! No events are passed to raft-rs between `ready` and `advance`.
 
 use raft::eraftpb::{HardState, Snapshot};
 
@@ -21,7 +21,7 @@ use crate::raft::event::{Effect, Outcome};
 use crate::raft::snapshot;
 
 impl<D: Disk> Driver<D> {
-    /// Handles Readys until there is none.
+    /// Processes each `Ready` until none remains.
     pub(super) fn settle(&mut self, effects: Sink<'_>) -> Result<(), Fatal> {
         while self.raw.has_ready() {
             self.ready(effects)?;
@@ -76,15 +76,15 @@ impl<D: Disk> Driver<D> {
         Ok(())
     }
 
-    /// Whether `hard` holds a term or a vote that is not written yet. Then nothing may leave before it is,
-    /// not even what a leader says: a lone voter leads in the very step in which it campaigns, and were its
-    /// vote lost, another could lead in the same term.
+    /// Whether `hard` has a term or vote that is not persisted yet. If so, even leader messages must wait for the
+    /// write: a sole voter becomes leader in the step in which it campaigns, and losing its vote would allow a second
+    /// leader in the same term.
     fn is_new_vote(&self, hard: &HardState) -> bool {
         let written = self.raw.store().hard_state();
         (hard.term, hard.vote) != (written.term, written.vote)
     }
 
-    /// Returns what is written of the hard state: all of it, unless forgetting the vote is the mistake.
+    /// Returns the hard state to persist: `hard` itself, unless the `VoteNotPersisted` bug is injected.
     fn promised(&self, hard: &HardState) -> HardState {
         let mut hard = hard.clone();
         if self.makes(Mistake::VoteNotPersisted) {
@@ -93,8 +93,8 @@ impl<D: Disk> Driver<D> {
         hard
     }
 
-    /// A snapshot took the place of the log: the state is its state, and proposals below it are
-    /// unknown, since their entries will never be seen here.
+    /// Restores the state from a received snapshot. Proposals up to its index resolve as unknown, because this node
+    /// will never see their entries.
     fn restore(&mut self, received: &Snapshot, effects: Sink<'_>) -> Result<(), Fatal> {
         let meta = received.get_metadata();
         let state = snapshot::read(meta, received.get_data())

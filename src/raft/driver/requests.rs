@@ -1,23 +1,23 @@
-//! Requests that wait for their outcome: proposals for their index, reads for a quorum and an index.
+//! Tracks pending proposals and linearizable reads.
 
 use std::collections::BTreeMap;
 
 use crate::ids::{Incarnation, NodeId};
 use crate::raft::event::RequestId;
 
-/// Ticks that a read waits for a quorum: as long as a leader may believe that it still leads.
+/// Timeout for quorum confirmation of a read: the time that an isolated leader can take to step down by default.
 const READ_TICKS: u64 = 20;
 
-/// Proposals and reads under way, each at most `max`.
+/// Pending proposals and reads, at most `max` of each.
 pub(super) struct Requests {
     max: usize,
-    /// By index: the term in which it was proposed, and by which request.
+    /// The term and request of each proposal, by log index.
     proposals: BTreeMap<u64, (u64, RequestId)>,
-    /// Reads of this turn, which no quorum was asked for yet.
+    /// Reads of this turn that have no read index request yet.
     asked: Vec<RequestId>,
-    /// By context: reads that a quorum was asked for, and at which tick.
+    /// Reads awaiting quorum confirmation, with the tick of the request, by context.
     unconfirmed: BTreeMap<Vec<u8>, (u64, Vec<RequestId>)>,
-    /// By index: reads that may be answered once it is applied.
+    /// Confirmed reads, by the index that must be applied before they are served.
     confirmed: BTreeMap<u64, Vec<RequestId>>,
     reads: usize,
     node: NodeId,
@@ -40,13 +40,12 @@ impl Requests {
         }
     }
 
-    /// Whether as many proposals wait as may.
+    /// Whether the limit of pending proposals has been reached.
     pub(super) fn is_full(&self) -> bool {
         self.proposals.len() >= self.max
     }
 
-    /// A proposal became the entry of this index and term, unless another takes its place. Gives back
-    /// whose proposal had the index in an earlier term: that one is lost.
+    /// Records a proposal at `index` and `term`. Returns the proposal of an earlier term that it displaces, if any.
     pub(super) fn proposed(
         &mut self,
         index: u64,
@@ -57,19 +56,19 @@ impl Requests {
         before.map(|(_, request)| request)
     }
 
-    /// The proposal that waits for this index, with its term.
+    /// Removes the proposal pending at `index`, and returns it with its term.
     pub(super) fn take_proposal(&mut self, index: u64) -> Option<(u64, RequestId)> {
         self.proposals.remove(&index)
     }
 
-    /// The proposals up to `index`, whose entries will not be seen.
+    /// Removes and returns the proposals up to `index`, which a snapshot has skipped.
     pub(super) fn skip_to(&mut self, index: u64) -> Vec<RequestId> {
         let later = self.proposals.split_off(&(index + 1));
         let skipped = std::mem::replace(&mut self.proposals, later);
         skipped.into_values().map(|(_, request)| request).collect()
     }
 
-    /// Notes a read of this turn; false if there are as many as may be.
+    /// Queues a read for this turn. Returns false if the limit has been reached.
     pub(super) fn ask(&mut self, request: RequestId) -> bool {
         if self.reads >= self.max {
             return false;
@@ -79,9 +78,10 @@ impl Requests {
         true
     }
 
-    /// The reads of this turn, if there are any, become one question to a quorum: its context, unlike
-    /// any other of any node. Were one used twice, a late answer to the first question would confirm
-    /// the second (etcd#20418). `is_reused` is the mistake of doing so.
+    /// Batches this turn's reads, if any, and returns the context for their read index request.
+    ///
+    /// Contexts are unique across nodes and restarts. Otherwise a late response to one request could confirm another
+    /// (etcd#20418). `is_reused` injects that bug.
     pub(super) fn question(&mut self, tick: u64, is_reused: bool) -> Option<Vec<u8>> {
         if self.asked.is_empty() {
             return None;
@@ -100,14 +100,14 @@ impl Requests {
         Some(context)
     }
 
-    /// A quorum answered: the reads of `context` may be answered when `index` is applied.
+    /// Marks the reads of `context` as confirmed by a quorum. They can be served once `index` is applied.
     pub(super) fn confirm_reads(&mut self, context: &[u8], index: u64) {
         if let Some((_, reads)) = self.unconfirmed.remove(context) {
             self.confirmed.entry(index).or_default().extend(reads);
         }
     }
 
-    /// The reads that may be answered now that `applied` is applied.
+    /// Removes and returns the confirmed reads with an index up to `applied`.
     pub(super) fn readable(&mut self, applied: u64) -> Vec<RequestId> {
         let later = self.confirmed.split_off(&(applied + 1));
         let now = std::mem::replace(&mut self.confirmed, later);
@@ -116,7 +116,7 @@ impl Requests {
         reads
     }
 
-    /// The reads that no quorum answered for too long.
+    /// Removes and returns the reads that timed out waiting for a quorum.
     pub(super) fn expired_reads(&mut self, tick: u64) -> Vec<RequestId> {
         let mut expired = Vec::new();
         self.unconfirmed.retain(|_, (asked, reads)| {
@@ -130,7 +130,7 @@ impl Requests {
         expired
     }
 
-    /// The reads that nobody will confirm: this node leads no more.
+    /// Removes and returns all unconfirmed reads, after a loss of leadership.
     pub(super) fn lose_reads(&mut self) -> Vec<RequestId> {
         let mut lost = std::mem::take(&mut self.asked);
         for (_, (_, reads)) in std::mem::take(&mut self.unconfirmed) {

@@ -1,43 +1,42 @@
-//! What a driver is given at its start, and every limit that `raft` leaves open.
+//! Driver settings, and explicit values for the limits of raft-rs.
 
 use raft::{Config, ReadOnlyOption};
 
 use super::mistake::Mistake;
 use crate::ids::NodeId;
 
-/// Ticks between two heartbeats of a leader.
+/// The leader's heartbeat interval, in ticks.
 pub const HEARTBEAT_TICKS: usize = 1;
-/// Ticks without a leader after which a node campaigns at the earliest, unless it is set to wait longer; at the
-/// latest after one less than twice as many. A leader's heartbeats may be late by nine ticks.
+/// The default election timeout `n`, in ticks. The effective timeout is drawn from `n..2n`, so heartbeats may be up to
+/// nine ticks late.
 pub const ELECTION_TICKS: usize = 10;
-/// Messages with entries that may be on the way to a peer.
+/// Maximum number of append messages in flight to one peer.
 pub const MAX_INFLIGHT_MESSAGES: usize = 256;
-/// Bytes of entries in one message.
+/// Maximum size of the entries in one message.
 const MAX_MESSAGE_ENTRIES_BYTES: u64 = 1 << 20;
-/// Bytes of entries that a leader holds uncommitted before it refuses more.
+/// Size of the uncommitted entries above which the leader rejects proposals.
 const MAX_UNCOMMITTED_BYTES: u64 = 4 << 20;
-/// Bytes of committed entries that are applied at once.
+/// Maximum size of the committed entries in one `Ready`.
 const MAX_APPLIED_BYTES: u64 = 1 << 20;
-/// Entries between two hashes of the state that nodes compare.
+/// Number of entries between the state hashes that nodes compare.
 pub const CHECKPOINT_EVERY: u64 = 64;
 
-/// What a driver is given at its start.
+/// Configuration of a driver.
 #[derive(Clone, Debug)]
 pub struct Settings {
-    /// Where election timeouts are drawn from. Different on every node.
+    /// Seed for election timeouts. Must differ between nodes.
     pub seed: u64,
-    /// Ticks without a leader after which the node campaigns at the earliest, and without a quorum after which
-    /// a leader gives up. At least [`ELECTION_TICKS`].
+    /// Minimum election timeout, and the interval of the leader's quorum check. At least [`ELECTION_TICKS`].
     pub election_ticks: usize,
     /// Entries after which a snapshot is taken and older entries are dropped.
     pub snapshot_every: u64,
     /// Entries before the snapshot that are kept for peers that lag, unless they are too large.
     pub keep: u64,
-    /// Bytes of entries after which a snapshot is taken as well, and that the kept ones have at most.
+    /// Log size that also triggers a snapshot, and the maximum size of the entries retained before it.
     pub log_bytes: u64,
-    /// Proposals that may wait for their outcome, and as many reads.
+    /// Maximum number of pending proposals. The same limit applies separately to reads.
     pub pending_max: usize,
-    /// A mistake to make.
+    /// The bug to inject, if any.
     #[cfg(feature = "simulation")]
     pub mistake: Option<Mistake>,
 }
@@ -58,21 +57,20 @@ impl Default for Settings {
 }
 
 impl Settings {
-    /// Whether the driver is to make this mistake.
+    /// Whether this bug is injected.
     #[cfg(feature = "simulation")]
     pub(super) fn makes(&self, mistake: Mistake) -> bool {
         self.mistake == Some(mistake)
     }
 
-    /// Whether the driver is to make this mistake: never.
+    /// Always false: bugs are injected only in simulations.
     #[cfg(not(feature = "simulation"))]
     #[expect(clippy::unused_self, reason = "with the simulation it is used")]
     pub(super) fn makes(&self, _: Mistake) -> bool {
         false
     }
 
-    /// `raft` as we want it: with pre-vote and quorum checks, reads that ask a quorum, and no limit
-    /// left open.
+    /// Returns the raft-rs configuration: pre-vote, quorum checks, quorum-confirmed reads and explicit limits.
     pub(super) fn raft_config(&self, node: NodeId, applied: u64) -> Config {
         let read_only_option = if self.makes(Mistake::ReadWithoutQuorum) {
             ReadOnlyOption::LeaseBased

@@ -1,4 +1,4 @@
-//! What reaches raft and what does not.
+//! Tests of the inbound message filter.
 
 use raft::eraftpb::{Entry, Snapshot};
 
@@ -27,7 +27,7 @@ fn state() -> State {
     })
 }
 
-/// A message of the founder, start 3, to node 2.
+/// A message from node 1, incarnation 3, to node 2.
 fn message(kind: MessageType) -> Message {
     let mut message = Message::default();
     message.set_msg_type(kind);
@@ -69,7 +69,7 @@ fn only_what_nodes_send_each_other_passes() {
         match refused {
             None => passed.push(message.get_msg_type()),
             Some(MessageRefusal::Kind) => {}
-            // An empty snapshot is none.
+            // An empty snapshot is malformed.
             other => assert_eq!((number, other), (7, Some(MessageRefusal::Malformed))),
         }
     }
@@ -151,7 +151,7 @@ fn a_message_agrees_with_its_envelope_and_with_itself() {
     assert_eq!(refusal(&large, None), Some(MessageRefusal::Size));
 }
 
-/// What is said to entries of these indices and terms after entry 7 of term 2.
+/// Filters an append of these (index, term) pairs that follows entry 7 of term 2.
 fn sent(entries: &[(u64, u64)], entry_type: i32) -> Option<MessageRefusal> {
     let mut append = message(MessageType::MsgAppend);
     append.index = 7;

@@ -1,7 +1,7 @@
-//! What a log must be on any disk: random operations from a seed, against raft's own storage in memory,
-//! with restarts and losses of power between them.
+//! Conformance suite for the Raft log on any disk. It compares seeded random operations against the `MemStorage` of
+//! raft-rs, with restarts and power losses in between.
 //!
-//! Run by the tests of the log, of RocksDB and of the simulator's disk. Panics where they differ.
+//! The tests of the log, RocksDB and the simulated disk run it. It panics on any difference.
 
 use fastrand::Rng;
 use raft::eraftpb::{ConfState, Entry, HardState, Snapshot};
@@ -15,18 +15,18 @@ use super::{Ident, Log, Position};
 
 /// A machine with one disk, empty at first.
 pub trait Machine {
-    /// Its disk.
+    /// The disk under test.
     type Disk: Disk;
 
-    /// The disk as it is now. The one that was handed out before has been dropped.
+    /// Opens the disk. The previously returned handle has been dropped.
     fn start(&mut self) -> Self::Disk;
 
-    /// Cuts the power, once the disk has been dropped. Of the batches after the last synced one, the
-    /// first few survive, as many as `draws` says; returns how many are lost.
+    /// Simulates a power loss after the disk has been dropped. A random prefix of the unsynced batches survives.
+    /// Returns the number of lost batches.
     fn cut_power(&mut self, draws: &mut Rng) -> usize;
 }
 
-/// What a log was asked to do, one batch each.
+/// A log operation, which writes at most one batch.
 #[derive(Clone, Debug)]
 enum Operation {
     Persist {
@@ -42,7 +42,7 @@ enum Operation {
 }
 
 impl Operation {
-    /// Whether it is there for good, where its caller asked for that or not.
+    /// Whether the operation must be durable, given whether the caller requested a sync.
     fn is_safe(&self, is_asked: bool) -> bool {
         match self {
             Self::Persist { .. } => is_asked,
@@ -52,14 +52,14 @@ impl Operation {
     }
 }
 
-/// Does `operations` random operations on a new log of `machine`, comparing after each.
+/// Runs `operations` random operations on a new log, comparing it with the reference after each.
 ///
 /// # Panics
-/// The log differs from raft's own, does not open, or lost what was synced.
+/// The log differs from the reference, fails to open, or loses a synced write.
 pub fn check(machine: &mut impl Machine, seed: u64, operations: usize) {
     let mut draws = Rng::with_seed(seed);
     let mut done = begin(machine, &mut draws);
-    // How many of `done` no loss of power may take.
+    // The number of operations in `done` that must survive a power loss.
     let mut safe = done.len();
     let mut starts = 1;
     let mut log = Log::open(machine.start()).expect("a new log opens");
@@ -98,7 +98,7 @@ pub fn check(machine: &mut impl Machine, seed: u64, operations: usize) {
     }
 }
 
-/// Founds or joins, and says what a log that did so is like.
+/// Initializes the log by a bootstrap or a join, and returns the equivalent operations.
 fn begin(machine: &mut impl Machine, draws: &mut Rng) -> Vec<Operation> {
     let mut disk = machine.start();
     if draws.bool() {
@@ -142,7 +142,7 @@ fn apply<D: Disk>(
     }
 }
 
-/// The same in raft's own storage, and what that does not keep.
+/// The reference model: `MemStorage`, plus the data that it does not retain.
 struct Reference {
     storage: MemStorage,
     truncated: Position,
@@ -208,7 +208,7 @@ impl Reference {
         let mut core = self.storage.wl();
         let commit = core.hard_state().commit.max(at.index);
         if is_all && cut >= core.hard_state().commit && cut == at.index {
-            // Raft's own forgets where it was when it is empty, unless it takes it for a snapshot.
+            // An empty `MemStorage` loses its position unless it was emptied by applying a snapshot.
             let received = core.apply_snapshot(snapshot.clone());
             assert!(received.is_ok() || self.snapshot == *snapshot);
         } else {
@@ -237,7 +237,7 @@ impl Reference {
     }
 }
 
-/// Returns what a correct driver might do next.
+/// Generates a random operation that a correct driver could perform next.
 fn draw(draws: &mut Rng, now: &Reference) -> Operation {
     let (hard, last, snapshot_index) = (now.hard(), now.last(), Position::of(&now.snapshot).index);
     match draws.u8(..10) {
@@ -265,14 +265,14 @@ fn draw(draws: &mut Rng, now: &Reference) -> Operation {
     }
 }
 
-/// Returns what a Ready may hold: entries from `before` on, or none of them and the hard state alone.
+/// Generates the contents of a `Ready`: entries after `before`, or only a hard state.
 fn ready(
     draws: &mut Rng,
     hard: &HardState,
     snapshot: Option<Snapshot>,
     before: Position,
 ) -> Operation {
-    // A snapshot of a later term brings its term with it.
+    // A snapshot from a later term advances the current term.
     let old_term = hard.term.max(before.term);
     let term = old_term + u64::from(draws.u8(..3) == 0);
     let mut entries = Vec::new();
@@ -310,7 +310,7 @@ fn ready(
     }
 }
 
-/// A snapshot with any voters and any state.
+/// Generates a snapshot with a random configuration and data.
 fn snapshot(draws: &mut Rng, at: Position) -> Snapshot {
     let mut snapshot = Snapshot {
         data: vec![draws.u8(..); draws.usize(..100)],

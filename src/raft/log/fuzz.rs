@@ -1,4 +1,4 @@
-//! The property of the rows of the Raft log.
+//! Fuzz property for the row encoding of the Raft log.
 
 use prost_for_raft::Message;
 use raft::eraftpb::{Entry, HardState};
@@ -32,7 +32,7 @@ fn written(put: impl FnOnce(&mut Batch)) -> Vec<u8> {
     value.clone()
 }
 
-/// The input is a payload. With its checksum it reads back, but not when it is damaged or under another key.
+/// A payload round-trips, and fails its checksum when corrupted or read under another key.
 fn row(input: &[u8]) {
     let value = |column, key: &[u8]| written(|batch| rows::put(batch, column, key, input.to_vec()));
     let _ = rows::payload(Column::Meta, rows::HARD_KEY, input);

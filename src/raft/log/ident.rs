@@ -1,14 +1,14 @@
-//! Whose log a log is, as its first row says.
+//! The node identity stored in a Raft log.
 
 use crate::ids::{ClusterId, Incarnation, NodeId};
 
-/// Whose log it is.
+/// Identifies the owner of a Raft log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Ident {
     /// The cluster.
     pub cluster: ClusterId,
-    /// The node: fresh with every fresh log, never reused.
+    /// The node ID. Every new log has a new one.
     pub node: NodeId,
-    /// How often the log has been opened.
+    /// The number of times that the log has been opened.
     pub incarnation: Incarnation,
 }

@@ -1,8 +1,7 @@
-//! From the rows of a disk to a log that may be trusted, or to what is wrong with it.
+//! Loads and validates the Raft log.
 //!
-//! Nothing is repaired and nothing is skipped: an entry that was acknowledged and is gone, or a vote that
-//! is forgotten, can make two leaders of one term. The caller sets the directory aside and joins under a
-//! new id.
+//! Invalid rows are never repaired or skipped, because a lost vote or acknowledged entry can produce two leaders in one
+//! term. The caller quarantines the directory and rejoins with a new ID.
 
 use std::collections::BTreeMap;
 
@@ -16,24 +15,24 @@ use super::rows::FORMAT;
 use super::rows::{self, BadRow};
 use super::shape::{self, Position, Shape};
 
-/// A log cannot be opened, or begun.
+/// A Raft log cannot be opened or created.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum OpenError {
     /// The disk failed.
     #[error("disk failure: {0}")]
     Disk(#[from] DiskError),
-    /// What is there is not what was written, or contradicts itself. Never to be repaired.
+    /// The log is damaged or inconsistent, and must not be repaired.
     #[error("the Raft log is corrupt: {0}")]
     Corrupt(String),
     /// Written by another version of gcache.
     #[error("the Raft log has format {found}, but this version of gcache supports format {known}")]
     Format {
-        /// What the log says.
+        /// The log's format version.
         found: u32,
-        /// What this version reads and writes.
+        /// The supported format version.
         known: u32,
     },
-    /// The state in it was written by a later version of gcache. The log is sound, and of use to that version.
+    /// A newer version of gcache wrote the state. The log is intact, and that version can use it.
     #[error(
         "the Raft log was written by a newer version of gcache: version {found} is in use there, but this \
          executable supports versions up to {known}. Nothing was changed: start the newer version again"
@@ -41,16 +40,16 @@ pub enum OpenError {
     Newer {
         /// The version of the state.
         found: u32,
-        /// The highest version that this executable knows.
+        /// The highest supported version.
         known: u32,
     },
-    /// Nothing was founded or joined here.
+    /// The disk contains no log.
     #[error("no Raft log exists")]
     Empty,
-    /// A log cannot begin where one is.
+    /// The disk already contains a log.
     #[error("a Raft log already exists")]
     Occupied,
-    /// A cluster cannot begin from this snapshot.
+    /// The bootstrap snapshot is invalid.
     #[error("failed to bootstrap a cluster: {0}")]
     Unfit(String),
 }
@@ -69,7 +68,7 @@ impl<L> From<OpenError> for Found<L> {
     }
 }
 
-/// All that a log is, as it was written.
+/// The persisted contents of a log.
 #[derive(Debug)]
 pub(super) struct Loaded {
     pub(super) ident: Ident,
@@ -89,14 +88,14 @@ pub(super) fn is_empty(disk: &impl Disk) -> Result<bool, DiskError> {
     Ok(true)
 }
 
-/// Reads and checks everything.
+/// Reads and validates all rows.
 pub(super) fn load(disk: &impl Disk) -> Result<Loaded, OpenError> {
     let log = disk.rows(Column::Log)?;
     let mut meta = Meta(disk.rows(Column::Meta)?.into_iter().collect());
     if log.is_empty() && meta.0.is_empty() {
         return Err(OpenError::Empty);
     }
-    // First: all else is read as this version writes it.
+    // Check the format first, because decoding the other rows depends on it.
     let found = meta.take(rows::FORMAT_KEY, rows::format)?;
     if found != FORMAT {
         return Err(OpenError::Format {
@@ -125,7 +124,7 @@ pub(super) fn load(disk: &impl Disk) -> Result<Loaded, OpenError> {
 impl Loaded {
     fn check(&self) -> Result<(), String> {
         let snapshot = Position::of(&self.snapshot);
-        // A joiner has none until the leader sends one.
+        // A joining node has no snapshot until the leader sends one.
         if self.snapshot != Snapshot::default() {
             shape::check_snapshot(&self.snapshot)?;
         }
@@ -140,7 +139,7 @@ impl Loaded {
         shape.check()?;
         let mut known = self.entries.iter().map(Position::of_entry);
         let there = known.find(|at| at.index == snapshot.index);
-        // Without an entry there the log begins right after the snapshot.
+        // If no entry has the snapshot's index, the log must start right after the snapshot.
         let there = there.unwrap_or(self.truncated);
         if there != snapshot {
             return Err(format!(
@@ -151,7 +150,7 @@ impl Loaded {
     }
 }
 
-/// The rows of `Meta` that nobody has taken yet.
+/// The metadata rows that have not been decoded yet.
 struct Meta(BTreeMap<Vec<u8>, Vec<u8>>);
 
 impl Meta {

@@ -1,9 +1,9 @@
-//! The Raft log: all of it in memory, every change on the disk first.
+//! The Raft log, held in memory and written through to disk.
 //!
-//! It is metadata, a few MiB at most, so the disk is read once, when the log is opened, and only written
-//! from then on. Raft owns the log (`RawNode<Log<D>>`) and reads it as its `Storage`; the driver writes
-//! through `mut_store()`, one atomic batch for each Ready. What the log refuses is a defect of its caller,
-//! and is reported like a failure of the disk: both end the Raft thread.
+//! It contains a few MiB of metadata at most, so the disk is read only when the log is opened. raft-rs owns the log
+//! (`RawNode<Log<D>>`) and reads it through `Storage`. The driver writes through `mut_store()`, one atomic batch per
+//! `Ready`. A rejected write indicates a bug in the caller and is reported as a disk failure, which stops the Raft
+//! thread.
 
 #[cfg(any(test, feature = "simulation"))]
 pub mod conformance;
@@ -32,10 +32,10 @@ pub use load::OpenError;
 pub use rows::FORMAT;
 pub use shape::Position;
 
-/// Makes the state machine's bytes as of the index it was handed in with, however much later.
+/// Lazily encodes the state machine as of a fixed applied index.
 pub type EncodeState = Box<dyn Fn() -> Vec<u8> + Send>;
 
-/// What a snapshot for a peer is made of.
+/// The applied state, from which snapshots for peers are built.
 struct Applied {
     index: u64,
     conf_state: ConfState,
@@ -52,24 +52,23 @@ pub struct Log<D: Disk> {
     entries: Vec<Entry>,
     applied: Option<Applied>,
     failed: Option<DiskError>,
-    /// Failures are ignored: a mistake, for the simulator to find.
+    /// Injected bug for the simulator: ignore write failures.
     is_careless: bool,
     writes: u64,
     syncs: u64,
 }
 
 impl<D: Disk> Log<D> {
-    /// Begins to count what the disk takes in `registry`.
+    /// Registers the disk's metrics.
     pub fn register(&mut self, registry: &Registry) {
         self.disk.register(registry);
     }
 
-    /// Begins the log of a cluster's first node on an empty disk: one synced batch. The cluster begins
-    /// as if all up to `snapshot` had been agreed on, so that a joiner gets that by snapshot too.
+    /// Creates the bootstrap node's log on an empty disk, in one synced batch. The log starts with `snapshot`
+    /// committed, so joining nodes also receive the initial state as a snapshot.
     ///
     /// # Errors
-    /// [`OpenError::Occupied`]; [`OpenError::Unfit`] for a snapshot at index or term 0 or without a
-    /// voter; the disk's.
+    /// [`OpenError::Occupied`], a disk error, or [`OpenError::Unfit`] if the snapshot has index 0, term 0 or no voters.
     pub fn found(disk: &mut D, ident: &Ident, snapshot: &Snapshot) -> Result<(), OpenError> {
         shape::check_snapshot(snapshot).map_err(OpenError::Unfit)?;
         let at = Position::of(snapshot);
@@ -84,10 +83,10 @@ impl<D: Disk> Log<D> {
         begin(disk, ident, &hard, Some(snapshot), at)
     }
 
-    /// Begins the log of a node that joins, on an empty disk: one synced batch. It waits for a snapshot.
+    /// Creates a joining node's log on an empty disk, in one synced batch. It stays empty until a snapshot arrives.
     ///
     /// # Errors
-    /// [`OpenError::Occupied`]; the disk's.
+    /// [`OpenError::Occupied`] or a disk error.
     pub fn join(disk: &mut D, ident: &Ident) -> Result<(), OpenError> {
         begin(
             disk,
@@ -98,21 +97,21 @@ impl<D: Disk> Log<D> {
         )
     }
 
-    /// Reads the log, checks all of it, and [counts this start](Self::count_start).
+    /// Reads and validates the log, and [increments the incarnation](Self::count_start).
     ///
     /// # Errors
-    /// [`OpenError::Empty`] where [`Log::found`] or [`Log::join`] has to come first; all others say why
-    /// this log must not be used.
+    /// [`OpenError::Empty`] if [`Log::found`] or [`Log::join`] must be called first. Any other error means that the log
+    /// must not be used.
     pub fn open(disk: D) -> Result<Self, OpenError> {
         let mut log = Self::read(disk)?;
         log.count_start()?;
         Ok(log)
     }
 
-    /// Counts this start: the incarnation is on the disk, synced and one higher, when this returns.
+    /// Increments the incarnation and syncs it to disk.
     ///
     /// # Errors
-    /// The disk failed, or there were too many starts.
+    /// The disk failed, or the counter overflowed.
     pub fn count_start(&mut self) -> Result<(), OpenError> {
         let starts = self.ident.incarnation.0.checked_add(1);
         let starts = starts
@@ -124,11 +123,10 @@ impl<D: Disk> Log<D> {
         Ok(())
     }
 
-    /// [`Log::open`] without counting a start, so that nothing is written: to read a log. No node may
-    /// run on it before its start is counted.
+    /// Read-only variant of [`Log::open`]. The incarnation must be incremented before a node runs on the log.
     ///
     /// # Errors
-    /// As [`Log::open`]'s.
+    /// Same as [`Log::open`].
     pub fn read(disk: D) -> Result<Self, OpenError> {
         let Loaded {
             ident,
@@ -152,31 +150,31 @@ impl<D: Disk> Log<D> {
         })
     }
 
-    /// From here on takes a write that failed for one that was done: a mistake, for the simulator to find.
+    /// Injects a bug for the simulator: failed writes are treated as successful.
     pub(super) fn ignore_failures(&mut self) {
         self.is_careless = true;
     }
 
-    /// Returns where the log ends.
+    /// Returns the position of the last entry.
     #[must_use]
     pub fn end(&self) -> Position {
         self.last()
     }
 
-    /// Whose log it is, and which start this is.
+    /// The log's cluster, node and incarnation.
     #[must_use]
     pub fn ident(&self) -> &Ident {
         &self.ident
     }
 
-    /// Raft's hard state, as it is on the disk.
+    /// The persisted hard state.
     #[must_use]
     pub fn hard_state(&self) -> &HardState {
         &self.hard
     }
 
-    /// Returns where the last compaction or received snapshot was; index 0 for a joiner that waits for one.
-    /// When the log was opened its index is the one to start applying after.
+    /// Returns the metadata of the last snapshot taken or received. Replay starts after its index, which is 0 on a
+    /// joining node that has no snapshot yet.
     #[must_use]
     pub fn snapshot_meta(&self) -> &SnapshotMetadata {
         self.snapshot.get_metadata()
@@ -188,21 +186,22 @@ impl<D: Disk> Log<D> {
         &self.snapshot.data
     }
 
-    /// Batches written since the log was opened, that of the opening included.
+    /// Number of batches written since the log was opened, including the incarnation update.
     #[must_use]
     pub fn writes(&self) -> u64 {
         self.writes
     }
 
-    /// Those of [`Log::writes`] that were synced.
+    /// Number of [`Log::writes`] that were synced.
     #[must_use]
     pub fn syncs(&self) -> u64 {
         self.syncs
     }
 
-    /// Says that all up to `index` is applied, so that a peer that needs a snapshot gets this state:
-    /// called after every apply. `encode` is kept and called only when a snapshot is asked for, so it
-    /// must hold the state as it is now. An older index than before changes nothing.
+    /// Sets the applied state from which snapshots for peers are built. Call it after every apply.
+    ///
+    /// `encode` runs only when a snapshot is requested, so it must capture the current state. An `index` lower than the
+    /// previous one is ignored.
     pub fn set_applied(&mut self, index: u64, conf_state: ConfState, encode: EncodeState) {
         if self.applied.as_ref().is_none_or(|old| old.index <= index) {
             self.applied = Some(Applied {
@@ -213,8 +212,8 @@ impl<D: Disk> Log<D> {
         }
     }
 
-    /// A snapshot of what is applied, for a peer or for [`Log::compact`]: what the log was opened with
-    /// until [`Log::set_applied`] was called. None before the first snapshot of a joiner.
+    /// Returns a snapshot of the applied state, for a peer or for [`Log::compact`]. Until [`Log::set_applied`] is
+    /// called, this is the stored snapshot. `None` on a joining node that has no snapshot yet.
     #[must_use]
     pub fn applied_snapshot(&self) -> Option<Snapshot> {
         let applied = self.applied.as_ref()?;
@@ -227,15 +226,14 @@ impl<D: Disk> Log<D> {
         Some(snapshot)
     }
 
-    /// Bytes of the entries above `index`.
+    /// Returns the total size of the entries after `index`.
     #[must_use]
     pub fn bytes_after(&self, index: u64) -> u64 {
         let later = self.entries.get(self.offset(index + 1)..);
         later.unwrap_or_default().iter().map(bytes).sum()
     }
 
-    /// Returns how many entries up to `index`, from the last one backwards, have at most `bytes_max`
-    /// together.
+    /// Returns how many entries fit in `bytes_max`, counting backward from `index`.
     #[must_use]
     pub fn fitting(&self, index: u64, bytes_max: u64) -> u64 {
         let earlier = self.entries.get(..self.offset(index + 1));
@@ -266,7 +264,7 @@ impl<D: Disk> Log<D> {
         last.unwrap_or(self.truncated)
     }
 
-    /// Returns where among the entries the one at `index`, above the truncated one, is or would be.
+    /// Converts a log index above the truncation point to an offset in `entries`.
     fn offset(&self, index: u64) -> usize {
         usize::try_from(index.saturating_sub(self.truncated.index + 1)).unwrap_or(usize::MAX)
     }
@@ -280,7 +278,7 @@ impl<D: Disk> Log<D> {
         Some(Position { index, term })
     }
 
-    /// The term at `index`, from the truncated index to the last.
+    /// The term at `index`, if it is between the truncated index and the last index, inclusive.
     fn term_at(&self, index: u64) -> Option<u64> {
         if index <= self.truncated.index {
             return (index == self.truncated.index).then_some(self.truncated.term);
@@ -298,12 +296,12 @@ impl<D: Disk> std::fmt::Debug for Log<D> {
     }
 }
 
-/// Returns what an entry takes, about.
+/// Returns the approximate memory size of an entry.
 fn bytes(entry: &Entry) -> u64 {
     (entry.data.len() + entry.context.len() + size_of::<Entry>()) as u64
 }
 
-/// The first batch of a log.
+/// Writes the initial batch of a log.
 fn begin(
     disk: &mut impl Disk,
     ident: &Ident,
@@ -325,7 +323,7 @@ fn begin(
     Ok(disk.write(&batch, true)?)
 }
 
-/// A snapshot that was written is applied before anything after it: until then it stands for the state.
+/// The applied state given by a persisted snapshot, which holds until later entries are applied.
 fn applied_by(snapshot: &Snapshot) -> Option<Applied> {
     let metadata = snapshot.get_metadata();
     let data = snapshot.data.clone();

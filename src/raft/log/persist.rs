@@ -1,4 +1,4 @@
-//! The writing half of the log: a batch for each change, in memory only once the disk has it.
+//! Raft log writes. Each change is one batch, and memory is updated only after the write succeeds.
 
 use std::cmp::Ordering;
 
@@ -11,13 +11,12 @@ use super::shape::{self, Position, Shape};
 use super::{Log, applied_by};
 
 impl<D: Disk> Log<D> {
-    /// Writes what a Ready holds in one batch, in raft's order: the snapshot, which takes the place of
-    /// the whole log, then the entries, which take the place of all from the first of them on, then the
-    /// hard state. In memory nothing changes before the disk has it.
+    /// Writes the contents of a `Ready` in one batch: the snapshot, which replaces the whole log, then the entries,
+    /// which replace the suffix from their first index, then the hard state. Memory is updated only after the write.
     ///
     /// # Errors
-    /// The disk's. The log refuses a hole, the loss of a committed entry, a second vote in one term, and
-    /// whatever it could not open again. After a failure of the disk every later write fails.
+    /// A disk error, after which all writes fail. A write is rejected if it would leave a gap, lose a committed entry,
+    /// vote twice in one term, or make the log fail validation on open.
     pub fn persist(
         &mut self,
         snapshot: Option<&Snapshot>,
@@ -64,8 +63,7 @@ impl<D: Disk> Log<D> {
         Ok(())
     }
 
-    /// Writes that entries up to `commit` are committed, unsynced: raft would find it out again. A lower
-    /// commit than before changes nothing.
+    /// Writes the commit index without syncing, because Raft can recover it. A lower index is ignored.
     ///
     /// # Errors
     /// As [`Log::persist`].
@@ -80,12 +78,11 @@ impl<D: Disk> Log<D> {
         self.persist(None, &[], Some(&hard), false)
     }
 
-    /// Makes `snapshot` the one that the log begins from, and drops all entries but the last `keep` up to
-    /// it: one synced batch. The caller has applied all up to its index and no more to its data. A
-    /// snapshot that is not newer than the last one changes nothing.
+    /// Stores `snapshot` and drops the entries up to its index, except for the last `keep`, in one synced batch. Its
+    /// data must be the state at exactly that index. A snapshot that is not newer than the stored one is ignored.
     ///
     /// # Errors
-    /// As [`Log::persist`]; refused where the log has no such entry.
+    /// As [`Log::persist`]. Also fails if the log has no entry at the snapshot's position.
     pub fn compact(&mut self, snapshot: Snapshot, keep: u64) -> Result<(), DiskError> {
         let at = Position::of(&snapshot);
         if at.index <= self.snapshot_meta().index {

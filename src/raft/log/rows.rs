@@ -1,7 +1,6 @@
-//! The rows of the log: their keys, and their values with a checksum each.
+//! Row encoding of the Raft log: keys and checksummed values.
 //!
-//! A checksum covers the row's place as well, so that a row in another's place is as wrong as one with a
-//! flipped bit. Used by the log alone.
+//! The checksum also covers the column and key, so it detects misplaced rows as well as flipped bits.
 
 use prost_for_raft::Message;
 use raft::eraftpb::Entry;
@@ -13,31 +12,31 @@ use crate::raft::disk::{Batch, Column, Row};
 use super::ident::Ident;
 use super::shape::Position;
 
-/// The version of the rows' layout. Stamped in the log; another one is refused.
+/// The version of the row layout. A log with another version is rejected.
 pub const FORMAT: u32 = 1;
 
 /// Row of `Meta`: [`FORMAT`].
 pub(super) const FORMAT_KEY: &[u8] = b"format";
-/// Row of `Meta`: whose log it is.
+/// Row of `Meta`: the cluster, node and incarnation.
 pub(super) const IDENT_KEY: &[u8] = b"ident";
 /// Row of `Meta`: raft's hard state.
 pub(super) const HARD_KEY: &[u8] = b"hard";
-/// Row of `Meta`: the snapshot that the log begins from; absent until there is one.
+/// Row of `Meta`: the latest snapshot, if any.
 pub(super) const SNAPSHOT_KEY: &[u8] = b"snapshot";
-/// Row of `Meta`: the last entry that was dropped.
+/// Row of `Meta`: the position of the last compacted entry.
 pub(super) const TRUNCATED_KEY: &[u8] = b"truncated";
 
-/// What a row is too short or too wrong for.
+/// A row decoding error.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum BadRow {
-    /// Its bytes are not those that were written, or not in this place.
+    /// The row is corrupt or stored under the wrong key.
     Checksum,
-    /// Its bytes are those that were written, and say nothing.
+    /// The checksum matches, but the payload is invalid.
     Content,
 }
 
 impl BadRow {
-    /// Describes what is wrong, for an operator to read.
+    /// Returns a description for error messages.
     pub(super) fn describe(self) -> &'static str {
         match self {
             Self::Checksum => "an invalid checksum",
@@ -46,19 +45,19 @@ impl BadRow {
     }
 }
 
-/// The key of the entry at `index`: ordered as the indexes are.
+/// The key of the entry at `index`. Big-endian, so that keys sort by index.
 pub(super) fn entry_key(index: u64) -> [u8; 8] {
     index.to_be_bytes()
 }
 
-/// Puts `payload` and its checksum.
+/// Writes `payload` followed by its checksum.
 pub(super) fn put(batch: &mut Batch, column: Column, key: &[u8], mut payload: Vec<u8>) {
     let sum = checksum(column, key, &payload);
     payload.extend_from_slice(&sum.to_le_bytes());
     batch.put(column, key, payload);
 }
 
-/// Returns what [`put`] was given for this row.
+/// Verifies the checksum of a row written by [`put`], and returns its payload.
 pub(super) fn payload<'row>(
     column: Column,
     key: &[u8],
@@ -80,22 +79,22 @@ fn checksum(column: Column, key: &[u8], payload: &[u8]) -> u64 {
         },
     );
     let content = xxh3_64_with_seed(payload, place);
-    // Zeroed blocks must not verify, whatever the hash makes of nothing.
+    // Hash again so that a zeroed block does not verify, regardless of the hash of empty input.
     xxh3_64(&content.to_le_bytes())
 }
 
-/// Puts one of raft's own messages.
+/// Writes a raft-rs protobuf message as a metadata row.
 pub(super) fn put_message(batch: &mut Batch, key: &[u8], message: &impl Message) {
     put(batch, Column::Meta, key, message.encode_to_vec());
 }
 
-/// Puts an entry at its place.
+/// Writes an entry under its index.
 pub(super) fn put_entry(batch: &mut Batch, entry: &Entry) {
     let key = entry_key(entry.index);
     put(batch, Column::Log, &key, entry.encode_to_vec());
 }
 
-/// The entry of a row.
+/// Decodes an entry, and checks its index against the key.
 pub(super) fn entry((key, value): &Row) -> Result<Entry, BadRow> {
     let payload = payload(Column::Log, key, value)?;
     let entry = Entry::decode(payload).map_err(|_| BadRow::Content)?;
@@ -105,12 +104,12 @@ pub(super) fn entry((key, value): &Row) -> Result<Entry, BadRow> {
     Ok(entry)
 }
 
-/// A message that [`put_message`] put.
+/// Decodes a row written by [`put_message`].
 pub(super) fn message<M: Message + Default>(key: &[u8], value: &[u8]) -> Result<M, BadRow> {
     M::decode(payload(Column::Meta, key, value)?).map_err(|_| BadRow::Content)
 }
 
-/// Puts [`FORMAT`].
+/// Writes [`FORMAT`].
 pub(super) fn put_format(batch: &mut Batch) {
     put(
         batch,
@@ -120,14 +119,14 @@ pub(super) fn put_format(batch: &mut Batch) {
     );
 }
 
-/// The version that [`put_format`] stamped, by whatever version of gcache.
+/// Decodes the row written by [`put_format`] in any version of gcache.
 pub(super) fn format(value: &[u8]) -> Result<u32, BadRow> {
     let payload = payload(Column::Meta, FORMAT_KEY, value)?;
     let bytes = payload.try_into().map_err(|_| BadRow::Content)?;
     Ok(u32::from_le_bytes(bytes))
 }
 
-/// Puts whose log it is.
+/// Writes the identity row.
 pub(super) fn put_ident(batch: &mut Batch, ident: &Ident) {
     let mut payload = ident.cluster.0.to_le_bytes().to_vec();
     payload.extend_from_slice(&ident.node.0.to_le_bytes());
@@ -135,7 +134,7 @@ pub(super) fn put_ident(batch: &mut Batch, ident: &Ident) {
     put(batch, Column::Meta, IDENT_KEY, payload);
 }
 
-/// Whose log it is.
+/// Decodes the identity row.
 pub(super) fn ident(value: &[u8]) -> Result<Ident, BadRow> {
     let payload = payload(Column::Meta, IDENT_KEY, value)?;
     let (cluster, rest) = payload.split_first_chunk().ok_or(BadRow::Content)?;
@@ -147,14 +146,14 @@ pub(super) fn ident(value: &[u8]) -> Result<Ident, BadRow> {
     })
 }
 
-/// Puts the last entry that was dropped.
+/// Writes the position of the last compacted entry.
 pub(super) fn put_truncated(batch: &mut Batch, at: Position) {
     let mut payload = at.index.to_le_bytes().to_vec();
     payload.extend_from_slice(&at.term.to_le_bytes());
     put(batch, Column::Meta, TRUNCATED_KEY, payload);
 }
 
-/// The last entry that was dropped.
+/// Decodes the position of the last compacted entry.
 pub(super) fn truncated(value: &[u8]) -> Result<Position, BadRow> {
     let payload = payload(Column::Meta, TRUNCATED_KEY, value)?;
     let (index, term) = two_numbers(payload)?;

@@ -1,19 +1,18 @@
-//! What must be true of a log at every moment, hence after every crash.
+//! Invariants of the Raft log, which hold after every write and therefore after every crash.
 //!
-//! One check for what is about to be written and for what was read, so that whatever the log accepts
-//! it can open again.
+//! The same checks run before writing and after loading, so an accepted write never prevents reopening the log.
 
 use raft::eraftpb::{Entry, HardState, Snapshot};
 
-/// The highest index that a snapshot may have: no cluster gets there, a lie would, and then overflow.
+/// Maximum snapshot index. No real cluster reaches it, and it keeps a bogus index from overflowing.
 const MAX_SNAPSHOT_INDEX: u64 = u64::MAX / 2;
 
-/// A place in the log.
+/// A position in the Raft log.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Position {
-    /// Which entry.
+    /// The entry's index.
     pub index: u64,
-    /// The term it was proposed in.
+    /// The entry's term.
     pub term: u64,
 }
 
@@ -24,7 +23,7 @@ impl std::fmt::Display for Position {
 }
 
 impl Position {
-    /// Returns where `snapshot` was taken.
+    /// Returns the position of `snapshot`.
     #[must_use]
     pub fn of(snapshot: &Snapshot) -> Self {
         let metadata = snapshot.get_metadata();
@@ -34,7 +33,7 @@ impl Position {
         }
     }
 
-    /// Returns where `entry` is.
+    /// Returns the position of `entry`.
     pub(super) fn of_entry(entry: &Entry) -> Self {
         Self {
             index: entry.index,
@@ -43,21 +42,21 @@ impl Position {
     }
 }
 
-/// The outline of a log.
+/// The boundary positions and hard state of a log.
 #[derive(Clone, Debug)]
 pub(super) struct Shape {
-    /// The last entry that was dropped.
+    /// The last compacted entry.
     pub(super) truncated: Position,
-    /// The snapshot that the log begins from.
+    /// The latest snapshot.
     pub(super) snapshot: Position,
-    /// The last entry, or the last that was dropped if there is none.
+    /// The last entry, or `truncated` if the log is empty.
     pub(super) last: Position,
     /// Raft's hard state.
     pub(super) hard: HardState,
 }
 
 impl Shape {
-    /// Returns what is wrong with it, if anything.
+    /// Checks that the positions and the hard state are consistent.
     pub(super) fn check(&self) -> Result<(), String> {
         let Self {
             truncated,
@@ -91,7 +90,7 @@ impl Shape {
     }
 }
 
-/// Whether a node may go from `before` to `after`: back to no term, and to no other vote within one.
+/// Checks that the term does not decrease, and that a vote does not change within a term.
 pub(super) fn check_vote(before: &HardState, after: &HardState) -> Result<(), String> {
     if after.term < before.term {
         return Err(format!(
@@ -108,7 +107,7 @@ pub(super) fn check_vote(before: &HardState, after: &HardState) -> Result<(), St
     Ok(())
 }
 
-/// Whether `entries` continue `before` without a hole, and no term is before the last one's.
+/// Checks that `entries` follow `before` without gaps and with non-decreasing terms.
 pub(super) fn check_run(before: Position, entries: &[Entry]) -> Result<(), String> {
     let mut last = before;
     for entry in entries {
@@ -130,7 +129,7 @@ pub(super) fn check_run(before: Position, entries: &[Entry]) -> Result<(), Strin
     Ok(())
 }
 
-/// Whether a log can begin from `snapshot`: 0 is raft's word for none, and somebody must be able to vote.
+/// Checks that `snapshot` has voters and a valid index. In raft-rs, index 0 means no snapshot.
 pub(super) fn check_snapshot(snapshot: &Snapshot) -> Result<(), String> {
     let metadata = snapshot.get_metadata();
     if metadata.index == 0 || metadata.index > MAX_SNAPSHOT_INDEX {

@@ -1,6 +1,6 @@
-//! The log as raft reads it.
+//! The raft-rs `Storage` implementation.
 //!
-//! Any error but the four that raft knows ends the process, so there is none: everything is in memory.
+//! raft-rs panics on storage errors other than the four that it handles. All reads are from memory, so no others occur.
 
 use prost_for_raft::Message;
 use raft::eraftpb::{ConfState, Entry, Snapshot};
@@ -11,7 +11,7 @@ use crate::raft::disk::Disk;
 use super::Log;
 
 impl<D: Disk> Storage for Log<D> {
-    /// The voters are those of the snapshot: raft applies what is committed after it once more.
+    /// Returns the snapshot's configuration. Later committed changes are replayed.
     fn initial_state(&self) -> raft::Result<RaftState> {
         Ok(RaftState::new(
             self.hard.clone(),
@@ -41,7 +41,7 @@ impl<D: Disk> Storage for Log<D> {
                 size <= most
             })
             .count();
-        // One at least, or a large one would stop replication for good.
+        // Return at least one entry, or an oversized entry would stall replication permanently.
         Ok(found[..count.max(1).min(found.len())].to_vec())
     }
 
@@ -61,8 +61,8 @@ impl<D: Disk> Storage for Log<D> {
         Ok(self.last().index)
     }
 
-    /// Of the applied index, never an older one, and only for a node that it names: raft ignores a snapshot
-    /// that the receiver is not in, and would send it again for ever.
+    /// Returns a snapshot at the applied index, if that is at least `request_index` and its configuration includes
+    /// `to`. The recipient would otherwise ignore it, and the leader would resend it indefinitely.
     fn snapshot(&self, request_index: u64, to: u64) -> raft::Result<Snapshot> {
         match self.applied_snapshot() {
             Some(snapshot)
@@ -76,8 +76,8 @@ impl<D: Disk> Storage for Log<D> {
     }
 }
 
-/// Whether a snapshot with these voters and learners is restored by `node`: raft's own rule, which
-/// leaves out `learners_next`, for those are among `voters_outgoing`.
+/// Whether `node` would restore a snapshot with this configuration. Like raft-rs, this omits `learners_next`, which is
+/// a subset of `voters_outgoing`.
 fn names(conf: &ConfState, node: u64) -> bool {
     let mut all = [&conf.voters, &conf.learners, &conf.voters_outgoing]
         .into_iter()

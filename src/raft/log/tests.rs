@@ -1,4 +1,4 @@
-//! The log on a disk in memory: what it refuses, what it answers raft, and the conformance suite.
+//! Tests of the Raft log on an in-memory disk: validation, `Storage` and the conformance suite.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -20,7 +20,7 @@ struct Written {
     is_failing: bool,
 }
 
-/// A disk in memory. Clones are the same disk.
+/// An in-memory disk. Clones share the contents.
 #[derive(Clone, Debug, Default)]
 struct MemoryDisk(Arc<Mutex<Written>>);
 
@@ -32,7 +32,7 @@ impl MemoryDisk {
         disk
     }
 
-    /// One with this row changed to `value`, or without it.
+    /// Returns a copy with the row set to `value`, or deleted for `None`.
     fn with(&self, column: Column, key: &[u8], value: Option<Vec<u8>>) -> Self {
         let mut batch = Batch::new();
         match value {
@@ -136,7 +136,7 @@ fn hard(term: u64, vote: u64, commit: u64) -> HardState {
     HardState { term, vote, commit }
 }
 
-/// A founded log with entries 2 to 5, of which 4 are committed, and its disk.
+/// A bootstrapped log with entries 2 to 5 and commit index 4, and its disk.
 fn log() -> (Log<MemoryDisk>, MemoryDisk) {
     let mut disk = MemoryDisk::default();
     Log::found(&mut disk, &ident(), &snapshot(1, 1, &[1])).unwrap();

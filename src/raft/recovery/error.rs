@@ -1,6 +1,4 @@
-//! Why no cluster can be recovered, and what would help.
-//!
-//! Made by the survey, the plan and the work of a recovery; shown by the command line.
+//! Errors of cluster recovery, with remedies for the operator.
 
 use std::io;
 use std::path::PathBuf;
@@ -13,7 +11,7 @@ use crate::raft::log::OpenError;
 use crate::raft::rocks::RocksError;
 use crate::topology::Refusal;
 
-/// No cluster can be recovered here, and what would help.
+/// An error while scanning the data directory, or planning or executing a recovery.
 #[derive(Debug, thiserror::Error)]
 pub enum RecoveryError {
     /// A node has its log open.
@@ -24,7 +22,7 @@ pub enum RecoveryError {
     Running {
         /// The node's name.
         node: String,
-        /// Its log.
+        /// The path of the node's log.
         path: PathBuf,
     },
     /// There is no such directory, or no node ever wrote to it.
@@ -33,7 +31,7 @@ pub enum RecoveryError {
         .path.display()
     )]
     NoDirectory {
-        /// What was given.
+        /// The specified path.
         path: PathBuf,
     },
     /// No log can be read.
@@ -41,50 +39,50 @@ pub enum RecoveryError {
         "no usable Raft log found ({reasons}): specify --from with a file written by `gcache cluster snapshot`"
     )]
     NoLog {
-        /// What each is unfit for.
+        /// The reason why each log is unusable.
         reasons: String,
     },
-    /// Logs of several clusters, and nothing says which is meant.
+    /// There are logs of several clusters, and the latch selects none of them.
     #[error(
         "found Raft logs of several clusters ({}) and no CLUSTER file that selects one: move the other clusters' \
          logs out of the data directory",
         list(.0)
     )]
     Several(Vec<ClusterId>),
-    /// Nobody was named to found the cluster, and there is no log that could.
+    /// No bootstrap node was specified, and no log identifies one.
     #[error("no Raft log identifies a bootstrap node: specify --id with one of {}, or a new name", list(.known))]
     NoFounder {
-        /// Members that could.
+        /// The names of the known members.
         known: Vec<Arc<str>>,
     },
-    /// An earlier recovery is half done.
+    /// An earlier recovery is unfinished.
     #[error(
         "an unfinished recovery with bootstrap node {founder} must be completed first: specify --id {founder} or \
          omit --id"
     )]
     Begun {
-        /// Its founder.
+        /// The bootstrap node of that recovery.
         founder: String,
     },
-    /// Nothing is lost.
+    /// No recovery is needed.
     #[error(
         "{}: start the nodes instead. If they can never be started, use --force",
         intact(.voters)
     )]
     Intact {
-        /// The last known voters, whose logs are all there.
+        /// The last known voters, whose logs are all intact.
         voters: Vec<Arc<str>>,
     },
-    /// A recovery was finished, and its founder has not started since.
+    /// A recovery has finished, but its bootstrap node has not started yet.
     #[error(
         "the cluster was already recovered with bootstrap node {founder}: start {founder} instead. If it can \
          never be started, use --force"
     )]
     NotStarted {
-        /// The founder.
+        /// The bootstrap node.
         founder: String,
     },
-    /// The founder cannot be a member.
+    /// The bootstrap node was rejected as a member.
     #[error("failed to recover the cluster: {0}")]
     Refused(#[from] Refusal),
     /// The data directory cannot be used.
@@ -93,18 +91,18 @@ pub enum RecoveryError {
     /// A node's directory cannot be used.
     #[error(transparent)]
     Directory(#[from] DirectoryError),
-    /// The founder's new log cannot be opened.
+    /// The bootstrap node's new log cannot be opened.
     #[error(transparent)]
     Disk(#[from] RocksError),
-    /// The founder's new log cannot be written.
+    /// The bootstrap node's new log cannot be written.
     #[error("failed to write the new Raft log: {0}")]
     Log(#[from] OpenError),
-    /// The file system refuses.
+    /// A file system operation failed.
     #[error("failed to read {}: {error}", .path.display())]
     Failed {
-        /// What was tried to be read.
+        /// The path that could not be read.
         path: PathBuf,
-        /// Why not.
+        /// The underlying error.
         error: io::Error,
     },
 }

@@ -1,4 +1,4 @@
-//! Which node founds the cluster that continues a lost one: a member of the lost one, or a new node. Pure.
+//! The bootstrap node of a recovered cluster: a former member or a new node. Performs no I/O.
 
 use std::net::IpAddr;
 
@@ -7,22 +7,22 @@ use crate::topology::commands::{Agreed, COMMAND_VERSION, Joiner};
 use crate::topology::model::member::Zone;
 use crate::topology::state::State;
 
-/// The zone of a new node that does not say where it is.
+/// The zone of a new node that specifies none.
 const DEFAULT_ZONE: &str = "default";
 
-/// The ports and the weight of a founder that no member is like; its next start announces its own.
+/// Fallback ports and weight if there is no member to copy. The node announces the real values at startup.
 const RAFT_PORT: u16 = 7000;
 const GRPC_PORT: u16 = 8001;
 const WEIGHT: u32 = 1;
 
-/// A node that is to found a cluster.
+/// The node that bootstraps a recovered cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Founder {
-    /// Its name.
+    /// The node's name.
     pub name: String,
-    /// Its address, if it is known before its start.
+    /// The node's address, if known before it starts.
     pub address: Option<IpAddr>,
-    /// Its zone, likewise.
+    /// The node's zone, if known before it starts.
     pub zone: Option<String>,
 }
 
@@ -37,8 +37,8 @@ impl From<&str> for Founder {
 }
 
 impl Founder {
-    /// This node as the first member. Its start announces where it is; until then it is where the member of this
-    /// name was, and a new node is like any other member, at the host of its own name.
+    /// Builds the first member's record, which the node updates at startup. Defaults come from the former member of the
+    /// same name. A new node copies another member's ports and weight, and uses its name as its host.
     pub(super) fn joiner(&self, state: &State) -> Joiner {
         let mut named = state.members().filter(|member| *member.name == *self.name);
         let own = named.find(|member| member.replaced_by.is_none());

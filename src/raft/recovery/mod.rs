@@ -1,8 +1,8 @@
-//! A new cluster from the logs of one whose majority is gone for good: `gcache cluster recover`.
+//! Offline recovery after permanent quorum loss (`gcache cluster recover`): bootstraps a new cluster from the old Raft
+//! logs.
 //!
-//! Called by the command line, while no node of the data directory runs that has a log: a [`Survey`] opens every
-//! log and holds its lock, a [`Plan`] says what would be done, and `work` does it, so that a crash at any
-//! point leaves a directory on which the same command goes on.
+//! All nodes with a log in the data directory must be stopped. A [`Survey`] opens and locks the logs, a [`Plan`]
+//! describes the recovery, and [`Survey::recover`] executes it. After a crash at any point, the same command resumes.
 
 mod error;
 mod founder;
@@ -29,36 +29,36 @@ use crate::topology::state::recover::Recovery;
 pub use self::error::RecoveryError;
 pub use self::founder::Founder;
 
-/// A node's log that lies in the data directory.
+/// A Raft log found in the data directory.
 #[derive(Debug)]
 pub struct Found {
-    /// What its directory is called: the node's name, with `~N` behind it if it was set aside.
+    /// The directory name: the node's name, followed by `~N` if quarantined.
     pub directory: String,
     /// The log, or why it cannot be used.
     pub log: Result<Orphan<RocksDisk>, String>,
-    /// Whether a node has it open: one that waits to join, and has written nothing yet.
+    /// Whether the log is empty and held open by a node that is waiting to join.
     pub is_waiting: bool,
-    /// Its place among the logs of the lost cluster: the first holds the most. None for others, and for those
-    /// that hold nothing.
+    /// The rank among the lost cluster's logs, where 1 is the most up to date. `None` for empty logs and those of other
+    /// clusters.
     pub rating: Option<usize>,
 }
 
 impl Found {
-    /// The node whose log it is.
+    /// The name of the node that owns the log.
     #[must_use]
     pub fn node(&self) -> &str {
         let name = self.directory.split_once('~');
         name.map_or(&self.directory, |(name, _)| name)
     }
 
-    /// Whether it was set aside by its node.
+    /// Whether the log is quarantined.
     #[must_use]
     pub fn is_aside(&self) -> bool {
         self.directory.contains('~')
     }
 }
 
-/// Every log of a data directory. While it is there, no node can open one of them.
+/// All Raft logs of a data directory. Holds their locks, so that no node can open them.
 #[derive(Debug)]
 pub struct Survey {
     root: PathBuf,
@@ -67,20 +67,19 @@ pub struct Survey {
     unfinished: Option<(String, Orphan<RocksDisk>)>,
 }
 
-/// What would be done. It has no effect by itself.
+/// A planned recovery. Creating it has no side effects.
 #[derive(Clone, Debug)]
 pub struct Plan {
-    /// The state that is continued.
+    /// The state to recover from.
     pub from: Arc<State>,
-    /// What it is continued as. The founder's nonce is drawn with its directory.
+    /// The new cluster's parameters. The bootstrap node's nonce is generated later, with its directory.
     pub recovery: Recovery,
-    /// Which log the state is of, as its directory is called; none if it is that of a file.
+    /// The directory name of the source log, or `None` if the state comes from a snapshot file.
     pub log: Option<String>,
 }
 
 impl Plan {
-    /// Gives the new cluster another name than that of the one that is continued. False if it has none: it is of an
-    /// earlier version than 3.
+    /// Sets the new cluster's name. Returns false if the source state has no name, because it predates version 3.
     pub fn rename(&mut self, name: &str) -> bool {
         let has_name = self.from.cluster_name().is_some();
         if has_name {
@@ -91,14 +90,13 @@ impl Plan {
 }
 
 impl Survey {
-    /// Opens and reads every log below `root`. Blocks; writes nothing but what opening a log takes.
+    /// Opens and reads every log under `root`. Blocks, and writes only the files that RocksDB updates on open.
     ///
-    /// `is_needed` is whether there must be logs: without it a directory that is not there is an empty
-    /// one.
+    /// A missing directory is an error if `is_needed`, and is treated as empty otherwise.
     ///
     /// # Errors
-    /// [`RecoveryError::Running`] if one is in use, [`RecoveryError::NoDirectory`], and what the file
-    /// system refuses. A log that is damaged is no error, but [reported](Found::log).
+    /// [`RecoveryError::Running`] if a log is in use, [`RecoveryError::NoDirectory`], or a file system error. A corrupt
+    /// log is not an error, but is [reported](Found::log).
     pub fn take(root: &Path, is_needed: bool) -> Result<Self, RecoveryError> {
         let latched = Root::peek(root)?;
         let nodes = root.join("nodes");
@@ -126,19 +124,19 @@ impl Survey {
                 continue;
             }
             if let (true, Ok(log)) = (found.is_aside(), &mut found.log) {
-                // No node opens it any more, and there may be hundreds.
+                // No node opens a quarantined log, and there may be hundreds of them.
                 log.give_disk_back();
             }
             survey.found.push(found);
         }
-        // Without a rating there is no plan either: that says why.
+        // If ranking fails, `plan` reports the error.
         for (rating, place) in survey.order().unwrap_or_default().into_iter().enumerate() {
             survey.found[place].rating = Some(rating + 1);
         }
         Ok(survey)
     }
 
-    /// A draft counts from the moment that the latch names its cluster; before, nobody has heard of it.
+    /// Records a draft as an unfinished recovery if the latch names its cluster. Other drafts were never published.
     fn take_draft(&mut self, founder: String, log: Result<Orphan<RocksDisk>, String>) {
         if let Ok(log) = log
             && Some(log.ident().cluster) == self.latched
@@ -147,30 +145,30 @@ impl Survey {
         }
     }
 
-    /// The cluster that the data directory belongs to, if it says so.
+    /// The cluster that the data directory's latch names, if any.
     #[must_use]
     pub fn latched(&self) -> Option<ClusterId> {
         self.latched
     }
 
-    /// Every log, in the order of the directories' names, those that were set aside among them.
+    /// All logs, including quarantined ones, sorted by directory name.
     #[must_use]
     pub fn found(&self) -> &[Found] {
         &self.found
     }
 
-    /// The founder of a recovery that was begun and did not end, and what it founded.
+    /// The bootstrap node and initial state of an unfinished recovery, if any.
     #[must_use]
     pub fn unfinished(&self) -> Option<(&str, &State)> {
         let (founder, log) = self.unfinished.as_ref()?;
         Some((founder, log.state()))
     }
 
-    /// Returns what recovering would do: from the state `saved`, or from the most advanced log; with this
-    /// founder, or the node whose log is the most advanced.
+    /// Plans a recovery from the state `saved`, with `founder` as bootstrap node. They default to the state and the
+    /// node of the most up-to-date log.
     ///
     /// # Errors
-    /// [`RecoveryError`]: nothing to recover from, or no node that could found the cluster.
+    /// [`RecoveryError`] if there is no usable state or bootstrap node.
     pub fn plan(
         &self,
         saved: Option<State>,
@@ -204,7 +202,7 @@ impl Survey {
             latched: self.latched,
             founder: founder.joiner(&from),
         };
-        // Said now, before anything is done.
+        // Validate now, before anything is modified.
         from.recover(recovery.clone())?;
         Ok(Plan {
             from,
@@ -213,7 +211,7 @@ impl Survey {
         })
     }
 
-    /// The log that holds the most.
+    /// The most up-to-date log.
     fn best(&self) -> Result<(&Found, &Orphan<RocksDisk>), RecoveryError> {
         let places = self.order().map_err(RecoveryError::Several)?;
         let best = places.first().map(|place| &self.found[*place]);
@@ -223,7 +221,7 @@ impl Survey {
             })
     }
 
-    /// The places of the lost cluster's logs, the one that holds the most first.
+    /// Returns the indexes in `found` of the lost cluster's logs, most up to date first.
     fn order(&self) -> Result<Vec<usize>, Vec<ClusterId>> {
         let logs = self.found.iter().enumerate();
         let (places, rated): (Vec<_>, Vec<_>) = logs
@@ -242,7 +240,7 @@ impl Survey {
         Ok(order.into_iter().map(|rated| places[rated]).collect())
     }
 
-    /// Says why no log can be used.
+    /// Describes why each log is unusable.
     fn unfit(&self) -> String {
         let reasons = self.found.iter().map(|found| match &found.log {
             Ok(_) => format!(
@@ -267,7 +265,7 @@ fn known(state: &State) -> Vec<Arc<str>> {
     known
 }
 
-/// The names of directories that are a node's, were one's, or are drafts.
+/// Lists the names of node directories, quarantined directories and drafts.
 fn names(entries: std::fs::ReadDir, nodes: &Path) -> Result<Vec<String>, RecoveryError> {
     let mut names = Vec::new();
     for entry in entries {
@@ -291,12 +289,12 @@ fn names(entries: std::fs::ReadDir, nodes: &Path) -> Result<Vec<String>, Recover
 fn read(directory: String, nodes: &Path) -> Result<Found, RecoveryError> {
     let path = nodes.join(&directory).join("log");
     let (log, is_waiting) = match path.join("CURRENT").exists() {
-        // Opening would make one.
+        // Opening would create a database.
         false => (Err("the directory contains no Raft log".into()), false),
         true => match RocksDisk::open_now(&path) {
             Ok(disk) => (Orphan::read(disk).map_err(|error| error.to_string()), false),
-            // It can begin a log only in a cluster that still has a leader; and not any more, once the latch
-            // names another.
+            // A waiting node is harmless: it can join only a cluster that still has a leader, and only while the latch
+            // names that cluster.
             Err(RocksError::Held { path, .. }) if RocksDisk::is_unwritten(&path) => {
                 (Err("the node is waiting to join".into()), true)
             }
@@ -315,13 +313,13 @@ fn read(directory: String, nodes: &Path) -> Result<Found, RecoveryError> {
     })
 }
 
-/// What was done.
+/// The result of a recovery.
 #[derive(Clone, Debug)]
 pub struct Recovered {
-    /// The first state of the new cluster.
+    /// The initial state of the new cluster.
     pub state: State,
-    /// The founder's id in it.
+    /// The bootstrap node's ID in the new cluster.
     pub founder: NodeId,
-    /// Where the founder's earlier directory is now, if there was one.
+    /// The quarantine path of the bootstrap node's previous directory, if it had one.
     pub aside: Option<PathBuf>,
 }

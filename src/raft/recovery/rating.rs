@@ -1,30 +1,27 @@
-//! Which of several logs a lost cluster is continued from. Pure.
-//!
-//! Called by the survey, with every log that holds something.
+//! Ranks the non-empty Raft logs of a data directory to select the source of a recovery. Performs no I/O.
 
 use std::cmp::Reverse;
 
 use crate::ids::ClusterId;
 use crate::raft::log::Position;
 
-/// What of a log decides whether it is taken.
+/// The properties of a log that determine its rank.
 #[derive(Clone, Debug)]
 pub(super) struct Rated {
     pub(super) cluster: ClusterId,
-    /// The clusters that its state continues.
+    /// The clusters from which this log's cluster was recovered.
     pub(super) supersedes: Vec<ClusterId>,
     pub(super) end: Position,
     pub(super) is_aside: bool,
 }
 
-/// The places of all logs of the cluster that is lost, the one that holds the most first.
+/// Returns the indexes of the lost cluster's logs, most up to date first.
 ///
-/// The log that ends in the latest term, and in it at the highest index, holds everything that was committed
-/// and is in any of the others: a leader of a later term began with all that was committed before it. That is
-/// so whether or not a node has set the log aside since, for it does that for reasons of its own.
+/// By Raft's leader completeness property, the log with the greatest last (term, index) contains every committed entry
+/// of the others. This also holds for a quarantined log.
 ///
 /// # Errors
-/// Terms mean something within one cluster only: of several clusters it is nobody's to choose here.
+/// The candidate clusters, if there are several. Terms are not comparable across clusters.
 pub(super) fn order(
     latched: Option<ClusterId>,
     logs: &[Rated],
@@ -42,8 +39,8 @@ pub(super) fn order(
     Ok(places)
 }
 
-/// The cluster that is lost: the one that the directory names if there is a log of it, else one that no other
-/// continues. Logs in their places say more about which it is than those that were set aside.
+/// Identifies the lost cluster: the latched one if it has a log, otherwise the one that no other supersedes. Active
+/// logs take precedence over quarantined ones.
 fn lost(latched: Option<ClusterId>, logs: &[Rated]) -> Result<Option<ClusterId>, Vec<ClusterId>> {
     let has_log = |cluster: &ClusterId| logs.iter().any(|log| log.cluster == *cluster);
     if let Some(latched) = latched.filter(has_log) {
@@ -115,9 +112,9 @@ mod tests {
         ];
         logs[1].supersedes = vec![ClusterId(1)];
         assert_eq!(order(None, &logs), Ok(vec![2, 1]));
-        // The directory knows better.
+        // The latch takes precedence.
         assert_eq!(order(Some(ClusterId(1)), &logs), Ok(vec![0]));
-        // Of what was set aside, another cluster's counts only where nothing else is left.
+        // A quarantined log of another cluster is considered only if no active log remains.
         logs[0].is_aside = true;
         logs[1].supersedes.clear();
         assert_eq!(order(None, &logs), Ok(vec![2, 1]));

@@ -1,4 +1,4 @@
-//! Whether there is anything to recover: nodes whose logs are all there need only be started.
+//! Checks whether recovery is needed. If all voters' logs are intact, the nodes only need to be started.
 
 use std::sync::Arc;
 
@@ -8,8 +8,8 @@ use crate::raft::driver::orphan::Orphan;
 use crate::raft::rocks::RocksDisk;
 
 impl Survey {
-    /// What an earlier recovery has founded here, if its founder has not started since, and nothing else
-    /// happened: to recover once more would found a second cluster for nothing.
+    /// Returns the result of a completed recovery whose bootstrap node has not started yet. Recovering again would
+    /// needlessly create another cluster.
     #[must_use]
     pub fn done(&self) -> Option<(&str, Recovered)> {
         let (found, log) = self.best().ok()?;
@@ -28,8 +28,8 @@ impl Survey {
         is_done.then(|| (found.node(), recovered))
     }
 
-    /// The state of this node's log, if that is in its place and of the directory's cluster: then the node only has
-    /// to be started.
+    /// Returns the state in `node`'s log, if the log is not quarantined and belongs to the latched cluster. Such a node
+    /// only needs to be started.
     #[must_use]
     pub fn member(&self, node: &str) -> Option<Recovered> {
         let found = self.found.iter().find(|found| found.directory == node)?;
@@ -58,7 +58,7 @@ impl Survey {
         }
     }
 
-    /// The names of the last known voters, if the log of each is intact and where its node looks for it.
+    /// The names of the last known voters, if each has an intact log in its own directory.
     fn intact(&self) -> Option<Vec<Arc<str>>> {
         let (_, best) = self.best().ok()?;
         let (cluster, state) = (best.ident().cluster, best.state());

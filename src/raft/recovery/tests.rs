@@ -1,4 +1,4 @@
-//! Which log is taken, and what a crash between any two stages leads to.
+//! Tests of log selection, and of resuming after a crash between any two stages.
 
 use tempfile::TempDir;
 
@@ -64,7 +64,7 @@ fn disk(root: &TempDir, name: &str) -> RocksDisk {
     RocksDisk::open_now(&directory.log()).unwrap()
 }
 
-/// A log of cluster `cluster` that ends where its founder began, and after `commands`.
+/// Writes a bootstrapped log of `cluster`, followed by `commands`.
 fn write(root: &TempDir, name: &str, cluster: ClusterId, commands: &[Command]) {
     let mut disk = disk(root, name);
     let state = State::found(Founding {
@@ -91,7 +91,7 @@ fn write(root: &TempDir, name: &str, cluster: ClusterId, commands: &[Command]) {
     }
 }
 
-/// A data directory of three nodes, of which n2 knows the most and n3 nothing yet.
+/// A data directory of three nodes, in which n2 has the longest log and n3 an empty one.
 fn lost() -> TempDir {
     let root = tempfile::tempdir().unwrap();
     let reset = Command::ResetGroup(GroupRef::Name("scores".into()));
@@ -106,7 +106,7 @@ fn survey(root: &TempDir) -> Survey {
     Survey::take(root.path(), true).unwrap()
 }
 
-/// What the operator does again and again.
+/// Runs or resumes a recovery, as the command does.
 fn recover(root: &TempDir) -> Recovered {
     let survey = survey(root);
     if survey.unfinished().is_some() {
@@ -116,7 +116,7 @@ fn recover(root: &TempDir) -> Recovered {
     survey.recover(plan).unwrap()
 }
 
-/// Asserts that the directory is the new cluster's and all that n2 knew is there.
+/// Asserts that the directory belongs to the new cluster, which has all of n2's state.
 fn assert_recovered(root: &TempDir, claim: &str) {
     let latched = Root::peek(root.path()).unwrap().unwrap();
     assert_ne!(latched, OLD, "{claim}");
@@ -136,7 +136,7 @@ fn assert_recovered(root: &TempDir, claim: &str) {
     let nonce = Directory::new(root.path(), "n2").unwrap().nonce().unwrap();
     assert_eq!(state.member(NodeId(4)).unwrap().nonce, nonce, "{claim}");
     drop(survey);
-    // The node starts on it, as the first start of its incarnations.
+    // The node can start from the new log, with incarnation 1.
     let driver = Driver::open(disk(root, "n2"), Settings::default()).unwrap();
     assert_eq!(driver.incarnation(), Incarnation(1), "{claim}");
 }
@@ -150,7 +150,7 @@ fn the_most_advanced_log_is_continued_and_kept_aside() {
     assert!(recovered.aside.unwrap().ends_with("nodes/n2~1"));
     assert_eq!(recovered.founder, NodeId(4));
     assert_recovered(&root, "once");
-    // The others' logs lie where they were: their nodes set them aside.
+    // The other logs are untouched. Their nodes quarantine them at startup.
     let ours = Root::open(root.path()).unwrap();
     let latched = ours.cluster().unwrap().unwrap();
     assert_eq!(ours.publish(OLD).unwrap(), Published::Lost(latched));
@@ -200,7 +200,7 @@ fn nodes_that_started_too_early_do_no_harm() {
         stage(&mut work).unwrap();
     }
     drop(work);
-    // Each finds that the latch is another cluster's, sets its log aside and waits on an empty one.
+    // Each node sees another cluster in the latch, quarantines its log, and waits with an empty one.
     for name in ["n1", "n2", "n3"] {
         let directory = Directory::new(root.path(), name).unwrap();
         directory.set_aside("of another cluster").unwrap();
@@ -254,7 +254,7 @@ fn the_log_that_holds_the_most_is_taken_though_its_node_has_set_it_aside() {
         .unwrap()
         .set_aside("an executable of an earlier version could not read it")
         .unwrap();
-    // Its node waits on an empty log since then.
+    // The node then created an empty log.
     drop(disk(&root, "n2"));
     let taken = survey(&root);
     let rated = taken.found().iter();
@@ -284,7 +284,7 @@ fn where_every_voters_log_is_in_place_nothing_is_lost() {
         refused.starts_with("the Raft log of the only voter, n1, is intact"),
         "{refused}"
     );
-    // A log that its node would set aside is not in place, and neither is one that was set aside.
+    // A log does not count as intact if it is quarantined, or would be at startup.
     let latch = Root::open(root.path()).unwrap();
     latch.replace(ClusterId(9)).unwrap();
     survey(&root).check_loss().unwrap();
@@ -292,7 +292,7 @@ fn where_every_voters_log_is_in_place_nothing_is_lost() {
     let n1 = Directory::new(root.path(), "n1").unwrap();
     n1.set_aside("suspect").unwrap();
     survey(&root).check_loss().unwrap();
-    // Another member's log, after its node has joined anew.
+    // The node rejoined, so its log belongs to a different member.
     Driver::join(&mut disk(&root, "n1"), OLD, NodeId(4)).unwrap();
     survey(&root).check_loss().unwrap();
 }
@@ -314,7 +314,7 @@ fn a_recovery_is_recognised_until_its_founder_has_started() {
     let refused = started.check_loss().unwrap_err();
     assert!(matches!(refused, RecoveryError::Intact { .. }), "{refused}");
     drop(started);
-    // Then it is lost, too.
+    // Lose the recovered cluster too.
     std::fs::remove_dir_all(root.path().join("nodes/n2")).unwrap();
     survey(&root).check_loss().unwrap();
 }
@@ -332,7 +332,7 @@ fn a_damaged_log_is_reported() {
     ] {
         assert!(refused.contains(words), "{words} in {refused}");
     }
-    // A file is enough, if the founder is named.
+    // A snapshot file suffices if the bootstrap node is specified.
     let refused = survey(&root).plan(Some(three()), None).unwrap_err();
     assert!(matches!(refused, RecoveryError::NoFounder { .. }));
     let plan = survey(&root)
@@ -373,7 +373,7 @@ fn a_node_that_waits_to_join_is_in_nobodys_way_and_founds_nothing_itself() {
     drop(taken);
     recover(&root);
     assert_recovered(&root, "while a node waits");
-    // One that has begun its log runs.
+    // A node that has initialized its log counts as running.
     let mut waiting = waiting;
     let latched = Root::peek(root.path()).unwrap().unwrap();
     Driver::join(&mut waiting, latched, NodeId(5)).unwrap();

@@ -1,8 +1,8 @@
-//! Doing what a recovery planned, in stages of which each leaves a directory that can be gone on with.
+//! Executes a recovery plan in crash-safe stages.
 //!
-//! The new log is complete in a draft before the latch names its cluster; that is the moment from which
-//! the new cluster is there. A crash before it has changed nothing: the next run begins anew. After it,
-//! nodes that start set their logs aside and wait, and the next run puts the draft in its place.
+//! The new log is built in a draft directory, and replacing the latch is the commit point. After an earlier crash, the
+//! next run starts over. After a later one, starting nodes quarantine their logs and wait, and the next run moves the
+//! draft into place.
 
 use std::path::PathBuf;
 
@@ -14,10 +14,9 @@ use crate::raft::latch::Root;
 use crate::raft::rocks::RocksDisk;
 use crate::topology::state::State;
 
-/// One stage.
 pub(super) type Stage = fn(&mut Work) -> Result<(), RecoveryError>;
 
-/// All of them, in order.
+/// The stages, in execution order.
 pub(super) const STAGES: [Stage; 5] = [
     Work::clear,
     Work::draft,
@@ -26,10 +25,10 @@ pub(super) const STAGES: [Stage; 5] = [
     Work::adopt,
 ];
 
-/// Those that are left once the latch names the draft's cluster.
+/// The index of the first stage after the commit point.
 const LEFT: usize = 3;
 
-/// A recovery under way. It holds the locks of all logs.
+/// A recovery in progress. It holds the locks of all logs.
 pub(super) struct Work {
     survey: Survey,
     founder: Directory,
@@ -39,11 +38,11 @@ pub(super) struct Work {
 }
 
 impl Survey {
-    /// Does what `plan` says, or [finishes](Survey::unfinished) what was begun. Blocks. After a crash or
-    /// an error at any point it can be done again, with a new survey.
+    /// Executes `plan`. Blocks. After a crash or an error, take a new survey, and either retry or finish the
+    /// [unfinished](Survey::unfinished) recovery.
     ///
     /// # Errors
-    /// [`RecoveryError`]: the file system refuses.
+    /// [`RecoveryError::Begun`] if an earlier recovery is unfinished, or a file system error.
     pub fn recover(self, plan: Plan) -> Result<Recovered, RecoveryError> {
         let mut work = Work::begin(self, plan)?;
         for stage in STAGES {
@@ -52,11 +51,11 @@ impl Survey {
         Ok(work.end())
     }
 
-    /// Finishes a recovery that was begun. None if there is none. `id` is whom the operator wants as
-    /// its founder, if anybody.
+    /// Completes an unfinished recovery, or returns `None` if there is none. `id` is the bootstrap node that the
+    /// operator specified, if any.
     ///
     /// # Errors
-    /// As [`recover`](Self::recover)'s, and [`RecoveryError::Begun`] if the founder is another.
+    /// [`RecoveryError::Begun`] if the recovery has a different bootstrap node, or a file system error.
     pub fn finish(self, id: Option<&str>) -> Result<Option<Recovered>, RecoveryError> {
         let Some(mut work) = Work::resume(self, id)? else {
             return Ok(None);
@@ -99,7 +98,7 @@ impl Work {
         }))
     }
 
-    /// Deletes drafts of which nobody has heard.
+    /// Deletes unpublished drafts.
     fn clear(&mut self) -> Result<(), RecoveryError> {
         let nodes = self.survey.root.join("nodes");
         let Ok(entries) = std::fs::read_dir(nodes) else {
@@ -117,7 +116,7 @@ impl Work {
         Ok(())
     }
 
-    /// Founds the new cluster completely, where no node looks.
+    /// Bootstraps the new cluster in a draft directory, which nodes ignore.
     fn draft(&mut self) -> Result<(), RecoveryError> {
         let Some(plan) = &self.plan else {
             return Ok(());
@@ -134,14 +133,14 @@ impl Work {
         Ok(())
     }
 
-    /// The new cluster is there from here on.
+    /// Publishes the new cluster. This is the commit point.
     fn latch(&mut self) -> Result<(), RecoveryError> {
         Ok(Root::open(&self.survey.root)?.replace(self.cluster())?)
     }
 
-    /// Sets the founder's earlier log aside, or what it made in the place of it since.
+    /// Quarantines the bootstrap node's current directory, if it has one.
     fn set_aside(&mut self) -> Result<(), RecoveryError> {
-        // Its lock is given back: from here on nothing of it is needed.
+        // Release the old log's lock. The log is no longer needed.
         let founder = self.founder.path();
         let name = founder.file_name().map(|name| name.to_string_lossy());
         let name = name.unwrap_or_default().into_owned();
@@ -153,7 +152,7 @@ impl Work {
         Ok(())
     }
 
-    /// Puts the founder's new log in its place.
+    /// Renames the draft to the bootstrap node's directory.
     fn adopt(&mut self) -> Result<(), RecoveryError> {
         Ok(self.founder.adopt(&self.founder.draft())?)
     }

@@ -1,4 +1,4 @@
-//! The property of the check that tells a truncated WAL from a corrupt one.
+//! Fuzz property for the check that distinguishes a truncated RocksDB WAL from a corrupt one.
 
 use super::tail::{checksum, damaged_at};
 use crate::property::{Property, take};

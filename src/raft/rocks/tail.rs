@@ -1,25 +1,25 @@
-//! Distinguishes a write-ahead log that a crash cut off from one whose end only seems to be missing.
+//! Distinguishes a torn tail in RocksDB's write-ahead log (WAL) from a corrupt record length.
 //!
-//! RocksDB takes a record that reaches beyond the file's end for one that a crash left unfinished, and
-//! forgets it and all that follows. A flipped bit in a record's length looks the same, and what follows
-//! was synced. After a cut nothing follows: so a whole record behind an unfinished one is damage.
+//! RocksDB treats a record that extends past the end of the file as torn by a crash, and discards the rest of the file.
+//! A flipped bit in a length looks the same, but hides synced records. Nothing follows a torn record, so a complete
+//! record after an incomplete one proves corruption.
 
 use std::io;
 use std::path::Path;
 
-/// Records do not cross the bounds of these.
+/// The WAL block size. Records do not cross block boundaries.
 const BLOCK: usize = 32 << 10;
 
-/// A record's checksum, length and type.
+/// Size of a record header: checksum, length and type.
 const HEADER: usize = 4 + 2 + 1;
 
-/// Types of records and of their parts.
+/// The record types: full, first, middle and last.
 const TYPES: std::ops::RangeInclusive<u8> = 1..=4;
 
 /// CRC-32C's polynomial, with its bits reversed.
 const POLYNOMIAL: u32 = 0x82f6_3b78;
 
-/// Says why one of the write-ahead logs in `directory` is damaged; none if none is known to be. Reads only.
+/// Checks the WAL files in `directory`, and describes the first corruption found. Read-only.
 ///
 /// # Errors
 /// A file cannot be read.
@@ -34,7 +34,7 @@ pub(super) fn damage(directory: &Path) -> io::Result<Option<String>> {
             continue;
         }
         let bytes = match std::fs::read(&path) {
-            // Another process that has the lock has deleted it.
+            // The process that holds the lock has deleted the file.
             Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
             bytes => bytes?,
         };
@@ -49,14 +49,14 @@ pub(super) fn damage(directory: &Path) -> io::Result<Option<String>> {
     Ok(None)
 }
 
-/// Returns where a record says that it reaches beyond the end of the log although others follow it.
+/// Returns the offset of a record that extends past the end of `log` although complete records follow it.
 pub(super) fn damaged_at(log: &[u8]) -> Option<usize> {
     let begin = log.len().checked_sub(1)? / BLOCK * BLOCK;
     let block = log.get(begin..)?;
     let mut at = 0;
     while let Some(length) = record_bytes(block, at) {
         if length == HEADER && block[at..at + HEADER].iter().all(|byte| *byte == 0) {
-            // Room that was allocated and never written.
+            // Preallocated space that was never written.
             return None;
         }
         at += length;
@@ -71,13 +71,13 @@ pub(super) fn damaged_at(log: &[u8]) -> Option<usize> {
     None
 }
 
-/// Returns how long the record at `at` says that it is, if there is room for its header.
+/// Returns the declared size of the record at `at`, or `None` if its header is incomplete.
 fn record_bytes(block: &[u8], at: usize) -> Option<usize> {
     let header = block.get(at..at + HEADER)?;
     Some(HEADER + usize::from(u16::from_le_bytes([header[4], header[5]])))
 }
 
-/// Whether a record is at `at`, complete and with the checksum that it should have.
+/// Whether a complete record with a valid checksum starts at `at`.
 fn is_whole(block: &[u8], at: usize) -> bool {
     let record = record_bytes(block, at).and_then(|length| block.get(at..at + length));
     record.is_some_and(|record| {
@@ -86,7 +86,7 @@ fn is_whole(block: &[u8], at: usize) -> bool {
     })
 }
 
-/// CRC-32C as RocksDB stores it: turned and moved, since data may hold checksums of its own.
+/// RocksDB's masked CRC-32C. It is masked because the data may itself contain checksums.
 pub(super) fn checksum(bytes: &[u8]) -> u32 {
     let crc = !bytes.iter().fold(!0_u32, |crc, byte| {
         (0..8).fold(crc ^ u32::from(*byte), |crc, _| {

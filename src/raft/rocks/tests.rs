@@ -1,4 +1,4 @@
-//! RocksDB as a disk: the conformance suite, and what a damaged or locked directory leads to.
+//! Tests of the RocksDB disk: conformance, corruption and locking.
 
 use std::fs;
 
@@ -11,7 +11,7 @@ use crate::raft::log::conformance::{self, Machine};
 use crate::raft::log::{Ident, Log, OpenError};
 use raft::eraftpb::{Entry, HardState};
 
-/// A directory of its own. What is killed here loses nothing that was written: the kernel has it.
+/// Models process crashes in a temporary directory. Unsynced writes survive in the page cache.
 struct Killed(TempDir);
 
 impl Killed {
@@ -38,7 +38,7 @@ fn put(key: &str, value: &[u8]) -> Batch {
     batch
 }
 
-/// A disk with `rows` synced batches of one row of `Meta` each, closed.
+/// Creates and closes a database with `rows` synced batches, each of one `Meta` row.
 fn written(rows: usize) -> TempDir {
     let root = tempfile::tempdir().unwrap();
     let mut disk = RocksDisk::open_now(root.path()).unwrap();
@@ -50,7 +50,7 @@ fn written(rows: usize) -> TempDir {
     root
 }
 
-/// The newest file whose name ends so.
+/// The newest file with the suffix `ending`.
 fn newest(root: &TempDir, ending: &str) -> PathBuf {
     let files = fs::read_dir(root.path()).unwrap().map(|file| file.unwrap());
     let found = files
@@ -110,7 +110,7 @@ fn a_flipped_bit_in_the_last_record_is_refused() {
     assert!(matches!(refused, RocksError::Corrupt { .. }), "{refused}");
 }
 
-/// RocksDB alone takes a length that is too large for the mark of a crash, and forgets what follows.
+/// RocksDB itself treats an excessive length as a torn write, and discards the later records.
 #[test]
 fn a_flipped_bit_in_the_length_of_a_record_hides_nothing_that_follows() {
     let root = written(10);
@@ -181,7 +181,7 @@ fn somebody_elses_database_is_refused() {
     options.create_missing_column_families(true);
     drop(DB::open_cf(&options, root.path(), ["default", "log", "meta", "other"]).unwrap());
     let refused = RocksDisk::open_now(root.path()).unwrap_err();
-    // It may be a later version's, and of use to that: it is not set aside.
+    // The database may belong to a newer version, so it is not quarantined.
     assert!(matches!(refused, RocksError::Unknown { .. }), "{refused}");
     let found = Found::<()>::from(refused);
     assert!(matches!(found, Found::Unusable(_)), "{found:?}");

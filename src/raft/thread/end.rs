@@ -1,25 +1,25 @@
-//! Why a Raft thread ended, and after how long a turn ends it.
+//! Termination reasons and the stall timeout of the Raft thread.
 
 use std::time::Duration;
 
 use crate::raft::driver::Fatal;
 
-/// How long a turn may take at all.
+/// Maximum duration of a turn.
 pub const STALL_MAX: Duration = Duration::from_secs(30);
 
-/// Why a Raft thread ended.
+/// The reason why a Raft thread terminated.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum End {
-    /// It was asked to.
+    /// A stop was requested.
     #[error("the raft thread was stopped")]
     Stopped,
-    /// Its driver failed.
+    /// The driver failed.
     #[error(transparent)]
     Fatal(#[from] Fatal),
-    /// It panicked.
+    /// The thread panicked.
     #[error("the raft thread panicked: {0}")]
     Panicked(String),
-    /// A turn did not return for too long: a disk hangs.
+    /// A turn exceeded the stall timeout, typically on a hung disk.
     #[error("the raft thread stalled for more than {} seconds", STALL_MAX.as_secs())]
     Stalled,
 }

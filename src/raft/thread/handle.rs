@@ -1,4 +1,4 @@
-//! What the rest of the node has of the Raft thread: requests with an outcome, and what is known.
+//! The handle through which a node sends requests to the Raft thread and watches its status.
 
 use std::sync::Arc;
 use std::sync::mpsc::{SyncSender, TrySendError};
@@ -14,20 +14,20 @@ use crate::topology::commands::Command;
 use crate::topology::model::quorum::QuorumChange;
 use crate::topology::state::State;
 
-/// Between two attempts to stop a thread whose inbox is full.
+/// Retry interval for a stop request while the inbox is full.
 const STOP_EVERY: Duration = Duration::from_millis(10);
 
 /// The sending side of an inbox.
 type Inlet = SyncSender<Input>;
 
-/// What goes into the inbox.
+/// An item in the Raft thread's inbox.
 pub(super) enum Input {
     Event(Event),
     Ask(Ask, oneshot::Sender<Outcome>),
     Stop,
 }
 
-/// A request, before it has a number.
+/// A request that has not been assigned an ID yet.
 pub(super) enum Ask {
     Propose(bytes::Bytes),
     ChangeQuorum(QuorumChange),
@@ -48,7 +48,7 @@ impl Ask {
     }
 }
 
-/// Where the transport puts what arrives.
+/// Passes incoming messages and delivery reports from the transport to the Raft thread.
 #[derive(Clone)]
 pub struct Inbox(Inlet);
 
@@ -59,20 +59,22 @@ impl std::fmt::Debug for Inbox {
 }
 
 impl Inbox {
-    /// Hands over a message; false if there is no room or nobody to take it.
+    /// Enqueues a message. Returns false if the inbox is full or the thread has terminated.
     #[must_use]
     pub fn offer(&self, envelope: Envelope) -> bool {
         self.put(Event::Receive(envelope))
     }
 
-    /// Reports that a message to `peer` was lost. Dropped if there is no room: the next loss says so.
+    /// Reports that a message to `peer` was lost. If the inbox is full, the report is dropped; the next loss repeats
+    /// it.
     pub fn unreachable(&self, peer: NodeId) {
         let _full = self.put(Event::Unreachable(peer));
     }
 
-    /// Reports what became of the snapshot for `peer`; false if there is no room, and then it must be
-    /// reported again, since Raft sends that peer nothing until it hears of it. True if the thread has
-    /// ended, and nobody cares.
+    /// Reports the outcome of a snapshot transfer to `peer`.
+    ///
+    /// Returns false if the inbox is full. The caller must then retry, because Raft pauses replication to the peer
+    /// until it gets the report. Returns true if the thread has terminated.
     #[must_use]
     pub fn snapshot_sent(&self, peer: NodeId, is_sent: bool) -> bool {
         let sent = Input::Event(Event::SnapshotSent(peer, is_sent));
@@ -84,7 +86,7 @@ impl Inbox {
     }
 }
 
-/// A running Raft thread. Clones speak to the same one; it stops when the last one is dropped.
+/// A handle to the Raft thread. The thread stops when the last clone is dropped.
 #[derive(Clone)]
 pub struct Handle {
     inbox: Inlet,
@@ -116,49 +118,48 @@ impl Handle {
         }
     }
 
-    /// Returns where messages go.
+    /// Returns the inbox for the transport.
     #[must_use]
     pub fn inbox(&self) -> Inbox {
         Inbox(self.inbox.clone())
     }
 
-    /// The applied state, as it changes.
+    /// Watches the applied state.
     #[must_use]
     pub fn state(&self) -> watch::Receiver<Arc<State>> {
         self.state.clone()
     }
 
-    /// Which node leads and how far all are, as it changes.
+    /// Watches the leadership and replication status.
     #[must_use]
     pub fn standing(&self) -> watch::Receiver<Standing> {
         self.standing.clone()
     }
 
-    /// Says why the thread ended; none while it runs.
+    /// Watches the termination reason, which is `None` while the thread runs.
     #[must_use]
     pub fn end(&self) -> watch::Receiver<Option<End>> {
         self.end.clone()
     }
 
-    /// Commits `command` within `patience`.
+    /// Proposes `command`, and waits up to `patience` for the outcome.
     ///
-    /// Dropping the future leaves the command where it is: it may be committed yet.
+    /// Dropping the future does not cancel the proposal, which may still commit.
     pub async fn propose(&self, command: &Command, patience: Duration) -> Outcome {
         self.ask(Ask::Propose(command.encode()), patience).await
     }
 
-    /// Changes who votes, within `patience`; as [`propose`](Self::propose) otherwise.
+    /// Like [`propose`](Self::propose), for a configuration change.
     pub async fn change_quorum(&self, change: QuorumChange, patience: Duration) -> Outcome {
         self.ask(Ask::ChangeQuorum(change), patience).await
     }
 
-    /// Waits until [`state`](Self::state) is at least as new as all that was acknowledged before.
-    /// Only the leader answers.
+    /// Waits until [`state`](Self::state) includes every previously acknowledged change. Succeeds only on the leader.
     pub async fn read(&self, patience: Duration) -> Outcome {
         self.ask(Ask::Read, patience).await
     }
 
-    /// Begins to hand the leadership to `to`. That it arrived is seen in the [`Standing`].
+    /// Starts a leadership transfer to `to`. Watch the [`Standing`] for its completion.
     pub async fn transfer(&self, to: NodeId, patience: Duration) -> Outcome {
         self.ask(Ask::Transfer(to), patience).await
     }
@@ -180,14 +181,14 @@ impl Handle {
             }
         }
         let answered = tokio::time::timeout(patience, answered).await;
-        // Too late, or the thread ended with the request in it.
+        // The outcome is unknown after a timeout, or if the thread terminated with the request pending.
         answered.map_or(Outcome::Unknown, |answer| {
             answer.unwrap_or(Outcome::Unknown)
         })
     }
 
-    /// Stops the thread after what it has in hand, and waits until it is done: the log is closed then,
-    /// and its lock free. Ends early if the thread hangs in a write for longer than `patience`.
+    /// Stops the thread after its current work, and waits until the log is closed and unlocked. Returns after
+    /// `patience` if the thread is stuck in a write.
     pub async fn stop(&self, patience: Duration) {
         let mut end = self.end.clone();
         let stopped = async {

@@ -1,4 +1,4 @@
-//! What the Raft thread counts.
+//! Metrics of the Raft thread.
 
 use std::time::Duration;
 
@@ -94,7 +94,7 @@ impl Metrics {
         }
     }
 
-    /// Another node leads, or this one does.
+    /// Records a leader change, which counts as an election if this node won.
     pub(super) fn led(&self, is_leader: bool) {
         self.elections.increment(u64::from(is_leader));
     }

@@ -1,12 +1,11 @@
-//! The Raft thread: gives a [`Driver`] its ticks, its messages and its requests, and ends with it.
+//! The Raft thread, which feeds ticks, messages and requests to a [`Driver`].
 //!
-//! One thread owns the driver, and a second watches it. Nothing of either is async: a write that takes
-//! long on a network file system must not hold up what serves reads. Everything reaches the driver
-//! through one bounded inbox; a message that finds it full is dropped, as a network drops messages, and
-//! a request that finds it full is refused.
+//! One OS thread owns the driver, and another runs the watchdog. Neither is async, because a slow write on a network
+//! file system must not block the tasks that serve reads. All input goes through one bounded inbox. When it is full,
+//! messages are dropped and requests are rejected.
 //!
-//! What ends the thread, for good: its driver ([`Fatal`](super::driver::Fatal)), a panic, a write that does not return for
-//! [`STALL_MAX`], or being asked. Nothing is sent in the node's name afterwards; the [`End`] says why.
+//! The thread terminates permanently on a [`Fatal`](super::driver::Fatal) error, a panic, a write that blocks for
+//! [`STALL_MAX`], or a stop request. It sends no messages afterwards, and [`End`] gives the reason.
 
 mod end;
 mod handle;
@@ -42,29 +41,29 @@ pub use super::event::Standing;
 /// Time between two ticks of the driver.
 pub const TICK: Duration = Duration::from_millis(TICK_MS);
 
-/// Messages and requests that may wait for the driver.
+/// Capacity of the inbox, in messages and requests.
 pub const INBOX_MAX: usize = 4096;
 
-/// Events that one turn takes, so that ticks and answers are never far away.
+/// Maximum number of events per turn, which limits the delay of ticks and responses.
 const TURN_EVENTS_MAX: usize = 512;
 
-/// Ticks that a turn makes up for at most. A thread that was held up must not campaign for that alone:
-/// the messages that would stop it are in its inbox, and come first.
+/// Maximum number of missed ticks that a turn catches up on. A delayed thread must not start an election while the
+/// leader's heartbeats are still in its inbox.
 const TICKS_MAX: u32 = ELECTION_TICKS as u32 / 2;
 
-/// What carries messages away. Nothing of it may block.
+/// The outbound message sink. Its methods must not block.
 pub trait Post: Send {
-    /// Sends a message, or reports to the [`Inbox`] that it could not.
+    /// Sends a message, or reports the failure to the [`Inbox`].
     fn send(&mut self, lane: Lane, envelope: Envelope);
 
-    /// Reports to a sender that nothing is taken from it.
+    /// Notifies a sender that its messages are rejected.
     fn refuse(&mut self, sender: Sender, refusal: MessageRefusal);
 }
 
 /// Starts the thread of `driver`, whose messages go to `post`.
 ///
 /// # Errors
-/// The machine has no room for another thread.
+/// A thread could not be spawned.
 pub fn start<D: Disk + 'static>(
     driver: Driver<D>,
     registry: &Registry,
@@ -73,7 +72,7 @@ pub fn start<D: Disk + 'static>(
     start_watched(driver, registry, post, STALL_MAX)
 }
 
-/// [`start`], given up after a turn of `stall_max`.
+/// Like [`start`], with `stall_max` as the stall timeout.
 fn start_watched<D: Disk + 'static>(
     mut driver: Driver<D>,
     registry: &Registry,
@@ -133,8 +132,7 @@ struct Thread<D: Disk> {
 }
 
 impl<D: Disk> Thread<D> {
-    /// Turns the driver until its end. Driver and inbox are gone when this returns, and with them the
-    /// lock of the disk.
+    /// Runs the driver until termination, then drops it and the inbox. This releases the disk's lock.
     fn run(mut self, inbox: Receiver<Input>) -> End {
         let mut last_tick = Instant::now();
         loop {
@@ -158,7 +156,7 @@ impl<D: Disk> Thread<D> {
             let due = last_tick.elapsed().as_millis() / TICK.as_millis();
             let due = u32::try_from(due).unwrap_or(u32::MAX);
             if due > TICKS_MAX {
-                // The rest never happened.
+                // Discard the excess ticks.
                 last_tick = Instant::now();
             } else {
                 last_tick += TICK * due;
@@ -170,7 +168,7 @@ impl<D: Disk> Thread<D> {
         }
     }
 
-    /// The event in `input`; none if it is the request to stop.
+    /// Converts `input` to an event. Returns `None` for a stop request.
     fn event(&mut self, input: Input) -> Option<Event> {
         match input {
             Input::Event(event) => Some(event),
@@ -197,13 +195,13 @@ impl<D: Disk> Thread<D> {
         } = self;
         let began = Instant::now();
         let mut effects = |effect| match effect {
-            // A write that returned after the watchdog gave up on it: the node is no longer ours.
+            // A write returned after the watchdog declared the thread failed. Suppress all effects.
             _ if pulse.is_given_up() => {}
             Effect::Send(lane, envelope) => post.send(lane, envelope),
             Effect::Resolved(request, outcome) => {
                 if let Some(Asked { at, answer }) = asked.remove(&request) {
                     metrics.resolved(&outcome, at.elapsed());
-                    // The caller may have left.
+                    // The caller may have stopped waiting.
                     let _left = answer.send(outcome);
                 }
             }

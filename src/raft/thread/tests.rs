@@ -1,4 +1,4 @@
-//! The thread around the driver: it leads alone, answers, and ends for the reasons it names.
+//! Tests of the Raft thread: single-node operation and each termination reason.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -54,7 +54,7 @@ impl Disk for Fragile {
     }
 }
 
-/// A post that loses everything: nobody else is there.
+/// Discards all messages.
 struct Nowhere;
 
 impl Post for Nowhere {
@@ -70,12 +70,12 @@ struct Lone {
     panics: Arc<AtomicBool>,
 }
 
-/// A cluster of one, which leads.
+/// Starts a single-node cluster and waits until the node is the leader.
 async fn lone() -> Lone {
     lone_within(STALL_MAX).await
 }
 
-/// The same, whose turns may take no longer than this.
+/// Like `lone`, with a custom stall timeout.
 async fn lone_within(stall_max: Duration) -> Lone {
     let cluster = ClusterId(1);
     let state = State::found(Founding {
@@ -171,7 +171,7 @@ async fn a_disk_that_hangs_ends_the_thread_for_good_even_if_it_comes_back() {
     let asked = tokio::spawn(async move { raft.propose(&command(), PATIENCE).await });
     assert_eq!(end(&lone.raft).await, End::Stalled);
     lone.hangs.store(false, Ordering::SeqCst);
-    // The write has returned, and with it the entry was committed: nobody hears of it.
+    // The write returns and commits the entry, but the outcome is not reported.
     assert_eq!(asked.await.unwrap(), Outcome::Unknown);
     let late = lone.raft.read(PATIENCE).await;
     assert_eq!(late, Outcome::Refused("Raft has stopped on this node"));

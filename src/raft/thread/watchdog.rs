@@ -1,7 +1,7 @@
-//! The watchdog: notices a turn that does not return, which a disk can do for minutes.
+//! A watchdog that detects a stalled turn. Disk I/O can block for minutes.
 //!
-//! While a turn hangs, no tick passes and nothing is sent, so others elect a leader. After [`STALL_MAX`](super::STALL_MAX)
-//! the node's Raft is given up, whether or not the write returns one day.
+//! A stalled node processes no ticks and sends nothing, so its peers elect another leader. After
+//! [`STALL_MAX`](super::STALL_MAX) the Raft thread is treated as failed, even if the write returns later.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -12,28 +12,28 @@ use tokio::time::Instant;
 
 use super::end::End;
 
-/// How long a turn may take before it is worth a line in the log: an election timeout.
+/// Duration of a turn after which a warning is logged: one election timeout.
 pub const STALL_NOTICED: Duration = Duration::from_secs(1);
 
-/// How often the watchdog looks.
+/// The watchdog's polling interval.
 const LOOK_EVERY: Duration = Duration::from_millis(250);
 
-/// No turn is under way.
+/// The value of `began` while no turn is in progress.
 const IDLE: u64 = u64::MAX;
 
-/// What thread and watchdog know of each other.
+/// State shared between the Raft thread and the watchdog thread.
 pub(super) struct Pulse {
     zero: Instant,
-    /// How long a turn may take at all: [`STALL_MAX`](super::STALL_MAX).
+    /// The stall timeout, normally [`STALL_MAX`](super::STALL_MAX).
     max: Duration,
-    /// When the turn under way began, in milliseconds since `zero`.
+    /// Start of the current turn, in milliseconds since `zero`.
     began: AtomicU64,
     is_given_up: AtomicBool,
     is_stopped: AtomicBool,
 }
 
 impl Pulse {
-    /// Starts the watchdog's thread. It sends to `ends` when it gives up.
+    /// Starts the watchdog thread, which reports a stall timeout on `ends`.
     pub(super) fn start(
         ends: watch::Sender<Option<End>>,
         max: Duration,
@@ -85,7 +85,7 @@ impl Pulse {
         self.began.store(IDLE, Ordering::Release);
     }
 
-    /// Whether it is over: nothing may be sent any more.
+    /// Whether the stall timeout has expired. No messages may be sent afterwards.
     pub(super) fn is_given_up(&self) -> bool {
         self.is_given_up.load(Ordering::Acquire)
     }
@@ -102,7 +102,7 @@ enum Verdict {
     Over,
 }
 
-/// Returns what to think at `now` of a turn that began at `began`.
+/// Classifies a turn by its duration so far.
 fn judge(began: u64, now: u64, max: Duration) -> Verdict {
     let turned = Duration::from_millis(now.saturating_sub(began));
     if began == IDLE || turned < STALL_NOTICED.min(max) {

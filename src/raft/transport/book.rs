@@ -1,9 +1,8 @@
-//! The addresses of nodes: those that the replicated state knows, and newer ones that were heard of.
+//! The address book: peer addresses from the replicated state, overridden by newer announced ones.
 //!
-//! When all nodes come back with new addresses at once, the state cannot be changed before they have
-//! found each other. So an address that a node announced by itself, or that discovery found, stands in
-//! for the state's until the state has caught up. Does no I/O; [`Transport`](super::Transport) acts
-//! on what changes.
+//! If all nodes restart with new addresses, they must reach each other before they can update the state. An announced
+//! or discovered address is therefore used until the state catches up. This module performs no I/O;
+//! [`Transport`](super::Transport) acts on the changes.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -11,13 +10,13 @@ use std::str::FromStr;
 
 use crate::ids::{Incarnation, NodeId};
 
-/// The longest name that DNS has.
+/// Maximum length of a DNS name.
 const MAX_HOST_BYTES: usize = 253;
 
-/// Addresses learnt while the state has none at all, as on a node that waits for its first snapshot.
+/// Maximum number of learned addresses while the state is empty, as on a node awaiting its first snapshot.
 const MAX_LEARNT: usize = 64;
 
-/// Where a node's Raft port is. A name is resolved whenever a connection is made.
+/// The address of a node's Raft port. A host name is resolved for every connection.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Address {
     /// An IP address or a DNS name.
@@ -36,7 +35,7 @@ impl fmt::Display for Address {
     }
 }
 
-/// Not an address.
+/// An address could not be parsed.
 #[derive(Debug, thiserror::Error)]
 #[error("not an address of the form host:port or [ipv6]:port")]
 pub struct NotAnAddress;
@@ -72,30 +71,30 @@ impl From<std::net::SocketAddr> for Address {
     }
 }
 
-/// An address, and the start of the node that has it.
+/// The address of one incarnation of a node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Listing {
     /// The node at the address.
     pub node: NodeId,
-    /// Which start of the node said so.
+    /// The incarnation that announced the address.
     pub incarnation: Incarnation,
-    /// Where it is.
+    /// The address of the Raft port.
     pub address: Address,
 }
 
-/// The addresses to use.
+/// The current address of each node.
 #[derive(Debug, Default)]
 pub(super) struct Book {
     known: BTreeMap<NodeId, Listing>,
-    /// Newer than what is known, and not in the state yet.
+    /// Announced addresses that are newer than those in the state.
     learnt: BTreeMap<NodeId, Listing>,
 }
 
 impl Book {
-    /// Takes over what the state says. What was learnt yields to the same address, to the same start
-    /// or a later one, and to the state no longer having the node.
+    /// Replaces the addresses from the state. A learned address is dropped if the state has the same address, has an
+    /// equal or newer incarnation, or no longer lists the node.
     ///
-    /// An empty state says nothing: what was learnt stays, or a joiner could not answer the leader.
+    /// An empty state keeps all learned addresses, so that a joining node can respond to the leader.
     pub(super) fn replace(&mut self, listings: impl IntoIterator<Item = Listing>) {
         self.known = listings.into_iter().map(|l| (l.node, l)).collect();
         if self.known.is_empty() {
@@ -109,12 +108,12 @@ impl Book {
         });
     }
 
-    /// Hears of an address. True if it is now the one to use and was not before.
+    /// Records an announced address. Returns whether it was accepted as the node's current address.
     pub(super) fn learn(&mut self, listing: Listing) -> bool {
         let is_newer = |old: &Listing| old.incarnation < listing.incarnation;
         let is_wanted = match self.known.get(&listing.node) {
             Some(known) => is_newer(known) && known.address != listing.address,
-            // Without any state nobody is known, and yet the leader must be answered.
+            // A node without a state knows no peers, but must be able to respond to the leader.
             None => {
                 self.known.is_empty()
                     && (self.learnt.len() < MAX_LEARNT || self.learnt.contains_key(&listing.node))
@@ -129,7 +128,7 @@ impl Book {
 
     /// Every node's address.
     pub(super) fn addresses(&self) -> BTreeMap<NodeId, Address> {
-        // What was learnt comes last and wins.
+        // Learned addresses come last, so they take precedence.
         self.known
             .values()
             .chain(self.learnt.values())

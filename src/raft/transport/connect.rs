@@ -1,4 +1,4 @@
-//! Outgoing connections of the Raft port, with every limit set.
+//! Outgoing Raft connections and their HTTP/2 limits.
 
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -12,22 +12,22 @@ use super::bounds::{MAX_NACK_BYTES, MAX_WIRE_BYTES};
 use super::proto::raft_client::RaftClient;
 use crate::net::{Caller, Connection, Expiry, chain, dial};
 
-/// Unread bytes of a stream, on either side.
+/// Flow control window of a stream, for both client and server.
 pub(super) const STREAM_WINDOW_BYTES: u32 = 1 << 20;
-/// Unread bytes of a connection. A connection has one stream.
+/// Flow control window of a connection, which carries one stream.
 pub(super) const CONNECTION_WINDOW_BYTES: u32 = 1 << 20;
-/// Enough for the headers of any call here.
+/// Maximum header size, sufficient for every Raft RPC.
 pub(super) const MAX_HEADER_LIST_BYTES: u32 = 16 << 10;
-/// A peer that froze or lost its network sends no reset: pings notice it. Raft itself notices sooner;
-/// this is about giving up the connection, so that the next one finds the peer again.
+/// Keepalive ping interval. A frozen or partitioned peer sends no reset. Raft detects the failure sooner, but the pings
+/// close the dead connection so that a new one can be opened.
 pub(super) const KEEPALIVE_EVERY: Duration = Duration::from_secs(1);
-/// How long a ping may take.
+/// Timeout for a keepalive ping.
 pub(super) const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// A client of the peer at `address`, over a connection of its own that `from` opens, and the time at which to
-/// replace it.
+/// Opens a dedicated connection to the peer at `address`. Returns the client and the connection's expiry, or a
+/// human-readable error.
 ///
-/// Bounded in time by the caller. The error is for people.
+/// The caller must apply a timeout.
 pub(super) async fn connect(
     address: &Address,
     from: &Caller,

@@ -1,6 +1,6 @@
-//! One lane to one peer: a connection with one long-lived stream, made again whenever it ends.
+//! The sender task for one lane to one peer: a connection with one long-lived stream, reopened when it ends.
 //!
-//! A connection is made when there is something to send, so idle pairs of followers have none.
+//! Connections are opened on demand, so there are none between idle followers.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -26,7 +26,7 @@ use crate::net::{Expiry, jittered};
 use crate::raft::envelope::Lane;
 use crate::shutdown::Shutdown;
 
-/// Keeps a lane's stream. Only for the lanes of messages: snapshots have no queue and no stream.
+/// Maintains the stream of a heartbeat or append lane. Snapshots are sent separately.
 pub(super) struct Keeper {
     pub(super) lane: Lane,
     pub(super) peer: NodeId,
@@ -39,32 +39,32 @@ pub(super) struct Keeper {
 
 /// How a stream ended.
 enum Ended {
-    /// It never was: what waits would get old.
+    /// The stream could not be opened. Queued messages would become stale.
     Unopened(String),
-    /// It was open that long. What was under way may be lost.
+    /// The stream broke after this duration. Messages in flight may be lost.
     Broken(String, Duration),
     /// The peer has a new address, or the connection must be replaced before a certificate expires.
     Moved,
 }
 
 impl Keeper {
-    /// Runs until shutdown: something to send, a stream, a pause.
+    /// Streams queued messages until shutdown, reconnecting with backoff.
     pub(super) async fn run(self, shutdown: Shutdown) {
         let mut pause = RECONNECT_MIN;
         let mut is_reachable = true;
         loop {
             let ended = tokio::select! {
-                // First: where both ends stop at once, no peer is missed.
+                // Check shutdown first, so that a peer stopping at the same time is not logged as unreachable.
                 biased;
                 () = shutdown.begun() => break,
                 ended = self.converse(&mut is_reachable) => ended,
             };
-            // The library holds on to a stream that was given up; this ends it.
+            // The HTTP/2 library retains an abandoned request stream, so end it explicitly.
             self.queue.end_reading();
             match ended {
                 Ended::Moved => {
                     pause = RECONNECT_MIN;
-                    // What was under way went to the old address.
+                    // Messages in flight on the old connection may be lost.
                     self.loss.notify_one();
                     continue;
                 }
@@ -75,7 +75,7 @@ impl Keeper {
                 Ended::Broken(reason, lasted) => {
                     self.loss.notify_one();
                     self.show_unreachable(&mut is_reachable, &reason);
-                    // A stream that lasted earns a fresh start.
+                    // Reset the backoff after a long-lived stream.
                     if lasted > RECONNECT_MAX {
                         pause = RECONNECT_MIN;
                     }
@@ -90,7 +90,7 @@ impl Keeper {
         self.queue.end_reading();
     }
 
-    /// One stream, from something to send to its end.
+    /// Waits for a queued message, then opens a stream and runs it until it ends.
     async fn converse(&self, is_reachable: &mut bool) -> Ended {
         self.queue.filled().await;
         let mut address = self.address.clone();
@@ -111,21 +111,21 @@ impl Keeper {
         if !std::mem::replace(is_reachable, true) {
             tracing::info!(peer = %self.peer, lane = label(self.lane), "raft peer reachable");
         }
-        // Not earlier: a peer that does not answer would find it all, and old, when it awakes.
+        // Release messages only now. A frozen peer would otherwise receive a stale backlog when it resumes.
         self.queue.open();
         let _open = self.local.metrics.lane(self.lane).opened();
         let began = Instant::now();
         let reason = tokio::select! {
             reason = listen(&self.local, self.peer, inbound) => reason,
             _ = address.changed() => return Ended::Moved,
-            // Both ends of the next one have certificates that last.
+            // Reconnect with renewed certificates.
             () = expiry.due() => return Ended::Moved,
         };
         Ended::Broken(reason, began.elapsed())
     }
 
-    /// Connects and opens the stream. It is open once the peer's headers are here, which only a
-    /// process that runs can send: a frozen one still accepts connections.
+    /// Connects, opens the stream and waits for the response headers. They prove that the peer is running, whereas the
+    /// kernel accepts connections even for a frozen process.
     async fn open(&self, address: &Address) -> Result<(Streaming<proto::Nack>, Expiry), String> {
         let (mut client, expiry) = connect(address, &self.local.from).await?;
         let sending = Sending {
@@ -144,7 +144,7 @@ impl Keeper {
         }
     }
 
-    /// Drops what waited for a connection that could not be made: Raft sends newer messages.
+    /// Discards the queue after a failed connection attempt. Raft will send newer messages.
     fn lose_all(&self) {
         let lost = self.queue.drain();
         let counts = self.local.metrics.lane(self.lane);
@@ -163,7 +163,7 @@ impl Keeper {
     }
 }
 
-/// Hears refusals until the stream ends; says why it did.
+/// Receives rejections until the stream ends, and returns the reason for the end.
 async fn listen(local: &Local, peer: NodeId, mut inbound: Streaming<proto::Nack>) -> String {
     let mut last: Option<Instant> = None;
     loop {
@@ -173,7 +173,7 @@ async fn listen(local: &Local, peer: NodeId, mut inbound: Streaming<proto::Nack>
             Err(status) => return format!("{:?}: {}", status.code(), status.message()),
         };
         local.metrics.heard(refusal);
-        // The peer repeats itself as long as it is sent anything.
+        // The peer rejects every message, so rate-limit the reports.
         if last.is_none_or(|last| last.elapsed() >= REPORT_EVERY) {
             last = Some(Instant::now());
             (local.report)(Report::Refused { by: peer, refusal });
@@ -181,12 +181,12 @@ async fn listen(local: &Local, peer: NodeId, mut inbound: Streaming<proto::Nack>
     }
 }
 
-/// The queue as the stream's body.
+/// Adapts the queue to a gRPC request stream.
 struct Sending {
     reader: Reader,
     lane: Lane,
     local: Arc<Local>,
-    /// The first envelope went out, and with it where this node listens.
+    /// Whether the first envelope, which carries this node's address, has been sent.
     is_begun: bool,
 }
 

@@ -1,16 +1,16 @@
-//! What the sending tasks of all peers know of this node.
+//! The local node's context for the sender tasks.
 
 use super::book::Address;
 use super::metrics::Metrics;
 use super::report::Reporter;
 use crate::net::Caller;
 
-/// What all peers' tasks know of this node.
+/// Context shared by the sender tasks of all peers.
 pub(super) struct Local {
     pub(super) report: Reporter,
     pub(super) metrics: Metrics,
-    /// This process, as the caller of peers.
+    /// Source address and credentials for outgoing connections.
     pub(super) from: Caller,
-    /// Where this node listens, for peers to know.
+    /// The Raft address announced to peers.
     pub(super) address: Option<Address>,
 }

@@ -1,4 +1,4 @@
-//! What the transport counts, by lane.
+//! Metrics of the Raft transport, by lane.
 
 use metrics::{Counter, Gauge};
 
@@ -6,22 +6,22 @@ use super::wire::Refusal;
 use crate::metrics::Registry;
 use crate::raft::envelope::Lane;
 
-/// Why a message did not get where it should.
+/// The reason why a message was dropped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Lost {
-    /// The peer's queue was full: it takes less than it is sent.
+    /// The peer's send queue was full.
     QueueFull,
     /// No connection to the peer could be made.
     Unreachable,
     /// The peer's address is not known.
     NoAddress,
-    /// Larger than its lane allows, on the way out or in.
+    /// An outgoing or incoming message exceeded its lane's size limit.
     TooLarge,
-    /// Raft took nothing more, here or, for a snapshot, at the peer.
+    /// The Raft inbox was full, locally or, for a snapshot, at the peer.
     InboxFull,
-    /// Not an envelope, or not one that belongs in its stream.
+    /// The envelope was invalid, or did not belong to its stream.
     Malformed,
-    /// Begun and not finished: a snapshot.
+    /// A snapshot transfer did not finish.
     Interrupted,
 }
 
@@ -36,13 +36,13 @@ impl Lost {
         (Self::Interrupted, "interrupted"),
     ];
 
-    /// As a log or a label has it.
+    /// The name used in logs and metric labels.
     pub(super) fn label(self) -> &'static str {
         Self::ALL[self as usize].1
     }
 }
 
-/// As a log or a label has it.
+/// The lane's name in logs and metric labels.
 pub(super) fn label(lane: Lane) -> &'static str {
     match lane {
         Lane::Heartbeat => "heartbeat",
@@ -51,7 +51,7 @@ pub(super) fn label(lane: Lane) -> &'static str {
     }
 }
 
-/// What one lane counts.
+/// Metrics of one lane.
 pub(super) struct OfLane {
     pub(super) sent: Counter,
     pub(super) sent_bytes: Counter,
@@ -82,7 +82,7 @@ impl OfLane {
         }
     }
 
-    /// Counts a stream that is open for as long as the result lives.
+    /// Counts a stream as open until the returned guard is dropped.
     pub(super) fn opened(&self) -> Opened<'_> {
         self.connects.increment(1);
         self.open.increment(1.0);
@@ -95,7 +95,7 @@ impl OfLane {
     }
 }
 
-/// An open stream.
+/// Decrements the gauge of open streams on drop.
 pub(super) struct Opened<'a>(&'a Gauge);
 
 impl Drop for Opened<'_> {
@@ -104,7 +104,6 @@ impl Drop for Opened<'_> {
     }
 }
 
-/// What the transport counts.
 pub(super) struct Metrics {
     heartbeat: OfLane,
     append: OfLane,
@@ -140,12 +139,12 @@ impl Metrics {
         }
     }
 
-    /// Counts a refusal that was sent to a sender.
+    /// Counts a rejection sent to a peer.
     pub(super) fn sent_refusal(&self, refusal: Refusal) {
         self.sent[refusal as usize].increment(1);
     }
 
-    /// Counts a refusal that this node heard.
+    /// Counts a rejection received from a peer.
     pub(super) fn heard(&self, refusal: Refusal) {
         self.heard[refusal as usize].increment(1);
     }

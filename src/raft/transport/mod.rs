@@ -1,30 +1,28 @@
-//! The Raft port: how envelopes get from one node to another, and what becomes of those that do not.
+//! The Raft transport: delivers envelopes between nodes over gRPC, and reports losses.
 //!
-//! The driver hands over envelopes with [`Transport::send`], from its own thread, and is never made
-//! to wait. What it hears is little: incoming envelopes through its [`Inbox`], and through its
-//! [`Reporter`] each [`Report`] that Raft needs to know how a peer progresses. Envelopes are opaque
-//! here; whether a sender is to be believed is the driver's decision, which it makes known to the
-//! sender with [`Transport::refuse`].
+//! The driver's thread calls [`Transport::send`], which never blocks. Incoming envelopes go to the [`Inbox`], and each
+//! delivery [`Report`] goes to the [`Reporter`]. Envelopes are opaque to the transport. The driver validates them, and
+//! notifies a rejected sender with [`Transport::refuse`].
 //!
-//! **Lanes.** None waits behind another, not even in TCP: each has its own connection to each peer.
+//! **Lanes.** Each lane has its own connection to each peer, which avoids head-of-line blocking even in TCP.
 //!
-//! | lane | what for | how it travels | when it cannot keep up |
+//! | Lane | Content | Transfer | Queue (overflow is dropped) |
 //! |---|---|---|---|
-//! | heartbeat | heartbeats, votes, their answers | one long-lived stream | `HEARTBEAT_QUEUE`, then lost |
-//! | append | entries, their answers | one long-lived stream | `APPEND_QUEUE`, then lost |
-//! | snapshot | a joiner, or a peer far behind | a connection each, in chunks | one waits, then lost |
+//! | heartbeat | heartbeats, votes and responses | one long-lived stream | `HEARTBEAT_QUEUE` |
+//! | append | entries and responses | one long-lived stream | `APPEND_QUEUE` |
+//! | snapshot | state for a joining or lagging peer | chunked, one connection each | one snapshot |
 //!
-//! **Losses.** Any message may be lost: Raft sends again. Every loss that is noticed is reported, as
-//! [`Report::Unreachable`] (at once, then at most every `REPORT_EVERY`); every snapshot has exactly
-//! one [`Report::SnapshotSent`], also if it is dropped here or its peer goes away. When no connection
-//! can be made, what waits is thrown away: it would only be old.
+//! **Losses.** Any message may be lost, because Raft retransmits. Detected losses are reported as
+//! [`Report::Unreachable`], immediately and then at most once per `REPORT_EVERY`. Every snapshot gets exactly one
+//! [`Report::SnapshotSent`], even if it is dropped locally or its peer is removed. When a connection attempt fails,
+//! queued messages are discarded as stale.
 //!
-//! **Connections** are made when there is something to send, within `OPEN_TIMEOUT`, and again after
-//! `RECONNECT_MIN` to `RECONNECT_MAX`. Pings notice a silent peer within three seconds.
+//! **Connections** are opened on demand within `OPEN_TIMEOUT`, and retried with a backoff from `RECONNECT_MIN` to
+//! `RECONNECT_MAX`. Keepalive pings detect an unresponsive peer within three seconds.
 //!
-//! **Bounds.** Messages: [`max_bytes`] by lane, checked on both sides. Queues: above. Time: above, and
-//! `SNAPSHOT_DEADLINE`. Incoming: connections, streams on each, snapshots at once and unread bytes,
-//! all in `server`. What Raft does not take at once is dropped and counted.
+//! **Limits.** Both sides enforce [`max_bytes`] and `SNAPSHOT_DEADLINE`. `server` limits incoming connections, streams
+//! per connection, concurrent snapshots and buffered bytes. Messages that do not fit in the inbox are dropped and
+//! counted.
 
 pub mod book;
 mod bounds;
@@ -73,7 +71,7 @@ use crate::metrics::Registry;
 use crate::net::{Caller, Gate};
 use crate::shutdown::Shutdown;
 
-/// What a transport is made of.
+/// Parameters for starting a transport.
 pub struct Parts {
     /// The Raft port, bound by the caller.
     pub listener: TcpListener,
@@ -81,28 +79,28 @@ pub struct Parts {
     pub cluster: ClusterId,
     /// This node.
     pub node: NodeId,
-    /// This process, as the caller of peers.
+    /// Source address and credentials for outgoing connections.
     pub from: Caller,
-    /// Refuses callers of another cluster's name.
+    /// Rejects callers with a different cluster name.
     pub gate: Gate,
-    /// Where peers reach this node. It sends it to them, so that they find it before the state has it.
+    /// The address announced to peers, so that they can reach this node before the state records it.
     pub address: Option<Address>,
-    /// Where incoming envelopes go.
+    /// Receives incoming envelopes.
     pub inbox: Inbox,
-    /// Where reports go.
+    /// Receives delivery reports.
     pub report: Reporter,
-    /// When to stop. Every task belongs to it.
+    /// Tracks and stops all tasks of the transport.
     pub shutdown: Shutdown,
 }
 
-/// Sends to peers and receives from them. Clones are the same transport.
+/// Exchanges Raft messages with peers. Clones share the same transport.
 #[derive(Clone)]
 pub struct Transport {
     shared: Arc<Shared>,
 }
 
 impl Transport {
-    /// Serves the listener and is ready to send. Must be called in a runtime's context.
+    /// Starts the transport and its server. Must be called within a Tokio runtime.
     #[must_use]
     pub fn start(parts: Parts, registry: &Registry) -> Self {
         let local = Local {
@@ -140,10 +138,9 @@ impl Transport {
         Self { shared }
     }
 
-    /// Sends an envelope to its addressee, or reports that it is lost. Never blocks; any thread.
+    /// Sends an envelope to its recipient, or reports it as lost. Never blocks, and can be called from any thread.
     ///
-    /// Envelopes of one lane to one peer arrive in order as long as their connection holds; the last
-    /// of a broken one may come after the first of the next.
+    /// Envelopes on one lane to one peer arrive in order within a connection, but may be reordered across a reconnect.
     pub fn send(&self, lane: Lane, envelope: Envelope) {
         let peer = self.shared.peers.read().get(&envelope.to).cloned();
         let Some(peer) = peer else {
@@ -153,28 +150,27 @@ impl Transport {
         peer.send(lane, envelope);
     }
 
-    /// Takes over where the state says all nodes are. Nodes that it lacks are sent nothing more;
-    /// those with another address are connected to anew. Any thread.
+    /// Sets the node addresses from the replicated state. Drops unlisted peers, and reconnects to those whose address
+    /// changed. Can be called from any thread.
     pub fn set_addresses(&self, listings: impl IntoIterator<Item = Listing>) {
         let mut book = self.shared.book.lock();
         book.replace(listings);
         self.shared.follow(&book);
     }
 
-    /// Takes over what the state calls the nodes: a sender that has proved to be another one is refused. Any thread.
+    /// Sets the node names from the replicated state. A sender whose certificate has a different name is rejected. Can
+    /// be called from any thread.
     pub fn set_names(&self, names: impl IntoIterator<Item = (NodeId, Arc<str>)>) {
         *self.shared.names.write() = names.into_iter().collect();
     }
 
-    /// Hears of an address that the state may not have yet, from discovery for instance. It is used
-    /// if it comes from a later start of its node than the state's, and until the state has caught
-    /// up. Any thread.
+    /// Records an address from outside the state, such as discovery. If its incarnation is newer than the state's, it
+    /// is used until the state catches up. Can be called from any thread.
     pub fn learn_address(&self, listing: Listing) {
         self.shared.learn(listing);
     }
 
-    /// Reports to a sender why nothing is taken from it, if it has a stream open; false if it has none.
-    /// Any thread.
+    /// Sends a rejection to `sender`. Returns false if it has no open stream. Can be called from any thread.
     pub fn refuse(&self, sender: Sender, refusal: Refusal) -> bool {
         let is_sent = self.shared.senders.refuse(sender, refusal);
         if is_sent {

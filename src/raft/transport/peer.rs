@@ -1,4 +1,4 @@
-//! A peer that messages can be sent to: its queues, and the tasks that empty them.
+//! Per-peer send queues and the tasks that drain them.
 
 use std::sync::Arc;
 
@@ -18,7 +18,7 @@ use crate::ids::NodeId;
 use crate::raft::envelope::{Envelope, Lane};
 use crate::shutdown::Shutdown;
 
-/// The sending side of one peer. Dropping it ends its tasks and loses what waits.
+/// The sending side for one peer. Dropping it stops its tasks and discards queued messages.
 pub(super) struct Peer {
     node: NodeId,
     local: Arc<Local>,
@@ -31,7 +31,7 @@ pub(super) struct Peer {
 }
 
 impl Peer {
-    /// Starts the peer's tasks; `shutdown` is its own. Needs a runtime's context.
+    /// Starts the peer's tasks. `shutdown` must be exclusive to this peer. Requires a Tokio runtime context.
     pub(super) fn start(
         node: NodeId,
         address: Address,
@@ -39,7 +39,7 @@ impl Peer {
         shutdown: Shutdown,
     ) -> Self {
         let queue = |bounds: Bounds| Arc::new(Queue::new(bounds));
-        // One under way and one that waits.
+        // One snapshot in flight and one queued.
         let (snapshots, waiting) = mpsc::channel(1);
         let peer = Self {
             node,
@@ -78,7 +78,7 @@ impl Peer {
         peer
     }
 
-    /// Connects anew if the peer is elsewhere by now.
+    /// Reconnects if the peer's address has changed.
     pub(super) fn move_to(&self, address: &Address) {
         self.address.send_if_modified(|old| {
             let is_new = old != address;
@@ -100,7 +100,7 @@ impl Peer {
             }
             match self.snapshots.try_send((owed, envelope)) {
                 Err(TrySendError::Full((owed, _))) => owed.lost(Lost::QueueFull),
-                // Its tasks have ended, and dropping what is owed reports it.
+                // If the sender task has stopped, dropping the guard reports the failure.
                 Ok(()) | Err(TrySendError::Closed(_)) => {}
             }
             return;
@@ -129,7 +129,7 @@ impl Drop for Peer {
     }
 }
 
-/// Reports losses: the first at once, and any number of later ones as one more after a while.
+/// Reports the first loss immediately, and coalesces later ones into one report per interval.
 async fn report_losses(node: NodeId, local: Arc<Local>, loss: Arc<Notify>, shutdown: Shutdown) {
     let reports = async {
         loop {

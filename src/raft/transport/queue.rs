@@ -1,7 +1,7 @@
-//! What waits to be sent to one peer on one lane: bounded in messages and bytes.
+//! The send queue of one lane to one peer, bounded in messages and bytes.
 //!
-//! Filled by the driver's thread, emptied by one stream at a time. A stream that was given up still
-//! lives in the HTTP/2 library for a while; it finds itself replaced and takes nothing more.
+//! The driver's thread fills it, and one stream at a time drains it. An abandoned stream can linger in the HTTP/2
+//! library, so readers are numbered and only the current one receives messages.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -11,17 +11,17 @@ use parking_lot::{Mutex, MutexGuard};
 
 use crate::raft::envelope::Envelope;
 
-/// What an envelope weighs beside its message.
+/// Per-envelope overhead, added to the message size.
 const ENVELOPE_BYTES: usize = 64;
 
-/// The bounds of a queue.
+/// The capacity of a queue.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Bounds {
     pub(super) messages: usize,
     pub(super) bytes: usize,
 }
 
-/// The queue. Push never blocks.
+/// A bounded envelope queue. Pushing never blocks.
 #[derive(Debug)]
 pub(super) struct Queue {
     bounds: Bounds,
@@ -32,11 +32,11 @@ pub(super) struct Queue {
 struct State {
     waiting: VecDeque<Envelope>,
     bytes: usize,
-    /// The present reader; older ones get nothing.
+    /// The number of the current reader.
     reader: u64,
-    /// Whether the present reader gets anything yet.
+    /// Whether the current reader may receive messages yet.
     is_open: bool,
-    /// Of the present reader, or of the task that waits for something to send.
+    /// Wakes the current reader, or the task waiting in `filled`.
     waker: Option<Waker>,
 }
 
@@ -48,7 +48,7 @@ impl Queue {
         }
     }
 
-    /// Adds an envelope; false if it would exceed a bound.
+    /// Enqueues an envelope. Returns false if it would exceed the capacity.
     pub(super) fn push(&self, envelope: Envelope) -> bool {
         let mut state = self.state.lock();
         let bytes = state.bytes + weight(&envelope);
@@ -61,14 +61,14 @@ impl Queue {
         true
     }
 
-    /// Throws away what waits; says how much that was.
+    /// Discards all queued envelopes, and returns their number.
     pub(super) fn drain(&self) -> usize {
         let mut state = self.state.lock();
         state.bytes = 0;
         std::mem::take(&mut state.waiting).len()
     }
 
-    /// Resolves once something waits. Cancel-safe. Only while nobody reads.
+    /// Waits until the queue is non-empty. Cancel-safe. Must not be called while a reader is active.
     pub(super) async fn filled(&self) {
         std::future::poll_fn(|cx| {
             let mut state = self.state.lock();
@@ -81,7 +81,7 @@ impl Queue {
         .await;
     }
 
-    /// The next reader, which waits for [`Queue::open`]; any earlier one has come to its end.
+    /// Replaces the current reader. The new one receives nothing before [`Queue::open`].
     pub(super) fn read(self: &Arc<Self>) -> Reader {
         Reader {
             queue: Arc::clone(self),
@@ -89,14 +89,14 @@ impl Queue {
         }
     }
 
-    /// Lets the present reader take what waits.
+    /// Releases messages to the current reader.
     pub(super) fn open(&self) {
         let mut state = self.state.lock();
         state.is_open = true;
         wake(state);
     }
 
-    /// Ends the present reader, wherever it is; gives the number of the next one.
+    /// Ends the current reader's stream, and returns the next reader's number.
     pub(super) fn end_reading(&self) -> u64 {
         let mut state = self.state.lock();
         state.reader += 1;
@@ -120,7 +120,7 @@ fn weight(envelope: &Envelope) -> usize {
     ENVELOPE_BYTES + envelope.message.len()
 }
 
-/// Takes from the queue until another reader is made.
+/// Drains the queue until another reader replaces it.
 #[derive(Debug)]
 pub(super) struct Reader {
     queue: Arc<Queue>,
@@ -128,7 +128,7 @@ pub(super) struct Reader {
 }
 
 impl Reader {
-    /// The next envelope; none once this is not the present reader.
+    /// Polls for the next envelope. Returns `None` once this reader has been replaced.
     pub(super) fn poll_next(&self, cx: &Context<'_>) -> Poll<Option<Envelope>> {
         let mut state = self.queue.state.lock();
         if state.reader != self.number {

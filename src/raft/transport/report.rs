@@ -1,4 +1,4 @@
-//! What the driver gives a transport: where incoming envelopes go, and what becomes of those it sends.
+//! Callbacks through which the transport passes incoming envelopes and delivery reports to the driver.
 
 use std::sync::Arc;
 
@@ -6,34 +6,33 @@ use super::wire::Refusal;
 use crate::ids::NodeId;
 use crate::raft::envelope::Envelope;
 
-/// What the driver hears about what it sent.
+/// A delivery report for the driver.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Report {
-    /// Messages to this node were lost, one or many.
+    /// One or more messages to this node were lost.
     Unreachable(NodeId),
     /// The outcome of a snapshot: exactly one for each that was sent.
     SnapshotSent {
-        /// The addressee.
+        /// The recipient.
         to: NodeId,
-        /// Its Raft was handed the snapshot. If not, it may have been all the same.
+        /// Whether the recipient confirmed delivery. If false, the snapshot may still have arrived.
         is_delivered: bool,
     },
-    /// The addressee takes nothing from this node. Repeated while it is sent anything.
+    /// The recipient rejects this node's messages. Repeated as long as messages are sent to it.
     Refused {
-        /// The addressee.
+        /// The recipient.
         by: NodeId,
-        /// Why.
+        /// The reason.
         refusal: Refusal,
     },
 }
 
-/// Takes reports. Called from any thread, the one that sends included: must not block, and must not
-/// call the transport.
+/// Receives reports, on any thread including the sending one. Must not block or call the transport.
 pub type Reporter = Arc<dyn Fn(Report) + Send + Sync>;
 
-/// Raft takes nothing more at the moment.
+/// The Raft inbox is full.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Full;
 
-/// Takes incoming envelopes, in each stream's order. Must not block: what finds no room is dropped.
+/// Receives incoming envelopes in stream order. Must not block; an envelope that does not fit is dropped.
 pub type Inbox = Arc<dyn Fn(Envelope) -> Result<(), Full> + Send + Sync>;

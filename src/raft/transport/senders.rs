@@ -1,4 +1,4 @@
-//! The streams that senders have opened to this node.
+//! Registry of inbound streams, used to send rejections back to peers.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -11,10 +11,10 @@ use super::proto;
 use super::wire::Refusal;
 use crate::raft::envelope::Sender;
 
-/// Where the refusals of one stream go.
+/// The response channel of one stream.
 pub(super) type Nacks = mpsc::Sender<Result<proto::Nack, Status>>;
 
-/// The streams that senders have opened to this node, by which they can be answered.
+/// The open inbound streams and their senders.
 #[derive(Debug, Default)]
 pub(super) struct Senders(Mutex<Table>);
 
@@ -29,14 +29,14 @@ impl Senders {
     pub(super) fn refuse(&self, sender: Sender, refusal: Refusal) -> bool {
         let table = self.0.lock();
         let streams = table.open.values().filter(|(who, _)| *who == sender);
-        // A full channel means that refusals are on their way already.
+        // If the channel is full, rejections are already pending.
         streams.fold(false, |_, (_, nacks)| {
             let _ = nacks.try_send(Ok(refusal.into()));
             true
         })
     }
 
-    /// Takes note of a stream of `sender`, until the place is dropped.
+    /// Registers a stream of `sender` until the returned guard is dropped.
     pub(super) fn enter(self: &Arc<Self>, sender: Sender, nacks: Nacks) -> Entered {
         let mut table = self.0.lock();
         table.next += 1;
@@ -49,7 +49,7 @@ impl Senders {
     }
 }
 
-/// A stream's place among the senders; gone with it.
+/// Unregisters a stream on drop.
 pub(super) struct Entered {
     senders: Arc<Senders>,
     number: u64,

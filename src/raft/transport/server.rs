@@ -1,4 +1,4 @@
-//! The server of the Raft port: streams of messages, snapshots, and every limit.
+//! The gRPC server of the Raft port, which receives message streams and snapshots.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -34,19 +34,19 @@ use crate::raft::envelope::{Envelope, Lane, Sender};
 use crate::security::Port;
 use crate::shutdown::Shutdown;
 
-/// Open connections; further ones wait in the kernel's backlog. A peer needs two, and a third while
-/// it sends a snapshot or replaces one. This is four for each member of the largest cluster.
+/// Connection limit: four per member of the largest cluster. A peer needs two, and a third while it sends a snapshot or
+/// reconnects. Further connections wait in the kernel's backlog.
 const MAX_CONNECTIONS: usize = 1024;
-/// Streams open at once on one connection. A peer needs one.
+/// Maximum concurrent streams per connection. A peer needs one.
 const MAX_STREAMS: u32 = 4;
-/// Refusals that wait for one sender. The next is as good as one that finds no room.
+/// Capacity of a stream's rejection queue. Overflow is harmless, because rejections repeat.
 const NACKS: usize = 4;
-/// Snapshots received at once: each is held in memory as a whole.
+/// Maximum concurrent incoming snapshots. Each is buffered entirely in memory.
 const MAX_INCOMING_SNAPSHOTS: usize = 2;
-/// How long connections may take to end once their streams have.
+/// Grace period for connections to close at shutdown.
 const STOP_PATIENCE: Duration = Duration::from_millis(500);
 
-/// Serves `listener` until shutdown, then until its connections have ended or patience has.
+/// Serves `listener` until shutdown, then waits up to the grace period for connections to close.
 pub(super) async fn serve(
     listener: TcpListener,
     gate: Gate,
@@ -96,7 +96,7 @@ pub(super) async fn serve(
     }
 }
 
-/// Takes what peers send.
+/// The Raft gRPC service.
 #[derive(Clone)]
 struct Service {
     inbox: Inbox,
@@ -147,7 +147,7 @@ impl Raft for Service {
 }
 
 impl Service {
-    /// Reads a stream in a task of its own, so that its answers are never in its way.
+    /// Reads a stream in a separate task, so that backpressure on responses cannot block it.
     fn receive(
         &self,
         lane: Lane,
@@ -162,14 +162,14 @@ impl Service {
             };
             if let Err(status) = ended {
                 tracing::debug!(lane = label(lane), reason = %status, "raft stream ended");
-                // The sender may be gone; then nobody needs to know.
+                // The sender may already have disconnected.
                 let _ = nacks.try_send(Err(status));
             }
         });
         Response::new(Box::pin(ReceiverStream::new(answers)))
     }
 
-    /// Reads until the stream ends, by its sender or by a mistake of it.
+    /// Reads envelopes until the sender closes the stream or violates the protocol.
     async fn read(
         &self,
         lane: Lane,
@@ -200,12 +200,12 @@ impl Service {
             if Sender::from(&*first) != Sender::from(&envelope) || first.to != envelope.to {
                 return Err(self.malformed(lane, &Malformed::Mixed));
             }
-            // A loss is no reason to end the stream: Raft sends again.
+            // A dropped message does not end the stream, because Raft retransmits.
             let _ = self.hand_over(lane, envelope);
         }
     }
 
-    /// Gives an envelope to Raft, if its lane allows its size, and counts what became of it.
+    /// Checks the lane's size limit, passes the envelope to Raft, and records the result in the metrics.
     fn hand_over(&self, lane: Lane, envelope: Envelope) -> Result<(), Lost> {
         let counts = self.shared.local.metrics.lane(lane);
         let bytes = envelope.message.len();
@@ -224,7 +224,7 @@ impl Service {
         outcome
     }
 
-    /// Remembers where a sender says it listens, if it is one of ours and speaks to us.
+    /// Records the sender's announced address, if the envelope is for this cluster and node.
     fn learn(&self, envelope: &Envelope, address: &str) {
         let is_ours = envelope.cluster == self.shared.cluster && envelope.to == self.shared.node;
         if !is_ours || address.is_empty() {
@@ -242,7 +242,7 @@ impl Service {
         }
     }
 
-    /// A whole snapshot, given to Raft.
+    /// Reassembles a snapshot from its chunks and passes it to Raft.
     async fn take_snapshot(
         &self,
         inbound: Request<Streaming<proto::SnapshotChunk>>,
@@ -255,7 +255,7 @@ impl Service {
         };
         let mut head = None;
         let mut total = 0;
-        // Grows with what comes, not with what is announced.
+        // Do not preallocate from the announced size, which is untrusted.
         let mut data = BytesMut::new();
         while let Some(chunk) = inbound.message().await.map_err(|s| self.unread(lane, s))? {
             if head.is_none() {
@@ -289,8 +289,8 @@ impl Service {
         }
     }
 
-    /// Refuses a sender whose certificate is that of another node, as far as the state knows the node. One that is far
-    /// behind may not know the leader yet.
+    /// Rejects a sender whose certificate does not match its name in the state. Unknown senders pass, because a lagging
+    /// node may not know the leader yet.
     fn check_sender(
         &self,
         lane: Lane,
@@ -313,7 +313,7 @@ impl Service {
         Status::invalid_argument(error.to_string())
     }
 
-    /// Counts what could not be read as a message; a broken connection is none.
+    /// Counts a read error as a dropped message. A broken connection counts only for snapshots.
     fn unread(&self, lane: Lane, status: Status) -> Status {
         let counts = self.shared.local.metrics.lane(lane);
         match status.code() {

@@ -1,4 +1,4 @@
-//! What sending and receiving have in common: the book of addresses, and the peers that it gives.
+//! Transport state used for both sending and receiving: the address book and the peers.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -17,15 +17,15 @@ use crate::ids::{ClusterId, NodeId};
 use crate::raft::envelope::Lane;
 use crate::shutdown::Shutdown;
 
-/// What the two directions have in common.
+/// State shared by the transport's handle and its server.
 pub(super) struct Shared {
     pub(super) cluster: ClusterId,
     pub(super) node: NodeId,
     pub(super) local: Arc<Local>,
     pub(super) senders: Arc<Senders>,
-    /// Held while `peers` is brought in line with it.
+    /// Held while `peers` is reconciled with it.
     pub(super) book: Mutex<Book>,
-    /// What the state calls the nodes, which is what their certificates must say.
+    /// Node names from the state, which certificates must match.
     pub(super) names: RwLock<BTreeMap<NodeId, Arc<str>>>,
     pub(super) peers: RwLock<BTreeMap<NodeId, Arc<Peer>>>,
     pub(super) shutdown: Shutdown,
@@ -34,7 +34,7 @@ pub(super) struct Shared {
 }
 
 impl Shared {
-    /// Takes note of an address that a node announced, unless it is known to be older.
+    /// Records an announced address, unless it is stale.
     pub(super) fn learn(&self, listing: Listing) {
         let mut book = self.book.lock();
         let (peer, address) = (listing.node, listing.address.to_string());
@@ -44,13 +44,13 @@ impl Shared {
         }
     }
 
-    /// Brings the peers in line with the book.
+    /// Starts, updates and drops peers to match the address book.
     pub(super) fn follow(&self, book: &Book) {
         let _context = self.runtime.enter();
         let mut addresses = book.addresses();
         addresses.remove(&self.node);
         let mut peers = self.peers.write();
-        // The task that ends the peers has passed, or is about to wait for the book.
+        // The shutdown task has cleared the peers, or will once it gets the book's lock.
         if self.shutdown.has_begun() {
             return;
         }

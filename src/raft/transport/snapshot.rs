@@ -1,7 +1,7 @@
-//! Snapshots on their way out: one connection each, in chunks, and an outcome that is always reported.
+//! Sends snapshots in chunks, each over its own connection.
 //!
-//! Raft sends a peer nothing more until it hears what became of the snapshot, so none may vanish:
-//! dropping an [`Owed`] reports a failure.
+//! Raft pauses replication to a peer until the snapshot's outcome is reported. Dropping an [`Owed`] sends that report,
+//! so it cannot be missed.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,7 +22,7 @@ use crate::ids::NodeId;
 use crate::raft::envelope::{Envelope, Lane};
 use crate::shutdown::Shutdown;
 
-/// A report that somebody waits for.
+/// Reports the outcome of a snapshot transfer on drop.
 pub(super) struct Owed {
     local: Arc<Local>,
     to: NodeId,
@@ -30,7 +30,7 @@ pub(super) struct Owed {
 }
 
 impl Owed {
-    /// Until it is settled, it failed.
+    /// Creates a guard whose default outcome is failure.
     pub(super) fn new(local: Arc<Local>, to: NodeId) -> Self {
         Self {
             local,
@@ -39,12 +39,12 @@ impl Owed {
         }
     }
 
-    /// Reports that the peer's Raft has it.
+    /// Reports a successful delivery.
     fn delivered(mut self, bytes: usize) {
         self.outcome = Ok(bytes);
     }
 
-    /// Reports that it was lost.
+    /// Reports a failed transfer.
     pub(super) fn lost(mut self, reason: Lost) {
         self.outcome = Err(reason);
     }
@@ -103,7 +103,7 @@ pub(super) async fn run(
     }
 }
 
-/// One snapshot over a connection of its own, up to the peer's acknowledgement.
+/// Sends one snapshot over a new connection, and waits for the acknowledgment.
 async fn send(local: &Local, to: &Address, envelope: Envelope) -> Result<(), (Lost, String)> {
     let late = |_| (Lost::Unreachable, patience(OPEN_TIMEOUT));
     let (mut client, _) = timeout(OPEN_TIMEOUT, connect(to, &local.from))
@@ -111,7 +111,7 @@ async fn send(local: &Local, to: &Address, envelope: Envelope) -> Result<(), (Lo
         .map_err(late)?
         .map_err(|reason| (Lost::Unreachable, reason))?;
     let _open = local.metrics.lane(Lane::Snapshot).opened();
-    // The library would go on sending what nobody waits for any more.
+    // The HTTP/2 library would keep sending the body after this future is dropped.
     let given_up = CancellationToken::new();
     let _guard = given_up.clone().drop_guard();
     let body = stream::iter(chunks(envelope)).take_until(given_up.cancelled_owned());

@@ -1,4 +1,4 @@
-//! Between our types and the wire's: envelopes, refusals, and the chunks of a snapshot.
+//! Protobuf conversions for envelopes, rejections and snapshot chunks.
 
 use bytes::Bytes;
 
@@ -8,20 +8,20 @@ use super::proto;
 use crate::ids::{ClusterId, Incarnation, NodeId};
 use crate::raft::envelope::Envelope;
 
-/// Why a node takes nothing from a sender. Raft reports nothing to a removed node: this does.
+/// The reason why a node rejects a sender's messages. Raft itself does not notify a removed node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Refusal {
-    /// The addressee belongs to another cluster.
+    /// The recipient belongs to another cluster.
     WrongCluster,
-    /// The sender was removed from the cluster, for ever.
+    /// The sender was permanently removed from the cluster.
     Removed,
-    /// A later start of the sender is known.
+    /// A newer incarnation of the sender is known.
     StaleIncarnation,
-    /// Another node listens at the address by now.
+    /// The address now belongs to another node.
     NotAddressee,
-    /// The message is none that one node may send another.
+    /// The message is not valid between nodes.
     Unacceptable,
-    /// For a reason that this executable does not know.
+    /// The reason is unknown to this version.
     Unexplained,
 }
 
@@ -71,7 +71,7 @@ impl From<proto::Nack> for Refusal {
     }
 }
 
-/// Something on the wire is not what it should be.
+/// A protocol violation by the sender.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum Malformed {
     #[error("a cluster id must be 16 bytes, got {0}")]
@@ -86,7 +86,7 @@ pub(super) enum Malformed {
     Impostor,
 }
 
-/// As the wire has it; `address` goes with the first envelope of a stream.
+/// Encodes an envelope. `address` is set only for the first envelope of a stream.
 pub(super) fn encode(envelope: Envelope, address: Option<&Address>) -> proto::Envelope {
     proto::Envelope {
         cluster: Bytes::copy_from_slice(&envelope.cluster.0.to_be_bytes()),
@@ -101,7 +101,7 @@ pub(super) fn encode(envelope: Envelope, address: Option<&Address>) -> proto::En
     }
 }
 
-/// Reads an envelope that came.
+/// Decodes and validates a received envelope.
 pub(super) fn decode(envelope: proto::Envelope) -> Result<Envelope, Malformed> {
     let cluster = <[u8; 16]>::try_from(envelope.cluster.as_ref())
         .map_err(|_| Malformed::Cluster(envelope.cluster.len()))?;
@@ -120,7 +120,7 @@ pub(super) fn decode(envelope: proto::Envelope) -> Result<Envelope, Malformed> {
     })
 }
 
-/// A snapshot in chunks, cut as they are asked for.
+/// Lazily splits a snapshot into chunks.
 pub(super) fn chunks(
     mut envelope: Envelope,
 ) -> impl Iterator<Item = proto::SnapshotChunk> + Send + 'static {

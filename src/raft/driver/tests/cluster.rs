@@ -1,4 +1,4 @@
-//! A few drivers, their disks, and a network in one queue.
+//! Test cluster: drivers with in-memory disks, connected by a single message queue.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -19,7 +19,7 @@ use crate::topology::state::{Founding, State};
 
 pub(super) const CLUSTER: ClusterId = ClusterId(77);
 
-/// What a disk and a network saw, in one order.
+/// An event in a node's ordered journal of writes, sends and election wins.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Seen {
     Wrote { is_synced: bool },
@@ -35,7 +35,7 @@ struct Content {
     error: Option<DiskError>,
 }
 
-/// A disk in memory that keeps all and can be made to fail.
+/// An in-memory disk with failure injection.
 #[derive(Clone, Default)]
 pub(super) struct MemoryDisk {
     content: Arc<Mutex<Content>>,
@@ -77,7 +77,7 @@ impl Disk for MemoryDisk {
     }
 }
 
-/// A node that says who it is.
+/// The join parameters of the node `name`.
 pub(super) fn joiner(name: &str) -> Joiner {
     Joiner {
         weight: 100,
@@ -86,7 +86,7 @@ pub(super) fn joiner(name: &str) -> Joiner {
     }
 }
 
-/// A command that the state accepts whenever the group is there, and refuses otherwise.
+/// A command for tests that only need a log entry. The state rejects it unless its group exists.
 pub(super) fn command() -> Command {
     Command::ResetGroup(GroupRef::Name("nobody".into()))
 }
@@ -112,14 +112,14 @@ pub(super) struct Cluster {
     pub(super) outcomes: BTreeMap<RequestId, Outcome>,
     pub(super) diverged: Vec<(NodeId, u64)>,
     pub(super) queue: VecDeque<Envelope>,
-    /// Nodes that hear nothing and whose messages are lost.
+    /// Partitioned nodes. Messages to and from them are dropped.
     pub(super) cut: Vec<NodeId>,
     pub(super) settings: Settings,
     next_request: u64,
 }
 
 impl Cluster {
-    /// A cluster of its founder alone, who leads.
+    /// A single-node cluster whose bootstrap node is the leader.
     pub(super) fn founded() -> Self {
         let mut cluster = Self {
             drivers: BTreeMap::new(),
@@ -164,7 +164,7 @@ impl Cluster {
         cluster
     }
 
-    /// A member more, as a learner.
+    /// Adds a member as a learner.
     pub(super) fn join(&mut self, name: &str) -> NodeId {
         let command = Command::Join(joiner(name)).encode();
         let request = self.request(1, |id| Event::Propose(id, command.clone()));
@@ -186,7 +186,7 @@ impl Cluster {
         node
     }
 
-    /// Opens the driver of a node on its disk, again if it runs.
+    /// Starts or restarts a node's driver from its disk.
     pub(super) fn start(&mut self, node: u64) {
         let node = NodeId(node);
         self.drivers.remove(&node);
@@ -206,7 +206,7 @@ impl Cluster {
         &self.disks[&NodeId(node)]
     }
 
-    /// One turn of a node. Its messages are in the queue then.
+    /// Runs one turn of a node and queues its messages.
     pub(super) fn turn(&mut self, node: u64, events: Vec<Event>) -> Result<(), Fatal> {
         let id = NodeId(node);
         let driver = self.drivers.get_mut(&id).unwrap();
@@ -228,7 +228,7 @@ impl Cluster {
         driver.turn(&mut events.into_iter(), &mut effects)
     }
 
-    /// What a node's disk and network saw since this was last asked.
+    /// Returns and clears a node's journal.
     pub(super) fn journal(&self, node: u64) -> Vec<Seen> {
         std::mem::take(&mut *self.disk(node).journal.lock())
     }
@@ -263,7 +263,7 @@ impl Cluster {
         true
     }
 
-    /// Delivers everything and what follows from it.
+    /// Delivers messages until the queue is empty.
     pub(super) fn settle(&mut self) {
         for _ in 0..10_000 {
             if !self.deliver() {
@@ -285,7 +285,7 @@ impl Cluster {
         self.settle();
     }
 
-    /// Ticks one node until it leads; the others' clocks stand still, their leases end.
+    /// Ticks one node until it is the leader. The other nodes are not ticked.
     pub(super) fn tick_until_leader(&mut self, node: u64) {
         for _ in 0..200 {
             self.tick(node);
@@ -297,7 +297,7 @@ impl Cluster {
         panic!("node {node} never leads");
     }
 
-    /// Ticks all until one of them leads in a term above `term`.
+    /// Ticks all nodes until a reachable one is the leader in a term above `term`.
     pub(super) fn tick_until_other_leader(&mut self, term: u64) -> u64 {
         for _ in 0..200 {
             self.tick_all();
@@ -311,7 +311,7 @@ impl Cluster {
         panic!("nobody leads");
     }
 
-    /// What a request that was committed and accepted did.
+    /// Returns the change made by a request, which must have been committed and accepted.
     pub(super) fn committed(&self, request: RequestId) -> Change {
         match &self.outcomes[&request] {
             Outcome::Applied { result, .. } => result.clone().expect("it is accepted"),

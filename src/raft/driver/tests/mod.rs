@@ -1,5 +1,5 @@
-//! The rules that a driver keeps, one by one, with a few drivers and a network that loses nothing
-//! unless they say so. What faults do to them is for tests/sim.
+//! Tests of the driver's invariants, on a small cluster with scripted message loss. Randomized fault injection is in
+//! `tests/sim`.
 
 mod cluster;
 mod order;

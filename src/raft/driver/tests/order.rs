@@ -1,4 +1,4 @@
-//! What is written before what is sent, and what a failing disk ends.
+//! Tests of the order of writes and sends, and of fatal errors.
 
 use bytes::Bytes;
 use prost_for_raft::Message as _;
@@ -58,7 +58,7 @@ fn a_vote_leaves_after_it_is_synced() {
     assert!(journal[..asked].contains(&synced), "{journal:?}");
 }
 
-/// A lone voter leads in the step in which it campaigns: `raft` hands out its messages at once.
+/// A sole voter becomes leader in the step in which it campaigns, and raft-rs releases its messages immediately.
 #[test]
 fn a_lone_voter_says_nothing_before_its_vote_is_synced() {
     let mut cluster = Cluster::founded();
@@ -110,7 +110,7 @@ fn a_disk_that_fails_ends_the_driver_and_nothing_is_promised() {
     assert_eq!(cluster.journal(2), []);
 }
 
-/// What node 2 does when an entry with this command is committed.
+/// Delivers a committed entry containing `command` to node 2, and returns the result of its turn.
 fn receives(cluster: &mut Cluster, command: Vec<u8>) -> Result<(), Fatal> {
     cluster.propose(1);
     let place = cluster
@@ -132,12 +132,12 @@ fn an_entry_that_cannot_be_read_ends_the_driver() {
     assert!(matches!(ended, Err(Fatal::Entry { .. })), "{ended:?}");
 }
 
-/// It was proposed before the leader had heard that a member knows less, and all refuse it.
+/// The leader can propose a command before it learns that a member does not support it. All members reject it.
 #[test]
 fn an_entry_that_a_member_does_not_know_changes_nothing() {
     let mut cluster = Cluster::of_three();
     let before = cluster.driver(2).state().clone();
-    // As a later executable might write it.
+    // A command of a future version.
     receives(&mut cluster, vec![0x08, 0x7f]).unwrap();
     assert_eq!(*cluster.driver(2).state(), before);
     assert!(cluster.driver(2).applied() > cluster.driver(1).applied());
@@ -195,7 +195,7 @@ fn raft_is_set_up_with_every_limit_and_no_lease_reads() {
     }
 }
 
-/// The others hear nothing of the leader for so long that they would have elected another.
+/// The leader is isolated for longer than the default election timeout.
 #[test]
 fn a_node_that_is_set_to_wait_longer_keeps_its_leader_for_longer() {
     let mut cluster = Cluster::of_three();

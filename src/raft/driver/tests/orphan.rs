@@ -1,4 +1,4 @@
-//! What is read from a log whose node does not run.
+//! Tests of offline Raft log replay.
 
 use super::cluster::{Cluster, MemoryDisk, changes, joiner};
 use crate::ids::{Incarnation, NodeId};
@@ -31,7 +31,7 @@ fn every_log_says_in_the_end_what_its_node_knew() {
     let known = cluster.driver(1).state().clone();
     for node in [1, 2, 3] {
         let orphan = read(&cluster, node);
-        // The quorum's changes among the entries are applied, too.
+        // Configuration changes are replayed too.
         assert_eq!(**orphan.state(), *known, "node {node}");
         assert_eq!(orphan.end().index, cluster.driver(node).last_index());
         assert_eq!(orphan.commit(), cluster.driver(node).commit());
@@ -49,7 +49,7 @@ fn what_nobody_knows_to_be_committed_counts() {
     assert!(longer.commit() < longer.end().index);
     assert!(longer.state().member(NodeId(4)).is_some());
     assert!(shorter.state().member(NodeId(4)).is_none());
-    // So does a change of the quorum: a removal after it is refused or not as it was for all others.
+    // An uncommitted configuration change is also applied, so a later removal has the same result as on other nodes.
     let learn = changes(&[(3, QuorumRole::Learner)]);
     cluster.settle();
     cluster.request(1, |id| Event::ChangeQuorum(id, learn.clone()));

@@ -1,4 +1,4 @@
-//! Changes of the quorum: one at a time, left again, and never of the leader by itself.
+//! Tests of configuration changes: serialization, joint consensus and leader removal.
 
 use super::cluster::{Cluster, changes};
 use crate::ids::NodeId;
@@ -58,7 +58,8 @@ fn a_new_leader_leaves_the_joint_configuration_of_the_old_one() {
     let mut cluster = Cluster::of_three();
     let fourth = cluster.join("n4");
     change(&mut cluster, 1, &[(fourth.0, Voter), (3, Removed)]);
-    // The old leader goes away as soon as the others know of the change and nobody of its end.
+    // Isolate the leader once the others have the entry that enters the joint configuration, but not the one that
+    // leaves it.
     for _ in 0..500 {
         let known = |node| cluster.driver(node).last_index() >= cluster.driver(1).last_index();
         if known(2) && known(3) && known(4) {
@@ -100,7 +101,7 @@ fn a_leader_neither_removes_nor_demotes_itself() {
 fn a_voter_that_is_elected_to_commit_its_own_removal_steps_down() {
     let mut cluster = Cluster::of_three();
     change(&mut cluster, 1, &[(3, Removed)]);
-    // Only the one that is to go hears of it; then the leader is gone.
+    // Deliver the entry only to the node being removed, then isolate the leader.
     cluster.queue.retain(|sent| sent.to == NodeId(3));
     cluster.deliver();
     cluster.queue.clear();
@@ -149,7 +150,7 @@ fn a_removed_member_is_refused_by_all() {
     let request = cluster.request(1, |id| Event::Propose(id, remove.clone()));
     cluster.settle();
     assert!(matches!(cluster.committed(request), Change::Epoch(_)));
-    // It has never heard of that, campaigns, and disturbs nobody.
+    // The node is unaware of its removal. Its campaigns must not disrupt the cluster.
     let term = cluster.driver(1).term();
     for _ in 0..100 {
         cluster.tick(3);

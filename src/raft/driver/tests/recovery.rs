@@ -1,4 +1,4 @@
-//! Snapshots, joiners and restarts: the state is the same however a node came to it.
+//! Tests that states converge across snapshots, joins and restarts.
 
 use super::cluster::{CLUSTER, Cluster, MemoryDisk, joiner};
 use crate::ids::{Incarnation, NodeId};
@@ -32,7 +32,7 @@ fn assert_alike(cluster: &Cluster) {
 #[test]
 fn a_cluster_begins_with_a_snapshot_and_a_joiner_gets_one_with_itself_in_it() {
     let cluster = Cluster::of_three();
-    // The founder's first entry comes after the snapshot, so a joiner cannot begin without one.
+    // The bootstrap node's log starts after a snapshot, so a joining node always needs one.
     assert_eq!(cluster.driver(1).first_index(), 2);
     assert!(cluster.driver(3).first_index() > 2);
     for driver in cluster.drivers.values() {
@@ -57,7 +57,7 @@ fn a_node_that_starts_again_has_the_state_that_it_had() {
         cluster.driver(2).incarnation(),
         Incarnation(incarnation.0 + 1)
     );
-    // What was applied after the snapshot is applied again.
+    // Entries after the snapshot are replayed.
     cluster.tick(2);
     assert_eq!(*cluster.driver(2).state(), before);
     for node in [1, 3] {
@@ -172,7 +172,7 @@ fn large_entries_are_compacted_early_and_not_kept() {
         cluster.propose(1);
         let driver = cluster.driver(1);
         let held = driver.last_index() + 1 - driver.first_index();
-        // As many bytes since the last snapshot, and as many that are kept.
+        // At most `log_bytes` after the last snapshot, plus `log_bytes` retained before it.
         assert!(held <= 50, "{held}");
     }
     assert!(cluster.driver(1).first_index() > 50);
@@ -219,6 +219,6 @@ fn who_votes_alone_leads_at_its_first_tick_and_no_other_does() {
     three.tick(1);
     three.settle();
     assert!(!three.driver(1).role().is_leader);
-    // A node that applies all that it knows before it has heard of any other is none the less one of three.
+    // Replaying the log before any contact with peers still yields three voters.
     assert_eq!(three.driver(1).state().quorum().voters.len(), 3);
 }

@@ -1,4 +1,4 @@
-//! How a request is answered, and when.
+//! Tests of the outcomes of proposals and reads.
 
 use prost_for_raft::Message as _;
 use raft::eraftpb::{Message, MessageType};
@@ -91,7 +91,7 @@ fn a_leader_that_is_cut_off_answers_no_read() {
     let request = cluster.request(1, Event::Read);
     cluster.settle();
     assert!(!cluster.outcomes.contains_key(&request));
-    // It notices by itself, for its clock runs on.
+    // The isolated leader steps down when its quorum check fails.
     for _ in 0..30 {
         cluster.tick(1);
         cluster.settle();

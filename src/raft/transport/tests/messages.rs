@@ -1,4 +1,4 @@
-//! Messages between two nodes: order, lanes that do not wait for each other, sizes, refusals.
+//! Tests of message delivery: ordering, lane independence, size limits and rejections.
 
 use std::pin::Pin;
 
@@ -42,7 +42,7 @@ async fn an_envelope_arrives_as_it_was_sent() {
     let (one, mut two) = (Node::start(1), Node::start(2));
     let sent = envelope(1, 2, pattern(MAX_APPEND_BYTES));
     let (transport, there, envelope) = (one.transport.clone(), two.address, sent.clone());
-    // As the driver does, which has a thread without a runtime.
+    // Like the driver, send from a thread without a runtime.
     let driver = std::thread::spawn(move || {
         transport.set_addresses([listing(2, 1, there)]);
         transport.send(Lane::Append, envelope);
@@ -51,7 +51,7 @@ async fn an_envelope_arrives_as_it_was_sent() {
     assert_eq!(two.next().await, sent);
 }
 
-/// Leaves appends unread, and passes heartbeats on.
+/// A server that forwards heartbeats to the test but never reads appends.
 struct Stalling {
     heartbeats: mpsc::UnboundedSender<Bytes>,
     unread: mpsc::UnboundedSender<Streaming<proto::Envelope>>,
@@ -109,7 +109,7 @@ async fn a_full_append_queue_does_not_delay_heartbeats() {
     one.knows(&[(2, address)]);
     one.send(Lane::Append, 2, pattern(MAX_APPEND_BYTES));
     let _unread = in_time("a stream", stalled.recv()).await.unwrap();
-    // More than the queue, the windows and the sockets take together.
+    // Fill the socket buffers, the flow control windows and the queue.
     until("a full queue", || {
         one.send(Lane::Append, 2, pattern(MAX_APPEND_BYTES / 4));
         one.dropped("append", "queue-full") > 0
@@ -171,7 +171,7 @@ async fn a_refused_sender_learns_why_and_no_other_does() {
         refusal,
     };
     assert_eq!(namesake.next_report().await, refused(Refusal::WrongCluster));
-    // The first thing that the other one hears is what it was sent itself.
+    // The other sender's first report must be its own rejection.
     let ours = Sender::from(&envelope(1, 2, ""));
     assert!(two.transport.refuse(ours, Refusal::Removed));
     assert_eq!(one.next_report().await, refused(Refusal::Removed));

@@ -1,4 +1,4 @@
-//! The transport over real sockets: nodes of one cluster, peers that misbehave, and ways to wait.
+//! Transport tests over real sockets, and their fixtures: nodes, a faulty proxy and wait helpers.
 
 mod messages;
 mod peers;
@@ -20,7 +20,7 @@ use super::*;
 use crate::ids::Incarnation;
 use crate::net::{BACKLOG, listen};
 
-/// Longer than anything here takes on a starved machine; reached only if it never happens.
+/// Long enough for an overloaded machine. Only a failing test reaches it.
 const PATIENCE: Duration = Duration::from_secs(30);
 
 const CLUSTER: ClusterId = ClusterId(0xc1);
@@ -33,14 +33,14 @@ struct Node {
     transport: Transport,
     received: mpsc::UnboundedReceiver<Envelope>,
     reports: mpsc::UnboundedReceiver<Report>,
-    /// Its Raft takes nothing.
+    /// Simulates a full Raft inbox.
     is_full: Arc<AtomicBool>,
     registry: Registry,
     shutdown: Shutdown,
 }
 
 impl Node {
-    /// On a free port.
+    /// Starts a node on a free port.
     fn start(id: u64) -> Self {
         Self::start_at(id, (LOOPBACK, 0).into())
     }
@@ -66,7 +66,7 @@ impl Node {
                 into.send(envelope).map_err(|_| Full)
             }),
             report: Arc::new(move |report| {
-                // A test that is over hears nothing.
+                // The receiver is dropped when the test ends.
                 let _ = reporter.send(report);
             }),
             shutdown: shutdown.clone(),
@@ -83,7 +83,7 @@ impl Node {
         }
     }
 
-    /// Shows the transport where others are.
+    /// Sets the peers' addresses.
     fn knows(&self, others: &[(u64, SocketAddr)]) {
         let listing = |&(id, address): &(u64, SocketAddr)| listing(id, 1, address);
         self.transport.set_addresses(others.iter().map(listing));
@@ -150,7 +150,7 @@ fn envelope(from: u64, to: u64, message: impl Into<Bytes>) -> Envelope {
     }
 }
 
-/// Bytes that differ from place to place.
+/// Returns bytes that vary with their offset.
 fn pattern(len: usize) -> Bytes {
     (0..len).map(|i| (i % 251) as u8).collect()
 }
@@ -162,7 +162,7 @@ async fn in_time<T>(claim: &str, what: impl Future<Output = T>) -> T {
     }
 }
 
-/// Looks every few milliseconds until `look` holds.
+/// Polls every few milliseconds until `look` returns true.
 async fn until(claim: &str, mut look: impl FnMut() -> bool) {
     let looking = async {
         while !look() {
@@ -172,19 +172,19 @@ async fn until(claim: &str, mut look: impl FnMut() -> bool) {
     in_time(claim, looking).await;
 }
 
-/// Forwards every connection to where it leads, and can be made not to.
+/// A TCP proxy with fault injection.
 #[derive(Clone)]
 struct Wire {
     address: SocketAddr,
-    /// Nothing gets through, either way.
+    /// Drops all data in both directions.
     is_stalled: Arc<AtomicBool>,
-    /// Nothing ever gets through by the connections made meanwhile.
+    /// Connections accepted while this is set drop all data permanently.
     swallows_new: Arc<AtomicBool>,
     connections: mpsc::Sender<()>,
 }
 
 impl Wire {
-    /// Connections end after `limit` bytes from the caller.
+    /// Starts a proxy to `target` that closes each connection after `limit` bytes from the client.
     async fn to(target: SocketAddr, limit: usize) -> (Self, mpsc::Receiver<()>) {
         let listener = TcpListener::bind((LOOPBACK, 0)).await.unwrap();
         let (connections, made) = mpsc::channel(64);

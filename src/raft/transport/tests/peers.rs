@@ -1,14 +1,14 @@
-//! Peers that are away, come back, move, fall silent, or are nobody's peer any more.
+//! Tests with peers that are down, restart, change address, stall or are removed.
 
 use super::*;
 
-/// An address where nobody listens.
+/// Returns an address without a listener.
 fn nowhere() -> SocketAddr {
     let listener = listen((LOOPBACK, 0).into(), "Raft", BACKLOG).unwrap();
     listener.local_addr().unwrap()
 }
 
-/// Sends until something of it arrives.
+/// Sends messages until one arrives.
 async fn until_heard(from: &Node, to: &mut Node) {
     until("a message", || {
         from.send(Lane::Append, to.id.0, "a");
@@ -109,7 +109,7 @@ async fn a_node_that_the_state_lacks_is_sent_nothing_more() {
 
 #[tokio::test]
 async fn a_peer_that_accepts_and_says_nothing_is_unreachable() {
-    // Only the kernel accepts.
+    // The kernel completes the TCP handshake, but no server responds.
     let silent = listen((LOOPBACK, 0).into(), "Raft", BACKLOG).unwrap();
     let mut one = Node::start(1);
     one.knows(&[(2, silent.local_addr().unwrap())]);
@@ -126,7 +126,7 @@ async fn a_peer_that_falls_silent_is_noticed_by_its_pings() {
     until_heard(&one, &mut two).await;
     while one.reports.try_recv().is_ok() {}
     wire.is_stalled.store(true, Ordering::SeqCst);
-    // Nothing is sent: only a ping can show it.
+    // No messages are sent, so only a keepalive ping can detect the stall.
     assert_eq!(one.next_report().await, Report::Unreachable(NodeId(2)));
     wire.is_stalled.store(false, Ordering::SeqCst);
     until_heard(&one, &mut two).await;
@@ -187,7 +187,7 @@ async fn shutdown_ends_all_tasks() {
     for (to, lane) in [(3, Lane::Append), (3, Lane::Snapshot), (4, Lane::Heartbeat)] {
         one.send(lane, to, "a");
     }
-    // One that only listens to it, and one that says nothing.
+    // An idle inbound connection must not block shutdown either.
     let _idle = TcpStream::connect(one.address).await.unwrap();
     in_time("its tasks end", one.stop()).await;
     in_time("its tasks end", two.stop()).await;

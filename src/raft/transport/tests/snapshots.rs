@@ -1,4 +1,4 @@
-//! Snapshots: whole, or reported; each exactly once.
+//! Tests that each snapshot arrives intact or fails, with exactly one report.
 
 use super::*;
 
@@ -35,7 +35,7 @@ async fn an_interrupted_snapshot_is_reported_as_failed() {
     })
     .await;
     assert!(two.received.try_recv().is_err(), "a part is nothing");
-    // The next one, by a wire that holds, is not in its way.
+    // The failed transfer does not block the next one, which bypasses the proxy.
     one.knows(&[(2, two.address)]);
     one.send(Lane::Snapshot, 2, pattern(MIB));
     assert_eq!(two.next().await.message, pattern(MIB));
@@ -79,7 +79,7 @@ async fn every_snapshot_to_a_stalled_peer_has_one_outcome() {
     one.send(Lane::Snapshot, 2, "one too many");
     assert_eq!(one.next_report().await, sent(2, false));
     assert_eq!(one.dropped("snapshot", "queue-full"), 1);
-    // The peer is nobody's any more: the two others are lost with it.
+    // Removing the peer fails the two remaining snapshots.
     one.knows(&[]);
     assert_eq!(one.next_report().await, sent(2, false));
     assert_eq!(one.next_report().await, sent(2, false));

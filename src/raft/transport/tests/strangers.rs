@@ -1,4 +1,4 @@
-//! What comes to the port and is not from a well-behaved node: it harms nobody else.
+//! Tests that invalid input on the Raft port is rejected without affecting other peers.
 
 use futures_util::stream;
 use tonic::Code;
@@ -14,7 +14,7 @@ async fn client(node: &Node) -> RaftClient<Channel> {
     client.await.unwrap()
 }
 
-/// Sends appends on a stream of their own; says how the stream ended.
+/// Sends appends on a new stream, and returns its final error code, if any.
 async fn appends(node: &Node, envelopes: Vec<proto::Envelope>) -> Option<Code> {
     let stream = client(node).await.appends(stream::iter(envelopes)).await;
     let mut answers = match stream {
@@ -39,7 +39,7 @@ async fn garbage_on_the_port_harms_nobody() {
         b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\nnonsense that is no frame".to_vec(),
     ] {
         let mut stream = TcpStream::connect(two.address).await.unwrap();
-        // It may be cut off before it has said all.
+        // The server may close the connection before the write completes.
         let _ = stream.write_all(&garbage).await;
         let mut rest = Vec::new();
         let _ = in_time("it is cut off", stream.read_to_end(&mut rest)).await;
@@ -107,7 +107,7 @@ async fn a_snapshot_that_does_not_add_up_is_refused() {
     assert_eq!(sent.unwrap_err().code(), Code::OutOfRange);
 }
 
-/// Goes on for ever.
+/// Extends a snapshot with an endless sequence of chunks.
 trait CycleData {
     fn cycle_data(self) -> impl Iterator<Item = proto::SnapshotChunk> + Send + 'static;
 }
@@ -130,7 +130,7 @@ async fn only_so_many_snapshots_are_received_at_once() {
     while refused.is_none() {
         let mut client = client(&two).await;
         let mut call = Box::pin(async move { client.snapshot(stalled()).await });
-        // One that is taken stays open.
+        // An accepted call stays open.
         match timeout(Duration::from_millis(200), &mut call).await {
             Ok(answer) => refused = Some(answer.unwrap_err().code()),
             Err(_) => open.push(call),
