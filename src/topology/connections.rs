@@ -1,13 +1,14 @@
-//! Shares the connections out that a cluster may have to each server of its origin. Pure.
+//! Allocation of the cluster's per-server origin connection budget to members. Pure.
 //!
-//! At no moment do all members together have more than the operator allows, whoever joins, stops or hangs. The state
-//! has two numbers for each member ([`Share`]): how many it may open, and how many it may still have by an earlier
-//! share. The sum of the latter is never raised above the budget. So a share shrinks first; the member closes what it has
-//! beyond it and reports the epoch that it keeps to ([`Connections`]); only then another share grows. A member that is
-//! silent keeps what it has until it is removed. A newcomer gets its first share with the entry by which it joins.
+//! The members never exceed the budget in total, even while some join, stop or hang. Each member's [`Share`] has two
+//! numbers: its current limit, and the connections that it may still hold under an earlier limit. The sum of the latter
+//! is never raised above the budget. Connections are therefore reallocated in three steps: a share shrinks; the member
+//! closes its excess connections and reports the epoch that it complies with ([`Connections`]); another share grows. An
+//! unresponsive member keeps its share until it is removed. A new member gets its initial share in the Raft entry that
+//! adds it.
 //!
-//! A process that starts again on an old state could have a larger share than it has given back. So it has no more than
-//! one connection until it holds a lease: by then it has applied all that it ever reported.
+//! A process that restarts from a stale state could use connections that it has already released. It is therefore
+//! limited to one connection until it holds a lease, by which time it has applied every epoch that it ever reported.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -18,17 +19,17 @@ use crate::topology::model::connections::{SPARE, Share};
 use crate::topology::model::member::{MemberRecord, MemberStatus};
 use crate::topology::state::State;
 
-/// What a member reports of its connections to the servers of its origin.
+/// A member's report on its origin connections.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Connections {
-    /// It has no more to any server than its share of this epoch allows, and opens no more; 0 before it has had a lease.
+    /// The epoch whose connection limit the member complies with on every server; 0 before its first lease.
     pub keeps_to: Epoch,
-    /// How many it would use: 0 if its origin needs none.
+    /// The number of connections requested; 0 if the origin needs none.
     pub wanted: u32,
 }
 
-/// How many connections to each server `member` may have by a state that it has applied; none: as many as its own
-/// settings say, because the cluster does not share them yet. `has_had_lease`: since its process started.
+/// Returns the per-server connection limit of `member`, or `None` if the cluster has no shared budget yet and the
+/// node's own settings apply. `has_had_lease` is whether the process has held a lease since it started.
 #[must_use]
 pub fn allowed(state: &State, member: NodeId, has_had_lease: bool) -> Option<u32> {
     let Some(record) = state.member(member) else {
@@ -43,26 +44,26 @@ pub fn allowed(state: &State, member: NodeId, has_had_lease: bool) -> Option<u32
     })
 }
 
-/// A member while the shares are planned.
+/// A member's working allocation during planning.
 struct Part {
     id: NodeId,
     before: Share,
     most: u32,
     held: u32,
-    /// How many it would use, if its share may change now.
+    /// The number of connections requested; `None` if the share is fixed.
     wanted: Option<u32>,
-    /// How many more it needs as the change reader or its spare.
+    /// Additional connections required as the change reader or its spare.
     reserved: u32,
 }
 
 impl Part {
-    /// What is known of a member. `reported`: what this start of it has reported.
+    /// `reported` is the latest report from the member's current incarnation.
     fn of(record: &MemberRecord, reported: Option<&Connections>, reserved: u32) -> Self {
         let share = record.share;
         let has_complied = reported.is_some_and(|reported| reported.keeps_to >= share.since);
         let is_here = match record.status {
             MemberStatus::Joining | MemberStatus::Up => true,
-            // One that was silent before it had any may come back.
+            // A member that went down before it got a connection needs one to come back up.
             MemberStatus::Down => share.most == 0 && record.replaced_by.is_none(),
             MemberStatus::Leaving => false,
         };
@@ -82,8 +83,7 @@ impl Part {
     }
 }
 
-/// The next change of the shares, if there is one to make. `reports` has what the present starts of members have
-/// reported.
+/// Plans the next change to the shares, if any. `reports` must come from the members' current incarnations.
 #[must_use]
 pub fn plan(state: &State, reports: &BTreeMap<NodeId, Connections>) -> Option<Command> {
     if !state.shares_connections() {
@@ -108,7 +108,7 @@ pub fn plan(state: &State, reports: &BTreeMap<NodeId, Connections>) -> Option<Co
         .map(|(part, target)| part.missing(*target))
         .sum();
     if missing + SPARE > free {
-        // Nobody gives up what nobody needs.
+        // Shrink shares only if there are too few free connections.
         for (part, target) in parts.iter_mut().zip(&targets) {
             if part.wanted.is_some() && part.most > *target {
                 part.most = *target;
@@ -119,15 +119,15 @@ pub fn plan(state: &State, reports: &BTreeMap<NodeId, Connections>) -> Option<Co
     command(state, &parts)
 }
 
-/// Gives `free` connections to those that are furthest from nothing last.
+/// Distributes `free` connections, smallest share first.
 fn grow(parts: &mut [Part], targets: &[u32], mut free: u32) {
     let mut needy: Vec<usize> = (0..parts.len()).collect();
     needy.sort_by_key(|at| parts[*at].most);
-    // One for each before any has more.
+    // Give every member one connection before any gets more.
     for at_most in [1, u32::MAX] {
         for at in &needy {
             let (part, target) = (&mut parts[*at], targets[*at].min(at_most));
-            // What it may still have is its own already.
+            // Connections that the member still holds do not come out of `free`.
             let more = part.missing(target).min(free + part.held - part.most);
             part.most += more;
             free -= part.most.saturating_sub(part.held);
@@ -136,9 +136,9 @@ fn grow(parts: &mut [Part], targets: &[u32], mut free: u32) {
     }
 }
 
-/// The fair share of each member whose share may change; of the others what they have. First one for each, those before
-/// the others that have some; then what the change reader and its spare need; then as much more for each as it wants and as
-/// is left.
+/// Computes the target shares; fixed shares keep their current value. The budget is allocated in this order: one
+/// connection per member, starting with those that already have one; the reservations of the change reader and its
+/// spare; then max-min fair shares of the remainder.
 fn fair(parts: &[Part], room: u32) -> Vec<u32> {
     let mut targets: Vec<u32> = parts.iter().map(|part| part.most).collect();
     let mut takers: Vec<(u32, usize)> = parts
@@ -172,7 +172,7 @@ fn fair(parts: &[Part], room: u32) -> Vec<u32> {
     targets
 }
 
-/// The command that makes the shares so; none if they are.
+/// Builds the command for the changed shares; `None` if none changed.
 fn command(state: &State, parts: &[Part]) -> Option<Command> {
     let is_changed = |part: &&Part| (part.before.most, part.before.held) != (part.most, part.held);
     let changed = parts.iter().filter(is_changed);
@@ -199,7 +199,7 @@ mod tests {
     use crate::topology::fixtures::named;
     use crate::topology::state::Founding;
 
-    /// Members that use all that they may.
+    /// A cluster whose members use their full shares.
     struct Cluster {
         state: State,
         reports: BTreeMap<NodeId, Connections>,
@@ -233,7 +233,7 @@ mod tests {
             self.apply(&Command::Join(named(&format!("n{id}"))));
         }
 
-        /// All but `silent` keep to their shares and say so.
+        /// Reports compliance with the current epoch for all members except `silent`.
         fn comply(&mut self, silent: &[u64]) {
             let epoch = self.state.epoch();
             for member in self.state.members() {
@@ -248,7 +248,7 @@ mod tests {
             }
         }
 
-        /// Takes one step after the other, each when all but `silent` keep to the last. Returns the shares.
+        /// Applies plans until the shares converge, with all members except `silent` complying. Returns the shares.
         fn settle(&mut self, silent: &[u64]) -> Vec<u32> {
             for _ in 0..9 {
                 self.comply(silent);
@@ -292,7 +292,7 @@ mod tests {
         let mut cluster = Cluster::of(2, 20, 30);
         assert_eq!(cluster.settle(&[]), [9, 9]);
         cluster.join(3);
-        // One is left of the two that were kept for it.
+        // The new member gets one of the two spare connections.
         assert_eq!(cluster.shares(), [9, 9, 1]);
         assert_eq!(
             cluster.settle(&[1]),
@@ -328,7 +328,7 @@ mod tests {
             cluster.join(id);
         }
         assert_eq!(cluster.settle(&[]), [1, 1, 1, 1, 1, 1, 0]);
-        // It is silent for a while meanwhile, and back.
+        // Member 7 is marked down while it waits, and then resumes reporting.
         cluster.apply(&Command::SetStatus(SetStatus {
             id: NodeId(7),
             status: MemberStatus::Down,

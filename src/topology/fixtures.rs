@@ -1,4 +1,4 @@
-//! States and commands with which tests of the topology begin.
+//! State and command fixtures for topology tests.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,7 +12,7 @@ use crate::topology::model::keys::KeyType;
 use crate::topology::model::member::{MemberStatus, Zone};
 use crate::topology::state::{Founding, State};
 
-/// The description of node `n`, in one of three zones.
+/// Join metadata for node `n`, in one of three zones.
 pub(crate) fn joiner(n: u64) -> Joiner {
     Joiner {
         name: format!("node-{n}").into(),
@@ -32,7 +32,7 @@ pub(crate) fn joiner(n: u64) -> Joiner {
     }
 }
 
-/// What a node called `name` says of itself, at its first start on one address with all others.
+/// Join metadata for the first incarnation of node `name`. All such nodes share one address.
 pub(crate) fn named(name: &str) -> Joiner {
     Joiner {
         name: name.into(),
@@ -77,7 +77,7 @@ pub(crate) fn cluster(count: u64) -> State {
     state
 }
 
-/// The command that gives member `id`, at its first start, this status.
+/// A command that sets the status of the first incarnation of member `id`.
 pub(crate) fn status(id: u64, status: MemberStatus) -> Command {
     Command::SetStatus(SetStatus {
         id: NodeId(id),
@@ -86,7 +86,7 @@ pub(crate) fn status(id: u64, status: MemberStatus) -> Command {
     })
 }
 
-/// A group of one table, fresh for `ttl_s`.
+/// A table group with a TTL of `ttl_s` seconds.
 pub(crate) fn table_spec(table: &str, ttl_s: u64) -> GroupSpec {
     GroupSpec {
         source: Source::table(table, "name", "score"),
@@ -105,7 +105,7 @@ pub(crate) fn table_spec(table: &str, ttl_s: u64) -> GroupSpec {
     }
 }
 
-/// A group of one statement.
+/// A query group.
 pub(super) fn query_spec(statement: &str) -> GroupSpec {
     GroupSpec {
         source: Source::Query {
@@ -116,7 +116,7 @@ pub(super) fn query_spec(statement: &str) -> GroupSpec {
     }
 }
 
-/// The command that makes or changes `upserts` and removes `removed` after revision `expected`.
+/// A command that applies `upserts` and `removed` on top of revision `expected`.
 pub(super) fn set_groups(
     expected: u64,
     upserts: &[(&str, GroupSpec)],

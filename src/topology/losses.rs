@@ -1,6 +1,4 @@
-//! What may be lost now without losing the quorum or the only copy of something, in words. Pure.
-//!
-//! `gcache cluster status` shows it.
+//! The fault tolerance summary shown by `gcache cluster status`. Pure.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,23 +6,23 @@ use super::model::member::{MemberRecord, MemberStatus};
 use super::state::State;
 use crate::ids::NodeId;
 
-/// What may be lost.
+/// The failures that a cluster can tolerate without losing its quorum or the only copy of cached data.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Losses {
-    /// How many voters of any choice may be lost. None if the quorum is lost already.
+    /// The number of arbitrary voter failures tolerated. `None` if the quorum is already lost.
     pub voters: Option<usize>,
-    /// What can be lost and what one had better know, a line each: first how many voters.
+    /// Summary lines: the voter failure tolerance, followed by any warnings.
     pub lines: Vec<String>,
 }
 
-/// What may be lost in a cluster of this state, where the members that are up do `answer`.
+/// Computes the fault tolerance of `state`. `answers` reports whether a member is reachable.
 pub fn losses(state: &State, answers: impl Fn(NodeId) -> bool) -> Losses {
     let is_up = |id: NodeId| {
         let status = state.member(id).map(|member| member.status);
         matches!(status, Some(MemberStatus::Up | MemberStatus::Leaving)) && answers(id)
     };
     let quorum = state.quorum();
-    // While the quorum changes, a majority of each half is needed.
+    // A joint configuration needs a majority of both voter sets.
     let halves = [&quorum.voters, &quorum.outgoing];
     let halves = halves.into_iter().filter(|half| !half.is_empty());
     let spare = |half: &BTreeSet<NodeId>| {
@@ -59,7 +57,7 @@ pub fn losses(state: &State, answers: impl Fn(NodeId) -> bool) -> Losses {
             "{last} of {all} voters will be replaced once preferred nodes can vote (raft.may_vote)"
         ));
     }
-    // If no voter may be lost, no zone with one may be.
+    // Zone warnings are redundant if no voter failure is tolerated.
     if voters > Some(0) {
         lines.extend(zones(state, &quorum.voters, is_up));
     }
@@ -67,7 +65,7 @@ pub fn losses(state: &State, answers: impl Fn(NodeId) -> bool) -> Losses {
     Losses { voters, lines }
 }
 
-/// The zones whose loss is that of the quorum.
+/// Returns a warning for each zone whose failure would lose the quorum.
 fn zones(state: &State, voters: &BTreeSet<NodeId>, is_up: impl Fn(NodeId) -> bool) -> Vec<String> {
     let up = voters.iter().filter(|id| is_up(**id));
     let up: Vec<_> = up.filter_map(|id| state.member(*id)).collect();
@@ -88,7 +86,7 @@ fn zones(state: &State, voters: &BTreeSet<NodeId>, is_up: impl Fn(NodeId) -> boo
     fatal.map(line).collect()
 }
 
-/// What has no second place.
+/// Returns warnings for partitions without a standby or without copies.
 fn copies(state: &State) -> Vec<String> {
     let mut lines = Vec::new();
     let assignments = || state.table().iter().map(|(_, assignment)| assignment);
@@ -125,7 +123,7 @@ mod tests {
     use crate::topology::model::quorum::Quorum;
     use crate::topology::state::Founding;
 
-    /// Members in these zones, the first of which vote. Those in zone "spot" do so last.
+    /// One member per entry in `zones`, of which the first `voters` vote. Zone "spot" has non-preferred voters.
     fn members(zones: &[&str], voters: u64) -> State {
         let joiner = |number: usize| Joiner {
             zone: Zone::new(zones[number - 1]),
@@ -147,7 +145,7 @@ mod tests {
             };
             state.apply(&Command::SetStatus(up)).unwrap();
         }
-        // One member alone has all already.
+        // A single member already owns all partitions.
         if let Some(plan) = state.plan_assign() {
             state.apply(&plan).unwrap();
         }

@@ -1,23 +1,23 @@
-//! The topology: the members, which of them owns which partition, and the immutable view of both.
+//! Cluster topology: members, partition ownership, and immutable views of both.
 //!
-//! Pure: no I/O, no clock, no spawn. The leader places partitions with [`place`], and every process finds the
-//! owner of a key in a [`View`]. Both must give the same answer on every platform and in every version, so
-//! all arithmetic here is on integers, and vectors in `tests/data` freeze it.
+//! Pure: no I/O, clocks or tasks. The leader assigns partitions with [`place`], and every process looks up a key's
+//! owner in a [`View`]. Both must give the same result on every platform and version, so they use only integer
+//! arithmetic and are pinned by test vectors in `tests/data`.
 //!
-//! The log replicates the [`State`]: every node applies the same [`Command`]s in the same order, and each
-//! epoch of the state gives a view.
+//! Raft replicates the [`State`]: every node applies the same [`Command`]s in the same order, and builds a view for
+//! each epoch.
 //!
-//! The modules; each knows only those above it:
+//! Each module depends only on those listed before it:
 //!
-//! - `model`: members, groups, partitions, the quorum, and the limits on their fields.
-//! - `placement`: gives each partition an owner and a standby. `commands`: the changes that an entry of the
-//!   log can ask for.
+//! - `model`: members, groups, partitions, the Raft configuration, and their limits.
+//! - `placement`: assignment of an owner and a standby to each partition.
+//! - `commands`: the commands in the Raft log.
 //! - `view`: the immutable snapshot for readers.
-//! - `state`: the replicated state, the effect of each command on it, its encoding, its snapshot file.
-//! - `moves`: which partitions move or are copied next, and what a change of members would move.
-//! - `connections`: how many connections to the origin each member may have.
-//! - `lease`: how long an owner may act.
-//! - `leader`: what a leader decides: leases, moves, copies, the members and their votes.
+//! - `state`: the replicated state machine, its encoding and its snapshot file.
+//! - `moves`: scheduling of partition moves and copies, and forecasts for membership changes.
+//! - `connections`: allocation of origin connections to members.
+//! - `lease`: ownership leases.
+//! - `leader`: the leader state machine, which manages leases, moves, copies, members and voters.
 
 pub mod model;
 

@@ -1,16 +1,16 @@
-//! The commands that change what the cluster knows about its database. Pure.
+//! Commands that update the cluster's database metadata. Pure.
 
 use super::follow::FollowCommand;
 use crate::ids::NodeId;
 use crate::topology::model::databases::{Databases, History};
 
-/// A change to the remembered system identifiers and timelines, or to the state of the change stream.
+/// A change to the recorded system identifiers and timelines, or to the state of the change stream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum DatabaseCommand {
     /// Records a timeline. A new system identifier resets all groups, unless it is the cluster's first.
     Observe(Observation),
-    /// Forgets the highest timelines and resets all groups.
+    /// Clears the highest timelines and resets all groups.
     AcceptRestore,
     /// Assigns the change reader or records its progress.
     #[doc(hidden)]
@@ -22,14 +22,14 @@ pub enum DatabaseCommand {
 pub struct Observation {
     pub(crate) reporter: NodeId,
     pub(crate) history: History,
-    /// The number of accepted restores that the reporter knew.
+    /// The number of accepted restores in the reporter's state.
     pub(crate) restores: u64,
-    /// The reporter's clock: data for operators, never compared.
+    /// The reporter's wall-clock time. Informational only; never compared.
     pub(crate) at_unix_ms: u64,
 }
 
 impl Observation {
-    /// Whether it adds to `databases`. One that predates an accepted restore does not.
+    /// Whether the observation would change `databases`. Always false if it predates an accepted restore.
     pub(crate) fn is_new(&self, databases: &Databases) -> bool {
         self.restores == databases.restores && !databases.covers(self.history)
     }

@@ -15,14 +15,14 @@ pub enum FollowCommand {
         expected_term: u64,
         /// The reader.
         reader: Option<Assignee>,
-        /// The spare, which needs a reader on another node.
+        /// The spare. Requires a reader on a different node.
         spare: Option<Assignee>,
     },
     /// The reader ends its term. The spare, or else the same node, is the reader of the next one.
     Resign {
         /// The reader.
         node: NodeId,
-        /// Its term.
+        /// The reader's term.
         term: u64,
     },
     /// Raises the generation and marks the group as covered by the stream. Also records the timeline, so that nodes
@@ -30,16 +30,16 @@ pub enum FollowCommand {
     StartFollowing {
         /// The reader and the group.
         header: ReaderHeader,
-        /// The definition that the reader resolved. Refused if the group has another one by now.
+        /// The definition that the reader resolved. The command is refused if the definition has since changed.
         definition: Epoch,
-        /// Where the stream covers the group from. Its `term` must be the header's.
+        /// The position at which coverage starts. Its `term` must match the header's.
         started: Started,
         /// Retains the entries from before a gap. Ignored unless the group has `on_behind = "serve"` and is started
         /// with the same system identifier, timeline and fingerprint, at no higher position.
         keep_entries: bool,
-        /// Why the group starts.
+        /// The reason for the start.
         reason: ResetReason,
-        /// The reader's clock: data for operators, never compared.
+        /// The reader's wall-clock time. Informational only; never compared.
         at_unix_ms: u64,
     },
     /// Marks the group as no longer covered. Its entries stay.
@@ -51,9 +51,9 @@ pub enum FollowCommand {
     ResetFollowed {
         /// The reader and the group.
         header: ReaderHeader,
-        /// Why.
+        /// The reason for the reset.
         reason: ResetReason,
-        /// The reader's clock: data for operators, never compared.
+        /// The reader's wall-clock time. Informational only; never compared.
         at_unix_ms: u64,
     },
 }
@@ -63,7 +63,7 @@ pub enum FollowCommand {
 pub struct ReaderHeader {
     /// The reader.
     pub node: NodeId,
-    /// Its term.
+    /// The reader's term.
     pub term: u64,
     /// The group.
     pub group: GroupId,

@@ -8,7 +8,7 @@ use crate::topology::model::group::{
 };
 use crate::topology::model::keys::KeyType;
 
-/// The lowest version whose executables know all fields that a group uses.
+/// Returns the lowest command version that supports every option in `spec`.
 pub(super) fn version_of(spec: &GroupSpec) -> u32 {
     if spec.uses_near_cache() {
         return NEAR_CACHE_VERSION;

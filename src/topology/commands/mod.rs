@@ -1,8 +1,8 @@
-//! Commands: the changes of the state that an entry of the log asks for, and their outcomes. Pure.
+//! Raft commands and their results. Pure.
 //!
-//! The leader plans and proposes; [`State::apply`](super::State::apply) only checks and carries out. So each
-//! command contains its whole outcome and its preconditions, and none asks for a computation that a later
-//! version might do in another way.
+//! The leader plans and proposes; [`State::apply`](super::State::apply) only validates and executes. Each command
+//! therefore contains its preconditions and its complete outcome, and none depends on an algorithm that a later version
+//! might change.
 
 mod database;
 mod follow;
@@ -24,137 +24,143 @@ use crate::topology::model::follow::FOLLOW_VERSION;
 use crate::topology::model::group::GroupSpec;
 use crate::topology::model::member::{MemberStatus, Zone};
 
-/// The highest version of a command that this executable can apply. 2: [`GroupSpec::on_isolated`],
-/// [`GroupSpec::copies`], [`Command::SetPaused`] and [`Command::SetCopies`]. 3: [`Command::Finalize`],
-/// [`Joiner::cluster_name`], [`Joiner::votes_last`], [`Command::SetVoting`], [`Command::SetTiming`] and
-/// [`Command::LowerDown`]. 4: tables with several key columns or with whole rows as values, and keys that are a day
-/// or a number of less than 64 bits. 5: [`Command::SetConnections`] and [`Command::ShareConnections`]. 6: [`GroupSpec::max_age`]
-/// and [`Command::Audited`]. 7: [`GroupSpec::admission`]. 8: groups with `on_oversize = "refuse"`.
-/// 9: [`Command::Database`]. 10: groups with `on_primary_down = "replica"`. 11: groups with `columns` or
-/// `uuid_columns`, with names that are not plain ASCII identifiers or with `$2` in a query's comments and strings;
-/// UUID keys are normalized. 12: groups with `follow`, and the commands of the change reader. 13: groups with
-/// `near_cache`.
+/// The highest command version that this executable can apply. Each version adds:
 ///
-/// An executable that is one release older must be able to follow until the operator says otherwise. So
-/// commands above [`UNFINALIZED_VERSION`] are used only once the cluster is finalized at their version.
+/// - 2: [`GroupSpec::on_isolated`], [`GroupSpec::copies`], [`Command::SetPaused`] and [`Command::SetCopies`].
+/// - 3: [`Command::Finalize`], [`Joiner::cluster_name`], [`Joiner::votes_last`], [`Command::SetVoting`],
+///   [`Command::SetTiming`] and [`Command::LowerDown`].
+/// - 4: composite keys, whole-row values, and `date`, `smallint` and `integer` keys.
+/// - 5: [`Command::SetConnections`] and [`Command::ShareConnections`].
+/// - 6: [`GroupSpec::max_age`] and [`Command::Audited`].
+/// - 7: [`GroupSpec::admission`].
+/// - 8: groups with `on_oversize = "refuse"`.
+/// - 9: [`Command::Database`].
+/// - 10: groups with `on_primary_down = "replica"`.
+/// - 11: groups with `columns` or `uuid_columns`, with names that are not plain ASCII identifiers or with `$2` in a
+///   query's comments and strings; UUID key normalization.
+/// - 12: groups with `follow`, and the commands of the change reader.
+/// - 13: groups with `near_cache`.
+///
+/// The previous release must be able to apply the Raft log until the operator finalizes an upgrade, so commands above
+/// [`UNFINALIZED_VERSION`] are used only once the cluster is finalized at their version.
 pub const COMMAND_VERSION: u32 = 13;
 
-/// Commands up to this version are used as soon as every member knows them, without the operator's word: the
-/// oldest release that later ones live with knows them.
+/// Commands up to this version need no finalization and are used as soon as every member supports them. This is the
+/// version of the oldest compatible release.
 pub const UNFINALIZED_VERSION: u32 = 2;
 
-/// Since this version the members share the connections to the origin.
+/// The first command version with a cluster-wide origin connection budget.
 pub const SHARES_VERSION: u32 = 5;
 
 /// The version of the protocol between nodes and frontends.
 const PROTOCOL: u32 = 1;
 
-/// The seed of the hash.
+/// The seed of the key hash.
 const HASH_SEED: u64 = 0;
 
-/// A change of the state, as an entry of the log carries it.
+/// A state machine command: the payload of a Raft log entry.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Command {
-    /// Gives an id to a node that has none. It becomes a member that is [`MemberStatus::Joining`].
+    /// Assigns an ID to a new node and adds it as a [`MemberStatus::Joining`] member.
     Join(Joiner),
-    /// Records that a member has started again with its directory.
+    /// Records that a member restarted with its existing data directory.
     Resume(Resume),
     /// Changes the status of a member.
     SetStatus(SetStatus),
-    /// Gives partitions other owners or standbys, at once.
+    /// Reassigns owners or standbys immediately, without transferring entries.
     Assign(Assign),
-    /// Begins moves of partitions to other owners.
+    /// Starts moving partitions to new owners.
     PrepareMoves(PrepareMoves),
-    /// Completes moves: the new owners own from now on.
+    /// Completes moves, transferring ownership to their targets.
     ActivateMoves(Vec<ActivateRun>),
-    /// Gives moves up: the partitions stay with their owners.
+    /// Aborts moves, leaving ownership unchanged.
     AbortMoves(Vec<AbortRun>),
-    /// Takes a member down, and gives its partitions to others in the same step.
+    /// Atomically marks a member down and reassigns its partitions.
     FailOver(FailOver),
     /// Creates, changes and removes groups, as one revision.
     SetGroups(SetGroups),
-    /// Resets a group: every entry of it becomes void.
+    /// Resets a group, invalidating all its entries.
     ResetGroup(GroupRef),
-    /// Removes a member for ever.
+    /// Removes a member permanently.
     RemoveMember(NodeId),
-    /// Pauses the ring, so that partitions stay with owners that live, or lets them move again.
+    /// Pauses or resumes rebalancing. While paused, live owners keep their partitions.
     SetPaused(bool),
-    /// Lets standbys keep copies from now on, or none.
+    /// Enables or disables standby copies.
     SetCopies(Vec<CopiesRun>),
-    /// Takes this version into use, at the operator's word: commands of it are proposed from now on, and no
-    /// older executable can join or resume.
+    /// Finalizes an upgrade at the operator's request: enables the version's commands, and prevents older executables
+    /// from joining or resuming.
     Finalize(Finalize),
-    /// Changes whether a member votes only when nothing else is left.
+    /// Sets whether a member is a non-preferred voter.
     SetVoting(SetVoting),
-    /// Sets the times of leases.
+    /// Sets the lease duration and the down timeout.
     SetTiming(SetTiming),
-    /// Takes the shorter down time into use that was set in this epoch: no lease from before it runs any more.
+    /// Activates the shorter down timeout that was set in this epoch, once all earlier leases have expired.
     LowerDown(Epoch),
-    /// Sets how many connections all members together may have to each server of the origin.
+    /// Sets the cluster-wide connection budget for each origin server.
     SetConnections(u32),
-    /// Gives members other shares of these connections.
+    /// Redistributes the connection budget among the members.
     ShareConnections(ShareConnections),
-    /// Notes who has ordered a change, and carries it out.
+    /// Applies a command and records it in the audit log.
     Audited(Audited),
-    /// Changes the remembered system identifiers and timelines of the database.
+    /// Updates the recorded system identifiers and timelines of the database.
     Database(DatabaseCommand),
 }
 
-/// An order of somebody.
+/// An audit record and the command that it describes.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Audited {
-    /// Who, at most [`MAX_WHO_BYTES`](crate::topology::model::audit::MAX_WHO_BYTES).
+    /// The caller's identity, at most [`MAX_WHO_BYTES`](crate::topology::model::audit::MAX_WHO_BYTES).
     pub who: Arc<str>,
-    /// What, in words, at most [`MAX_WHAT_BYTES`](crate::topology::model::audit::MAX_WHAT_BYTES).
+    /// A description of the change, at most [`MAX_WHAT_BYTES`](crate::topology::model::audit::MAX_WHAT_BYTES).
     pub what: Arc<str>,
-    /// The proposer's calendar; data, never compared.
+    /// The proposer's wall-clock time. Informational only; never compared.
     pub at_unix_ms: u64,
-    /// The change; none if other commands make it.
+    /// The command to apply; `None` if separate commands make the change.
     pub command: Option<Box<Command>>,
 }
 
-/// A node's description of itself when it joins or resumes.
+/// The metadata that a node sends when it joins or resumes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Joiner {
-    /// The operator's name for it.
+    /// The operator-assigned node name.
     pub name: Arc<str>,
     /// An IP address or a DNS name, without a port.
     pub host: Arc<str>,
-    /// The port of its Raft listener.
+    /// The Raft port.
     pub raft_port: u16,
-    /// The port of its gRPC service.
+    /// The gRPC port.
     pub grpc_port: u16,
-    /// The port of its metrics and admin listener; 0 if it has none.
+    /// The metrics and admin port; 0 if disabled.
     pub admin_port: u16,
-    /// The zone where it runs.
+    /// The node's zone.
     pub zone: Zone,
-    /// Its share of the partitions relative to the shares of others.
+    /// The relative weight for partition placement.
     pub weight: u32,
-    /// How often it has started with its directory.
+    /// The number of times the node has started with its data directory.
     pub incarnation: Incarnation,
-    /// The highest command version that its executable can apply: [`COMMAND_VERSION`].
+    /// The highest command version that the node supports: its [`COMMAND_VERSION`].
     pub version: u32,
     /// The settings that all processes of a cluster must share.
     pub settings: Agreed,
-    /// Drawn at random once for each directory. So a join that is sent twice, because the first answer was
-    /// lost, counts as one. 0 is none: each join without a nonce counts separately.
+    /// A random value generated once per data directory, which makes a join idempotent when it is retried after a lost
+    /// response. 0 disables deduplication.
     pub nonce: u64,
-    /// Whether it is gone for ever when it is stopped: then another node, with another name, takes its place.
+    /// Whether the node leaves permanently when stopped, to be replaced by a node with a different name.
     pub leaves_on_term: bool,
-    /// The name of the cluster that its configuration asks for. None in a cluster of an earlier version than 3.
+    /// The configured cluster name. `None` before version 3.
     pub cluster_name: Option<Arc<str>>,
-    /// Whether it votes only when nothing else is left. Not in a cluster of an earlier version than 3.
+    /// Whether the node is a non-preferred voter, used only if no other is available. Always false before version 3.
     pub votes_last: bool,
 }
 
 /// Settings that all processes of a cluster must share, because the owner of a key depends on them.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Agreed {
-    /// The name of the hash.
+    /// The name of the key hash function.
     pub hash: Arc<str>,
-    /// Its seed.
+    /// The hash seed.
     pub hash_seed: u64,
-    /// How many partitions there are.
+    /// The number of partitions.
     pub partitions: u32,
     /// The version of the protocol between nodes and frontends.
     pub protocol: u32,
@@ -178,7 +184,7 @@ impl Agreed {
 pub struct Resume {
     /// The member's id.
     pub id: NodeId,
-    /// The node's description of itself now. Its name must still be the same.
+    /// The node's current metadata. The name must not change.
     pub node: Joiner,
 }
 
@@ -187,49 +193,49 @@ pub struct Resume {
 pub struct SetStatus {
     /// The member.
     pub id: NodeId,
-    /// Its new status.
+    /// The new status.
     pub status: MemberStatus,
-    /// The start of the member that is meant. The command is refused if there was a later one.
+    /// The expected incarnation. The command is refused if the member has since restarted.
     pub incarnation: Incarnation,
 }
 
-/// A version that is taken into use.
+/// The finalization of an upgrade.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Finalize {
-    /// The version.
+    /// The command version to enable.
     pub version: u32,
-    /// The name of the cluster from now on, if it has none yet.
+    /// The cluster name to set, if the cluster has none yet.
     pub cluster_name: Arc<str>,
 }
 
-/// A change of whether a member votes only when nothing else is left.
+/// A change of a member's voting preference.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SetVoting {
     /// The member.
     pub id: NodeId,
-    /// The start of the member that is meant. The command is refused if there was a later one.
+    /// The expected incarnation. The command is refused if the member has since restarted.
     pub incarnation: Incarnation,
-    /// Whether it votes only when nothing else is left.
+    /// Whether the member is a non-preferred voter.
     pub votes_last: bool,
 }
 
 /// Consecutive partitions that get the same owner and standby.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Run {
-    /// The first of them.
+    /// The first partition.
     pub first: Partition,
-    /// How many.
+    /// The number of partitions.
     pub count: u16,
-    /// The member that answers for them.
+    /// The member that serves the partitions.
     pub owner: Option<NodeId>,
-    /// The member that answers in place of an unreachable owner.
+    /// The member that serves the partitions while the owner is unreachable.
     pub standby: Option<NodeId>,
-    /// Whether entries of the previous tenure stay valid, because the new owner was the standby and has
-    /// copies. Meaningless where the owner stays.
+    /// Whether the entries that the new owner received as standby or move target stay valid. Ignored if the owner is
+    /// unchanged.
     pub is_inheriting: bool,
 }
 
-/// A change of owners and standbys at once.
+/// An immediate reassignment of owners and standbys.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Assign {
     /// The epoch that the plan was made for.
@@ -238,18 +244,18 @@ pub struct Assign {
     pub runs: Vec<Run>,
 }
 
-/// Consecutive partitions that begin to move to one member.
+/// Consecutive partitions that start moving to the same member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct MoveRun {
-    /// The first of them.
+    /// The first partition.
     pub first: Partition,
-    /// How many.
+    /// The number of partitions.
     pub count: u16,
-    /// Their next owner.
+    /// The target of the move.
     pub to: NodeId,
 }
 
-/// The beginning of moves. The epoch that this command makes is the future tenure of the partitions.
+/// The start of partition moves. The epoch that this command creates becomes the partitions' next tenure.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PrepareMoves {
     /// The epoch that the plan was made for.
@@ -261,67 +267,66 @@ pub struct PrepareMoves {
 /// Consecutive partitions whose moves are complete.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ActivateRun {
-    /// The first of them.
+    /// The first partition.
     pub first: Partition,
-    /// How many.
+    /// The number of partitions.
     pub count: u16,
-    /// The tenure of the moves: a later move is not meant.
+    /// The tenure of the moves, which distinguishes them from later moves.
     pub tenure: Tenure,
     /// The standby for the new owner.
     pub standby: Option<NodeId>,
 }
 
-/// Consecutive partitions whose moves are given up.
+/// Consecutive partitions whose moves are aborted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct AbortRun {
-    /// The first of them.
+    /// The first partition.
     pub first: Partition,
-    /// How many.
+    /// The number of partitions.
     pub count: u16,
-    /// The tenure of the moves: a later move is not meant.
+    /// The tenure of the moves, which distinguishes them from later moves.
     pub tenure: Tenure,
 }
 
-/// Consecutive partitions whose standbys keep copies from now on, or none.
+/// Consecutive partitions whose standby copies are enabled or disabled.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct CopiesRun {
-    /// The first of them.
+    /// The first partition.
     pub first: Partition,
-    /// How many.
+    /// The number of partitions.
     pub count: u16,
-    /// The `since` of the copies that are meant: later copies are not.
+    /// The expected `since` epoch of the copies. The command is refused if it differs.
     pub since: Epoch,
-    /// Whether copies are kept from now on.
+    /// Whether to enable copies.
     pub are_kept: bool,
 }
 
-/// The fail-over of a member: it goes down, and others take its partitions. Every move from it or to it is
-/// given up.
+/// A failover: marks a member down, reassigns its partitions, and aborts all moves from or to it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct FailOver {
     /// The epoch that the plan was made for.
     pub expected: Epoch,
-    /// The member that is down.
+    /// The failed member.
     pub id: NodeId,
-    /// The start of the member that is meant.
+    /// The member's expected incarnation.
     pub incarnation: Incarnation,
-    /// The new owners and standbys of the partitions that it owned or was the standby of.
+    /// New assignments for the partitions of which the member was owner or standby.
     pub runs: Vec<Run>,
 }
 
-/// Other times of leases. A longer down time is in use at once; a shorter one is first noted, until
+/// New lease timing. A longer down timeout takes effect immediately; a shorter one is pending until
 /// [`Command::LowerDown`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SetTiming {
-    /// The epoch in which the times were last set, as the proposer knows them; 0 if they never were.
+    /// The expected epoch of the last timing change; 0 if there was none.
     pub expected: Epoch,
-    /// How long a lease is to run.
+    /// The lease duration.
     pub lease_ms: u64,
-    /// How long after its last answered renewal a member is to be down.
+    /// The down timeout: the time from a member's last granted renewal until it is marked down.
     pub down_ms: u64,
 }
 
-/// Other shares of the connections to the origin.
+/// A redistribution of the origin connection budget.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ShareConnections {
     /// The epoch that the plan was made for.
@@ -335,52 +340,52 @@ pub struct ShareConnections {
 pub struct NewShare {
     /// The member.
     pub id: NodeId,
-    /// How many connections it may have from now on.
+    /// The member's new connection limit.
     pub most: u32,
-    /// How many it may still have.
+    /// The number of connections that the member may still have open under an earlier limit.
     pub held: u32,
 }
 
 /// A new revision of the groups.
 #[derive(Clone, Debug, PartialEq)]
 pub struct SetGroups {
-    /// The number of the revision that this one follows; 0 is none.
+    /// The expected current revision; 0 if there is none.
     pub expected: u64,
     /// Groups that are created or changed, by name.
     pub upserts: Vec<(Arc<str>, GroupSpec)>,
     /// Names of groups that are removed.
     pub removed: Vec<Arc<str>>,
-    /// The proposer's time, in milliseconds since 1970: data for operators, never compared.
+    /// The proposer's Unix time in milliseconds. Informational only; never compared.
     pub at_unix_ms: u64,
-    /// The operator's note on it.
+    /// The operator's note.
     pub note: String,
 }
 
 /// A group, by its name or by its id.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum GroupRef {
-    /// The group that has this name now.
+    /// The group that currently has this name.
     Name(Arc<str>),
-    /// The group of this id, and no later one of its name.
+    /// The group with this ID. Does not match a later group with the same name.
     Id(GroupId),
 }
 
-/// The outcome of a command. The epoch is one more than before, unless a variant says otherwise.
+/// The result of a command. The epoch is incremented unless noted otherwise.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Change {
-    /// The joiner is the member of this id. The epoch is the same if the join was sent twice.
+    /// The node joined with this ID. A duplicate join leaves the epoch unchanged.
     Joined(NodeId),
     /// The groups changed.
     Groups(GroupsChange),
-    /// Every entry of the group that is older than this generation is void.
+    /// The group's entries older than this generation are invalidated.
     Reset(GroupId, Generation),
-    /// The topology changed, and this is its epoch.
+    /// The topology advanced to this epoch.
     Epoch(Epoch),
-    /// This version is in use from now on; the epoch is the same.
+    /// The cluster was finalized at this version. The epoch changes only if this enables UUID normalization.
     Finalized(u32),
-    /// The quorum changed; the epoch is the same.
+    /// The Raft configuration changed. The epoch is unchanged.
     Quorum,
-    /// The topology was already as the command wants it; the epoch is the same.
+    /// The command did not affect the topology. The epoch is unchanged.
     Nothing,
 }
 
@@ -391,12 +396,12 @@ pub struct GroupsChange {
     pub epoch: Epoch,
     /// The number of the new revision.
     pub revision: u64,
-    /// The groups that were created or changed, in the order of their names.
+    /// The created or changed groups, sorted by name.
     pub groups: Vec<(Arc<str>, GroupId, Generation)>,
 }
 
 impl Joiner {
-    /// The description in the form that a cluster of `version` can apply.
+    /// Clears the fields that a cluster at `version` does not support.
     #[must_use]
     pub fn for_version(mut self, version: u32) -> Self {
         if version < 3 {
@@ -406,14 +411,14 @@ impl Joiner {
         self
     }
 
-    /// Whether it uses a field that executables of version 2 do not know.
+    /// Whether any field added in version 3 is set.
     fn is_newer(&self) -> bool {
         self.cluster_name.is_some() || self.votes_last
     }
 }
 
 impl Command {
-    /// The description of a node by itself, if the command has one.
+    /// Returns the node metadata of a join or resume command.
     pub fn joiner_mut(&mut self) -> Option<&mut Joiner> {
         match self {
             Self::Join(node) | Self::Resume(Resume { node, .. }) => Some(node),
@@ -421,7 +426,7 @@ impl Command {
         }
     }
 
-    /// The command in the form that a cluster of `version` can apply. Only descriptions of nodes have one.
+    /// Downgrades a join or resume command for a cluster at `version`. Other commands are unchanged.
     #[must_use]
     pub fn for_version(self, version: u32) -> Self {
         match self {
@@ -436,7 +441,7 @@ impl Command {
 
     /// The lowest [`COMMAND_VERSION`] whose executables can apply this command.
     ///
-    /// The leader proposes no command of a higher version than every member knows.
+    /// The leader proposes a command only if every member supports its version.
     #[must_use]
     pub fn version(&self) -> u32 {
         match self {
@@ -446,7 +451,7 @@ impl Command {
                 versions.max().unwrap_or(1)
             }
             Self::SetPaused(_) | Self::SetCopies(_) => 2,
-            // Whoever carries it out has to know all of the version.
+            // Applying this command requires support for the version that it enables.
             Self::Finalize(finalize) => finalize.version,
             Self::Join(node) | Self::Resume(Resume { node, .. }) if node.is_newer() => 3,
             Self::SetVoting(_) => 3,

@@ -1,4 +1,4 @@
-//! The reasons why a command is refused, in words for an operator. Pure.
+//! Command rejection errors, with messages for operators. Pure.
 
 use std::sync::Arc;
 
@@ -10,25 +10,25 @@ use crate::topology::model::rules::MAX_GROUPS;
 
 /// The reason why a command was refused. A refused command changes nothing.
 ///
-/// A refusal is the same on every node, because all have the same state. The proposer decides whether to try
-/// again: it makes a stale plan anew; anything else waits for an operator.
+/// Refusals are deterministic, because all nodes have the same state. The proposer recomputes and retries a stale plan;
+/// other refusals require operator action.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum Refusal {
-    /// Raft itself cannot make this change of the quorum.
+    /// Raft rejected the configuration change.
     #[error("raft rejected the voter change: {0}")]
     Quorum(String),
-    /// No member has this id, and none ever had.
+    /// The member ID was never assigned.
     #[error("member {0} does not exist")]
     UnknownMember(NodeId),
-    /// The member of this id was removed.
+    /// The member was removed.
     #[error("member {0} was removed, and member ids are never reused")]
     Removed(NodeId),
-    /// A member that is not down has the name.
+    /// The name is in use by a member that is not down.
     #[error("the name {name:?} is in use by member {holder}, which is not down")]
     NameTaken {
-        /// The name asked for.
+        /// The requested name.
         name: Arc<str>,
-        /// The member that has it.
+        /// The member that has the name.
         holder: NodeId,
     },
     /// Another member took the name while this one was down.
@@ -36,7 +36,7 @@ pub enum Refusal {
     Replaced {
         /// The member that was down.
         id: NodeId,
-        /// The one that has its name now.
+        /// The member that replaced it.
         by: NodeId,
     },
     /// A node resumed under another name.
@@ -44,12 +44,12 @@ pub enum Refusal {
     Renamed {
         /// The member.
         id: NodeId,
-        /// Its name.
+        /// The recorded name.
         known: Arc<str>,
-        /// The name that it resumed under.
+        /// The name in the command.
         found: Arc<str>,
     },
-    /// There are as many members as are allowed.
+    /// The member limit has been reached.
     #[error("the cluster has reached the limit of {MAX_MEMBERS} members")]
     TooManyMembers,
     /// A setting that all processes must share differs.
@@ -57,12 +57,12 @@ pub enum Refusal {
     SettingDiffers {
         /// The setting.
         setting: &'static str,
-        /// What the cluster has.
+        /// The cluster's value.
         ours: String,
-        /// What the joiner has.
+        /// The joining node's value.
         theirs: String,
     },
-    /// The node is configured for a cluster of another name, or for none.
+    /// The node's configured cluster name is different or missing.
     #[error(
         "this cluster is named {ours:?}, but the caller's cluster.name is {}",
         theirs.as_ref().map_or("not set".to_owned(), |name| format!("{name:?}"))
@@ -80,10 +80,10 @@ pub enum Refusal {
     TooOld {
         /// The version in use.
         ours: u32,
-        /// The joiner's.
+        /// The highest version that the joining node supports.
         theirs: u32,
     },
-    /// A member does not know the command.
+    /// A member does not support the command's version.
     #[error(
         "the command requires version {needs}, but a member supports only versions up to {known}: upgrade all \
          nodes first"
@@ -91,10 +91,10 @@ pub enum Refusal {
     NotKnown {
         /// The version of the command.
         needs: u32,
-        /// The highest version that every member knows.
+        /// The highest version that every member supports.
         known: u32,
     },
-    /// The operator has not taken the version of the command into use.
+    /// The cluster has not been finalized at the command's version.
     #[error(
         "the command requires version {needs}, but the cluster is at version {in_use}: run gcache cluster \
          finalize first"
@@ -105,49 +105,49 @@ pub enum Refusal {
         /// The version in use.
         in_use: u32,
     },
-    /// The version is in use without that.
+    /// The version does not require finalization.
     #[error("version {0} does not need to be finalized")]
     NeedsNoFinalizing(u32),
-    /// A field of a joiner is not valid.
+    /// A field of the command is invalid.
     #[error("{field} {found:?} is not {expects}")]
     BadField {
         /// The field.
         field: &'static str,
-        /// What it is.
+        /// The invalid value.
         found: String,
-        /// What it must be.
+        /// A description of the valid values.
         expects: &'static str,
     },
     /// A weight out of range.
     #[error("weight must be 1 to {MAX_WEIGHT}, got {0}")]
     BadWeight(u32),
-    /// The member has started again since the command was made.
+    /// The member's incarnation conflicts with the command's, as after a restart.
     #[error("member {id} is at incarnation {known}, not {found}")]
     OtherIncarnation {
         /// The member.
         id: NodeId,
-        /// What the state has.
+        /// The recorded incarnation.
         known: Incarnation,
-        /// The start that the command is for.
+        /// The incarnation in the command.
         found: Incarnation,
     },
     /// The plan was made for another epoch.
     #[error("the plan is for epoch {expected}, but the topology is at epoch {found}")]
     StaleEpoch {
-        /// What the plan was made for.
+        /// The plan's epoch.
         expected: Epoch,
-        /// What the topology is at.
+        /// The current epoch.
         found: Epoch,
     },
-    /// A run contains partitions that do not exist, or none at all.
+    /// A partition range is empty or out of bounds.
     #[error("the range of {count} partitions starting at {first} is empty or out of bounds")]
     OutOfRange {
-        /// Where the run begins.
+        /// The first partition.
         first: Partition,
-        /// How long it is.
+        /// The number of partitions.
         count: u16,
     },
-    /// A command names a partition twice.
+    /// The command lists a partition twice.
     #[error("partition {0} is listed twice")]
     NamedTwice(Partition),
     /// A partition's owner would be its own standby.
@@ -161,14 +161,14 @@ pub enum Refusal {
     /// A partition would have a standby and no owner.
     #[error("partition {0} would have a standby but no owner")]
     NoOwner(Partition),
-    /// A member that may not get partitions would get one.
+    /// A partition would be assigned to a member that is not up.
     #[error("member {id} is {status} and cannot be assigned partition {partition}")]
     NotUp {
         /// The partition.
         partition: Partition,
         /// The member.
         id: NodeId,
-        /// What it is.
+        /// The member's status.
         status: MemberStatus,
     },
     /// A new owner would inherit entries that it cannot have copies of.
@@ -181,17 +181,17 @@ pub enum Refusal {
         /// The new owner.
         id: NodeId,
     },
-    /// The copies that the command is for are not the present ones.
+    /// The command's copies epoch is stale.
     #[error("the copies of partition {partition} are from epoch {found}, not {expected}")]
     OtherCopies {
         /// The partition.
         partition: Partition,
-        /// The epoch of the copies that the command is for.
+        /// The copies epoch in the command.
         expected: Epoch,
-        /// The epoch of the present copies.
+        /// The current copies epoch.
         found: Epoch,
     },
-    /// A partition would have copies, but has no standby, or there is no group of two copies.
+    /// Copies cannot be enabled: the partition has no standby, or no group has `copies = 2`.
     #[error("partition {0} cannot be replicated: it has no standby, or no group has copies = 2")]
     NobodyCopies(Partition),
     /// The partition is moving.
@@ -199,10 +199,10 @@ pub enum Refusal {
     Moving {
         /// The partition.
         partition: Partition,
-        /// Its next owner.
+        /// The target of the move.
         to: NodeId,
     },
-    /// The move that the command is for does not exist.
+    /// The referenced move does not exist.
     #[error("partition {partition} has no move with tenure {tenure}")]
     NoSuchMove {
         /// The partition.
@@ -215,10 +215,10 @@ pub enum Refusal {
     OwnsAlready {
         /// The partition.
         partition: Partition,
-        /// Its owner.
+        /// The current owner.
         id: NodeId,
     },
-    /// A partition would be given to the member that fails over.
+    /// A partition would be assigned to the member being failed over.
     #[error("member {id} is being failed over and cannot be assigned partition {partition}")]
     FailedOver {
         /// The partition.
@@ -226,10 +226,10 @@ pub enum Refusal {
         /// The member.
         id: NodeId,
     },
-    /// The status cannot be set by a command.
+    /// Only a join or resume can set the status `joining`.
     #[error("the status joining can only be set by a join or resume")]
     CannotBeJoining,
-    /// The member is still in the quorum.
+    /// The member is still a voter or learner.
     #[error("member {0} is still a voter or learner")]
     InQuorum(NodeId),
     /// The member has partitions.
@@ -239,11 +239,11 @@ pub enum Refusal {
     HasPartitions {
         /// The member.
         id: NodeId,
-        /// How many it owns.
+        /// The number of partitions that the member owns.
         owned: usize,
-        /// How many it is the standby of.
+        /// The number of partitions for which the member is the standby.
         stood_by: usize,
-        /// How many are moving to it.
+        /// The number of partitions moving to the member.
         moving: usize,
     },
     /// The groups have changed since the command was made.
@@ -251,7 +251,7 @@ pub enum Refusal {
         "the change is based on revision {expected} of the groups, but the current revision is {found}"
     )]
     StaleRevision {
-        /// What the change was made for.
+        /// The revision that the change is based on.
         expected: u64,
         /// The latest revision.
         found: u64,
@@ -262,7 +262,7 @@ pub enum Refusal {
     /// No group has this id.
     #[error("no group has id {0}")]
     UnknownGroupId(GroupId),
-    /// A command names a group twice.
+    /// The command lists a group twice.
     #[error("group {0:?} is listed twice")]
     GroupNamedTwice(Arc<str>),
     /// The name is not valid for a group.
@@ -278,63 +278,63 @@ pub enum Refusal {
         /// The field.
         field: &'static str,
     },
-    /// There would be more groups than are allowed.
+    /// The group limit would be exceeded.
     #[error("{0} groups would exceed the limit of {MAX_GROUPS}")]
     TooManyGroups(usize),
-    /// The groups would have more text than is allowed.
+    /// The group definitions would exceed the size limit.
     #[error("the group definitions would total {found} bytes, exceeding the limit of {most}")]
     GroupsTooLarge {
-        /// How many they would have.
+        /// The total size in bytes.
         found: usize,
-        /// How many they may have.
+        /// The limit in bytes.
         most: usize,
     },
-    /// A note that is too long.
+    /// The revision note is too long.
     #[error("the note is {found} bytes, exceeding the limit of {most}")]
     NoteTooLong {
-        /// How many it has.
+        /// The length in bytes.
         found: usize,
-        /// How many it may have.
+        /// The limit in bytes.
         most: usize,
     },
-    /// The times of leases were set again since the command was made.
+    /// The lease timing has changed since the command was created.
     #[error(
         "the change is based on the settings of epoch {expected}, but the current settings are from epoch \
          {found}: review them and try again"
     )]
     StaleTiming {
-        /// The epoch that the change was made for.
+        /// The epoch that the change is based on.
         expected: Epoch,
-        /// The epoch in which they were last set.
+        /// The epoch of the last timing change.
         found: Epoch,
     },
-    /// Times of leases that cannot hold: all that is wrong with them.
+    /// The lease timing is invalid. The message lists every violation.
     #[error("{0}")]
     BadTiming(String),
-    /// A number of connections that the members cannot share.
+    /// The connection budget is out of range for the number of members.
     #[error("{0}")]
     BadConnections(String),
-    /// Members would have more connections together than they may.
+    /// The members' shares would exceed the connection budget.
     #[error("the members would hold {found} origin connections, exceeding the limit of {most}")]
     TooManyConnections {
-        /// How many they would have.
+        /// The sum of the shares.
         found: u64,
-        /// How many they may have.
+        /// The budget.
         most: u32,
     },
-    /// A record of a change that is too long, or of a record.
+    /// The audit record is too long, or wraps another audit record.
     #[error("the audit record of the change is too long")]
     LongNote,
-    /// Ids or generations ran out.
+    /// IDs or generations are exhausted.
     #[error("no more {0} are available")]
     Exhausted(&'static str),
-    /// A member occurs twice in a change of the quorum.
+    /// A configuration change lists a member twice.
     #[error("member {0} is listed twice")]
     MemberNamedTwice(NodeId),
-    /// A change of the quorum is under way.
+    /// A configuration change is already in progress.
     #[error("a voter change is already in progress")]
     QuorumIsChanging,
-    /// There is no change of the quorum to end.
+    /// There is no joint configuration to leave.
     #[error("no voter change is in progress")]
     QuorumIsNotChanging,
     /// No voter would be left.

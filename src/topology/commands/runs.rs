@@ -1,9 +1,9 @@
-//! Runs: consecutive partitions for which a command has the same content. Pure.
+//! Run-length encoding of the per-partition values in a command. Pure.
 
 use crate::ids::Partition;
 
-/// Joins partitions, given in ascending order, into as few runs as possible. Each run has its first
-/// partition, its length, and the content that its partitions share.
+/// Merges consecutive partitions with equal values into `(first, count, value)` runs. The input must be in ascending
+/// order.
 pub(in crate::topology) fn runs<T: PartialEq>(
     contents: impl IntoIterator<Item = (Partition, T)>,
 ) -> Vec<(Partition, u16, T)> {

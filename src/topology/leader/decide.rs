@@ -1,9 +1,8 @@
-//! The autopilot: decides the next step that a leader takes for its members. Pure: the same facts give the
-//! same step.
+//! The autopilot, which chooses the leader's next membership or rebalancing step. Pure and deterministic.
 //!
-//! It takes one step at a time, and the next only after the state shows the effect of the last. `vote`
-//! chooses the voters, `removal` removes a member. tests/data/autopilot lists facts with the steps that
-//! follow from them; a new case is a new file there. The idea is that of HashiCorp's raft-autopilot.
+//! Steps are sequential: the next starts only after the previous one is applied. `vote` selects voters, and `removal`
+//! removes members. Each file in tests/data/autopilot is a test case. The design is based on HashiCorp's
+//! raft-autopilot.
 
 use super::facts::{Facts, change};
 use super::removal;
@@ -14,38 +13,39 @@ use crate::topology::model::member::{MemberRecord, MemberStatus};
 use crate::topology::model::quorum::{QuorumChange, QuorumRole};
 use crate::topology::moves::WAVE_MAX;
 
-/// Ticks of silence after which a member that discovery no longer lists is removed: 120 s.
+/// Ticks without contact after which a member that discovery no longer lists is removed: 120 s.
 const REMOVED_AFTER: u64 = 1_200;
 
-/// How long after a fail-over the autopilot does not share partitions out: a process that is started anew is back by
-/// then. With the time until a member is down this is less than 10 s from its death.
+/// The delay between a failover and rebalancing, which lets a restarted process rejoin first. Including the down
+/// timeout, rebalancing starts less than 10 s after the crash.
 const SHARE_OUT_AFTER_MS: u64 = 5_500;
 
-/// One step of a leader.
+/// An action that the leader submits to Raft.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Step {
-    /// A command for the log.
+    /// Propose a command.
     Propose(Command),
-    /// A change of the quorum.
+    /// Propose a Raft configuration change.
     ChangeQuorum(QuorumChange),
-    /// Hand the leadership to this voter. The term ends with it.
+    /// Transfer leadership to this voter, which ends the term.
     HandOver(NodeId),
 }
 
-/// Decides the next step, if there is one to take.
+/// Chooses the next step, if any.
 ///
-/// A new member is first a learner. Once it has caught up, it enters the ring. As soon as there are enough
-/// members in the ring, they become voters: from one voter to three in one change, because two voters
-/// tolerate fewer failures than one. A member that is gone for good is removed from the quorum and then from
-/// the members. While the ring is paused, only partitions that no member answers for are assigned. No change
-/// of the quorum is made after which the voters that are heard could not decide at once, and while most
-/// members are silent nothing changes.
+/// A new member starts as a learner and enters the ring once it has caught up. Learners are promoted when the ring has
+/// enough members. The cluster goes from one voter to three in a single change, because two voters are less available
+/// than one. A permanently departed member is removed from the Raft configuration and then from the member list. While
+/// the ring is paused, only partitions without a live owner are assigned.
+///
+/// A configuration change is deferred unless the responsive voters form a quorum both before and after it. Nothing
+/// changes while most members are unresponsive.
 pub fn decide(facts: &Facts<'_>) -> Next {
-    // The driver ends a joint configuration by itself.
+    // The Raft driver leaves a joint configuration automatically.
     if facts.state.quorum().is_joint() || facts.is_frozen() {
         return Next::Wait;
     }
-    // All members that can enter the ring do so before any of them is chosen to vote.
+    // Add all eligible members to the ring before selecting voters.
     let listen = || listen(facts).map(Step::ChangeQuorum);
     let enter_ring = || enter_ring(facts).map(Step::Propose);
     let vote = || vote(facts).map(Step::ChangeQuorum);
@@ -69,18 +69,18 @@ pub fn decide(facts: &Facts<'_>) -> Next {
     }
 }
 
-/// What the leader should do now.
+/// The autopilot's decision.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Next {
     /// Take this step.
     Step(Step),
-    /// Nothing: the partitions are shared out as they should be.
+    /// No step is needed: the partitions are balanced.
     SharedOut,
-    /// Wait: nothing can be done yet.
+    /// No step is possible yet.
     Wait,
 }
 
-/// Makes a member outside the quorum a learner.
+/// Adds a member that is not in the Raft configuration as a learner.
 fn listen(facts: &Facts<'_>) -> Option<QuorumChange> {
     let quorum = facts.state.quorum();
     let may_hear =
@@ -90,7 +90,7 @@ fn listen(facts: &Facts<'_>) -> Option<QuorumChange> {
     Some(change([(outside.id, QuorumRole::Learner)]))
 }
 
-/// Brings a member that has caught up into the ring: one that joins, or one that was down and renews again.
+/// Marks a caught-up member as up if it is joining, or is down and renewing again.
 fn enter_ring(facts: &Facts<'_>) -> Option<Command> {
     let may_enter = |member: &&MemberRecord| match member.status {
         MemberStatus::Joining => facts.has_caught_up(member.id) && facts.may_connect(member),
@@ -108,7 +108,7 @@ fn enter_ring(facts: &Facts<'_>) -> Option<Command> {
 }
 
 impl Facts<'_> {
-    /// The command that gives each member its share.
+    /// Plans the next rebalancing command.
     fn share_out(&self) -> Option<Command> {
         if self.noted.is_shared_out {
             return None;
@@ -120,19 +120,17 @@ impl Facts<'_> {
         moves.flatten().or_else(|| self.state.plan_assign())
     }
 
-    /// Whether shares stay uneven for now: a member that was failed over may be back in a moment, and
-    /// partitions that moved among the others in between would move twice.
+    /// Whether rebalancing is delayed after a failover. If the member returns soon, partitions rebalanced in the
+    /// meantime would move twice.
     fn waits_to_share_out(&self) -> bool {
         let is_recent = |at| self.noted.now.since(at) < SHARE_OUT_AFTER_MS;
         self.noted.failed_over.is_some_and(is_recent)
     }
 
-    /// The next step towards a cluster without a member that is gone for good: another member has its name,
-    /// it has left, or discovery no longer lists it.
+    /// Returns the next step to remove a member that was replaced, has left, or is no longer listed by discovery.
     fn leave(&self) -> Option<Step> {
         let is_gone = |member: &&MemberRecord| {
-            // A member that leaves on term never comes back under its name, even if discovery lists its
-            // address.
+            // A `leaves_on_term` member never returns under the same name, even if discovery lists its address.
             let is_nowhere = self.noted.unlisted.contains(&member.id) || member.leaves_on_term;
             let is_forgotten = is_nowhere && self.silence(member.id) >= REMOVED_AFTER;
             let has_left = member.leaves_on_term && member.has_left;

@@ -1,7 +1,7 @@
-//! What happens to a leader, and what it wants done. Pure.
+//! Input events and output effects of the leader state machine. Pure.
 //!
-//! The shell around a [`Leader`](super::Leader) turns requests, ticks and outcomes into events and carries the
-//! effects out. A question or a step names the term that it belongs to: its outcome means nothing in another.
+//! The driver of a [`Leader`](super::Leader) converts requests, ticks and outcomes into events, and executes the
+//! effects. Leadership checks and steps carry their term, and outcomes from other terms are ignored.
 
 use std::collections::BTreeSet;
 
@@ -12,177 +12,177 @@ use crate::topology::lease::{Grant, LeaseRefusal, Renewal, Round};
 use crate::topology::model::quorum::Progress;
 use crate::topology::state::State;
 
-/// A caller that waits for an answer. The shell chooses the number and never reuses it in one process.
+/// Identifies a pending request. Assigned by the driver, and unique within a process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Caller(pub u64);
 
-/// What a leader sees of its own Raft.
+/// The status of the local Raft node.
 #[derive(Clone, Debug, Default)]
 pub struct Standing {
-    /// The term that this node leads; none while it does not lead.
+    /// The term in which this node is the leader; `None` if it is not the leader.
     pub leads: Option<u64>,
     /// The last index that is known to be committed.
     pub commit: u64,
     /// The last index that was applied.
     pub applied: u64,
-    /// How far the log of each peer is.
+    /// The replication progress of each peer.
     pub progress: Vec<Progress>,
 }
 
-/// The surroundings of a turn: what the leader reads, and never changes.
+/// The read-only context for handling an event.
 #[derive(Clone, Copy, Debug)]
 pub struct Around<'a> {
-    /// The time, by the clock of this process.
+    /// The current time on this process's clock.
     pub now: Millis,
-    /// The state as this node has applied it.
+    /// The locally applied state.
     pub state: &'a State,
-    /// What this node's Raft reports.
+    /// The status of the local Raft node.
     pub standing: &'a Standing,
 }
 
-/// What happens to a leader.
+/// An input to the leader state machine.
 #[derive(Clone, Debug)]
 pub enum Event {
-    /// Something of [`Around`] may have changed, such as the leadership.
+    /// The context ([`Around`]) may have changed, for example after an election.
     Changed,
-    /// It is time to look for a step to take. The members that are down and that discovery lists no more.
+    /// A periodic tick that plans the next step. Carries the down members that discovery no longer lists.
     Look(BTreeSet<NodeId>),
-    /// A member asks to renew its lease.
+    /// A member requests a lease renewal.
     Renew(Caller, Renewal),
-    /// An operator asks to remove a member for ever.
+    /// An operator requests the permanent removal of a member.
     Remove(Caller, NodeId),
-    /// An operator waits for the end of its removal no more.
+    /// The caller cancelled its removal request.
     Left(Caller),
-    /// A question has an answer: [`Outcome::Applied`] if a quorum has confirmed, after it was asked, that this
-    /// node leads.
+    /// A leadership check completed. The outcome is [`Outcome::Applied`] if a quorum confirmed this node's leadership
+    /// after the check started.
     Answered {
-        /// The question.
+        /// The leadership check.
         question: Question,
-        /// The answer.
+        /// The result of the check.
         outcome: Outcome,
     },
-    /// A step has ended.
+    /// A step completed.
     Ended {
         /// The term of the step.
         term: u64,
-        /// Its outcome.
+        /// The result of the step.
         outcome: Outcome,
     },
 }
 
-/// A question to the quorum: whether this node leads.
+/// A leadership check: a request for a quorum to confirm that this node is the leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Question {
-    /// The term in which it is asked.
+    /// The term in which the check started.
     pub term: u64,
-    /// For what it is asked.
+    /// The purpose of the check.
     pub about: About,
 }
 
-/// What a question is asked for.
+/// The purpose of a leadership check.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum About {
-    /// Renewals of leases.
+    /// A round of lease renewals.
     Renewals(Round),
-    /// The removal that this caller asked for: a leader must not refuse because of an old state.
+    /// This caller's removal request, which must not be refused based on stale state.
     Removal(Caller),
 }
 
-/// The outcome of a step or a question.
+/// The result of a step or a leadership check.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Outcome {
-    /// The step was committed and applied, or the question was answered with yes.
+    /// The step was committed and applied, or leadership was confirmed.
     Applied,
-    /// It was committed and changed nothing: the state has changed since it was decided.
+    /// The step was committed but had no effect, because the state changed after it was planned.
     Void(Refusal),
-    /// Raft did not take it, for this reason.
+    /// Raft rejected the proposal for this reason.
     Refused(&'static str),
-    /// This node does not lead any more, and the step will never be committed. The leader, if it is known.
+    /// This node lost leadership, and the step will never be committed. Carries the new leader, if known.
     NotLeader(Option<NodeId>),
-    /// It may have been committed, or may yet be.
+    /// The step may have been committed, or may still be.
     Unknown,
 }
 
-/// What a leader wants done.
+/// An action for the driver to execute.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Effect {
-    /// Answer a renewal.
+    /// Respond to a renewal.
     Answer(Caller, Answer),
-    /// Ask the quorum, and report by [`Event::Answered`].
+    /// Run a leadership check, and deliver the result as [`Event::Answered`].
     Ask(Question),
-    /// Take a step in this term, and report by [`Event::Ended`]. There is one at a time in a term.
+    /// Execute a step in this term, and deliver the result as [`Event::Ended`]. At most one is in flight per term.
     Take(u64, Step),
-    /// Publish what is settled now.
+    /// Publish the settled epoch.
     Publish(Settled),
-    /// Answer the operator that asked to remove a member.
+    /// Respond to a removal request.
     Removal(Caller, Removal),
-    /// Report something to operators.
+    /// Log an event for operators.
     Report(Report),
 }
 
-/// The answer to a renewal.
+/// The response to a renewal.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Answer {
     /// The lease is granted.
     Granted(Grant),
-    /// It is not, for this reason.
+    /// The lease is refused for this reason.
     Refused(LeaseRefusal),
     /// The member was removed, and its id is never used again.
     Removed,
-    /// This node does not lead: no more, or not yet. Or a later renewal of the member was decided instead.
+    /// This node is not the confirmed leader, or a later renewal from the member superseded this one.
     NotLeader,
 }
 
-/// What is settled, while this node leads; none while it does not.
+/// The settled epoch and related status. Empty on a node that is not the leader.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Settled {
     /// Every member that holds a lease has applied this epoch.
     pub epoch: Option<Epoch>,
     /// The members that hold a lease and have not applied the latest epoch.
     pub behind: Vec<NodeId>,
-    /// Whether every member that holds a lease knows that it may act for what it owns.
+    /// Whether every lease holder has been notified that it may act as the owner of its partitions.
     pub all_act: bool,
 }
 
 impl Settled {
-    /// Whether an operator that waits for `epoch` waits no more: it is settled and every member acts for what
-    /// it owns.
+    /// Whether `epoch` is settled and every member acts as the owner of its partitions. Operator commands wait for
+    /// this.
     #[must_use]
     pub fn covers(&self, epoch: Epoch) -> bool {
         self.epoch.is_some_and(|is| is >= epoch) && self.all_act
     }
 }
 
-/// The end of a removal.
+/// The result of a member removal.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Removal {
     /// The member is removed.
     Removed {
-        /// It was removed before anything was done.
+        /// Whether the member had already been removed.
         was_gone: bool,
-        /// The steps that were taken, in words.
+        /// Descriptions of the completed steps.
         done: Vec<String>,
         /// The epoch of the state afterwards.
         epoch: Epoch,
     },
-    /// It is not possible now: the reason, and what would help.
+    /// The removal is not currently possible. The message gives the cause and the remedy.
     Refused(String),
-    /// This node does not lead; nothing was done here. The leader, if it is known.
+    /// This node is not the leader and changed nothing. Carries the leader, if known.
     Elsewhere(Option<NodeId>),
-    /// It has not ended: the steps that were taken and the reason why not the rest. Asking again goes on.
+    /// The removal is incomplete, and a retry resumes it. The message gives the cause and the completed steps.
     Unfinished(String),
 }
 
-/// What a leader reports to operators, in its node's log.
+/// An event to log for operators.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Report {
-    /// A member is down, and its partitions went to others.
+    /// A member was failed over.
     Down(NodeId),
-    /// Moves are given up: the members do not reach each other, or, if false, the new owners leave.
+    /// Moves were aborted, because their targets are unreachable or leaving.
     MovesGivenUp {
-        /// Whether the members do not reach each other.
+        /// True if a target is unreachable; false if the targets are leaving.
         is_unreachable: bool,
     },
-    /// A step has ended so.
+    /// A step completed with this outcome.
     Ended(Step, Outcome),
 }

@@ -1,4 +1,4 @@
-//! What a leader knows of the members, and questions about that. Pure.
+//! Autopilot inputs, and the member health checks derived from them. Pure.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,73 +8,68 @@ use crate::topology::model::member::{MemberRecord, MemberStatus};
 use crate::topology::model::quorum::{Progress, Quorum, QuorumChange, QuorumRole};
 use crate::topology::state::State;
 
-/// The most entries that a member may lack and still count as caught up.
+/// The maximum replication lag, in entries, of a caught-up member.
 pub(super) const LAG_MAX: u64 = 250;
 
-/// The most ticks since a member was last heard of for it to count as present: one second.
+/// The maximum ticks since the last contact with a responsive member: 1 s.
 const SILENT_MAX: u64 = 10;
 
-/// How long a renewal proves that its member is present.
+/// How long a renewal counts as evidence that its member is alive.
 const HEARD_MS: u64 = 1_000;
 
-/// The knowledge of a leader.
+/// The inputs to the autopilot.
 #[derive(Debug)]
 pub struct Facts<'a> {
-    /// The leader itself.
+    /// The leader's ID.
     pub me: NodeId,
-    /// The state as it has applied it.
+    /// The leader's applied state.
     pub state: &'a State,
-    /// The last entry that is known to be committed.
+    /// The commit index.
     pub last_index: u64,
-    /// How far the log of each peer is.
+    /// The replication progress of each peer.
     pub progress: &'a [Progress],
-    /// Ticks since this node began to lead: a member that was not heard may have been silent for as long.
+    /// Ticks since this node became the leader. Used as the time since last contact for members never contacted.
     pub led_ticks: u64,
-    /// The notes it has taken while it leads.
+    /// The leader's settings and per-term observations.
     pub noted: Noted<'a>,
 }
 
-/// The notes of a leader in its term.
+/// The leader's settings and per-term observations.
 #[derive(Clone, Copy, Debug)]
 pub struct Noted<'a> {
-    /// How many voters the cluster should have: an odd number, because one more would tolerate no more
-    /// failures.
+    /// The target number of voters. Odd, because one more voter would add no fault tolerance.
     pub voters: usize,
-    /// Whether partitions are handed over warm, in moves, and not at once and empty.
+    /// Whether partitions move with their entries, instead of being reassigned immediately with a cold cache.
     pub is_warm: bool,
-    /// Since when each caught-up member has been caught up without a break.
+    /// The time since which each caught-up member has been continuously caught up.
     pub caught_up: &'a Since,
     /// Members that discovery no longer lists.
     pub unlisted: &'a BTreeSet<NodeId>,
-    /// The last renewal of each member that was decided, and when.
+    /// Each member's last processed renewal, with its processing time.
     pub heard: &'a Heard,
     /// Every member that holds a lease has applied this epoch.
     pub settled: Epoch,
-    /// The leader's time.
+    /// The current time on the leader's clock.
     pub now: Millis,
-    /// When, in this term, the leader last failed a member over or gave moves up.
+    /// The time of the last failover or aborted move in this term.
     pub failed_over: Option<Millis>,
-    /// Whether the partitions were found to be shared out well in exactly this epoch.
+    /// Whether the partitions are already known to be balanced in the current epoch.
     pub is_shared_out: bool,
 }
 
-/// Renewals by member, each with the time when it was decided.
+/// Each member's last renewal, with its processing time.
 pub(super) type Heard = BTreeMap<NodeId, (Renewal, Millis)>;
 
-/// Times by member.
+/// A timestamp for each member.
 pub(super) type Since = BTreeMap<NodeId, Millis>;
 
-/// No renewals.
 static NONE_HEARD: Heard = Heard::new();
 
-/// No times.
 static NONE_SINCE: Since = Since::new();
 
-/// No members.
 static NO_MEMBERS: BTreeSet<NodeId> = BTreeSet::new();
 
 impl Default for Noted<'_> {
-    /// The notes of a leader that knows nothing yet.
     fn default() -> Self {
         Self {
             voters: 3,
@@ -91,7 +86,7 @@ impl Default for Noted<'_> {
 }
 
 impl Facts<'_> {
-    /// Whether a member that is down renews again, and has applied what it missed.
+    /// Whether a down member is renewing again and has applied the settled epoch.
     pub(super) fn is_back(&self, member: &MemberRecord) -> bool {
         let heard = self.noted.heard.get(&member.id);
         let is_back = |(renewal, at): &(Renewal, Millis)| {
@@ -102,7 +97,7 @@ impl Facts<'_> {
         member.replaced_by.is_none() && heard.is_some_and(is_back)
     }
 
-    /// Whether a member has the connections that it needs to load what it will own, or needs none.
+    /// Whether a member has origin connections for its loads, or needs none.
     pub(super) fn may_connect(&self, member: &MemberRecord) -> bool {
         let heard = self.noted.heard.get(&member.id);
         let heard = heard.filter(|(renewal, _)| renewal.incarnation == member.incarnation);
@@ -110,13 +105,13 @@ impl Facts<'_> {
         let is_ready = connections.is_some_and(|its| its.keeps_to >= member.share.since);
         let needs_none = is_ready && connections.is_some_and(|its| its.wanted == 0);
         let has_any = member.share.most > 0 || needs_none;
-        // Who joins opens some first. Who is down may do so only once it is up, because it has no lease.
+        // A joining member opens connections first. A down member has no lease, so it can do so only once it is up.
         let may_open = is_ready || member.status == MemberStatus::Down;
         !self.state.shares_connections() || (has_any && may_open)
     }
 
-    /// Whether most members are silent: then this node itself may be cut off. The silence of a member that was
-    /// leaving proves nothing.
+    /// Whether most members are unresponsive, which suggests that this node is partitioned from them. Unresponsive
+    /// leaving members are not counted.
     pub(super) fn is_frozen(&self) -> bool {
         let (mut heard, mut silent) = (0, 0);
         for member in self.state.members() {
@@ -129,7 +124,7 @@ impl Facts<'_> {
         silent > heard
     }
 
-    /// Whether the members that are heard are a quorum, both now and after `change`.
+    /// Whether the responsive voters form a quorum both before and after `change`.
     pub(super) fn can_decide_after(&self, change: &QuorumChange) -> bool {
         let quorum = self.state.quorum();
         let after = Quorum {
@@ -140,29 +135,28 @@ impl Facts<'_> {
         quorum.is_quorum(is_there) && after.is_quorum(is_there)
     }
 
-    /// Ticks since a member was last heard of.
+    /// Ticks since the last contact with a member.
     pub(super) fn silence(&self, id: NodeId) -> u64 {
         if id == self.me {
             return 0;
         }
         let peer = self.progress.iter().find(|peer| peer.node == id);
-        // A member outside the quorum is no peer: it counts as silent since this node began to lead.
+        // A member outside the Raft configuration has no progress entry, so count from the start of the term.
         peer.and_then(|peer| peer.silent_ticks)
             .unwrap_or(self.led_ticks)
     }
 
-    /// Whether a member was heard a moment ago.
+    /// Whether the last contact with a member is recent.
     pub(super) fn is_there(&self, id: NodeId) -> bool {
         self.silence(id) <= SILENT_MAX
     }
 
-    /// Whether a member was heard a moment ago, and has all committed entries, or nearly all and gets the
-    /// rest as it comes.
+    /// Whether a member is responsive, and either has all committed entries or is replicating with a small lag.
     pub fn has_caught_up(&self, id: NodeId) -> bool {
         if id == self.me {
             return true;
         }
-        // A peer that has just started again is probed, and stays so until there is an entry that it lacks.
+        // A restarted peer stays in the probe state until there is a new entry to send.
         let has_all = |peer: &Progress| peer.matched >= self.last_index;
         let is_near =
             |peer: &Progress| peer.is_replicating && peer.matched + LAG_MAX >= self.last_index;

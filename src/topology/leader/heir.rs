@@ -1,4 +1,4 @@
-//! Chooses the voter that a leader hands its leadership to before it stops. Pure.
+//! Selects the target of the leadership transfer at shutdown. Pure.
 
 use super::event::Standing;
 use super::facts::LAG_MAX;
@@ -6,13 +6,14 @@ use crate::ids::NodeId;
 use crate::topology::model::quorum::Progress;
 use crate::topology::state::State;
 
-/// A voter is a good heir if it was heard within this many ticks.
+/// The maximum ticks since the last contact with an eligible voter.
 const HEARD_TICKS: u64 = 5;
 
-/// The voter that leader `me` should hand over to: of those that were heard a moment ago one that stays, if
-/// there is one, of these one whose log is near the end, of these one that does not vote last, and of these the one
-/// whose log is furthest. None if this node does not lead, or no other voter
-/// was heard: then nothing is lost, because the other voters elect a leader.
+/// Selects the responsive voter to which leader `me` should transfer leadership. The criteria, in order, are: status
+/// up, low replication lag, preferred voter, and highest matched index.
+///
+/// Returns `None` if this node is not the leader or no other voter is responsive. This is safe, because the other
+/// voters then hold an election.
 #[must_use]
 pub fn heir(me: NodeId, state: &State, standing: &Standing) -> Option<NodeId> {
     standing.leads?;
@@ -21,7 +22,7 @@ pub fn heir(me: NodeId, state: &State, standing: &Standing) -> Option<NodeId> {
         peer.node != me && is_heard && state.quorum().voters.contains(&peer.node)
     });
     let votes_last = |id| state.member(id).is_some_and(|record| record.votes_last);
-    // The others wait until the heir has the whole log.
+    // The transfer blocks the cluster until the target has the entire Raft log.
     let is_near = |peer: &Progress| peer.matched + LAG_MAX >= standing.commit;
     let order = |peer: &&Progress| {
         let (is_up, votes_last) = (state.is_up(peer.node), votes_last(peer.node));
@@ -45,7 +46,7 @@ mod tests {
             learners: [NodeId(4)].into(),
             ..Quorum::default()
         });
-        // What is known of members 2, 3 and 4: the index that each has, and how long ago it was heard.
+        // (matched index, ticks since last contact) of members 2, 3 and 4, and the expected target.
         let table = [
             ([(9, Some(1)), (8, Some(1)), (9, Some(1))], Some(2)),
             ([(8, Some(1)), (9, Some(5)), (9, Some(1))], Some(3)),

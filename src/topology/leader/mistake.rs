@@ -1,22 +1,22 @@
-//! Mistakes that a leader can be set to make, so that the simulators show that they would find them. Pure.
+//! Injectable leader bugs, used to verify that the simulators detect them. Pure.
 //!
-//! Only with the feature `simulation`; without it [`Mistake`] has the same names and nobody can ask for one.
+//! [`Mistake`] is always defined, but can be injected only with the `simulation` feature.
 
-/// A mistake of a leader.
+/// A bug to inject into the leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Mistake {
-    /// A member is down after one second.
+    /// Marks a member down after one second.
     DownAfterOneSecond,
-    /// A member gets a grant while its fail-over is under way.
+    /// Grants a lease to a member whose failover is in progress.
     GrantWhileFailing,
-    /// A new leader takes members for down that it has never heard of.
+    /// Marks members down without waiting for the previous leader's leases to expire.
     NoWaitOfNewLeader,
-    /// A move is activated before all members know that it was prepared.
+    /// Activates a move before all members have applied its preparation.
     ActivatedUnsettled,
-    /// An epoch is reported as settled although a member may hold a lease and not know it.
+    /// Reports an epoch as settled although a lease holder may not have applied it.
     SettledAtOnce,
-    /// A shorter down time comes with the shorter lease, and not after the older leases.
+    /// Lowers the down timeout without waiting for older leases to expire.
     LoweredAtOnce,
-    /// A member gets connections to the origin that another one has not given back yet.
+    /// Allocates origin connections that another member has not released yet.
     SharedTwice,
 }

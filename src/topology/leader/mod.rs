@@ -1,17 +1,17 @@
-//! The leader of a cluster: it grants leases, takes members for down and up, gives partitions to members and
-//! votes to voters, moves, copies, and removes members. Pure.
+//! The leader state machine: leases, failure detection, partition moves, copies, voters and member removal. Pure.
 //!
-//! [`Leader::turn`] takes one event and returns the effects, as the Raft driver does: the same events at the
-//! same times give the same effects. `node/leader` is its shell on a real node; the simulators in tests/sim
-//! drive the same code.
+//! Like the Raft driver, [`Leader::turn`] deterministically maps an event and a time to a list of effects. A real node
+//! and the simulators in tests/sim drive the same code.
 //!
-//! - `event`: what happens to a leader, and what it wants done. `settings`, and the mistakes of simulations.
-//! - `term`: all that it knows, which begins and ends with its term.
-//! - `decide`: the autopilot, which chooses the next step; `facts`, `vote` and `removal` are its parts.
-//! - `reader`: the members that read the database's changes.
-//! - `removing`: the removals that operators ask for. `heir`: the voter that takes over when a leader stops.
+//! - `event`: events and effects.
+//! - `settings`, `mistake`: settings, and injected bugs for simulations.
+//! - `term`: per-term state.
+//! - `decide`: the autopilot, which chooses the next step using `facts`, `vote` and `removal`.
+//! - `reader`: assignment of the change reader and its spare.
+//! - `removing`: removals requested by operators.
+//! - `heir`: the target of the leadership transfer at shutdown.
 //!
-//! The idea of driving the product's own decisions in a simulation is that of Neon's safekeepers.
+//! Running the production logic in a simulation is modeled on Neon's safekeepers.
 
 pub mod decide;
 pub mod event;
@@ -34,10 +34,10 @@ use self::term::Term;
 pub use self::vote::may_give_vote;
 use crate::ids::NodeId;
 
-/// How long a tick of Raft is, in which silence is counted.
+/// The duration of a Raft tick, the unit of time since last contact.
 pub const TICK_MS: u64 = 100;
 
-/// The leader of one node. It works while the node leads.
+/// A node's leader state machine. Active only while the node is the Raft leader.
 #[derive(Debug)]
 pub struct Leader {
     me: NodeId,
@@ -46,7 +46,7 @@ pub struct Leader {
 }
 
 impl Leader {
-    /// The leader of member `me`, which does not lead yet.
+    /// Creates an inactive state machine for member `me`.
     #[must_use]
     pub fn new(me: NodeId, settings: Settings) -> Self {
         Self {
@@ -56,7 +56,7 @@ impl Leader {
         }
     }
 
-    /// Takes one event in, and returns what is to be done about it, in this order.
+    /// Handles one event, and returns the effects to execute in order.
     #[must_use]
     pub fn turn(&mut self, around: &Around<'_>, event: Event) -> Vec<Effect> {
         let mut effects = Vec::new();
@@ -86,7 +86,7 @@ impl Leader {
                     effects.push(Effect::Removal(caller, end));
                 }
             }
-            // What was asked or begun in another term is of no use.
+            // Ignore results from other terms.
             Event::Answered { question, .. } if question.term != term.number => {}
             Event::Ended { term: other, .. } if other != term.number => {}
             Event::Left(caller) => term.removals.left(caller),
@@ -106,7 +106,7 @@ impl Leader {
                 }
             },
             Event::Ended { outcome, .. } => {
-                // A refused step would be refused again at once: the next look is soon enough.
+                // An immediate retry of a refused step would fail again, so wait for the next tick.
                 is_time = outcome == Outcome::Applied;
                 term.step_ended(outcome, (now, state), &mut effects);
             }
@@ -125,7 +125,7 @@ impl Leader {
         effects
     }
 
-    /// Begins or ends a term.
+    /// Starts or ends a term to match the Raft status.
     fn attend(&mut self, around: &Around<'_>, effects: &mut Vec<Effect>) {
         let leads = around.standing.leads;
         if leads == self.term.as_ref().map(|term| term.number) {
@@ -143,7 +143,7 @@ impl Leader {
     }
 }
 
-/// The answer of a node that does not lead.
+/// Returns the response to a request on a node that is not the leader.
 fn refused(event: Event) -> Option<Effect> {
     match event {
         Event::Renew(caller, _) => Some(Effect::Answer(caller, Answer::NotLeader)),

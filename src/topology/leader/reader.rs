@@ -6,9 +6,9 @@ use crate::topology::model::changes::Assignee;
 use crate::topology::model::member::{MemberRecord, MemberStatus};
 use crate::topology::state::State;
 
-/// The command that fills or clears the two roles, if they need a change.
+/// Returns the command that assigns or clears the reader and the spare, if either must change.
 ///
-/// A working reader is never replaced. One that is leaving resigns by itself, once the spare has copied its slot.
+/// A healthy reader is never replaced. A leaving reader resigns once the spare has copied its slot.
 pub(super) fn assign(state: &State, leader: NodeId) -> Option<Command> {
     let changes = state.changes();
     let (reader, spare) = if changes.groups.is_empty() {
@@ -43,7 +43,7 @@ fn choose(state: &State, leader: NodeId) -> (Option<Assignee>, Option<Assignee>)
     };
     let others = candidates().filter(|member| member.id != reader.id);
     let spare = others.min_by_key(|member| {
-        // A leaving reader has no time for a better spare to copy its slot.
+        // A leaving reader cannot wait for a spare in another zone to copy its slot.
         let shares_zone = member.zone == reader.zone && reader.status == MemberStatus::Up;
         let is_new = spare.is_none_or(|spare| spare.id != member.id);
         (shares_zone, is_new, cost(member))

@@ -1,7 +1,6 @@
-//! Decides the next step of a leader to remove a member for ever. Pure: the same facts give the same step.
+//! Plans the steps that permanently remove a member. Pure and deterministic.
 //!
-//! Every step is derived from the state anew. So another leader, or the same one when it is asked again, goes
-//! on where the last one stopped.
+//! Each step is derived from the current state, so a retry resumes an interrupted removal, even on a different leader.
 
 use super::facts::{Facts, change};
 use super::vote::candidate;
@@ -11,14 +10,13 @@ use crate::topology::model::member::{MemberRecord, MemberStatus};
 use crate::topology::model::quorum::{QuorumChange, QuorumRole};
 use crate::topology::state::State;
 
-/// The most ticks since a member was last heard of for it to count as alive: 3 s.
+/// A member counts as alive for this many ticks after its last contact: 3 s.
 const ALIVE_TICKS: u64 = 30;
 
-/// The same for a member that is down as the log says, which may be about to come back: one second.
+/// The threshold for a member that is marked down but may be recovering: 1 s.
 const BACK_TICKS: u64 = 10;
 
-/// The fewest voters that must remain when one is removed without a replacement: two tolerate fewer failures
-/// than one.
+/// The minimum number of voters after a removal without a replacement. Two voters are less available than one.
 const LEAST_VOTERS: usize = 3;
 
 /// One step of a removal.
@@ -26,20 +24,20 @@ const LEAST_VOTERS: usize = 3;
 pub(super) enum Step {
     /// The member was removed already.
     Gone,
-    /// The removal is not possible now: the reason, and what would help.
+    /// The removal is not currently possible. The message gives the cause and the remedy.
     Refuse(String),
-    /// Something else has to happen first, and will without the caller.
+    /// The removal is blocked by a condition that resolves without operator action.
     Wait(String),
-    /// A command to commit, and its effect in words.
+    /// A command to commit, with its description.
     Propose(Command, String),
-    /// A change of the quorum to commit, and its effect in words.
+    /// A configuration change to commit, with its description.
     ChangeQuorum(QuorumChange, String),
     /// The last command to commit.
     Remove(Command),
 }
 
-/// The next step towards a cluster without member `id`. In `facts`, `led_ticks` counts from when the leader
-/// began to look at this member.
+/// Returns the next step to remove member `id`. `facts.led_ticks` is the time for which the leader has been observing
+/// the member.
 pub(super) fn next(facts: &Facts<'_>, id: NodeId) -> Step {
     let state = facts.state;
     let Some(record) = state.member(id) else {
@@ -78,7 +76,7 @@ pub(super) fn next(facts: &Facts<'_>, id: NodeId) -> Step {
     Step::Remove(Command::RemoveMember(id))
 }
 
-/// The reason why a member must not be removed, or not yet: it leads, or it may be alive.
+/// Blocks the removal if the member is the leader or may be alive.
 fn obstacle(facts: &Facts<'_>, record: &MemberRecord) -> Option<Step> {
     let (id, name) = (record.id, &record.name);
     if id == facts.me {
@@ -88,7 +86,7 @@ fn obstacle(facts: &Facts<'_>, record: &MemberRecord) -> Option<Step> {
     }
     let peer = facts.progress.iter().find(|peer| peer.node == id);
     let silent_ticks = peer.and_then(|peer| peer.silent_ticks);
-    // The process of a replaced member may be alive for ever: it is removed in order to shut it out.
+    // A replaced member's process may run indefinitely, so it is removed even if alive, to fence it off.
     let alive_ticks = match record.status {
         MemberStatus::Down => BACK_TICKS,
         MemberStatus::Up | MemberStatus::Joining | MemberStatus::Leaving => ALIVE_TICKS,
@@ -113,7 +111,7 @@ fn obstacle(facts: &Facts<'_>, record: &MemberRecord) -> Option<Step> {
     }
 }
 
-/// Gives a voter's vote to a learner if there is one, or takes it away if there are enough other voters.
+/// Removes a voter if enough others remain, and otherwise replaces it with a learner.
 fn give_vote(facts: &Facts<'_>, record: &MemberRecord) -> Step {
     let (id, name) = (record.id, &record.name);
     let quorum = facts.state.quorum();
@@ -151,8 +149,8 @@ fn give_vote(facts: &Facts<'_>, record: &MemberRecord) -> Step {
     ))
 }
 
-/// Gives the partitions that the member owns, or is the standby of, to others. The member is down from then
-/// on, so that no plan gives it anything again.
+/// Reassigns the partitions of which the member is owner or standby. Also marks it down, which excludes it from later
+/// plans.
 fn give_partitions(state: &State, record: &MemberRecord) -> Option<Step> {
     let (id, name) = (record.id, &record.name);
     let is_its = |at: &crate::topology::Assignment| {
@@ -229,7 +227,7 @@ mod tests {
         state.apply(&command).unwrap();
     }
 
-    /// The step for member `id` when all members but `silent` are heard.
+    /// The next step for member `id` when all members except `silent` are responsive.
     fn step(state: &State, silent: &[u64], id: u64) -> Step {
         let peer = |id: NodeId| Progress {
             node: id,
@@ -249,7 +247,7 @@ mod tests {
         next(&facts, NodeId(id))
     }
 
-    /// Takes steps until there is none to take. Returns what was done, and the last step.
+    /// Applies steps until none is left. Returns their descriptions and the final step.
     fn steps(state: &mut State, id: u64) -> (Vec<String>, Step) {
         let mut done = Vec::new();
         loop {
@@ -311,16 +309,16 @@ mod tests {
         let mut three = state(3, 3);
         down(&mut three, 2);
         refused(step(&three, &[2], 2), "start a replacement node");
-        // A silent learner does not count.
+        // An unresponsive learner is not a candidate.
         let mut four = state(4, 3);
         down(&mut four, 2);
         refused(step(&four, &[2, 4], 2), "at least 3 voters are required");
-        // A member that is about to catch up is waited for.
+        // The removal waits for a member that is catching up.
         let mut joining = state(3, 3);
         down(&mut joining, 2);
         joining.apply(&Command::Join(named("n4"))).unwrap();
         assert!(matches!(step(&joining, &[2], 2), Step::Wait(_)));
-        // Of four voters one may go without a replacement, and of five too.
+        // With four or five voters, no replacement is needed.
         let mut more = state(4, 4);
         down(&mut more, 2);
         assert_eq!(steps(&mut more, 2).0, ["n2 is no longer a voter"]);
@@ -345,7 +343,7 @@ mod tests {
         down(&mut four, 4);
         refused(step(&four, &[], 4), "is alive: stop it first");
         refused(step(&four, &[], 9), "member 9 does not exist");
-        // A member that lost its name while it was down is shut out, alive or not.
+        // A replaced member is removed even if it is alive.
         four.apply(&Command::Join(named("n4"))).unwrap();
         assert!(matches!(step(&four, &[], 4), Step::ChangeQuorum(..)));
     }
@@ -376,7 +374,7 @@ mod tests {
     #[test]
     fn the_partitions_of_the_member_are_given_away_first() {
         let mut four = state(4, 3);
-        // Down without a fail-over, as an old operator's tool might have left it.
+        // Marked down without a failover, as an older admin tool might do.
         four.apply(&status(4, MemberStatus::Down)).unwrap();
         let (done, last) = steps(&mut four, 4);
         assert!(done[0].starts_with("n4 is down, its "), "{done:?}");

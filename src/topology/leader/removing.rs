@@ -1,7 +1,7 @@
-//! The removals that operators have asked a leader for, each a few steps long. Pure.
+//! Tracks pending member removals requested by operators. Pure.
 //!
-//! `removal` decides each step from the state. A removal may end between any two steps, with the leadership or
-//! the process: the leader that is asked next goes on.
+//! `removal` derives each step from the state. A leadership change or crash can interrupt a removal between any two
+//! steps; a retry resumes it on the next leader.
 
 use super::TICK_MS;
 use super::decide::Step;
@@ -10,43 +10,41 @@ use super::facts::Facts;
 use super::removal;
 use crate::ids::{Epoch, Millis, NodeId};
 
-/// The most removals under way at once.
+/// The maximum number of concurrent removals.
 pub const REMOVALS_MAX: usize = 8;
 
-/// How long all steps of a removal together may take: less than an operator's command waits for its answer.
+/// The timeout for an entire removal. Shorter than the timeout of the operator's request.
 pub const REMOVAL_MAX_MS: u64 = 8_000;
 
-/// The removals under way, the oldest first.
+/// Pending removals, oldest first.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Removals(Vec<Removing>);
 
-/// A removal under way.
 #[derive(Clone, Debug)]
 struct Removing {
     caller: Caller,
     member: NodeId,
     began: Millis,
-    /// Since when a quorum has confirmed, after the operator asked, that this node leads. The leader looks at
-    /// the member from then on.
+    /// When a quorum confirmed leadership for this request. The leader observes the member from this time.
     confirmed: Option<Millis>,
-    /// Its last step was not applied: at the next look others come first.
+    /// Set if the last step was not applied, so that other work runs first at the next tick.
     gives_way: bool,
-    /// The steps that were taken, in words.
+    /// Descriptions of the completed steps.
     done: Vec<String>,
-    /// What it waits for.
+    /// The reason why the removal is blocked.
     waits: String,
 }
 
-/// A step of a removal.
+/// A removal step in flight.
 #[derive(Clone, Debug)]
 pub(super) struct Taken {
     caller: Caller,
-    /// Its effect in words; none for the last one.
+    /// `None` for the final step.
     words: Option<String>,
 }
 
 impl Removals {
-    /// Begins a removal. False if there are too many.
+    /// Starts a removal. Returns false if the concurrency limit is reached.
     pub(super) fn begin(&mut self, caller: Caller, member: NodeId, now: Millis) -> bool {
         if self.0.len() >= REMOVALS_MAX {
             return false;
@@ -63,14 +61,14 @@ impl Removals {
         true
     }
 
-    /// Notes that a quorum has confirmed the leadership after the operator asked.
+    /// Records that a quorum confirmed leadership after the request arrived.
     pub(super) fn confirmed(&mut self, caller: Caller, now: Millis) {
         if let Some(removing) = self.find(caller) {
             removing.confirmed = Some(now);
         }
     }
 
-    /// Ends a removal for which no quorum has confirmed that this node leads.
+    /// Ends a removal whose leadership check failed.
     pub(super) fn unconfirmed(&mut self, caller: Caller, outcome: &Outcome) -> Option<Effect> {
         let removing = self.end(caller)?;
         Some(match outcome {
@@ -82,12 +80,12 @@ impl Removals {
         })
     }
 
-    /// Ends a removal that its operator waits for no more: what was done stays done.
+    /// Cancels a removal. Completed steps are not rolled back.
     pub(super) fn left(&mut self, caller: Caller) {
         self.end(caller);
     }
 
-    /// Ends removals that take too long, but for the one whose step is under way.
+    /// Ends timed-out removals, except the one with a step in flight.
     pub(super) fn end_overdue(
         &mut self,
         now: Millis,
@@ -105,8 +103,8 @@ impl Removals {
         });
     }
 
-    /// The next step, if a removal has one to take. `led_ticks` of `facts` counts anew for each removal, from
-    /// when the leader began to look at the member.
+    /// Returns the next removal step, if any. For each removal, `facts.led_ticks` is replaced by the time since its
+    /// leadership check.
     pub(super) fn next(
         &mut self,
         facts: &Facts<'_>,
@@ -150,7 +148,7 @@ impl Removals {
         None
     }
 
-    /// Notes that a step has to wait, and why. At the next look others come first.
+    /// Defers a step and records the reason. Other work runs first at the next tick.
     pub(super) fn waits(&mut self, taken: &Taken, why: String) {
         if let Some(removing) = self.find(taken.caller) {
             removing.waits = why;
@@ -158,7 +156,7 @@ impl Removals {
         }
     }
 
-    /// Notes the outcome of a step.
+    /// Records the outcome of a step.
     pub(super) fn ended(
         &mut self,
         taken: Taken,
@@ -174,7 +172,7 @@ impl Removals {
             (Outcome::Applied, None) => {
                 Effect::Removal(taken.caller, removing.removed(false, epoch))
             }
-            // The state has changed since the step was decided, or will change in a moment.
+            // The state changed after the step was planned, or is about to change.
             (Outcome::Void(refusal), _) => {
                 removing.waits = refusal.to_string();
                 removing.gives_way = true;
@@ -194,7 +192,7 @@ impl Removals {
         Some(end)
     }
 
-    /// Ends all removals, because this node leads no more.
+    /// Ends all removals after the loss of leadership.
     pub(super) fn deposed(self) -> impl Iterator<Item = Effect> {
         let removals = self.0.into_iter();
         removals.map(|removing| removing.elsewhere(None))
@@ -222,7 +220,7 @@ impl Removing {
         }
     }
 
-    /// The end of a removal because this node leads no more.
+    /// Builds the response for a removal interrupted by the loss of leadership.
     fn elsewhere(&self, leader: Option<NodeId>) -> Effect {
         match self.done.is_empty() {
             true => Effect::Removal(self.caller, Removal::Elsewhere(leader)),
@@ -230,7 +228,7 @@ impl Removing {
         }
     }
 
-    /// The end with the steps that were taken, and the reason why the rest was not.
+    /// Builds the response for an incomplete removal, with the cause and the completed steps.
     fn unfinished(&self, why: &str) -> Effect {
         let done = match &self.done[..] {
             [] => "no steps completed yet".to_owned(),

@@ -1,22 +1,21 @@
-//! The settings of a leader. Pure.
+//! Leader settings. Pure.
 
 use super::mistake::Mistake;
 
 /// The settings of a leader.
 #[derive(Clone, Debug)]
 pub struct Settings {
-    /// How many voters the cluster should have: an odd number, because one more would tolerate no more
-    /// failures.
+    /// The target number of voters. Odd, because one more voter would add no fault tolerance.
     pub voters: usize,
-    /// Whether partitions are handed over warm, in moves, and not at once and empty.
+    /// Whether partitions move with their entries, instead of being reassigned immediately with a cold cache.
     pub is_warm: bool,
-    /// A mistake to make.
+    /// The bug to inject, if any.
     #[cfg(feature = "simulation")]
     pub mistake: Option<Mistake>,
 }
 
 impl Settings {
-    /// The settings of a leader that makes no mistake.
+    /// Creates settings with no injected bug.
     #[must_use]
     pub fn new(voters: usize, is_warm: bool) -> Self {
         Self {
@@ -27,13 +26,13 @@ impl Settings {
         }
     }
 
-    /// Whether the leader is to make this mistake.
+    /// Whether this bug is injected.
     #[cfg(feature = "simulation")]
     pub(super) fn makes(&self, mistake: Mistake) -> bool {
         self.mistake == Some(mistake)
     }
 
-    /// Whether the leader is to make this mistake: never.
+    /// Always false without the `simulation` feature.
     #[cfg(not(feature = "simulation"))]
     #[expect(clippy::unused_self, reason = "simulations have a mistake to look up")]
     pub(super) fn makes(&self, _mistake: Mistake) -> bool {

@@ -1,5 +1,4 @@
-//! What a leader knows in one term, and the decisions it takes from that alone. All of it is dropped with the
-//! term. Pure.
+//! Per-term leader state and step scheduling. The state is dropped when the term ends. Pure.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,10 +17,10 @@ use crate::topology::lease::{LeaseBook, Renewal, Round};
 use crate::topology::moves::{MOVE_MAX_MS, MoveBook};
 use crate::topology::state::State;
 
-/// The most renewals of one member that wait for an answer.
+/// The maximum number of pending renewals per member.
 const AWAITED_MAX: usize = 4;
 
-/// The fail-over that a step proposes, if it proposes one: for a silent member, or on the way to its removal.
+/// Returns the failover that `step` proposes, if any. Both failure detection and removal propose failovers.
 fn failed_over_by(step: &Step) -> Option<&FailOver> {
     match step {
         Step::Propose(Command::FailOver(fail_over)) => Some(fail_over),
@@ -29,7 +28,7 @@ fn failed_over_by(step: &Step) -> Option<&FailOver> {
     }
 }
 
-/// The knowledge of a leader in one term.
+/// The leader's state for one term.
 #[derive(Debug)]
 pub(super) struct Term {
     pub(super) number: u64,
@@ -39,22 +38,22 @@ pub(super) struct Term {
     awaited: BTreeMap<NodeId, Vec<(Caller, Renewal)>>,
     heard: Heard,
     pub(super) removals: Removals,
-    /// The step under way, and the removal that it belongs to, if it belongs to one.
+    /// The step in flight, and its removal request, if any.
     step: Option<(Step, Option<Taken>)>,
-    /// When the leader last failed a member over, or gave moves up.
+    /// The time of the last failover or aborted move.
     failed_over: Option<Millis>,
-    /// The epoch in which partitions were last found to be shared out well.
+    /// The last epoch in which the partitions were found to be balanced.
     shared_out: Option<Epoch>,
-    /// Since when each caught-up member has been caught up without a break.
+    /// The time since which each caught-up member has been continuously caught up.
     caught_up: Since,
     /// Members that are down and that discovery no longer lists.
     unlisted: BTreeSet<NodeId>,
-    /// An epoch, and for each owner in it the `since` of the partition that it got last.
+    /// The result of `PartitionTable::latest_sinces`, cached for one epoch.
     sinces: (Epoch, BTreeMap<NodeId, Epoch>),
 }
 
 impl Term {
-    /// Term `number`, which this node has led since `since`. It begins with no knowledge.
+    /// Creates empty state for term `number`, in which this node became the leader at `since`.
     pub(super) fn new(number: u64, since: Millis) -> Self {
         Self {
             number,
@@ -73,14 +72,14 @@ impl Term {
         }
     }
 
-    /// Ends the term: every caller is answered that this node does not lead.
+    /// Ends the term, failing all pending requests.
     pub(super) fn end(self, effects: &mut Vec<Effect>) {
         let awaited = self.awaited.into_values().flatten();
         effects.extend(awaited.map(|(caller, _)| Effect::Answer(caller, Answer::NotLeader)));
         effects.extend(self.removals.deposed());
     }
 
-    /// Takes a renewal in. The next round decides it.
+    /// Queues a renewal for the next round.
     pub(super) fn arrived(
         &mut self,
         (caller, renewal): (Caller, Renewal),
@@ -103,12 +102,12 @@ impl Term {
         awaited.push((caller, renewal));
     }
 
-    /// Begins a round for all renewals that wait, if there are any and no round is under way.
+    /// Starts a round for the queued renewals, unless there are none or a round is in progress.
     pub(super) fn begin_round(&mut self) -> Option<Round> {
         self.book.begin()
     }
 
-    /// Answers the renewals of a round.
+    /// Responds to the renewals of a completed round.
     pub(super) fn round_ended(
         &mut self,
         (round, is_confirmed): (Round, bool),
@@ -122,7 +121,7 @@ impl Term {
             }
             return;
         }
-        // Raft confirms no read before an entry of the leader's own term is committed.
+        // Raft confirms a read only after the leader has committed an entry in its own term.
         let first_commit = match settings.makes(Mistake::NoWaitOfNewLeader) {
             true => Millis(now.0.saturating_sub(state.timing().down_ms)),
             false => now,
@@ -138,7 +137,7 @@ impl Term {
         }
     }
 
-    /// Answers `renewal`, and the renewals of the same member that it has overtaken.
+    /// Responds to `renewal` and to the member's earlier renewals, which it supersedes.
     fn answer(&mut self, renewal: &Renewal, answer: &Answer, effects: &mut Vec<Effect>) {
         let Some(awaited) = self.awaited.get_mut(&renewal.member) else {
             return;
@@ -157,7 +156,7 @@ impl Term {
         }
     }
 
-    /// What is settled now.
+    /// Computes the settled epoch and related status.
     pub(super) fn settled(&mut self, now: Millis, state: &State, settings: &Settings) -> Settled {
         if self.sinces.0 != state.epoch() {
             self.sinces = (state.epoch(), state.table().latest_sinces());
@@ -176,18 +175,18 @@ impl Term {
         }
     }
 
-    /// Ends removals that take too long. One whose own step is under way waits for the end of that.
+    /// Ends timed-out removals. A removal with a step in flight waits for its outcome.
     pub(super) fn end_overdue_removals(&mut self, now: Millis, effects: &mut Vec<Effect>) {
         let under_way = self.step.as_ref().and_then(|(_, taken)| taken.as_ref());
         self.removals.end_overdue(now, under_way, effects);
     }
 
-    /// Notes the members that are down and that discovery no longer lists.
+    /// Records the down members that discovery no longer lists.
     pub(super) fn note_unlisted(&mut self, unlisted: BTreeSet<NodeId>) {
         self.unlisted = unlisted;
     }
 
-    /// The next step, if there is one to take and none is under way.
+    /// Returns the next step, if one is needed and none is in flight.
     pub(super) fn next(
         &mut self,
         me: NodeId,
@@ -200,7 +199,7 @@ impl Term {
             state,
             standing,
         } = *around;
-        // A leader does not know what is committed before it has applied an entry of its own term.
+        // The leader's state may be stale until it has applied an entry from its own term.
         if self.step.is_some()
             || standing.leads != Some(self.number)
             || standing.applied < standing.commit
@@ -258,7 +257,7 @@ impl Term {
         };
         let members = state.members().map(|member| member.id);
         let caught_up: BTreeSet<_> = members.filter(|id| facts.has_caught_up(*id)).collect();
-        // Who may have a lease acts for what it owns, whoever wants it gone.
+        // A member that may hold a lease may still act as an owner, so even a removal must not fail it over.
         let has_lease = |step: &Step| {
             let fails = failed_over_by(step);
             fails.is_some_and(|fail_over| self.book.may_hold(fail_over.id, now, state))
@@ -295,7 +294,7 @@ impl Term {
         }
     }
 
-    /// The command that takes the partitions of a member which is silent for too long.
+    /// Plans the failover of a member that has exceeded the down timeout.
     fn fail_over(&mut self, now: Millis, state: &State, settings: &Settings) -> Option<Command> {
         let by = match settings.makes(Mistake::DownAfterOneSecond) {
             true => now.plus(state.timing().down_ms - 1_000),
@@ -305,7 +304,7 @@ impl Term {
         state.plan_fail_over(down)
     }
 
-    /// The command that ends moves which are complete, or make no progress.
+    /// Plans the activation or abort of moves that are complete or stalled.
     fn end_moves(
         &mut self,
         now: Millis,
@@ -315,7 +314,7 @@ impl Term {
     ) -> Option<Command> {
         let settled = self.book.settled(now, state);
         let (by, settled) = match settings.makes(Mistake::ActivatedUnsettled) {
-            // At once, as if it were late.
+            // Activate immediately, as if the move had timed out.
             true => {
                 let _noted = self.moves.next(now, state, Epoch(u64::MAX));
                 (now.plus(MOVE_MAX_MS), Epoch(u64::MAX))
@@ -327,8 +326,8 @@ impl Term {
             let to = |run: &AbortRun| state.table()[run.first].move_to.map(|moving| moving.to);
             let is_unreachable = runs.iter().filter_map(to).any(|id| state.is_up(id));
             if is_unreachable {
-                // Moves do not begin again at once: the obstacle may still be there. If the new owners leave,
-                // the partitions go to others at once: members that leave have no time to lose.
+                // Back off before retrying, because the target may still be unreachable. If the targets are leaving
+                // instead, replan immediately, because leaving members have a deadline.
                 self.failed_over = Some(now);
             }
             effects.push(Effect::Report(Report::MovesGivenUp { is_unreachable }));
@@ -336,7 +335,7 @@ impl Term {
         Some(command)
     }
 
-    /// The command that takes a shorter down time into use, once no lease of the time before can run.
+    /// Plans the switch to a shorter down timeout, once all leases under the previous timing have expired.
     fn lower_down(&mut self, now: Millis, state: &State, settings: &Settings) -> Option<Command> {
         let timing = state.timing();
         timing.lowers_to?;
@@ -345,7 +344,7 @@ impl Term {
         is_over.then_some(Command::LowerDown(timing.since))
     }
 
-    /// The command that gives members other shares of the connections to the origin.
+    /// Plans a redistribution of the origin connection budget.
     fn share_connections(&self, state: &State, settings: &Settings) -> Option<Command> {
         let is_present = |renewal: &Renewal| {
             let record = state.member(renewal.member);
@@ -362,7 +361,7 @@ impl Term {
         connections::plan(state, &reports.collect())
     }
 
-    /// Notes the outcome of the step under way.
+    /// Records the outcome of the step in flight.
     pub(super) fn step_ended(
         &mut self,
         outcome: Outcome,
@@ -373,7 +372,7 @@ impl Term {
             return;
         };
         let fail_over = failed_over_by(&step);
-        // While the outcome is unknown, no grant may slip in between; the state shows it in the end.
+        // If the outcome is unknown, keep refusing leases until a later epoch resolves it.
         match (fail_over, &outcome) {
             (Some(fail_over), Outcome::Unknown) => self.book.unresolved(fail_over.id),
             (Some(fail_over), _) => self.book.resolved(fail_over.id),
@@ -387,7 +386,7 @@ impl Term {
                 effects.push(Effect::Report(Report::Down(fail_over.id)));
             }
         } else if let Step::HandOver(heir) = &step {
-            // It did not take over: it has to be caught up for a while before it is asked again.
+            // The transfer failed. Restart the target's stabilization period before retrying.
             self.caught_up.remove(heir);
         }
         effects.push(Effect::Report(Report::Ended(step, outcome)));

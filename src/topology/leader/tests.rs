@@ -16,7 +16,7 @@ use crate::topology::model::timing::DOWN_MS;
 use crate::topology::moves::MoveReport;
 use crate::topology::state::State;
 
-/// A leader, member 1 of a cluster of voters, with what it sees.
+/// A leader with its context: member 1 of a cluster in which all members vote.
 struct Desk {
     leader: Leader,
     now: Millis,
@@ -26,7 +26,7 @@ struct Desk {
 }
 
 impl Desk {
-    /// A leader in term 5, which hears all members.
+    /// A leader in term 5, with all members responsive.
     fn of(members: u64) -> Self {
         let mut state = cluster(members);
         state.set_quorum(Quorum {
@@ -85,7 +85,7 @@ impl Desk {
         }
     }
 
-    /// These members renew, and a quorum confirms at once.
+    /// Renews the leases of `members`, with immediately successful leadership checks.
     fn renew(&mut self, members: &[u64]) -> Vec<Effect> {
         let mut questions = Vec::new();
         for member in members {
@@ -115,7 +115,7 @@ impl Desk {
         self.turn(Event::Ended { term: 5, outcome })
     }
 
-    /// Member `id` is silent from now on, and down after a while.
+    /// Makes member `id` unresponsive in Raft.
     fn silence(&mut self, id: u64) {
         for peer in &mut self.standing.progress {
             if peer.node == NodeId(id) {
@@ -185,7 +185,7 @@ fn every_caller_is_answered_when_the_term_ends() {
         Effect::Removal(Caller(2), Removal::Elsewhere(None)),
     ];
     assert_eq!(ended, expected);
-    // The question of term 5 means nothing in term 6.
+    // A leadership check from term 5 is ignored in term 6.
     let [Effect::Ask(question)] = asked[..] else {
         panic!("{asked:?}")
     };
@@ -220,7 +220,7 @@ fn a_silent_member_is_failed_over_and_the_next_step_waits_for_the_end_of_the_las
         [],
         "the step of another term"
     );
-    // Its grant would slip in between.
+    // A grant would race with the failover.
     let refused = desk.renew(&[3]);
     assert!(
         matches!(refused[..], [Effect::Answer(_, Answer::Refused(_))]),
@@ -241,7 +241,7 @@ fn a_fail_over_that_nobody_knows_the_outcome_of_is_taken_again() {
     desk.renew(&[1, 2]);
     let first = desk.look();
     assert!(matches!(first[..], [Effect::Take(5, _)]), "{first:?}");
-    // The log was slow, and refused the proposal when nobody waited for its answer any more.
+    // The proposal timed out, and Raft later rejected it.
     desk.end(Outcome::Unknown);
     let again = desk.look();
     assert_eq!(again, first);
@@ -263,7 +263,7 @@ fn a_removal_takes_its_steps_once_a_quorum_has_confirmed_it() {
     let down = desk.look();
     let after = desk.commit(&down[0]);
     assert_eq!(after, [], "it is not confirmed yet");
-    // It votes no more, then it gets the log no more, and then it is removed.
+    // The member is removed from the Raft configuration, and then from the member list.
     let mut effects = desk.confirm(question);
     let mut steps = 0;
     while let [step @ Effect::Take(..)] = &effects[..] {
@@ -317,7 +317,7 @@ fn a_removal_that_cannot_be_says_why() {
         };
         assert!(text.starts_with(why), "{text}");
     }
-    // Silent, and not down yet: it waits, and gives up in the end.
+    // The member is unresponsive but not yet down, so the removal waits and then times out.
     desk.silence(3);
     assert_eq!(end(&mut desk, 3), []);
     desk.now = desk.now.plus(REMOVAL_MAX_MS);
@@ -348,18 +348,18 @@ fn a_removal_ends_when_its_operator_leaves_and_gives_way_when_its_step_is_refuse
         };
         (caller, question)
     };
-    // Nobody waits for it any more: it takes no step.
+    // A cancelled removal takes no step.
     let (caller, question) = begin(&mut desk);
     assert_eq!(desk.turn(Event::Left(caller)), []);
     assert_eq!(desk.confirm(question), []);
-    // Raft refuses its step: at the next look others come first, and then it tries again.
+    // After Raft rejects its step, the removal skips one tick and then retries.
     let (_, question) = begin(&mut desk);
     let step = desk.confirm(question);
     assert!(matches!(step[..], [Effect::Take(..)]), "{step:?}");
     assert_eq!(desk.end(Outcome::Refused("full")), []);
     assert_eq!(desk.look(), []);
     assert_eq!(desk.look(), step);
-    // It is overdue, but its step is under way.
+    // The removal does not time out while its step is in flight.
     desk.now = desk.now.plus(REMOVAL_MAX_MS);
     assert_eq!(desk.look(), []);
     assert_eq!(desk.end(Outcome::Refused("full")), []);
@@ -369,7 +369,7 @@ fn a_removal_ends_when_its_operator_leaves_and_gives_way_when_its_step_is_refuse
         panic!("{ended:?}")
     };
     assert!(text.starts_with("full; no steps completed yet"), "{text}");
-    // Another node leads.
+    // Another node is the leader.
     desk.standing.progress = Desk::of(5).standing.progress;
     let (caller, question) = begin(&mut desk);
     let elsewhere = desk.turn(Event::Answered {
@@ -405,7 +405,7 @@ fn an_epoch_is_covered_once_it_is_settled_and_all_members_act() {
         all_act,
         behind: Vec::new(),
     };
-    // What is settled, whether all members act, and whether epoch 7 is covered.
+    // (settled epoch, `all_act`, whether epoch 7 is covered)
     let table = [
         (None, true, false),
         (Some(6), true, false),

@@ -1,12 +1,11 @@
-//! Chooses the voters: an odd number of members that have caught up, spread over zones. Pure.
+//! Voter selection: an odd number of caught-up members, spread across zones. Pure.
 //!
-//! A member that leaves for good votes until it has no vote any more ([`may_give_vote`]): so here its vote goes
-//! to the first member that can take it, and if there is none, the voters become fewer.
+//! A permanently leaving member keeps voting until it is demoted ([`may_give_vote`]). It is replaced by the first
+//! eligible member; if there is none, the voter set shrinks.
 //!
-//! Some members vote last (`raft.may_vote = false`), because they may be stopped at any moment, as on Spot
-//! capacity: they vote only where fewer than three would without them, or in the place of a voter that leaves, and
-//! hand the vote on as soon as another member can have it. One that leads hands its leadership on first
-//! ([`hand_on`]).
+//! Non-preferred voters (`raft.may_vote = false`) can be stopped at any time, as on Spot capacity. They are promoted
+//! only to reach three voters or to replace a leaving voter, and are demoted as soon as a preferred member is eligible.
+//! A non-preferred leader transfers leadership first ([`hand_on`]).
 
 use super::facts::{Facts, change};
 use crate::ids::NodeId;
@@ -14,20 +13,19 @@ use crate::topology::model::member::{MemberRecord, MemberStatus};
 use crate::topology::model::quorum::{QuorumChange, QuorumRole};
 use crate::topology::state::State;
 
-/// With fewer voters than this the loss of one stops everything: then a member votes as soon as it has caught
-/// up.
+/// With fewer voters, a single failure loses the quorum, so members are promoted as soon as they catch up.
 const SAFE_VOTERS: usize = 3;
 
-/// How long a member has to be caught up before it votes, if there are enough voters without it.
+/// How long a member must stay caught up before promotion, unless there are too few voters.
 const STABLE_MS: u64 = 10_000;
 
-/// Ticks of silence after which a voter is replaced by another: 30 s. It stays a member.
+/// Ticks without contact after which a voter is replaced: 30 s. It remains a member.
 const REPLACED_AFTER: u64 = 300;
 
-/// The change that brings the voters nearer to the wanted ones.
+/// Returns the next configuration change toward the target voter set.
 ///
-/// It is one joint change, so that their number stays odd: from one to three, from three to five, one in the
-/// place of another, or two fewer. Without enough candidates nothing changes.
+/// A single joint change keeps the count odd: one to three, three to five, a swap, or two demotions. Nothing changes
+/// without enough candidates.
 pub(super) fn vote(facts: &Facts<'_>) -> Option<QuorumChange> {
     let voters = &facts.state.quorum().voters;
     more(facts)
@@ -38,7 +36,7 @@ pub(super) fn vote(facts: &Facts<'_>) -> Option<QuorumChange> {
         .filter(|change| !change.changes.is_empty() && !voters.is_empty())
 }
 
-/// Makes learners voters, if there are too few.
+/// Promotes learners if there are too few voters.
 fn more(facts: &Facts<'_>) -> Option<QuorumChange> {
     let mut voters: Vec<NodeId> = facts.state.quorum().voters.iter().copied().collect();
     let before = voters.len();
@@ -50,11 +48,11 @@ fn more(facts: &Facts<'_>) -> Option<QuorumChange> {
         voters.push(next);
         changes.push((next, QuorumRole::Voter));
     }
-    // The last one is left out if it would make their number even: of two members, one votes. But a leader that
-    // leaves for good, or votes last, and is the only voter, needs an heir.
+    // Skip the last promotion if it would make the count even, so two members have one voter. The exception is a sole
+    // voter that is leaving permanently or is non-preferred, and therefore needs a successor.
     let needs_heir = match changes[..] {
         [(heir, _)] if before == 1 => {
-            // It votes from now on, and both are needed until it leads.
+            // Require a stable successor, because the quorum needs both voters until leadership is transferred.
             let is_relieved = votes_last(facts.state, facts.me)
                 && !votes_last(facts.state, heir)
                 && is_stable(facts, heir);
@@ -68,7 +66,7 @@ fn more(facts: &Facts<'_>) -> Option<QuorumChange> {
     (!changes.is_empty()).then(|| change(changes))
 }
 
-/// Replaces a voter that is gone for good, or has been silent for too long, by a learner.
+/// Replaces a departed or long-unresponsive voter with a learner.
 fn replace(facts: &Facts<'_>) -> Option<QuorumChange> {
     let voters = &facts.state.quorum().voters;
     let others = || voters.iter().copied().filter(|id| *id != facts.me);
@@ -79,7 +77,7 @@ fn replace(facts: &Facts<'_>) -> Option<QuorumChange> {
         let stay = voters.iter().copied().filter(|id| *id != lost);
         stay.collect()
     };
-    // Nothing is gained by keeping the vote of a member that is gone: it may stop at any moment.
+    // A departed voter can stop at any time, so its replacement skips the stabilization period.
     let gone = others().find(|id| is_gone(facts.state, *id));
     let heir = gone.and_then(|gone| Some((gone, candidate(facts, &without(gone))?)));
     if let Some((gone, next)) = heir {
@@ -90,7 +88,7 @@ fn replace(facts: &Facts<'_>) -> Option<QuorumChange> {
     Some(in_place_of(silent, next))
 }
 
-/// Gives the vote of a member that votes last to one that does not.
+/// Replaces a non-preferred voter with a preferred one.
 fn relieve(facts: &Facts<'_>) -> Option<QuorumChange> {
     let voters = &facts.state.quorum().voters;
     let mut others = voters.iter().copied().filter(|id| *id != facts.me);
@@ -103,9 +101,9 @@ fn relieve(facts: &Facts<'_>) -> Option<QuorumChange> {
     ]))
 }
 
-/// The voter that this leader should hand its leadership to because it votes last itself: then its vote can go
-/// to another member, too. It is up, has been caught up for a while, and does not vote last. A new leader does not
-/// know for a while what is settled, so none takes over while partitions move.
+/// Selects the voter to which a non-preferred leader transfers leadership so that it can be demoted. The target must be
+/// up, stable and preferred. There is no transfer while partitions are moving, because a new leader temporarily cannot
+/// settle epochs.
 pub(super) fn hand_on(facts: &Facts<'_>) -> Option<NodeId> {
     if !votes_last(facts.state, facts.me) || facts.state.table().is_moving() {
         return None;
@@ -119,13 +117,13 @@ pub(super) fn hand_on(facts: &Facts<'_>) -> Option<NodeId> {
     facts.state.quorum().voters.iter().copied().find(may_lead)
 }
 
-/// Whether a member votes only when nothing else is left.
+/// Whether a member is a non-preferred voter.
 fn votes_last(state: &State, id: NodeId) -> bool {
     state.member(id).is_some_and(|record| record.votes_last)
 }
 
-/// Takes votes from voters that are gone and that nobody can replace, once one of them has left for good: as
-/// many as leave an odd number. Those that are silent lose theirs first.
+/// Once a voter has departed, demotes as many lost voters without a replacement as leaves an odd count. Unresponsive
+/// voters are demoted first.
 fn shrink(facts: &Facts<'_>) -> Option<QuorumChange> {
     let state = facts.state;
     let voters = &state.quorum().voters;
@@ -140,7 +138,7 @@ fn shrink(facts: &Facts<'_>) -> Option<QuorumChange> {
     (!gone.is_empty()).then(|| change(changes))
 }
 
-/// How many of `gone` voters can lose their votes, so that of `voters` an odd number is left.
+/// Returns how many of the `gone` voters can be demoted while leaving an odd count.
 fn surplus(voters: usize, gone: usize) -> usize {
     let most = gone.min(voters.saturating_sub(1));
     match (voters - most).is_multiple_of(2) {
@@ -149,7 +147,7 @@ fn surplus(voters: usize, gone: usize) -> usize {
     }
 }
 
-/// Whether a member never comes back: another has its name, or it leaves for good and has announced that.
+/// Whether a member has departed: it was replaced, or has announced that it is leaving permanently.
 fn is_gone(state: &State, id: NodeId) -> bool {
     state.member(id).is_some_and(|record| {
         let is_down = record.status == MemberStatus::Down;
@@ -159,15 +157,15 @@ fn is_gone(state: &State, id: NodeId) -> bool {
     })
 }
 
-/// Whether a member is [gone](is_gone), or is down and does not come back once it is stopped: it may have died.
+/// Whether a member has [departed](is_gone), or is a down `leaves_on_term` member, which may have crashed.
 fn is_lost(state: &State, id: NodeId) -> bool {
     let is_lost =
         |record: &MemberRecord| record.status == MemberStatus::Down && record.leaves_on_term;
     is_gone(state, id) || state.member(id).is_some_and(is_lost)
 }
 
-/// Whether member `id` leaves for good and has a vote that a leader will take from it: another member can have
-/// it, now or once it has joined, or the cluster can do without it.
+/// Whether member `id` is a `leaves_on_term` voter that the leader will demote when it leaves: either an up or joining
+/// member can replace it, or the voter set can shrink.
 #[must_use]
 pub fn may_give_vote(state: &State, id: NodeId) -> bool {
     let quorum = state.quorum();
@@ -184,7 +182,7 @@ pub fn may_give_vote(state: &State, id: NodeId) -> bool {
         .map(|record| record.id)
         .collect();
     if others.is_empty() {
-        // Nobody is left to vote.
+        // No other member could be a voter.
         return false;
     }
     let voters = &quorum.voters;
@@ -197,23 +195,23 @@ pub fn may_give_vote(state: &State, id: NodeId) -> bool {
 /// The role of a former voter.
 fn after_vote(facts: &Facts<'_>, id: NodeId) -> QuorumRole {
     let record = facts.state.member(id);
-    // A member whose name another member has taken never comes back.
+    // A replaced member never returns.
     match record.is_some_and(|record| record.replaced_by.is_some()) {
         true => QuorumRole::Removed,
         false => QuorumRole::Learner,
     }
 }
 
-/// Removes the votes of surplus voters, two at a time, or of one if their number is even. Those that vote last are
-/// surplus where [`SAFE_VOTERS`] vote without them. Silent voters go first, then those that vote last, then those of
-/// the zone with the most. The leader never does.
+/// Demotes surplus voters: two at a time, or one if the count is even. Non-preferred voters are surplus if
+/// [`SAFE_VOTERS`] remain without them. Unresponsive voters are demoted first, then non-preferred voters, then voters
+/// in the zone that has the most. The leader is never demoted.
 fn fewer(facts: &Facts<'_>) -> Option<QuorumChange> {
     let mut voters: Vec<NodeId> = facts.state.quorum().voters.iter().copied().collect();
     let target = facts.noted.voters.max(SAFE_VOTERS);
-    // An even number, which is left when a voter was removed, tolerates no more failures than one fewer.
+    // An even count, as after a removal, tolerates no more failures than the odd count below it.
     let others = voters.iter().filter(|id| **id != facts.me);
     let last = others.filter(|id| votes_last(facts.state, **id)).count();
-    // One that votes last is the heir of a leader that leaves.
+    // A leaving leader may need a non-preferred voter as its successor.
     let is_surplus = last > 0 && !is_gone(facts.state, facts.me);
     let wanted = match voters.len() {
         even if even.is_multiple_of(2) && (even > SAFE_VOTERS || is_surplus) => 1,
@@ -227,7 +225,7 @@ fn fewer(facts: &Facts<'_>) -> Option<QuorumChange> {
             let crowd = usize::MAX - crowd(facts, &voters, *id);
             (facts.is_there(*id), !votes_last(facts.state, *id), crowd)
         };
-        // Of equal ones, the member that joined last.
+        // Break ties by demoting the newest member.
         let last = others.min_by_key(|id| (order(id), u64::MAX - id.0))?;
         voters.retain(|id| *id != last);
         changes.push((last, after_vote(facts, last)));
@@ -235,16 +233,15 @@ fn fewer(facts: &Facts<'_>) -> Option<QuorumChange> {
     Some(change(changes))
 }
 
-/// How many of `voters` are in the zone of `id`.
+/// Counts the `voters` in the zone of `id`.
 fn crowd(facts: &Facts<'_>, voters: &[NodeId], id: NodeId) -> usize {
     let zone = |id: NodeId| facts.state.member(id).map(|member| &member.zone);
     let own = zone(id);
     voters.iter().filter(|voter| zone(**voter) == own).count()
 }
 
-/// The learner that should vote next: the [`candidate`] among those that have been caught up for a while, or
-/// among all as long as there are too few voters. One that votes last is always given that while, in which
-/// another may come, and makes no more than [`SAFE_VOTERS`].
+/// Like [`candidate`], but requires a stable learner unless there are too few voters. A non-preferred learner must
+/// always be stable, which gives a preferred one time to join, and is promoted only to reach [`SAFE_VOTERS`].
 fn stable_candidate(facts: &Facts<'_>, voters: &[NodeId]) -> Option<NodeId> {
     let is_urgent = facts.state.quorum().voters.len() < SAFE_VOTERS;
     best(facts, voters, |id| match votes_last(facts.state, id) {
@@ -259,8 +256,8 @@ fn is_stable(facts: &Facts<'_>, id: NodeId) -> bool {
     since.is_some_and(|since| facts.noted.now.since(*since) >= STABLE_MS)
 }
 
-/// The learner that would spread the voters best: in the zone with the fewest voters, then with the lowest
-/// id. It is up and has caught up, and votes last only if all of them do.
+/// Selects a learner that is up and caught up. The criteria, in order, are: preferred voter, zone with the fewest
+/// voters, and lowest ID.
 pub(super) fn candidate(facts: &Facts<'_>, voters: &[NodeId]) -> Option<NodeId> {
     best(facts, voters, |_| true)
 }

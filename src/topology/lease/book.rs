@@ -1,5 +1,4 @@
-//! The leader's side of leases: what it has granted, which members are down, and which epoch is settled.
-//! Pure.
+//! The leader's side of leases: grants, failure detection and the settled epoch. Pure.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -8,85 +7,83 @@ use crate::ids::{Epoch, Millis, NodeId};
 use crate::topology::model::member::MemberStatus;
 use crate::topology::state::State;
 
-/// How long no member is taken for down while most members are silent. After that time, a leader whose rounds
-/// were confirmed all along knows that it is not itself cut off.
+/// How long failovers are suspended while most members are unresponsive. If a quorum still confirms the leader after
+/// this time, the leader is not the partitioned node.
 pub const FROZEN_MS: u64 = 30_000;
 
-/// How lately a round must have been confirmed for a leader to know that it is not cut off: several renewals of
-/// its own are older than that.
+/// The maximum age of a confirmed round that counts as evidence that the leader is not partitioned. Spans several of
+/// the leader's own renewals.
 const CONFIRMED_MS: u64 = 3_000;
 
-/// The most epochs that are remembered for one down time, each with its time. If there are more, the later ones
-/// count from the time of the last of them: that is late but never wrong.
+/// The maximum number of timestamped epochs tracked within one down timeout. Further epochs are merged under the latest
+/// timestamp, which delays settlement but is safe.
 const EPOCHS_MAX: usize = 64;
 
-/// A question to the quorum whether this node leads, for all renewals that arrived before it began.
+/// One leadership check, shared by all renewals that arrived before it started.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Round(u64);
 
-/// The renewals that a round decides, each with its answer.
+/// The renewals of a round, each with its result.
 pub type Answers = Vec<(Renewal, Result<Grant, LeaseRefusal>)>;
 
-/// The leases that a leader has granted. A book is for one term: it is made when a node begins to lead, and
-/// dropped with the leadership.
+/// The leases that a leader has granted in one term. Dropped when the node loses leadership.
 #[derive(Clone, Debug, Default)]
 pub struct LeaseBook {
     first_commit: Option<Millis>,
     kept: BTreeMap<NodeId, Kept>,
-    /// Members whose fail-over was proposed and is not decided.
+    /// Members with a proposed but unresolved failover.
     failing: BTreeMap<NodeId, Failing>,
-    /// Renewals that wait for the next round: at most one of each member.
+    /// Renewals queued for the next round, at most one per member.
     waiting: BTreeMap<NodeId, Renewal>,
-    /// The round under way.
+    /// The round in progress.
     round: Option<(Round, BTreeMap<NodeId, Renewal>)>,
     rounds: u64,
     /// When the latest round was confirmed.
     last_confirmed: Option<Millis>,
-    /// Epochs in which rounds were confirmed less than one down time ago, each with the time of the first
-    /// round.
+    /// The epochs of the rounds confirmed within the last down timeout, each with the time of its first round.
     confirmed: VecDeque<(Millis, Epoch)>,
-    /// The epoch of the latest round before these.
+    /// The latest epoch that has aged out of `confirmed`.
     aged: Epoch,
-    /// Every lease that another leader granted has run out. That stays so, whatever the down time becomes.
+    /// Whether all leases from previous leaders have expired. Stays true even if the down timeout increases.
     are_others_over: bool,
-    /// Since when most members are silent.
+    /// When most members became unresponsive.
     frozen_since: Option<Millis>,
     /// No other node was ever a member, so no other leader has granted a lease.
     is_first: bool,
 }
 
-/// The book's entry for a member.
+/// The lease state of one member.
 #[derive(Clone, Debug)]
 struct Kept {
-    /// When its last renewal was answered, or, if none was, when it was first seen.
+    /// The time of the last grant or, if there was none, when the member was first seen.
     answered: Millis,
-    /// Whether a renewal of it was answered.
+    /// Whether the member has been granted a lease.
     is_granted: bool,
-    /// The epoch that it reported.
+    /// The highest applied epoch that the member has reported.
     epoch: Epoch,
-    /// The epoch that is settled by its last grant.
+    /// The highest settled epoch sent to the member in a grant.
     known: Epoch,
-    /// The epochs of the leases that it was granted, each with the time of the last grant.
+    /// The epochs of the member's grants, each with the time of its latest grant.
     grants: VecDeque<(Millis, Epoch)>,
 }
 
-/// A fail-over that was proposed and is not decided.
+/// A proposed but unresolved failover.
 #[derive(Clone, Copy, Debug)]
 struct Failing {
-    /// The epoch that it was planned for: in a later one it has no effect.
+    /// The epoch of the plan. The failover has no effect in a later epoch.
     expected: Epoch,
-    /// A proposal for this epoch ended without an outcome: it may still be applied.
+    /// Whether a proposal for this epoch had an unknown outcome, and may still be applied.
     is_unknown: bool,
 }
 
 impl Kept {
-    /// Whether a grant of it may still run, where `down_ms` is the down time.
+    /// Whether the member may still hold a lease.
     fn may_hold(&self, now: Millis, down_ms: u64) -> bool {
         self.is_granted && now.since(self.answered) < down_ms
     }
 
-    /// The epoch that the member has applied at least, if it holds a lease: the one it reported, or the
-    /// lowest epoch among the grants that may run, since none counts before its epoch is applied.
+    /// A lower bound on the member's applied epoch while it holds a lease: the higher of its reported epoch and the
+    /// oldest unexpired grant's epoch. A grant takes effect only once its epoch is applied.
     fn applied(&self, now: Millis, down_ms: u64) -> Epoch {
         let mut running = self
             .grants
@@ -96,7 +93,7 @@ impl Kept {
         self.epoch.max(granted)
     }
 
-    /// Notes that a renewal of the member is granted at `epoch`.
+    /// Records a grant at `epoch`.
     fn grant(&mut self, now: Millis, down_ms: u64, epoch: Epoch) {
         self.answered = now;
         self.is_granted = true;
@@ -110,36 +107,35 @@ impl Kept {
 }
 
 impl LeaseBook {
-    /// Notes that the first entry of the term is committed, with this state. Before that no member is down.
-    /// Grants of earlier leaders are over one down time after it. Later calls do nothing.
+    /// Records the first commit of the term, before which no member is marked down. Leases from previous leaders expire
+    /// within one down timeout of it. Later calls have no effect.
     pub fn first_committed(&mut self, now: Millis, state: &State) {
         if self.first_commit.is_none() {
             self.first_commit = Some(now);
-            // The founder of a cluster need not wait for the end of leases, because no other leader can have
-            // granted any.
+            // The bootstrap node need not wait for leases to expire, because there was no previous leader.
             self.is_first = state.members().len() == 1 && state.tombstones().is_empty();
             self.look(now, state);
         }
     }
 
-    /// Takes a renewal in. The next round decides it.
+    /// Queues a renewal for the next round.
     ///
     /// # Errors
-    /// There is no such member, so the renewal is not kept.
+    /// Fails, and drops the renewal, if the member does not exist.
     pub fn arrived(&mut self, renewal: Renewal, state: &State) -> Result<(), LeaseRefusal> {
         if state.member(renewal.member).is_none() {
             return Err(LeaseRefusal::NoMember);
         }
         let latest = self.waiting.entry(renewal.member).or_insert(renewal);
-        // An overtaken renewal has nothing new.
+        // Keep only the newest renewal.
         if (latest.incarnation, latest.sent_at) < (renewal.incarnation, renewal.sent_at) {
             *latest = renewal;
         }
         Ok(())
     }
 
-    /// Begins a round for all renewals that wait, if there are any and no round is under way. The caller
-    /// asks for a linearizable read now, and not before.
+    /// Starts a round for the queued renewals, unless there are none or a round is in progress. The caller must start
+    /// its linearizable read after this call.
     pub fn begin(&mut self) -> Option<Round> {
         if self.round.is_some() || self.waiting.is_empty() {
             return None;
@@ -150,15 +146,14 @@ impl LeaseBook {
         Some(round)
     }
 
-    /// Ends a round whose read failed. Returns its renewals: they are not decided, and their members ask
-    /// again.
+    /// Ends a round whose read failed. Returns its unprocessed renewals, which the members will retry.
     pub fn failed(&mut self, round: Round) -> Vec<Renewal> {
         let failed = self.round.take_if(|(under_way, _)| *under_way == round);
         failed.map_or_else(Vec::new, |(_, renewals)| renewals.into_values().collect())
     }
 
-    /// Ends a round whose read was confirmed, with the state that may be read: this node led after all
-    /// renewals of the round had arrived. Returns the answers; none, if another round is under way.
+    /// Ends a round whose read succeeded, which proves that this node was the leader after all its renewals arrived.
+    /// `state` must be the result of that read. Returns the responses, or none if `round` is not the current round.
     pub fn confirmed(&mut self, round: Round, now: Millis, state: &State) -> Answers {
         let Some((_, renewals)) = self.round.take_if(|(under_way, _)| *under_way == round) else {
             return Vec::new();
@@ -208,7 +203,7 @@ impl LeaseBook {
         if self.failing.contains_key(&renewal.member) {
             return Err(LeaseRefusal::Failing);
         }
-        // A joining member may take all the time that it needs: it owns nothing.
+        // A joining member owns no partitions, so it may lag indefinitely.
         let is_behind = renewal.epoch < self.aged && record.status != MemberStatus::Joining;
         match record.status {
             MemberStatus::Down => Err(LeaseRefusal::Down),
@@ -217,13 +212,12 @@ impl LeaseBook {
         }
     }
 
-    /// Finds a member that is down by now. The caller proposes its fail-over, but calls
-    /// [`failing`](Self::failing) first, so that no grant slips in between.
+    /// Returns a member that has exceeded the down timeout. The caller must call [`failing`](Self::failing) before
+    /// proposing the failover, so that no grant races with it.
     ///
-    /// Finds none while most members are silent, because then this node itself may be cut off; but not for
-    /// longer than [`FROZEN_MS`]. Finds a member again whose fail-over ended without an outcome: it is
-    /// proposed anew, because the first proposal may be lost, and at most one of them has an effect. So the
-    /// caller must not call this while a fail-over is under way.
+    /// Returns `None` for up to [`FROZEN_MS`] while most members are unresponsive, because this node may be the
+    /// partitioned one. A member whose failover had an unknown outcome is returned again, because the proposal may be
+    /// lost; at most one proposal takes effect. The caller therefore must not call this while a failover is in flight.
     pub fn down(&mut self, now: Millis, state: &State) -> Option<NodeId> {
         self.first_commit?;
         self.look(now, state);
@@ -237,7 +231,7 @@ impl LeaseBook {
         };
         let members: Vec<_> = self.kept.iter().filter(|(id, _)| takes_part(id)).collect();
         let is_silent = |kept: &Kept| now.since(kept.answered) >= down_ms;
-        // The silence of a member that was leaving proves nothing.
+        // Leaving members are expected to stop responding, and are not counted.
         let is_leaving = |id: NodeId| {
             let record = state.member(id);
             record.is_some_and(|record| record.status == MemberStatus::Leaving)
@@ -257,7 +251,7 @@ impl LeaseBook {
         down.next().map(|(id, _)| *id)
     }
 
-    /// Whether a lease of `member` may run, by this leader's grant or an earlier one's. One that is down has none.
+    /// Whether `member` may hold a lease from this leader or a previous one. Always false for a down member.
     #[must_use]
     pub fn may_hold(&self, member: NodeId, now: Millis, state: &State) -> bool {
         let down_ms = state.timing().down_ms;
@@ -270,8 +264,8 @@ impl LeaseBook {
         by_others || kept.is_some_and(|kept| kept.may_hold(now, down_ms))
     }
 
-    /// Notes that the fail-over of `member`, planned for the epoch `expected`, is about to be proposed: the
-    /// member gets no grant from now on.
+    /// Records that a failover of `member`, planned for epoch `expected`, is about to be proposed. Blocks further
+    /// grants to the member.
     pub fn failing(&mut self, member: NodeId, expected: Epoch) {
         let before = self.failing.get(&member);
         let is_unknown = before.is_some_and(|it| it.is_unknown && it.expected == expected);
@@ -282,28 +276,27 @@ impl LeaseBook {
         self.failing.insert(member, failing);
     }
 
-    /// Notes that the last proposal of the fail-over of `member` was applied, or never will be. If an earlier
-    /// one for the same epoch ended without an outcome, that one may still be applied, so the member gets no
-    /// grant before a later epoch.
+    /// Records that the latest failover proposal for `member` was applied or never will be. If an earlier proposal for
+    /// the same epoch had an unknown outcome, grants stay blocked until a later epoch.
     pub fn resolved(&mut self, member: NodeId) {
         self.failing
             .retain(|id, failing| *id != member || failing.is_unknown);
     }
 
-    /// Notes that nobody knows whether the fail-over of `member` will be applied: a later epoch decides it.
+    /// Records that the failover of `member` had an unknown outcome. A later epoch resolves it.
     pub fn unresolved(&mut self, member: NodeId) {
         if let Some(failing) = self.failing.get_mut(&member) {
             failing.is_unknown = true;
         }
     }
 
-    /// The epoch that is settled: every member that holds a lease, now or later, has applied it.
+    /// Returns the settled epoch, which every current or future lease holder has applied.
     #[must_use]
     pub fn settled(&self, now: Millis, state: &State) -> Epoch {
         let down_ms = state.timing().down_ms;
         let is_first = self.is_first && self.first_commit.is_some();
         if !is_first && !self.are_others_over_by(now, down_ms) {
-            // Grants of the previous leader may still run.
+            // The previous leader's leases may still be valid.
             return Epoch(0);
         }
         let kept = self.kept.values();
@@ -313,8 +306,8 @@ impl LeaseBook {
         reported.max(self.aged)
     }
 
-    /// Whether every member that may hold a lease knows that its tenures are settled, so that it acts for
-    /// what it owns. `sinces` has since when each member owns the partition that it got last.
+    /// Whether every possible lease holder has been notified that its tenures are settled, and can act as an owner.
+    /// `sinces` maps each member to the epoch in which it acquired its newest partition.
     #[must_use]
     pub fn all_act(&self, now: Millis, state: &State, sinces: &BTreeMap<NodeId, Epoch>) -> bool {
         let down_ms = state.timing().down_ms;
@@ -335,8 +328,7 @@ impl LeaseBook {
             .map(|(id, _)| *id)
     }
 
-    /// Whether every lease has run out that was granted before the times of leases were last set, by this leader
-    /// or another.
+    /// Whether all leases that any leader granted before the last timing change have expired.
     pub fn are_older_over(&mut self, now: Millis, state: &State) -> bool {
         if self.first_commit.is_none() {
             return false;
@@ -347,18 +339,18 @@ impl LeaseBook {
         self.are_others_over && self.aged >= timing.since
     }
 
-    /// Whether the leases of other leaders have run out, with this down time.
+    /// Whether all leases from previous leaders have expired, given this down timeout.
     fn are_others_over_by(&self, now: Millis, down_ms: u64) -> bool {
         let is_over = |first_commit| now.since(first_commit) >= down_ms;
         self.are_others_over || self.first_commit.is_some_and(is_over)
     }
 
-    /// Notes members that came and went. A removed member is kept as long as it may hold a lease.
+    /// Synchronizes the tracked members with `state`. A removed member is tracked while it may hold a lease.
     fn look(&mut self, now: Millis, state: &State) {
         let down_ms = state.timing().down_ms;
         self.are_others_over = self.are_others_over_by(now, down_ms);
-        // In a later epoch the fail-over is decided, whether it was applied or not. If it was, the member is
-        // refused because it is down.
+        // A later epoch resolves the failover either way. If it was applied, the member's renewals are refused because
+        // it is down.
         self.failing
             .retain(|_, failing| state.epoch() <= failing.expected);
         self.kept.retain(|id, kept| match state.member(*id) {
@@ -379,7 +371,7 @@ impl LeaseBook {
         }
     }
 
-    /// Moves rounds that are one down time old to `aged`: grants from before them have run out.
+    /// Moves rounds older than one down timeout to `aged`. All grants from before those rounds have expired.
     fn age(&mut self, now: Millis, down_ms: u64) {
         while let Some((at, epoch)) = self.confirmed.front()
             && now.since(*at) >= down_ms

@@ -1,40 +1,44 @@
-//! Leases: by its lease a member knows whether it may have been replaced, and the leader knows whether it may
-//! replace the member. Pure: a [`Lease`] is the member's side, a [`LeaseBook`] the leader's.
+//! Ownership leases, which determine when a member may act as an owner and when the leader may fail it over. Pure.
 //!
-//! Why no two members act for one partition. A lease ends so long after its renewal was *sent*, by the member's
-//! clock, as its grant says: that is the *lease time* of the state that it was given from. The leader takes a
-//! member for down one *down time* of its state after it last *answered* a renewal, by the leader's clock. The
-//! answer is later than the sending. Clocks whose rate is within 1 % of the right one measure a lease of 2 s as
-//! at most 2.03 s, and a down time of 3 s as at least 2.97 s. [`mistakes`](crate::topology::model::timing::mistakes)
-//! refuses times of which that is not so: so the lease is over first. This also holds for the grants of another
-//! leader: it answered after a quorum had confirmed it, so before this leader was elected, and this leader waits
-//! one down time from the first commit of its term.
+//! [`Lease`] is the member's side, and [`LeaseBook`] is the leader's.
 //!
-//! Why that stays so while operators change the times ([`Timing`](crate::topology::model::timing::Timing)). At any
-//! moment the down time in force is long enough for *every* lease that runs, however old its grant is:
+//! # Mutual exclusion
 //!
-//! - A longer lease comes with its longer down time, in one entry of the log. Whoever grants by that entry has
-//!   applied it, so it is committed, and every later leader has it before it takes anybody for down. A leader
-//!   of an earlier term that lacks the entry can commit nothing any more; what it committed before the entry
-//!   concerns leases that it had waited for. What it proposed for an earlier epoch is void after the entry,
-//!   because the entry makes an epoch.
-//! - A shorter down time comes in two entries. The first lowers the lease and keeps the down time. The second
-//!   lowers the down time. A leader proposes the second only when every lease from before the first is over:
-//!   those of other leaders are one down time after the first commit of its term, and its own are one down time
-//!   after a round at the epoch of the first entry or a later one ([`LeaseBook::are_older_over`]). All leases that
-//!   run then have the lower lease time. The second entry names the epoch of the first, and is void if the times
-//!   were set again in between.
+//! A lease expires one *lease duration* after its renewal was *sent*, on the member's clock. The grant carries the
+//! duration from the state on which it was based. The leader marks a member down one *down timeout* after it last
+//! *granted* a renewal, on the leader's clock, and the grant is later than the send. With clock drift of at most 1%, a
+//! 2 s lease lasts at most 2.03 s, and a 3 s down timeout at least 2.97 s.
+//! [`mistakes`](crate::topology::model::timing::mistakes) rejects timings without such a margin, so the lease always
+//! expires first. This also holds for a previous leader's grants: a quorum confirmed them before this leader was
+//! elected, and this leader waits one down timeout from the first commit of its term.
 //!
-//! So all that the book forgets or concludes after one down time, it may: it goes by the down time in force now,
-//! and never by that of the grant. A down time that was raised only makes it wait longer.
+//! # Timing changes
 //!
-//! A member with a lease may still have an old state: it was down, is up again and has not applied its own
-//! fail-over. So a grant names the epoch of the state that it was given from, and counts only once the member
-//! has applied that epoch. An epoch is *settled* when no member with a lease has an older one. That is so
-//! when each member that may hold a lease has reported the epoch, and at the latest one down time after the
-//! leader knew it, because every grant since then names it. A node waits for the epoch to be settled before
-//! it acknowledges something that all members must know, such as a reset, and before it acts for a partition
-//! that another member owned.
+//! While operators change the [`Timing`](crate::topology::model::timing::Timing), the current down timeout always
+//! covers *every* unexpired lease, however old its grant:
+//!
+//! - A longer lease and its longer down timeout are set in one Raft entry. A leader that grants the longer lease has
+//!   applied that entry, so it is committed, and every later leader has it before marking a member down. An earlier
+//!   leader without the entry can no longer commit. Failovers committed before the entry waited for the leases of that
+//!   time, and those proposed for an earlier epoch are refused after it, because it increments the epoch.
+//! - A shorter down timeout takes two entries. The first lowers only the lease duration, and the second lowers the down
+//!   timeout. The leader proposes the second only when all leases from before the first have expired. For previous
+//!   leaders' leases, that is one down timeout after the first commit of its term. For its own, it is one down timeout
+//!   after a round at or after the first entry's epoch ([`LeaseBook::are_older_over`]). All remaining leases then have
+//!   the shorter duration. The second entry carries the epoch of the first, and is refused if the timing changed in
+//!   between.
+//!
+//! The leader can therefore always use the current down timeout instead of the one at the time of the grant. Raising
+//! the timeout only makes it wait longer.
+//!
+//! # Settled epochs
+//!
+//! A member that is granted a lease may have stale state: for example, it is up again but has not applied its own
+//! failover. A grant therefore carries the leader's epoch, and takes effect only once the member has applied it. An
+//! epoch is *settled* when no lease holder has an older one. This is the case once every possible lease holder has
+//! reported the epoch, and at the latest one down timeout after the leader applied it, because all later grants carry
+//! it. A node waits for an epoch to settle before it acknowledges a cluster-wide change, such as a reset, and before it
+//! acts as the owner of a partition that another member owned.
 
 mod book;
 
@@ -48,38 +52,38 @@ use crate::topology::connections::Connections;
 pub use crate::topology::model::timing::{DOWN_MS, LEASE_MS};
 use crate::topology::moves::MoveReport;
 
-/// How often a member renews, unless its lease is so short that it renews [`RENEWALS`] times in it.
+/// The renewal interval. Reduced for short leases, so that each spans [`RENEWALS`] renewals.
 pub const RENEW_EVERY_MS: u64 = 500;
 
-/// How often a member renews at least while a lease runs: it outlives three renewals that are lost in a row.
+/// The minimum number of renewals per lease duration. A lease survives three consecutive lost renewals.
 pub const RENEWALS: u64 = 4;
 
-/// How often a member renews while it has something to report or to learn: it has applied another epoch, or
-/// it owns a partition that another member may believe to own.
+/// The renewal interval while the member has an update to report, such as a new epoch, or is waiting for its ownership
+/// of a partition to settle.
 pub const URGENT_EVERY_MS: u64 = 50;
 
-/// How long the answer to a renewal may take, however long a lease is: renewals under way are few, and one that
-/// hangs must not keep others from being sent.
+/// The maximum renewal timeout, regardless of the lease duration. Few renewals can be in flight, so a hung request must
+/// not block later ones.
 const PATIENCE_MS: u64 = 2_000;
 
-/// The most epochs for which grants wait until they are applied. Of more, those of the oldest are forgotten: a
-/// member that is so far behind holds no lease for a moment.
+/// The maximum number of unapplied epochs with pending grants. The oldest are dropped, so a member that lags further
+/// briefly has no lease.
 const PENDING_MAX: usize = 40;
 
-/// The request of a member to renew its lease.
+/// A lease renewal request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Renewal {
     /// The member.
     pub member: NodeId,
-    /// The start of the member that asks.
+    /// The sender's incarnation.
     pub incarnation: Incarnation,
-    /// When it was sent, by the clock of that start. It has no meaning for other processes.
+    /// The send time on the sender's clock. Meaningless to other processes.
     pub sent_at: Millis,
     /// The epoch that the member has applied.
     pub epoch: Epoch,
-    /// Its report on the moves that it takes part in.
+    /// The status of the member's partition moves.
     pub moves: MoveReport,
-    /// Its report on its connections to the origin.
+    /// The status of the member's origin connections.
     pub connections: Connections,
 }
 
@@ -88,59 +92,59 @@ pub struct Renewal {
 pub struct Grant {
     /// The renewal that is granted.
     pub renewal: Renewal,
-    /// The grant counts once the member has applied this epoch.
+    /// The grant takes effect once the member has applied this epoch.
     pub epoch: Epoch,
     /// Every member that holds a lease has applied at least this epoch.
     pub settled: Epoch,
-    /// How long the lease runs, from the sending of the renewal.
+    /// The lease duration, measured from the renewal's send time.
     pub lease_ms: u64,
 }
 
 /// The reason why a lease is not renewed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 pub enum LeaseRefusal {
-    /// There is no such member, or no more.
+    /// The member does not exist or was removed.
     #[error("the node is not a member")]
     NoMember,
-    /// The member is down: it has to come up again first.
+    /// The member is down, and must be marked up first.
     #[error("the member is down")]
     Down,
-    /// The log has another start of the member: this start has to resume first, or is over.
+    /// The Raft log records a different incarnation. The sender has not resumed yet, or has been superseded.
     #[error("the Raft log records incarnation {0} for the member")]
     OtherIncarnation(Incarnation),
-    /// The leader has proposed to fail the member over, and does not know the outcome yet.
+    /// A failover of the member is pending.
     #[error("the member is being failed over")]
     Failing,
-    /// The member has not applied what was committed one down time ago. A lease would not count, and a member
-    /// that renewed without ever holding a lease would never be replaced.
+    /// The member lags by at least one down timeout. A grant would not take effect, and would prevent the failover of a
+    /// member that never holds a valid lease.
     #[error("the member is lagging: it has not applied epoch {0}")]
     Behind(Epoch),
 }
 
-/// The lease of one start of a member, by its own clock.
+/// The lease of one incarnation of a member, measured on its own clock.
 #[derive(Clone, Debug)]
 pub struct Lease {
     member: NodeId,
     incarnation: Incarnation,
-    /// When the member last sent a renewal; none if it never has.
+    /// The send time of the last renewal, if any.
     asked: Option<Millis>,
     until: Millis,
-    /// How long a lease runs, by the last grant.
+    /// The lease duration from the last grant.
     length_ms: u64,
     applied: Epoch,
     settled: Epoch,
-    /// Since when the member owns the partition that it got last, in the epoch that it has applied.
+    /// The epoch in which the member acquired its newest partition, as of `applied`.
     since: Epoch,
-    /// The member has applied an epoch or has a report that no renewal has carried yet.
+    /// Whether the applied epoch or a report has changed since the last renewal.
     has_news: bool,
     moves: MoveReport,
     connections: Connections,
-    /// Grants whose epoch is not applied yet: each epoch once, with the latest end of a lease.
+    /// Grants whose epoch is not applied yet, as the latest expiry time per epoch.
     pending: VecDeque<(Epoch, Millis)>,
 }
 
 impl Lease {
-    /// The lease of a member that has just started: it does not run yet.
+    /// Creates the state of a newly started member, which holds no lease.
     #[must_use]
     pub fn new(member: NodeId, incarnation: Incarnation) -> Self {
         Self {
@@ -187,22 +191,22 @@ impl Lease {
         self.asked.map_or(Millis(0), |asked| asked.plus(every))
     }
 
-    /// How long the answer to a renewal may take. One that is older than a lease is worth nothing.
+    /// The renewal timeout. At most the lease duration, because a later grant would already have expired.
     #[must_use]
     pub fn patience_ms(&self) -> u64 {
         self.length_ms.min(PATIENCE_MS)
     }
 
-    /// Makes the next renewal urgent: there may be another leader now, which knows nothing of this member.
+    /// Expedites the next renewal, because a new leader may have no record of this member.
     pub fn hurry(&mut self) {
         self.has_news = true;
     }
 
-    /// Notes that a leader has granted a renewal.
+    /// Records a grant.
     ///
-    /// A grant may come late, repeatedly, and from any leader: it counts from the moment when its renewal was
-    /// sent, and never shortens an earlier grant. A grant for another start of this member, or for a renewal
-    /// that is still to be sent, is ignored: its time is that of another clock.
+    /// Grants may be delayed, duplicated, or from any leader. Each is measured from its renewal's send time, and never
+    /// shortens the lease. A grant for another incarnation or with a future send time is ignored, because its timestamp
+    /// is from a different clock.
     pub fn granted(&mut self, grant: &Grant, now: Millis) {
         let Renewal {
             member,
@@ -228,13 +232,13 @@ impl Lease {
         self.count();
     }
 
-    /// The start of the member that the lease is for.
+    /// The incarnation that the lease belongs to.
     #[must_use]
     pub fn incarnation(&self) -> Incarnation {
         self.incarnation
     }
 
-    /// Notes that the member has applied `epoch`, and since when it owns the partition that it got last.
+    /// Records that the member has applied `epoch`. `since` is the epoch in which it acquired its newest partition.
     pub fn applied(&mut self, epoch: Epoch, since: Epoch) {
         if epoch > self.applied {
             self.applied = epoch;
@@ -244,25 +248,25 @@ impl Lease {
         self.count();
     }
 
-    /// Sets the member's report on the moves that it takes part in.
+    /// Sets the move status to send with renewals.
     pub fn reports(&mut self, moves: MoveReport) {
         self.has_news |= self.moves != moves;
         self.moves = moves;
     }
 
-    /// Sets the member's report on its connections to the origin.
+    /// Sets the origin connection status to send with renewals.
     pub fn connects(&mut self, connections: Connections) {
         self.has_news |= self.connections != connections;
         self.connections = connections;
     }
 
-    /// The end of the lease, by the clock of this start; 0 if there never was a lease.
+    /// The expiry time on this process's clock; 0 before the first lease.
     #[must_use]
     pub fn until(&self) -> Millis {
         self.until
     }
 
-    /// Counts the grants whose epoch is applied.
+    /// Extends the lease by the pending grants whose epoch is applied.
     fn count(&mut self) {
         let (applied, until) = (self.applied, &mut self.until);
         self.pending.retain(|(epoch, ends)| {
@@ -274,14 +278,14 @@ impl Lease {
         });
     }
 
-    /// Whether the lease runs. A member without one is isolated.
+    /// Whether the lease is unexpired. A member without a valid lease is isolated.
     #[must_use]
     pub fn is_valid(&self, now: Millis) -> bool {
         now < self.until
     }
 
-    /// The epoch that every member with a lease has applied, as far as this member knows. For a partition
-    /// that is owned since a later epoch, another member may still believe to be the owner.
+    /// The highest settled epoch received. For a partition acquired in a later epoch, the previous owner may still act
+    /// as the owner.
     #[must_use]
     pub fn settled(&self) -> Epoch {
         self.settled

@@ -1,4 +1,4 @@
-//! Tests of a lease and of the book of leases, as pairs of an event and its outcome.
+//! Tests of the member's and the leader's side of leases.
 
 mod timing;
 
@@ -32,7 +32,7 @@ fn round(book: &mut LeaseBook, now: u64, state: &State, members: &[u64]) -> Vec<
     granted.map(|(renewal, _)| renewal.member.0).collect()
 }
 
-/// A book of a term whose first commit was at 0, and in which these members renewed at 0.
+/// The leader's lease state after a first commit and renewals from `members`, all at time 0.
 fn book(state: &State, members: &[u64]) -> LeaseBook {
     let mut book = LeaseBook::default();
     book.first_committed(Millis(0), state);
@@ -53,7 +53,7 @@ fn grant(sent_at: u64, epoch: u64) -> Grant {
 fn a_lease_runs_from_its_sending_and_is_never_shortened() {
     let mut lease = Lease::new(NodeId(1), Incarnation(1));
     assert!(!lease.is_valid(Millis(0)));
-    // When the grant came, when its renewal was sent, and the end of the lease after it.
+    // (grant arrival time, send time, expected expiry)
     let table = [
         (1_900, 100, 2_100),
         (1_950, 600, 2_600),
@@ -168,7 +168,7 @@ fn a_member_that_is_behind_gets_no_lease_unless_it_joins() {
     let mut book = book(&state, &[1, 2, 3]);
     state.apply(&status(3, MemberStatus::Leaving)).unwrap();
     round(&mut book, 500, &state, &[1, 2]);
-    // The round at the new epoch has aged, and the member still reports the old one.
+    // The member still reports the old epoch one down timeout after the first round at the new one.
     for (now, refusal) in [
         (3_499, None),
         (3_500, Some(LeaseRefusal::Behind(state.epoch()))),
@@ -223,7 +223,7 @@ fn a_member_that_comes_has_three_seconds_from_then() {
 
 #[test]
 fn no_member_is_down_while_most_members_are_silent() {
-    // The number of members, those that still renew, and the one that is down.
+    // (member count, members that still renew, member expected to be down)
     let table: [(u64, &[u64], Option<u64>); 6] = [
         (5, &[1, 2, 3], Some(4)),
         (4, &[1, 2, 3], Some(4)),
@@ -251,10 +251,10 @@ fn a_leader_that_is_confirmed_for_half_a_minute_is_not_itself_cut_off() {
     for now in (500..40_000).step_by(500) {
         round(&mut book, now, &state, &[1, 2]);
         let down = book.down(Millis(now), &state);
-        // All but two are silent since 0, which shows at 3,000.
+        // Three members last renewed at 0, which is detected at 3,000.
         assert_eq!(down.is_some(), now >= 3_000 + FROZEN_MS, "{now}");
     }
-    // No round is confirmed any more: then the leader may be cut off after all.
+    // Without a recently confirmed round, the leader may be partitioned.
     assert_eq!(book.down(Millis(60_000), &state), None);
 }
 
@@ -265,7 +265,7 @@ fn the_founder_of_a_cluster_waits_for_no_leases_of_others() {
     book.first_committed(Millis(0), &state);
     round(&mut book, 10, &state, &[1]);
     assert_eq!(book.settled(Millis(10), &state), state.epoch());
-    // Another node was a member once, and may have led.
+    // A removed member may have been the leader.
     let mut left = cluster(2);
     left.apply(&status(2, MemberStatus::Down)).unwrap();
     if let Some(fail_over) = left.plan_fail_over(NodeId(2)) {
@@ -289,7 +289,7 @@ fn a_renewal_is_urgent_when_there_is_something_to_report_or_to_learn() {
     assert_eq!(sent(&mut lease, 0, 600), [0, 500]);
     lease.applied(Epoch(7), Epoch(0));
     assert_eq!(sent(&mut lease, 600, 1_100), [600]);
-    // The member owns a partition since epoch 8, which is not settled.
+    // The member acquired a partition in epoch 8, which is not settled.
     lease.applied(Epoch(8), Epoch(8));
     assert_eq!(sent(&mut lease, 1_100, 1_210), [1_100, 1_150, 1_200]);
     let settled = Grant {
@@ -314,9 +314,9 @@ fn an_epoch_is_settled_when_every_member_reports_it_or_holds_no_lease() {
     // Two members have reported the epoch, the third has not.
     round(&mut book, 3_200, &state, &[1, 2]);
     assert_eq!(book.settled(Millis(3_200), &state), old);
-    // The lease of the third has run out.
+    // The epoch settles when the third member's lease expires.
     assert_eq!(book.settled(Millis(6_100), &state), state.epoch());
-    // Or the third reports it.
+    // It also settles when the third member reports it.
     round(&mut book, 3_300, &state, &[3]);
     assert_eq!(book.settled(Millis(3_300), &state), state.epoch());
 }
@@ -330,12 +330,11 @@ fn a_member_that_is_down_or_was_removed_long_ago_is_not_waited_for() {
     let fail_over = state.plan_fail_over(NodeId(3)).unwrap();
     state.apply(&fail_over).unwrap();
     round(&mut book, 3_100, &state, &[1, 2]);
-    // The member is down and its lease may still run, so it is waited for. (No leader takes a member for down
-    // so soon.)
+    // A down member delays settlement until its lease expires. A real leader would not mark it down this early.
     assert!(book.settled(Millis(3_100), &state) < state.epoch());
     round(&mut book, 6_000, &state, &[1, 2]);
     assert_eq!(book.settled(Millis(6_000), &state), state.epoch());
-    // The member is removed: the lease that it may still hold is waited for.
+    // A removed member also delays settlement until its lease expires.
     let mut removed = cluster(4);
     removed.apply(&status(4, MemberStatus::Down)).unwrap();
     if let Some(fail_over) = removed.plan_fail_over(NodeId(4)) {
@@ -369,7 +368,7 @@ fn a_fail_over_that_can_never_be_applied_is_forgotten() {
     let mut book = book(&state, &[1, 2, 3]);
     book.failing(NodeId(3), state.epoch());
     assert_eq!(round(&mut book, 3_500, &state, &[1, 2, 3]), [1, 2]);
-    // Something else was committed first: a fail-over planned for the previous epoch has no effect any more.
+    // Another command commits first, so the failover planned for the previous epoch can no longer apply.
     state.apply(&status(2, MemberStatus::Leaving)).unwrap();
     assert_eq!(round(&mut book, 3_600, &state, &[1, 2, 3]), [1, 2, 3]);
 }
@@ -417,7 +416,7 @@ fn a_member_that_never_applies_anything_does_not_delay_settlement() {
         book.arrived(renewal, &state).unwrap();
         round(&mut book, now, &state, &[1, 2]);
     }
-    // The member was granted a lease that counts only once it has applied this epoch.
+    // The member's lease takes effect only once it has applied this epoch.
     assert_eq!(book.settled(Millis(4_100), &state), state.epoch());
     assert_eq!(book.behind(Millis(4_100), &state).count(), 0);
 }

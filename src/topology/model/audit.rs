@@ -1,35 +1,36 @@
-//! Who has changed what: the last changes of members, groups and settings.
+//! The audit log of recent changes to members, groups and settings.
 
 use std::sync::Arc;
 
 use crate::ids::Epoch;
 
-/// The first version in which changes are noted.
+/// The first command version with an audit log.
 pub const AUDIT_VERSION: u32 = 6;
 
-/// So many of them are kept.
+/// The number of audit records retained.
 pub const KEPT_CHANGES: usize = 200;
 
-/// The longest name of who made a change, in bytes.
+/// The maximum length of a caller's identity, in bytes.
 pub const MAX_WHO_BYTES: usize = 160;
 
-/// The longest description of what was changed, in bytes.
+/// The maximum length of a change description, in bytes.
 pub const MAX_WHAT_BYTES: usize = 400;
 
-/// A change that was made.
+/// An audit record.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Noted {
-    /// The epoch that it led to.
+    /// The epoch after the change.
     pub epoch: Epoch,
-    /// The calendar of the node that took the order; 0 where a member acted by itself.
+    /// The wall-clock time on the node that received the request; 0 for automatic membership changes.
     pub at_unix_ms: u64,
-    /// Who: the role and name of a certificate, or the address of one who has none; a member that acted by itself.
+    /// The caller's certificate role and name, or its address if it has no certificate. For automatic changes, the
+    /// member's name.
     pub who: Arc<str>,
-    /// What, in words.
+    /// A description of the change.
     pub what: Arc<str>,
 }
 
-/// Text that is no longer than `most` bytes.
+/// Truncates `text` to at most `most` bytes, at a character boundary.
 #[must_use]
 pub fn shortened(text: &str, most: usize) -> &str {
     match text.len() <= most {

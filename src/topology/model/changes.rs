@@ -1,11 +1,11 @@
-//! The replicated state of the change stream: who reads it, and which groups it covers. Pure.
+//! The replicated state of the change stream: its reader and the groups that it covers. Pure.
 
 use std::collections::BTreeMap;
 
 use super::follow::{Follow, ResetReason};
 use crate::ids::{Epoch, Generation, GroupId, Incarnation, NodeId};
 
-/// How many resets are remembered for each group.
+/// The number of reset records retained per group.
 pub(crate) const KEPT_RESETS: usize = 8;
 
 /// The reader's connections to the primary: replication, probes and mapping queries.
@@ -14,8 +14,8 @@ pub const READER_CONNECTIONS: u32 = 3;
 /// The spare's connections to the primary: its slot copy and the next one.
 pub const SPARE_CONNECTIONS: u32 = 2;
 
-/// The lowest `origin.connections` that gives each of `members` one for loads, and the reader and its spare theirs.
-/// A reader that is down keeps its share, so its successor needs another.
+/// The minimum `origin.connections` for one load connection per member plus the reader's and spare's connections. A
+/// down reader keeps its share, so its successor needs a separate one.
 pub(crate) fn connections_to_follow(members: usize) -> u32 {
     let failover = if members > 1 {
         SPARE_CONNECTIONS + READER_CONNECTIONS
@@ -26,7 +26,7 @@ pub(crate) fn connections_to_follow(members: usize) -> u32 {
     members.saturating_add(READER_CONNECTIONS + failover)
 }
 
-/// One run of a member. A restart ends its assignment, because its temporary slot is gone.
+/// One incarnation of a member. A restart ends its assignment, because its temporary slot is dropped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Assignee {
     /// The member.
@@ -48,7 +48,7 @@ pub struct ChangesState {
     pub groups: BTreeMap<GroupId, GroupProgress>,
 }
 
-/// How far a followed group has got.
+/// The progress of a followed group.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct GroupProgress {
     /// The epoch that last changed the group's source, its `follow` list or the database behind it. A start for an
@@ -89,22 +89,22 @@ pub struct Started {
 /// A new generation that the reader caused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ResetRecord {
-    /// Its cause.
+    /// The cause of the reset.
     pub reason: ResetReason,
-    /// The reader's clock: data for operators, never compared.
+    /// The reader's wall-clock time. Informational only; never compared.
     pub at_unix_ms: u64,
     /// Whether the earlier entries were retained.
     pub kept_entries: bool,
 }
 
-/// A followed group as a view holds it. See [`GroupProgress`] for the fields.
+/// A followed group in a view. See [`GroupProgress`] for the fields.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Following {
     /// The group's options.
     pub follow: Follow,
-    /// The epoch of its definition.
+    /// The epoch of the group's definition.
     pub definition: Epoch,
-    /// Where the stream covers it from.
+    /// The position at which coverage starts.
     pub started: Option<Started>,
     /// The oldest generation whose entries are retained.
     pub retained_from: Generation,
@@ -118,7 +118,7 @@ impl ChangesState {
         self.term == term && progress.is_some_and(|progress| progress.sequence >= sequence)
     }
 
-    /// How many of `node`'s connections to the primary its role takes from loads.
+    /// The number of `node`'s primary connections that are reserved for its role and unavailable for loads.
     #[must_use]
     pub fn reserved_connections(&self, node: NodeId) -> u32 {
         let is_node = |role: Option<Assignee>| role.is_some_and(|role| role.node == node);

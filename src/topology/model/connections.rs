@@ -1,39 +1,38 @@
-//! The connections that a cluster may have to each server of its origin, and what each member has of them. Pure.
+//! The cluster's per-server origin connection budget, and each member's share of it. Pure.
 //!
-//! [`crate::topology::connections`] shares them out.
+//! [`crate::topology::connections`] allocates the shares.
 
 use crate::ids::Epoch;
 
-/// How many connections a cluster may have to each server, where no operator has set it: fewer than the hundred that
-/// PostgreSQL takes by default.
+/// The default budget, which is below PostgreSQL's default `max_connections` of 100.
 pub const CONNECTIONS: u32 = 80;
 
-/// The most that an operator may set.
+/// The maximum budget.
 pub const CONNECTIONS_MAX: u32 = 10_000;
 
-/// How many are kept for members to come, so that a newcomer need not wait until others have closed some.
+/// Connections reserved for new members, so that they need not wait for others to release connections.
 pub const SPARE: u32 = 2;
 
-/// The most that a newcomer gets at once: as many as a node may have by default.
+/// The maximum initial share, equal to a node's default connection limit.
 const FIRST_MAX: u32 = 8;
 
-/// The name of the setting, as operators have it.
+/// The user-facing name of the setting.
 pub const NAME: &str = "origin.connections";
 
-/// What one member has of the connections to each server.
+/// A member's share of the connections to each server.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Share {
-    /// How many it may have.
+    /// The current connection limit.
     pub most: u32,
-    /// How many it may still have by an earlier share: never fewer than `most`. Nobody else gets these.
+    /// Connections that may still be open under an earlier limit, and so cannot be reallocated. At least `most`.
     pub held: u32,
-    /// The epoch that made `most` what it is.
+    /// The epoch in which `most` last changed.
     pub since: Epoch,
 }
 
 impl Share {
-    /// The share of a member that comes in the epoch `since`, while `free` connections belong to nobody. Half of them
-    /// stay for those who come with it.
+    /// The initial share of a member that joins in epoch `since`. Leaves half of the `free` connections for concurrent
+    /// joins.
     #[must_use]
     pub fn first(free: u32, since: Epoch) -> Self {
         let most = free.div_ceil(2).min(FIRST_MAX);
@@ -45,7 +44,7 @@ impl Share {
     }
 }
 
-/// The fewest connections that so many members can share.
+/// The minimum budget for this number of members.
 #[must_use]
 pub fn least(members: usize) -> u32 {
     u32::try_from(members)
@@ -53,7 +52,7 @@ pub fn least(members: usize) -> u32 {
         .saturating_add(SPARE)
 }
 
-/// What is wrong with this number for so many members, in words for an operator.
+/// Returns an error message if the budget is out of range for this number of members.
 #[must_use]
 pub fn mistake(connections: u32, members: usize) -> Option<String> {
     let least = least(members);

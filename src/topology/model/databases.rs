@@ -6,7 +6,7 @@
 /// The first command version that replicates timelines.
 pub(crate) const DATABASES_VERSION: u32 = 9;
 
-/// The most system identifiers that are remembered. Beyond it, the oldest is forgotten.
+/// The maximum number of system identifiers retained. The oldest is dropped first.
 pub(crate) const KEPT_DATABASES: usize = 16;
 
 /// The WAL history that a server writes or replays.
@@ -16,7 +16,7 @@ pub(crate) struct History {
     pub(crate) timeline: u32,
 }
 
-/// What is known about one system identifier.
+/// The recorded timelines of one system identifier.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Database {
     pub(crate) system_id: i64,
@@ -53,8 +53,7 @@ impl Databases {
         known.is_some_and(|known| known.timeline >= history.timeline)
     }
 
-    /// Whether the cluster has left `history` behind since it knew `earlier`: by a promotion, an accepted restore or
-    /// another database.
+    /// Whether a promotion, an accepted restore or a new database has superseded `history` since the state `earlier`.
     pub(crate) fn supersedes(&self, earlier: &Self, history: History) -> bool {
         let newest = self.known.last().map(|known| known.system_id);
         let is_replaced =

@@ -10,7 +10,7 @@ use super::rules::{are_distinct, is_quotable, is_statement_text};
 /// The first command version with followed groups.
 pub const FOLLOW_VERSION: u32 = 12;
 
-/// The most entries in a `follow` list.
+/// The maximum number of entries in a `follow` list.
 pub(crate) const MAX_FOLLOWED_TABLES: usize = 64;
 
 /// The lowest `max_staleness`: four periodic barriers.
@@ -34,7 +34,7 @@ pub struct Follow {
     pub on_behind: OnBehind,
     /// The guarantee of a read without `Gcache-After`.
     pub consistency: Consistency,
-    /// What happens to an entry whose row changed.
+    /// The action for an entry whose row changed.
     pub on_change: OnChange,
 }
 
@@ -124,19 +124,19 @@ named! {
 named! {
     /// The guarantee of a read without `Gcache-After`.
     Consistency {
-        /// It reflects every commit older than `max_staleness`.
+        /// The read reflects every commit older than `max_staleness`.
         Bounded = "bounded",
-        /// It reflects every commit that has returned.
+        /// The read reflects every commit that has returned.
         Strict = "strict",
     }
 }
 
 named! {
-    /// What happens to an entry whose row changed.
+    /// The action for an entry whose row changed.
     OnChange {
-        /// It is invalidated.
+        /// Invalidate the entry.
         Drop = "drop",
-        /// It is invalidated, and reloaded if it is hot.
+        /// Invalidate the entry, and reload it if it is hot.
         Refresh = "refresh",
     }
 }

@@ -7,53 +7,53 @@ use super::follow::{Consistency, Follow, SEPARATOR};
 use super::keys::KeyType;
 use crate::ids::{Epoch, Generation, GroupId};
 
-/// A group in the topology: its description by an operator, and the identity that it was given.
+/// A group in the topology: its definition and its assigned identity.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Group {
     /// Never reused, not even for a later group of the same name.
     pub id: GroupId,
     /// The name in URLs and metrics: 1 to 64 of `a-z 0-9 _ -`, beginning with a letter.
     pub name: Arc<str>,
-    /// Entries of an older generation are void.
+    /// Entries from older generations are invalid.
     pub generation: Generation,
-    /// The epoch that last changed the number of copies; 0 if none did. Until all members know that epoch,
-    /// some may still serve copies.
+    /// The epoch that last changed the number of copies; 0 if none did. Until all members have applied that epoch, some
+    /// may still serve copies.
     pub copies_since: Epoch,
-    /// The description by an operator.
+    /// The group's definition.
     pub spec: GroupSpec,
 }
 
-/// An operator's description of a group. Parsed and checked by `config::groups`.
+/// A group definition. Parsed and validated by `config::groups`.
 #[derive(Clone, Debug, PartialEq)]
 pub struct GroupSpec {
-    /// Where the rows are.
+    /// The table or query that supplies the rows.
     pub source: Source,
     /// The `Content-Type` of a value. In a group with `follow`, a NUL and those options come after it.
     pub content_type: String,
     /// How long a value is fresh, before jitter.
     pub ttl: Duration,
-    /// The share of `ttl` that is taken off at random, 0.0 to 0.5, so that entries filled together
-    /// do not expire together.
+    /// The maximum fraction of `ttl` subtracted at random, 0.0 to 0.5, so that entries loaded together do not expire
+    /// together.
     pub ttl_jitter: f64,
     /// How long after `ttl` a value may still be served while one refresh runs.
     pub stale: Duration,
     /// How long after `ttl` a value may be served when the origin fails. A hard cap.
     pub stale_if_error: Duration,
-    /// How long the origin's "no such key" is kept.
+    /// How long a missing key is cached.
     pub negative_ttl: Duration,
-    /// How long a failed load is remembered before the origin is asked again: 100 ms to 1 s.
+    /// How long a load error is cached before the origin is queried again: 100 ms to 1 s.
     pub error_ttl: Duration,
     /// The largest value that is cached. The top 13 bits are not part of the size: they hold `on_oversize`,
     /// `on_primary_down`, `uuid_columns`, `near_cache`, whether the source needs command version 11, and whether
     /// `follow` is set.
     pub max_value_bytes: u64,
-    /// What a node answers while it may have been replaced without knowing it.
+    /// How a node without a lease serves reads.
     pub on_isolated: OnIsolated,
-    /// How many members keep a loaded value: 1 (the owner alone) to [`MAX_COPIES`] (the standby too).
+    /// The number of members that store a value: 1 (owner only) to [`MAX_COPIES`] (owner and standby).
     pub copies: u8,
-    /// How long caches between here and a client may use a value without asking; 0: they ask each time.
+    /// How long downstream HTTP caches may use a value without revalidating it; 0 to always revalidate.
     pub max_age: Duration,
-    /// Which values go when a node needs room.
+    /// The cache admission and eviction policy.
     pub admission: Admission,
 }
 
@@ -281,7 +281,7 @@ impl OnOversize {
         }
     }
 
-    /// Returns [`GroupSpec::max_value_bytes`] for this choice and size. A size that is out of range stays so.
+    /// Encodes this choice and size as [`GroupSpec::max_value_bytes`]. An out-of-range size remains out of range.
     pub(crate) fn with_limit(self, bytes: u64) -> u64 {
         let bytes = bytes.min(SIZE_MASK);
         match self {
@@ -291,13 +291,13 @@ impl OnOversize {
     }
 }
 
-/// By what a node chooses what goes when it needs room.
+/// The cache admission and eviction policy.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub enum Admission {
-    /// By how such values were used: how often, when last, and how large they are. A new one has to prove itself.
+    /// Ranks entries by frequency, recency and size. A new entry is not guaranteed admission.
     #[default]
     Auto,
-    /// By when they were used last alone: a new one always comes in.
+    /// Evicts the least recently used entry. A new entry is always admitted.
     Lru,
 }
 
@@ -315,20 +315,19 @@ impl Admission {
     }
 }
 
-/// The most [`copies`](GroupSpec::copies): an owner and a standby.
+/// The maximum number of [`copies`](GroupSpec::copies): an owner and a standby.
 pub const MAX_COPIES: u8 = 2;
 
-/// What a node answers while it holds no lease. Another member may own its keys by now and may have deleted
-/// values that this node still has.
+/// How a node without a lease serves reads. Another member may own its keys by now, and may have invalidated values
+/// that this node still caches.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub enum OnIsolated {
-    /// The cached value within its ttl, without any stale window; else a value from the origin, which is not
-    /// kept.
+    /// Serve a cached value within its TTL, with no stale window. Otherwise load from the origin without caching.
     #[default]
     Serve,
-    /// A value from the origin, which is not kept.
+    /// Load from the origin without caching.
     Origin,
-    /// An error.
+    /// Return an error.
     Refuse,
 }
 
@@ -351,10 +350,10 @@ impl OnIsolated {
     }
 }
 
-/// The most columns of a table's key.
+/// The maximum number of columns in a table's key.
 pub const MAX_KEY_COLUMNS: usize = 8;
 
-/// What of a table's row is its value.
+/// The part of a row that is cached as the value.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum TableValue {
     /// One column. Text that starts with NUL is instead the `columns` list of a group, with a NUL before each name.
@@ -401,24 +400,24 @@ impl TableValue {
     }
 }
 
-/// The rows behind a group.
+/// The source of a group's rows.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Source {
     /// One table, looked up by one column or by several.
     Table {
         /// `table` or `schema.table`. A part that is not a plain ASCII identifier is in double quotes, as in SQL.
         table: String,
-        /// The columns that hold the key: 1 to [`MAX_KEY_COLUMNS`]. Of several, a key has a part for each: see
+        /// The key columns: 1 to [`MAX_KEY_COLUMNS`]. A composite key has one part per column; see
         /// [`parts`](super::keys::parts).
         key_columns: Vec<String>,
-        /// What a row's value is.
+        /// The columns that form the value.
         value: TableValue,
-        /// The type of keys; none: the types of the columns in the origin's catalog. None for several columns.
+        /// The key type, or `None` to use the column types from the catalog. Always `None` for a composite key.
         key_type: Option<KeyType>,
     },
     /// A statement that takes an array of keys as `$1` and returns rows of key and value.
     Query {
-        /// One statement, without a semicolon at its end.
+        /// One statement, without a trailing semicolon.
         statement: String,
         /// The type of keys.
         key_type: KeyType,
@@ -434,7 +433,7 @@ impl Source {
         }
     }
 
-    /// A table that is looked up by one column for the value of another.
+    /// A table source with one key column and one value column.
     #[must_use]
     pub fn table(table: &str, key_column: &str, value_column: &str) -> Self {
         Self::Table {

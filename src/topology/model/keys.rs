@@ -1,4 +1,4 @@
-//! What keys look like: each in the one way in which it can be written. Pure.
+//! Key types and their canonical spellings. Pure.
 
 pub(crate) mod full_date;
 mod numeric;
@@ -14,19 +14,19 @@ use time::{Date, Month};
 pub enum KeyType {
     /// Any text.
     Text,
-    /// A whole number of 16 bits.
+    /// A 16-bit integer.
     Smallint,
-    /// A whole number of 32 bits.
+    /// A 32-bit integer.
     Integer,
-    /// A whole number of 64 bits.
+    /// A 64-bit integer.
     Bigint,
     /// A UUID (RFC 9562).
     Uuid,
-    /// A day (RFC 3339's `full-date`).
+    /// A date (RFC 3339's `full-date`).
     Date,
 }
 
-/// A key that no row can have. The text says what a key must look like.
+/// An invalid key. The message describes the expected format.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("a key of this group must be {expects}")]
 pub struct NotAKey {
@@ -48,7 +48,7 @@ impl NotAKey {
 }
 
 impl KeyType {
-    /// Every type with its name, as the groups file and PostgreSQL have it.
+    /// Every type with its name in the groups file and in PostgreSQL.
     pub const ALL: [(Self, &'static str); 6] = [
         (Self::Text, "text"),
         (Self::Smallint, "smallint"),
@@ -71,13 +71,13 @@ impl KeyType {
         }
     }
 
-    /// Checks that `key` is of this type, in the one way in which it can be written.
+    /// Checks that `key` is the canonical spelling of a value of this type.
     ///
-    /// One way only: were `7` and `07` both served, they would be two entries of one row, and a
-    /// delete of one would leave the other.
+    /// If both `7` and `07` were accepted, one row would have two cache entries, and invalidating one would leave the
+    /// other stale.
     ///
     /// # Errors
-    /// What a key must look like.
+    /// Returns the expected format if the key is invalid.
     pub fn check(self, key: &[u8]) -> Result<(), NotAKey> {
         check_parts(&[self], key)
     }
@@ -207,7 +207,7 @@ impl KeyFormat {
 /// Checks a key that has a part for each of `types`.
 ///
 /// # Errors
-/// What a key must look like.
+/// Returns the expected format if the key is invalid.
 pub fn check_parts(types: &[KeyType], key: &[u8]) -> Result<(), NotAKey> {
     check_formats(types, key)
 }
@@ -325,7 +325,7 @@ fn canonical_uuid(text: &str) -> Option<String> {
 
 /// Accepts a timestamp, unpadded fields and `YYYYMMDD`. Other field orders are ambiguous.
 fn canonical_date(text: &str) -> Option<String> {
-    // Without its era, the date would be that of another row.
+    // Dropping the era would refer to a different row.
     if text.to_ascii_lowercase().ends_with("bc") {
         return None;
     }
@@ -338,8 +338,8 @@ fn canonical_date(text: &str) -> Option<String> {
     Some(format!("{year}-{month:0>2}-{day:0>2}"))
 }
 
-/// The parts of a key of several columns: with `/` between them, and within them `~1` for `/` and `~0` for `~`, as
-/// in a JSON Pointer (RFC 6901). So each combination has one way to be written. None if a `~` stands for nothing.
+/// Splits a composite key at `/`, unescaping `~1` to `/` and `~0` to `~` as in a JSON Pointer (RFC 6901). Each
+/// combination of parts has exactly one encoding. Returns `None` for an invalid escape.
 #[must_use]
 pub fn parts(key: &str) -> Option<Vec<Cow<'_, str>>> {
     let part = |part: &str| {
@@ -356,7 +356,7 @@ pub fn parts(key: &str) -> Option<Vec<Cow<'_, str>>> {
         .collect()
 }
 
-/// The key of these parts: see [`parts`].
+/// Builds a composite key. The inverse of [`parts`].
 #[must_use]
 pub fn joined<'a>(parts: impl IntoIterator<Item = &'a str>) -> String {
     let escaped = parts
@@ -365,7 +365,7 @@ pub fn joined<'a>(parts: impl IntoIterator<Item = &'a str>) -> String {
     escaped.collect::<Vec<_>>().join("/")
 }
 
-/// The day that `text` names; none if it names none, or in another way.
+/// Parses a date in `YYYY-MM-DD` format. Returns `None` for an invalid date or any other format.
 #[must_use]
 pub fn date(text: &str) -> Option<Date> {
     let is_digit = |place: usize, byte: u8| match place {
@@ -387,7 +387,7 @@ pub fn date(text: &str) -> Option<Date> {
     date.filter(|date| date.year() > 0)
 }
 
-/// Whether `text` is how a number prints itself.
+/// Whether `text` is an integer in canonical decimal form.
 fn is_number(text: &str) -> bool {
     let digits = text.strip_prefix('-').unwrap_or(text);
     let is_plain = match digits.as_bytes() {

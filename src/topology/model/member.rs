@@ -1,6 +1,6 @@
-//! A member: a node as a part of the topology. Pure.
+//! Cluster members and their replicated records. Pure.
 //!
-//! Placement reads its weight, zone and status; frontends and nodes read its addresses.
+//! Placement uses a member's weight, zone and status; frontends and nodes use its addresses.
 
 use std::fmt;
 use std::sync::Arc;
@@ -8,10 +8,10 @@ use std::sync::Arc;
 use crate::ids::{Incarnation, NodeId};
 use crate::topology::model::connections::Share;
 
-/// The most members a topology has.
+/// The maximum number of members.
 ///
-/// At this many a fair share is 16 partitions, so that "within one partition of its share" still
-/// means within about 6 %. Placement takes time and memory quadratic in the number of members.
+/// At this size a fair share is 16 partitions, so a rounding error of one partition is about 6%. Placement takes time
+/// and memory quadratic in the number of members.
 pub const MAX_MEMBERS: usize = 256;
 
 /// The largest weight of a member; the smallest is 1.
@@ -22,13 +22,13 @@ pub const MAX_WEIGHT: u32 = 1_000_000;
 pub struct Zone(Arc<str>);
 
 impl Zone {
-    /// The zone of this name.
+    /// Creates a zone with this name.
     #[must_use]
     pub fn new(name: impl Into<Arc<str>>) -> Self {
         Self(name.into())
     }
 
-    /// The name, as an operator or the task metadata gave it.
+    /// The zone name, from the configuration or the task metadata.
     #[must_use]
     pub fn as_str(&self) -> &str {
         &self.0
@@ -41,45 +41,43 @@ impl fmt::Display for Zone {
     }
 }
 
-/// A node as a part of the topology.
+/// A node in the topology.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Member {
     /// Never reused, not even after the member is removed.
     pub id: NodeId,
-    /// The operator's name for it. Unique in a topology.
+    /// The operator-assigned name. Unique within a topology.
     pub name: Arc<str>,
     /// An IP address or a DNS name, without a port.
     pub host: Arc<str>,
-    /// The port of its gRPC service.
+    /// The gRPC port.
     pub grpc_port: u16,
-    /// The zone where it runs: a partition's standby is in another zone than its owner if possible.
+    /// The member's zone. A partition's owner and standby are in different zones if possible.
     pub zone: Zone,
-    /// Its share of the partitions relative to the shares of others, for example its MiB of memory: 1 to
-    /// [`MAX_WEIGHT`].
+    /// The relative weight for partition placement, such as the cache memory in MiB: 1 to [`MAX_WEIGHT`].
     pub weight: u32,
     /// Only a member that is up is assigned partitions.
     pub status: MemberStatus,
 }
 
 impl Member {
-    /// Whether placement assigns it partitions. A weight of 0, which no valid topology has, means no share:
-    /// so there is no division by zero.
+    /// Whether placement assigns partitions to the member. The invalid weight 0 is excluded to avoid division by zero.
     #[must_use]
     pub fn may_own(&self) -> bool {
         self.status == MemberStatus::Up && self.weight > 0
     }
 }
 
-/// Whether a member takes part in the ring.
+/// A member's lifecycle status.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum MemberStatus {
-    /// It has an id but is not in the ring yet: it is catching up with the log.
+    /// Has an ID, and is catching up with the Raft log before it enters the ring.
     Joining,
-    /// It renews its lease and owns its share.
+    /// Renews its lease and owns its share of the partitions.
     Up,
-    /// It is about to stop: it keeps what it owns until other members have it, and gets nothing more.
+    /// Shutting down. Keeps its partitions until they have moved, and is assigned no new ones.
     Leaving,
-    /// Its lease ran out, as an entry of the log says. It keeps its record until it is removed.
+    /// Marked down in the Raft log after its lease expired. The record remains until the member is removed.
     Down,
 }
 
@@ -94,43 +92,43 @@ impl fmt::Display for MemberStatus {
     }
 }
 
-/// A member's record in the state: all that is known of it.
+/// A member's full record in the replicated state.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MemberRecord {
     /// Never reused, not even after the member is removed.
     pub id: NodeId,
-    /// The operator's name for it. Unique among members that are not [replaced](Self::replaced_by).
+    /// The operator-assigned name. Unique among members that are not [replaced](Self::replaced_by).
     pub name: Arc<str>,
     /// An IP address or a DNS name, without a port.
     pub host: Arc<str>,
-    /// The port of its Raft listener.
+    /// The Raft port.
     pub raft_port: u16,
-    /// The port of its gRPC service.
+    /// The gRPC port.
     pub grpc_port: u16,
-    /// The port of its metrics and admin listener; 0 if it has none.
+    /// The metrics and admin port; 0 if disabled.
     pub admin_port: u16,
-    /// The zone where it runs.
+    /// The member's zone.
     pub zone: Zone,
-    /// Its share of the partitions relative to the shares of others: 1 to [`MAX_WEIGHT`].
+    /// The relative weight for partition placement: 1 to [`MAX_WEIGHT`].
     pub weight: u32,
-    /// Its latest start. Messages of earlier ones are refused.
+    /// The current incarnation. Messages from earlier incarnations are rejected.
     pub incarnation: Incarnation,
-    /// The highest command version that its executable can apply.
+    /// The highest command version that the member supports.
     pub version: u32,
-    /// Drawn with its directory; see [`Joiner::nonce`](crate::topology::commands::Joiner::nonce).
+    /// Generated with the data directory; see [`Joiner::nonce`](crate::topology::commands::Joiner::nonce).
     pub nonce: u64,
-    /// Whether it is gone for ever when it is stopped. Such a member is removed once it has left and is down;
-    /// its vote goes to another member as soon as there is one.
+    /// Whether the member leaves permanently when stopped. Such a member is removed once it has left and is down, and
+    /// is replaced as a voter as soon as there is a candidate.
     pub leaves_on_term: bool,
-    /// Whether it has been leaving since its latest start.
+    /// Whether the current incarnation has started leaving.
     pub has_left: bool,
-    /// Whether it votes only when nothing else is left, because it may be stopped at any moment.
+    /// Whether the member is a non-preferred voter, because it can be stopped at any time.
     pub votes_last: bool,
     /// Only a member that is up is given partitions.
     pub status: MemberStatus,
-    /// The member that took its name while it was down. It stays down until it is removed.
+    /// The member that took over this name while this one was down. A replaced member stays down until removed.
     pub replaced_by: Option<NodeId>,
-    /// What it has of the connections to the origin. Nothing before version 5.
+    /// The member's share of the origin connections. Empty before version 5.
     pub share: Share,
 }
 
@@ -156,13 +154,13 @@ impl MemberRecord {
     }
 }
 
-/// What is left of a member that was removed.
+/// The record of a removed member.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Tombstone {
-    /// Never given again.
+    /// Never reused.
     pub id: NodeId,
-    /// Its name.
+    /// The member's name.
     pub name: Arc<str>,
-    /// Its latest start.
+    /// The member's last incarnation.
     pub incarnation: Incarnation,
 }

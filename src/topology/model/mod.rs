@@ -1,6 +1,6 @@
-//! The parts of a topology: members, groups, partitions and the quorum. Pure.
+//! The topology data model: members, groups, partitions and the Raft configuration. Pure.
 //!
-//! Plain data with its own rules; nothing here knows of the log or of placement.
+//! Plain data and validation rules, independent of the Raft log and of placement.
 
 pub mod audit;
 #[doc(hidden)]

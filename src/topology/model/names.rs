@@ -7,7 +7,7 @@ use std::fmt;
 
 use super::rules::{is_identifier, is_quotable};
 
-/// A table's name as the catalog has it, without quotes.
+/// A table's unquoted name, as stored in the catalog.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct TableName {
     /// `None` leaves the schema to the role's `search_path`.

@@ -1,7 +1,7 @@
-//! The partition table: each partition's owner, since when it owns, and its standby. Pure data.
+//! The partition table: each partition's owner, tenure and standby. Pure data.
 //!
-//! [`place`](crate::topology::placement::place) writes it, the log keeps it, and a
-//! [`View`](crate::topology::view::View) gives access to it.
+//! [`place`](crate::topology::placement::place) computes the table, Raft replicates it, and a
+//! [`View`](crate::topology::view::View) exposes it to readers.
 
 use std::collections::BTreeMap;
 use std::ops::Index;
@@ -11,42 +11,42 @@ use thiserror::Error;
 use crate::hash::PARTITIONS;
 use crate::ids::{Epoch, NodeId, Partition, Tenure};
 
-/// The members that answer for one partition.
+/// The members that serve one partition.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Assignment {
-    /// The member that answers for it; `None` only while no member may own.
+    /// The member that serves the partition; `None` only while no member is eligible.
     pub owner: Option<NodeId>,
-    /// The member that answers in place of an unreachable owner. Never the owner itself; `None`
-    /// only while no second member may own.
+    /// The member that serves the partition while the owner is unreachable. Never the owner; `None` only while no
+    /// second member is eligible.
     pub standby: Option<NodeId>,
     /// The epoch of the command that created this ownership: the one that assigned the partition, or the one
     /// that prepared its move.
     pub tenure: Tenure,
-    /// The epoch since when the owner owns: the same as the tenure, or later if the partition was moved.
+    /// The epoch in which ownership began. Equal to the tenure, or later if the partition was moved.
     pub since: Epoch,
     /// An earlier tenure whose entries stay valid.
     pub inherits: Option<Tenure>,
-    /// The move to another owner, while there is one.
+    /// The pending move, if any.
     pub move_to: Option<PendingMove>,
     /// Whether the standby keeps copies.
     pub copies: Copies,
 }
 
-/// Whether a standby keeps copies of the groups that have two, and since when.
+/// Whether a standby stores copies for groups with `copies = 2`, and since which epoch.
 ///
-/// Copies are stamped with that epoch, as a tenure. The epoch changes with the owner, with the standby and
-/// with the groups that are copied. So an entry that a standby kept from an earlier time never counts as a
-/// copy: the standby received no deletes in between.
+/// Copies are stamped with that epoch as their tenure. It changes with the owner, the standby and the set of replicated
+/// groups. An entry from an earlier period is therefore never a valid copy, since the standby may have missed
+/// invalidations.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Copies {
     /// The epoch of the command that set `are_kept`.
     pub since: Epoch,
-    /// Whether the standby keeps copies. If not, the owner need not send its deletes to the standby.
+    /// Whether the standby stores copies. If not, the owner need not forward invalidations to it.
     pub are_kept: bool,
 }
 
 impl Copies {
-    /// The stamp of copies; none if there are none.
+    /// The tenure stamp of valid copies; `None` if copies are disabled.
     #[must_use]
     pub fn stamp(self) -> Option<Tenure> {
         self.are_kept.then_some(Tenure(self.since.0))
@@ -54,15 +54,15 @@ impl Copies {
 }
 
 impl Assignment {
-    /// The epoch that all members must know before the owner acknowledges deletes by itself: before it,
-    /// another member may have owned the partition or kept copies.
+    /// The epoch that must be settled before the owner acknowledges invalidations on its own. Before that epoch,
+    /// another member may have owned the partition or stored copies.
     #[must_use]
     pub fn acts_since(&self) -> Epoch {
         self.since.max(self.copies.since)
     }
 
-    /// This assignment, made at `at`, with the copies that it has after `was`: the same copies if owner and
-    /// standby are the same; otherwise new ones if they are `wanted`, else none.
+    /// Sets `copies` for an assignment that replaces `was` in epoch `at`. Copies carry over if the owner and standby
+    /// are unchanged. Otherwise they restart if `wanted`, and are disabled if not.
     #[must_use]
     pub(in crate::topology) fn with_copies(self, was: &Self, at: Epoch, wanted: bool) -> Self {
         let is_same = (was.owner, was.standby) == (self.owner, self.standby);
@@ -78,12 +78,12 @@ impl Assignment {
     }
 }
 
-/// A partition on its way to another owner.
+/// A pending move of a partition to a new owner.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PendingMove {
-    /// The next owner. Never the present one.
+    /// The target of the move. Never the current owner.
     pub to: NodeId,
-    /// Its future tenure: the epoch of the command that prepared the move. Newer than the present tenure.
+    /// The next tenure: the epoch of the command that prepared the move. Newer than the current tenure.
     pub tenure: Tenure,
 }
 
@@ -91,7 +91,7 @@ pub struct PendingMove {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PartitionTable(Box<[Assignment]>);
 
-/// A partition table with other than [`PARTITIONS`] entries.
+/// The error for a partition table that does not have exactly [`PARTITIONS`] entries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 #[error("a partition table must have {PARTITIONS} assignments, got {0}")]
 pub struct WrongLength(pub usize);
@@ -124,7 +124,7 @@ impl PartitionTable {
         owned.map(Assignment::acts_since).max().unwrap_or_default()
     }
 
-    /// The same for each owner.
+    /// [`latest_since`](Self::latest_since) for every owner.
     #[must_use]
     pub fn latest_sinces(&self) -> BTreeMap<NodeId, Epoch> {
         let mut sinces = BTreeMap::new();
@@ -143,7 +143,7 @@ impl PartitionTable {
         self.0.iter().any(|at| at.move_to.is_some())
     }
 
-    /// How many partitions `member` owns.
+    /// The number of partitions that `member` owns.
     #[must_use]
     pub fn owned_by(&self, member: NodeId) -> usize {
         self.0
@@ -156,7 +156,7 @@ impl PartitionTable {
 impl TryFrom<Vec<Assignment>> for PartitionTable {
     type Error = WrongLength;
 
-    /// The table of these assignments; the first is for partition 0.
+    /// Builds a table from assignments indexed by partition.
     fn try_from(assignments: Vec<Assignment>) -> Result<Self, WrongLength> {
         if assignments.len() != PARTITIONS {
             return Err(WrongLength(assignments.len()));
@@ -181,9 +181,9 @@ impl Index<Partition> for PartitionTable {
 pub struct Move {
     /// The partition.
     pub partition: Partition,
-    /// Its owner before; `None` if it had none.
+    /// The previous owner, if any.
     pub from: Option<NodeId>,
-    /// Its owner after; `None` if it has none.
+    /// The new owner, if any.
     pub to: Option<NodeId>,
 }
 
@@ -235,7 +235,7 @@ mod tests {
                 8 => None,
                 _ => before[partition].owner,
             },
-            // A new standby alone is no move.
+            // Changing only the standby is not a move.
             standby: Some(NodeId(5)),
             ..Assignment::default()
         });

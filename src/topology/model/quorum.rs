@@ -1,51 +1,51 @@
-//! The quorum: raft's configuration of voters in our words, as the state keeps it. Pure.
+//! The Raft configuration, as stored in the replicated state. Pure.
 //!
-//! `raft` translates it from and to its own type when a change is applied. While a change is in its joint
-//! configuration, a majority of both halves must agree to everything.
+//! The `raft` module converts it to and from its own type when a change is applied. In a joint configuration, every
+//! decision needs a majority of both voter sets.
 
 use std::collections::BTreeSet;
 
 use crate::ids::NodeId;
 
-/// The voters, and the learners, which get the log but do not vote.
+/// The Raft configuration: voters and learners.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Quorum {
-    /// The voters, of which a majority decides.
+    /// The voters; in a joint configuration, the incoming set.
     pub voters: BTreeSet<NodeId>,
-    /// The previous voters, of which a majority must agree too while a change is under way; empty otherwise.
+    /// The outgoing voters of a joint configuration; otherwise empty.
     pub outgoing: BTreeSet<NodeId>,
-    /// Members that get the log and do not vote.
+    /// Members that replicate the Raft log but do not vote.
     pub learners: BTreeSet<NodeId>,
-    /// Members of `outgoing` that become learners when the change is over.
+    /// Members of `outgoing` that become learners when the change completes.
     pub learners_next: BTreeSet<NodeId>,
 }
 
 impl Quorum {
-    /// Whether a change is under way.
+    /// Whether a configuration change is in progress.
     #[must_use]
     pub fn is_joint(&self) -> bool {
         !self.outgoing.is_empty()
     }
 
-    /// Whether this member votes and no other does: then nobody else can lead.
+    /// Whether `id` is the only voter, and so the only possible leader.
     #[must_use]
     pub fn is_alone(&self, id: NodeId) -> bool {
         !self.is_joint() && self.voters.iter().eq([&id])
     }
 
-    /// Whether `id` votes, in either half.
+    /// Whether `id` is in either voter set.
     #[must_use]
     pub fn is_voter(&self, id: NodeId) -> bool {
         self.voters.contains(&id) || self.outgoing.contains(&id)
     }
 
-    /// Whether `id` gets the log, in any role.
+    /// Whether `id` is a voter or a learner.
     #[must_use]
     pub fn contains(&self, id: NodeId) -> bool {
         self.is_voter(id) || self.learners.contains(&id) || self.learners_next.contains(&id)
     }
 
-    /// What `id` is to the quorum, as statuses and tables show it: `voter`, `learner` or `none`.
+    /// The role of `id` for status output: `voter`, `learner` or `none`.
     #[must_use]
     pub fn role_of(&self, id: NodeId) -> &'static str {
         if self.is_voter(id) {
@@ -57,8 +57,7 @@ impl Quorum {
         }
     }
 
-    /// Whether the members that are `alive` can decide, which takes a majority of each half. False if there
-    /// are no voters.
+    /// Whether the `alive` members are a majority of each voter set. False if there are no voters.
     #[must_use]
     pub fn is_quorum(&self, alive: impl Fn(NodeId) -> bool) -> bool {
         let is_majority =
@@ -66,7 +65,7 @@ impl Quorum {
         is_majority(&self.voters) && (!self.is_joint() || is_majority(&self.outgoing))
     }
 
-    /// The voters once `change` is made.
+    /// The voters after `change` is applied.
     #[must_use]
     pub fn voters_after(&self, change: &QuorumChange) -> BTreeSet<NodeId> {
         let mut voters = self.voters.clone();
@@ -81,34 +80,34 @@ impl Quorum {
     }
 }
 
-/// The role of a member in the quorum.
+/// A member's role in the Raft configuration.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum QuorumRole {
-    /// It votes.
+    /// Replicates the Raft log and votes.
     Voter,
-    /// It gets the log and does not vote.
+    /// Replicates the Raft log but does not vote.
     Learner,
-    /// It gets nothing.
+    /// Not in the configuration.
     Removed,
 }
 
-/// A change of the quorum. An empty one leaves the joint configuration.
+/// A Raft configuration change. An empty change leaves the joint configuration.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct QuorumChange {
     /// The members that change, each with its new role.
     pub changes: Vec<(NodeId, QuorumRole)>,
 }
 
-/// How far a peer's log is.
+/// A peer's replication progress.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Progress {
-    /// The peer. This node counts as one too.
+    /// The peer, which may be this node.
     pub node: NodeId,
-    /// The last index that it is known to hold.
+    /// The highest index known to be replicated on the peer.
     pub matched: u64,
-    /// Whether entries go to it as they come, rather than one probe at a time or as a snapshot.
+    /// Whether the peer is in the replicate state, rather than the probe or snapshot state.
     pub is_replicating: bool,
-    /// Ticks since it was last heard of; none if it never was.
+    /// Ticks since the last contact; `None` if there has been none.
     pub silent_ticks: Option<u64>,
 }
 

@@ -1,7 +1,7 @@
-//! Limits on the input of operators and nodes: names, addresses, statements, durations. Pure.
+//! Validation rules for names, addresses, statements and durations. Pure.
 //!
-//! `config` checks its input by them, and `apply` checks every command by them again. So a changed limit
-//! changes the effect of old entries of the log: it needs a new command version.
+//! `config` validates its input with these rules, and `apply` revalidates every command. Changing a limit would change
+//! the effect of old Raft entries, so it requires a new command version.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -16,37 +16,37 @@ pub(crate) const MAX_NAME_BYTES: usize = 63;
 /// The longest host: the limit for a DNS name.
 pub(crate) const MAX_HOST_BYTES: usize = 253;
 
-/// The most groups a cluster may have: each is a metric label and a part of every topology.
+/// The maximum number of groups. Each adds a metric label value and is sent with every topology.
 pub(crate) const MAX_GROUPS: usize = 256;
 
 /// The longest name of a group.
 pub(crate) const MAX_GROUP_NAME_BYTES: usize = 64;
 
-/// The longest identifier that PostgreSQL keeps.
+/// The longest identifier that PostgreSQL does not truncate.
 pub(crate) const MAX_IDENTIFIER_BYTES: usize = 63;
 
-/// The most names in a `columns` list: PostgreSQL's limit for a table.
+/// The maximum length of a `columns` list: PostgreSQL's column limit for a table.
 pub(crate) const MAX_COLUMNS: usize = 1_600;
 
-/// The longest content type, which is sent with every answer.
+/// The maximum length of a content type, which is sent with every response.
 pub(crate) const MAX_CONTENT_TYPE_BYTES: usize = 256;
 
-/// The longest statement: it is a part of every topology.
+/// The maximum length of a statement, which is sent with every topology.
 pub(crate) const MAX_STATEMENT_BYTES: usize = 16 << 10;
 
-/// The longest time that an entry may be kept.
+/// The maximum TTL or stale window.
 pub(crate) const MAX_TTL: Duration = Duration::from_hours(30 * 24);
 
 /// Below 10 ms a value is stale before it has crossed the network.
 pub(crate) const MIN_TTL: Duration = Duration::from_millis(10);
 
-/// The shortest time that a failed load is remembered.
+/// The minimum TTL of a cached load error.
 pub(crate) const MIN_ERROR_TTL: Duration = Duration::from_millis(100);
 
-/// The longest time that a failed load is remembered.
+/// The maximum TTL of a cached load error.
 pub(crate) const MAX_ERROR_TTL: Duration = Duration::from_secs(1);
 
-/// The largest share of a TTL that jitter may take off.
+/// The maximum fraction of a TTL that jitter can subtract.
 pub(crate) const MAX_TTL_JITTER: f64 = 0.5;
 
 /// The largest value that a group may store.
@@ -74,7 +74,7 @@ pub(crate) fn is_host(text: &str) -> bool {
             .all(|byte| byte.is_ascii_alphanumeric() || matches!(byte, b'.' | b'-' | b':' | b'_'))
 }
 
-/// Whether `text` may name a group in URLs and metrics.
+/// Whether `text` is a valid group name for URLs and metrics.
 pub(crate) fn is_group_name(text: &str) -> bool {
     let allowed = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit();
     text.len() <= MAX_GROUP_NAME_BYTES
@@ -108,8 +108,7 @@ fn is_table(text: &str) -> bool {
     parts.into_iter().flatten().all(is_identifier)
 }
 
-/// Whether `text` is a media type that may stand in a header: `type/subtype`, visible ASCII and
-/// spaces only.
+/// Whether `text` is a valid media type for an HTTP header: `type/subtype`, with only visible ASCII and spaces.
 pub(crate) fn is_content_type(text: &str) -> bool {
     text.len() <= MAX_CONTENT_TYPE_BYTES
         && text
@@ -121,8 +120,8 @@ pub(crate) fn is_content_type(text: &str) -> bool {
         && text.trim() == text
 }
 
-/// Whether `text` can be a statement over the array `$1`, without a semicolon at its end. This rule, from before
-/// command version 11, takes `$2` for a parameter even in a comment or string.
+/// Whether `text` is a statement with `$1` as its only parameter and no trailing semicolon. This rule, from before
+/// command version 11, treats `$2` as a parameter even in a comment or string.
 pub(crate) fn is_statement(text: &str) -> bool {
     is_statement_text(text) && parameters(text).eq(["1"])
 }
@@ -135,7 +134,7 @@ pub(super) fn is_statement_text(text: &str) -> bool {
         && !text.contains('\0')
 }
 
-/// The different parameters that `text` mentions, without their `$`.
+/// The distinct parameter numbers in `text`.
 fn parameters(text: &str) -> impl Iterator<Item = &str> {
     let mut numbers: Vec<&str> = text
         .split('$')
@@ -217,7 +216,7 @@ fn is_follow_valid(spec: &GroupSpec) -> bool {
 /// The first field of `spec` that the groups file does not allow, if any.
 pub(crate) fn wrong_field(spec: &GroupSpec) -> Option<&'static str> {
     let is_window = |window: Duration| window <= MAX_TTL;
-    // Minus zero equals zero and has other bits, so it would be another state.
+    // Reject -0.0: it equals 0.0 but is encoded differently, so equal states would have different bytes.
     let is_jitter =
         spec.ttl_jitter.is_sign_positive() && (0.0..=MAX_TTL_JITTER).contains(&spec.ttl_jitter);
     let is_error_ttl = (MIN_ERROR_TTL..=MAX_ERROR_TTL).contains(&spec.error_ttl);

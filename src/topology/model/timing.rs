@@ -1,44 +1,43 @@
-//! The times of leases, which operators set for the whole cluster, and what they must keep to. Pure.
+//! Cluster-wide lease timing and its constraints. Pure.
 //!
-//! The state has one [`Timing`]; `topology/lease` explains why a change of it is safe at any moment.
+//! The state has one [`Timing`]; `topology/lease` explains why it is safe to change at any time.
 
 use crate::ids::Epoch;
 
-/// How long a lease runs, where no operator has set it.
+/// The default lease duration.
 pub const LEASE_MS: u64 = 2_000;
-/// The shortest lease: it outlives three lost renewals, and each of them may take a quarter of a second.
+/// The minimum lease duration, which survives three lost renewals at 250 ms each.
 pub const LEASE_MIN_MS: u64 = 1_000;
-/// The longest lease.
+/// The maximum lease duration.
 pub const LEASE_MAX_MS: u64 = 60_000;
 
-/// How long after its last answered renewal a member is down, where no operator has set it.
+/// The default down timeout: the time from a member's last granted renewal until it is marked down.
 pub const DOWN_MS: u64 = 3_000;
-/// The shortest down time.
+/// The minimum down timeout.
 pub const DOWN_MIN_MS: u64 = 2_000;
-/// The longest down time.
+/// The maximum down timeout.
 pub const DOWN_MAX_MS: u64 = 120_000;
 
-/// By how much a down time exceeds a lease for the clocks of two nodes, in percent of the lease. Rates within 1 %
-/// of the right one need 2.03.
+/// The down timeout's allowance for clock drift, as a percentage of the lease duration. Two clocks that each drift by
+/// 1% require 2.03%.
 pub const SKEW_PERCENT: u64 = 3;
-/// By how much it exceeds the lease beyond that: what a member began before the end of its lease ends within
-/// this time.
+/// An additional margin, in which operations started before the lease expired can finish.
 pub const MARGIN_MS: u64 = 500;
 
-/// One of the times, as operators name it, and its bounds.
+/// The name, default and valid range of a timing setting.
 #[derive(Clone, Copy, Debug)]
 pub struct Setting {
-    /// What operators call it.
+    /// The user-facing name.
     pub name: &'static str,
-    /// What it is where no operator has set it.
+    /// The default value.
     pub default_ms: u64,
-    /// The least that it may be.
+    /// The minimum value.
     pub min_ms: u64,
-    /// The most that it may be.
+    /// The maximum value.
     pub max_ms: u64,
 }
 
-/// How long a lease runs.
+/// The lease duration setting.
 pub const LEASE: Setting = Setting {
     name: "lease",
     default_ms: LEASE_MS,
@@ -46,7 +45,7 @@ pub const LEASE: Setting = Setting {
     max_ms: LEASE_MAX_MS,
 };
 
-/// How long after its last answered renewal a member is down.
+/// The down timeout setting.
 pub const DOWN_AFTER: Setting = Setting {
     name: "down_after",
     default_ms: DOWN_MS,
@@ -55,7 +54,7 @@ pub const DOWN_AFTER: Setting = Setting {
 };
 
 impl Setting {
-    /// What is wrong with this value, if it is out of bounds.
+    /// Returns an error message if `ms` is out of range.
     #[must_use]
     pub fn mistake(&self, ms: u64) -> Option<String> {
         let is_within = (self.min_ms..=self.max_ms).contains(&ms);
@@ -71,17 +70,16 @@ impl Setting {
     }
 }
 
-/// The times of leases in a cluster.
+/// A cluster's lease timing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Timing {
-    /// How long a lease runs.
+    /// The lease duration.
     pub lease_ms: u64,
-    /// How long after its last answered renewal a member is down.
+    /// The down timeout: the time from a member's last granted renewal until it is marked down.
     pub down_ms: u64,
-    /// The lower down time that the operator wants. The leader takes it into use once every lease from before
-    /// `since` has run out.
+    /// A pending shorter down timeout. The leader activates it once all leases from before `since` have expired.
     pub lowers_to: Option<u64>,
-    /// The epoch in which an operator last set the times; 0 if none has.
+    /// The epoch in which an operator last set the timing; 0 if it was never set.
     pub since: Epoch,
 }
 
@@ -97,14 +95,14 @@ impl Default for Timing {
 }
 
 impl Timing {
-    /// The down time that the operator wants: it is in use, or will be.
+    /// The configured down timeout, whether active or pending.
     #[must_use]
     pub fn wanted_down_ms(&self) -> u64 {
         self.lowers_to.unwrap_or(self.down_ms)
     }
 
-    /// These times after an operator has set others in the epoch `since`: the lease at once, a longer down time
-    /// with it, a shorter one later.
+    /// Returns the timing after a change in epoch `since`. The lease duration and a longer down timeout apply
+    /// immediately; a shorter down timeout becomes pending.
     #[must_use]
     pub fn set(&self, lease_ms: u64, down_ms: u64, since: Epoch) -> Self {
         Self {
@@ -115,7 +113,7 @@ impl Timing {
         }
     }
 
-    /// These times once the lower down time is in use.
+    /// Returns the timing with the pending down timeout activated.
     #[must_use]
     pub fn lowered(&self) -> Self {
         Self {
@@ -126,14 +124,14 @@ impl Timing {
     }
 }
 
-/// The shortest down time that is safe with this lease.
+/// The minimum safe down timeout for this lease duration.
 #[must_use]
 pub fn least_down_ms(lease_ms: u64) -> u64 {
     let skew_ms = lease_ms.saturating_mul(SKEW_PERCENT).div_ceil(100);
     lease_ms.saturating_add(skew_ms).saturating_add(MARGIN_MS)
 }
 
-/// All that is wrong with these times, in words for an operator; nothing if they may be set.
+/// Validates a timing. Returns one error message per violation.
 #[must_use]
 pub fn mistakes(lease_ms: u64, down_ms: u64) -> Vec<String> {
     let mut found = Vec::new();
@@ -151,7 +149,7 @@ pub fn mistakes(lease_ms: u64, down_ms: u64) -> Vec<String> {
     found
 }
 
-/// The rule that a lease and a down time keep to, in words for an operator.
+/// Describes the constraint between the lease duration and the down timeout, for operators.
 #[must_use]
 pub fn rule() -> String {
     format!(
@@ -160,7 +158,7 @@ pub fn rule() -> String {
     )
 }
 
-/// Milliseconds as an operator may write them.
+/// Formats milliseconds in the configuration's duration syntax.
 #[must_use]
 pub fn shown(ms: u64) -> String {
     match ms.is_multiple_of(1_000) {
@@ -175,7 +173,7 @@ mod tests {
 
     #[test]
     fn times_are_refused_with_the_rule_and_all_mistakes_at_once() {
-        // The lease, the down time, and how many mistakes there are.
+        // (lease duration, down timeout, expected error count)
         let table = [
             (LEASE_MS, DOWN_MS, 0),
             (1_000, 2_000, 0),
@@ -202,7 +200,7 @@ mod tests {
         );
     }
 
-    /// Also by a clock of the member that is 1 % slow and one of the leader that is 1 % fast.
+    /// Holds even if the member's clock is 1% slow and the leader's is 1% fast.
     #[test]
     fn every_lease_that_may_be_set_is_over_before_its_member_is_down() {
         for lease_ms in (LEASE_MIN_MS..=LEASE_MAX_MS).step_by(97) {
@@ -228,7 +226,7 @@ mod tests {
         let lowered = raised.set(1_000, 2_000, Epoch(6));
         assert_eq!(lowered, at(1_000, 12_000, Some(2_000), 6));
         assert_eq!(lowered.lowered(), at(1_000, 2_000, None, 6));
-        // Set again before that: what was pending is replaced.
+        // A second change replaces the pending timeout.
         let between = lowered.set(3_000, 5_000, Epoch(7));
         assert_eq!(between, at(3_000, 12_000, Some(5_000), 7));
         let again = lowered.set(10_000, 13_000, Epoch(8));

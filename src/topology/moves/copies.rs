@@ -1,39 +1,38 @@
-//! Copies from the leader's side: decides from which standbys they are taken, and when they are given back.
-//! Pure.
+//! The leader's policy for disabling and re-enabling standby copies. Pure.
 //!
-//! An owner acknowledges no delete that a standby with copies has not applied. If the standby does not
-//! answer, the owner reports it as unheard, and waits until the log says that the standby has no copies.
+//! An owner acknowledges an invalidation only after a standby with copies has applied it. If the standby does not
+//! respond, the owner reports it to the leader, and waits for the Raft entry that disables its copies.
 
 use crate::ids::{Epoch, Millis, NodeId, Partition};
 use crate::topology::commands::runs::runs;
 use crate::topology::commands::{Command, CopiesRun};
 use crate::topology::state::State;
 
-/// A standby that may have copies but no longer acknowledges deletes.
+/// A standby that may have copies but no longer acknowledges invalidations.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Unheard {
     /// The standby.
     pub standby: NodeId,
-    /// The copies kept since this epoch or an earlier one are meant.
+    /// The report applies to copies enabled in or before this epoch.
     pub since: Epoch,
 }
 
-/// The shortest pause without copies after a standby was unheard. The pause doubles each time, up to
-/// [`COPIES_PAUSE_MAX_MS`], if a standby is unheard again soon after.
+/// The initial backoff before copies are re-enabled. It doubles, up to [`COPIES_PAUSE_MAX_MS`], whenever a standby is
+/// reported again soon afterwards.
 pub const COPIES_PAUSE_MS: u64 = 10_000;
 
-/// The longest pause without copies.
+/// The maximum backoff before copies are re-enabled.
 pub const COPIES_PAUSE_MAX_MS: u64 = 320_000;
 
-/// A leader's notes on copies, for one term.
+/// The leader's per-term backoff state for standby copies.
 #[derive(Clone, Debug, Default)]
 pub(super) struct CopyBook {
-    /// When a standby was last found to be unheard, and the pause without copies that began then.
+    /// The time of the last report of an unresponsive standby, and the resulting backoff in milliseconds.
     unheard: Option<(Millis, u64)>,
 }
 
 impl CopyBook {
-    /// Takes copies from the standbys that their owners report as unheard: each of `reports` is an owner's.
+    /// Disables copies on unresponsive standbys. Each report is paired with the owner that sent it.
     pub(super) fn drop(
         &mut self,
         now: Millis,
@@ -61,7 +60,7 @@ impl CopyBook {
         Some(command)
     }
 
-    /// Lets standbys keep copies again, if it is time.
+    /// Re-enables copies once the backoff has elapsed.
     pub(super) fn keep(&self, now: Millis, state: &State) -> Option<Command> {
         let is_early = |(at, pause)| now.since(at) < pause;
         if self.unheard.is_some_and(is_early) || !state.has_copies() {
@@ -77,20 +76,20 @@ impl CopyBook {
         )
     }
 
-    /// The pause for a standby that was found to be unheard just now.
+    /// Returns the backoff for a report received at `now`.
     fn pause(&self, now: Millis) -> u64 {
         match self.unheard.map(|(at, pause)| (now.since(at), pause)) {
-            // A part of the same event.
+            // Part of the same outage.
             Some((ago, pause)) if ago < pause => pause,
-            // Unheard again soon after copies were tried again.
+            // Another failure soon after copies were re-enabled.
             Some((ago, pause)) if ago < 2 * pause => (2 * pause).min(COPIES_PAUSE_MAX_MS),
             _ => COPIES_PAUSE_MS,
         }
     }
 }
 
-/// The command that sets whether copies of these partitions, given with the present `since`, are kept. None
-/// if there are no partitions.
+/// Builds the command that enables or disables copies, given each partition's current `since`. Returns `None` if there
+/// are no partitions.
 fn set(partitions: impl Iterator<Item = (Partition, Epoch)>, are_kept: bool) -> Option<Command> {
     let run = |(first, count, since)| CopiesRun {
         first,

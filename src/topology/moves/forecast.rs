@@ -1,7 +1,7 @@
-//! Forecasts what a change of the members would move, for operators who plan one. Pure; it proposes nothing.
+//! A dry run of membership changes, which predicts the resulting partition moves. Pure.
 //!
-//! A leader plans by the same placement, from the same table and with the same ids of joiners. So the
-//! forecast comes true, unless something else changes meanwhile.
+//! The leader uses the same placement algorithm, table and member IDs, so the forecast is exact unless the topology
+//! changes in the meantime.
 
 use std::collections::BTreeMap;
 
@@ -11,21 +11,21 @@ use crate::topology::model::partitions::PartitionTable;
 use crate::topology::placement::place;
 use crate::topology::state::State;
 
-/// One change of the members.
+/// A membership change.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Change {
     /// A new member joins.
     Join {
-        /// Its name.
+        /// The member's name.
         name: String,
-        /// Its zone; by default the zone with the least weight.
+        /// The member's zone. Defaults to the zone with the lowest total weight.
         zone: Option<String>,
-        /// Its weight; by default the mean of the members that are up.
+        /// The member's weight. Defaults to the mean weight of the members that are up.
         weight: Option<u32>,
     },
-    /// The member of this name leaves.
+    /// The named member leaves.
     Leave(String),
-    /// The member of this name gets this weight.
+    /// The named member's weight changes.
     Weight(String, u32),
 }
 
@@ -37,46 +37,46 @@ pub enum Impossible {
     Unknown {
         /// The name.
         name: String,
-        /// The names that there are.
+        /// The existing member names.
         known: String,
     },
-    /// The name of a joiner belongs to a member already.
+    /// The new member's name is already in use.
     #[error("{0:?} is already a member")]
     Taken(String),
     /// The weight is out of range.
     #[error("weight must be an integer from 1 to {MAX_WEIGHT}, got {0}")]
     Weight(u32),
-    /// No member that may own would be left.
+    /// No eligible owner would remain.
     #[error("no member would remain up")]
     Nobody,
 }
 
-/// What one member owns before and after.
+/// A member's partition counts before and after the change.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Share {
     /// The member after the change.
     pub member: Member,
-    /// Partitions it owns now.
+    /// Partitions owned before the change.
     pub before: usize,
-    /// Partitions it would own.
+    /// Partitions owned after the change.
     pub after: usize,
-    /// Partitions it would own and does not own now.
+    /// Partitions that move to the member.
     pub gained: usize,
-    /// Partitions it owns now and would not own.
+    /// Partitions that move away from the member.
     pub lost: usize,
 }
 
 /// The moves that a change would cause.
 #[derive(Clone, Debug)]
 pub struct Forecast {
-    /// The share of every member, in the order of their ids.
+    /// Every member's share, sorted by ID.
     pub shares: Vec<Share>,
-    /// How many partitions move from one member to another.
+    /// The number of partitions moved, by source and target.
     pub moved: BTreeMap<(NodeId, NodeId), usize>,
 }
 
 impl Forecast {
-    /// Forecasts what `changes` would move if they were made all at once.
+    /// Forecasts the moves caused by applying all `changes` together.
     ///
     /// # Errors
     /// [`Impossible`], for the first change that cannot be made.
@@ -179,7 +179,7 @@ fn mean_weight(members: &[Member]) -> u32 {
     u32::try_from(mean).unwrap_or(MAX_WEIGHT).max(1)
 }
 
-/// The zone with the least weight, where a new member makes zones most even.
+/// The zone with the lowest total weight, where a new member best balances the zones.
 fn lightest_zone(members: &[Member]) -> Zone {
     let mut zones: BTreeMap<&Zone, u64> = BTreeMap::new();
     for member in members.iter().filter(|member| member.may_own()) {
@@ -220,7 +220,7 @@ mod tests {
         state
     }
 
-    /// Does what happens when a node joins.
+    /// Joins a node, marks it up and rebalances.
     fn admit(state: &mut State, joiner: Joiner) {
         let (id, incarnation) = (state.next_node(), joiner.incarnation);
         state.apply(&Command::Join(joiner)).unwrap();

@@ -1,14 +1,13 @@
-//! Moves from the leader's side: decides which partitions begin to move, and when each move ends. Pure.
+//! The leader's scheduling of partition moves. Pure.
 //!
-//! A move has three steps: it is prepared, then the owner sends its entries to the next owner, then it is
-//! activated. It may be activated once every member that holds a lease has applied its preparation: from then
-//! on the owner acknowledges no delete that the next owner has not applied, so the entries of the next owner
-//! are never older than what was acknowledged. A move that makes no progress is activated all the same, and
-//! the new owner asks the old owner or the origin for missing keys. A move whose members do not reach each
-//! other is given up.
+//! A move has three phases: preparation, transfer of entries from the owner to the target, and activation. It can be
+//! activated once every lease holder has applied the preparation. From then on, the owner acknowledges an invalidation
+//! only after the target has applied it, so the target never misses an acknowledged invalidation. A stalled move is
+//! activated anyway, and the new owner loads missing keys from the previous owner or the origin. A move is aborted if
+//! the owner cannot reach the target.
 //!
-//! A member that leaves cannot be asked afterwards. So all that it owns moves in one wave, each part for as
-//! long as it takes, and the member itself reports when its time is up.
+//! A leaving member cannot serve missing keys after it exits. All its partitions therefore move in one wave, and each
+//! transfer continues until it completes or the member reports that its deadline is near.
 
 pub mod copies;
 pub mod forecast;
@@ -25,50 +24,50 @@ use crate::topology::placement::place;
 use crate::topology::state::State;
 use crate::topology::state::apply::epoch::next_epoch;
 
-/// The most partitions that begin to move at once, not counting those of members that leave.
+/// The maximum number of partitions in one wave of moves, excluding those of leaving members.
 pub const WAVE_MAX: usize = 1_024;
 
 /// How long a move may take to transfer the most valuable entries.
 pub const MOVE_MAX_MS: u64 = 2_000;
 
-/// How long a move may take from a member that leaves and does not report that its time is up: the longest
-/// `node.leave_timeout`. After that the member cannot be leaving as it should.
+/// The timeout for moves from a leaving member that never reports its deadline. Equal to the maximum
+/// `node.leave_timeout`, which a normal shutdown cannot exceed.
 pub const LEAVE_MOVE_MAX_MS: u64 = 90_000;
 
-/// The most standbys that one report names as unheard: a lost zone takes several at once.
+/// The maximum number of unresponsive standbys per report. A zone failure affects several at once.
 pub const UNHEARD_MAX: usize = 4;
 
-/// The report of a member on the moves that it takes part in.
+/// A member's status report on its partition moves.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct MoveReport {
-    /// The member has received all entries that were due first, for the moves to it of this tenure and
-    /// earlier.
+    /// The member has received the high-priority entries of all incoming moves up to this tenure.
     pub warmed: Tenure,
-    /// The member cannot send what it should, for a move of this tenure or an earlier one.
+    /// An outgoing transfer failed for a move with this tenure or an earlier one.
     pub broken: Tenure,
-    /// The member stops in a moment: moves from it wait for nothing any more.
+    /// The member is about to exit, so its outgoing moves no longer wait for their transfers.
     pub stops_soon: bool,
-    /// Standbys that do not acknowledge this member's deletes, and which of their copies are meant. If there are more,
-    /// they follow once the log has these.
+    /// Standbys that do not acknowledge this member's invalidations. Any others are reported once copies have been
+    /// disabled on these.
     pub unheard: [Option<Unheard>; UNHEARD_MAX],
 }
 
-/// A leader's notes on the moves under way, for one term.
+/// The leader's per-term state of the moves in progress.
 #[derive(Clone, Debug, Default)]
 pub struct MoveBook {
-    /// Since when all members know of the moves of a tenure.
+    /// When the preparation of each tenure's moves became settled.
     known: BTreeMap<Tenure, Millis>,
     reports: BTreeMap<NodeId, MoveReport>,
     copies: CopyBook,
 }
 
 impl MoveBook {
-    /// Notes the report of a member.
+    /// Records a member's report.
     pub fn reported(&mut self, member: NodeId, report: MoveReport) {
         self.reports.insert(member, report);
     }
 
-    /// The command that ends what should end now, if anything. What cannot go on comes first.
+    /// Returns the next command, if any. In priority order: disable copies, abort moves, activate moves, re-enable
+    /// copies.
     pub fn next(&mut self, now: Millis, state: &State, settled: Epoch) -> Option<Command> {
         let unheard = self.reports.iter().flat_map(|(owner, report)| {
             let reported = report.unheard.into_iter().flatten();
@@ -111,7 +110,7 @@ impl MoveBook {
         self.copies.keep(now, state)
     }
 
-    /// How long moves from this member may take.
+    /// The timeout for moves from this member, in milliseconds.
     fn patience(&self, state: &State, from: NodeId) -> u64 {
         let stops_soon = self.reports.get(&from).is_some_and(|it| it.stops_soon);
         match is(state, from, MemberStatus::Leaving) {
@@ -127,7 +126,7 @@ fn is(state: &State, id: NodeId, status: MemberStatus) -> bool {
     member.is_some_and(|member| member.status == status)
 }
 
-/// The pending moves: by tenure and new owner, each partition with its present owner.
+/// Moving partitions and their current owners, grouped by tenure and target.
 type Pending = BTreeMap<(Tenure, NodeId), Vec<(Partition, NodeId)>>;
 
 fn pending(table: &PartitionTable) -> Pending {
@@ -152,7 +151,7 @@ fn aborts(broken: &mut [(Partition, Tenure)]) -> Vec<AbortRun> {
     runs.map(run).collect()
 }
 
-/// Activations of these moves, with the standbys that placement wants after them.
+/// Builds the activations for these moves, with standbys chosen by placement.
 fn activations(state: &State, ready: &mut [(Partition, NodeId, Tenure)]) -> Vec<ActivateRun> {
     ready.sort_unstable();
     let mut after = PartitionTable::clone(state.table());
@@ -164,7 +163,7 @@ fn activations(state: &State, ready: &mut [(Partition, NodeId, Tenure)]) -> Vec<
     }
     let target = place(&state.ring(), Some(&after), next_epoch(state));
     let all = ready.iter().map(|(partition, to, tenure)| {
-        // If placement now wants another owner, that member becomes the standby.
+        // If placement now selects a different owner, that member becomes the standby.
         let wanted = [target[*partition].standby, target[*partition].owner];
         let standby = wanted.into_iter().flatten().find(|id| id != to);
         (*partition, (*tenure, standby))
@@ -179,12 +178,10 @@ fn activations(state: &State, ready: &mut [(Partition, NodeId, Tenure)]) -> Vec<
 }
 
 impl State {
-    /// The command that begins moves to the owners that placement wants: of up to `max` partitions, and
-    /// beside them of all that leaving members own. All their owners must be able to hand over, and nothing
-    /// may be moving yet.
+    /// Plans a wave of moves toward the target placement: all partitions of leaving members, and up to `max` others.
     ///
-    /// None if nothing should move. None also if a partition has no owner that could hand it over: then
-    /// [`plan_assign`](Self::plan_assign) is due.
+    /// Returns `None` if no move is needed or a wave is in progress. Also returns `None` if a partition has no live
+    /// owner to transfer it, in which case the caller should use [`plan_assign`](Self::plan_assign).
     #[must_use]
     pub fn plan_moves(&self, max: usize) -> Option<Command> {
         let ring = self.ring();
@@ -201,7 +198,7 @@ impl State {
         let mut moved = 0;
         for (partition, at) in table.iter() {
             let to = target[partition].owner.filter(|to| at.owner != Some(*to));
-            // The time of a leaving owner is limited: in several waves, the last one would get none of it.
+            // A leaving owner has a deadline, so later waves could run out of time.
             let leaves = at
                 .owner
                 .is_some_and(|id| is(self, id, MemberStatus::Leaving));

@@ -1,4 +1,4 @@
-//! Tests of which partitions begin to move, and of how moves end.
+//! Tests of planning, activating and aborting moves.
 
 use super::*;
 use crate::topology::commands::Joiner;
@@ -122,8 +122,8 @@ fn a_move_to_a_member_that_leaves_is_given_up() {
     );
 }
 
-/// A cluster of three members whose second leaves, so that all its partitions are moving; and the tenure of
-/// these moves.
+/// A three-member cluster in which member 2 is leaving and all its partitions are moving. Also returns the tenure of
+/// the moves.
 fn leaving() -> (State, Tenure) {
     let mut state = cluster(3);
     state.apply(&status(2, MemberStatus::Leaving)).unwrap();
@@ -146,7 +146,7 @@ fn partitions_of_a_leaving_member_move_for_as_long_as_it_takes() {
     let mut other = state.clone();
     applied(&mut other, |_| late);
     assert_eq!(other.table().owned_by(NodeId(2)), 0);
-    // A new owner that has all entries owns its part; the other move goes on.
+    // Each target's moves are activated independently, once it has received its entries.
     for target in [NodeId(1), NodeId(3)] {
         assert!(moving(&state) > 0);
         let warmed = MoveReport {
@@ -177,7 +177,7 @@ fn a_leaving_member_reports_when_its_time_is_up() {
         book.next(Millis(0), state, state.epoch())
     });
     assert_eq!(state.table().owned_by(NodeId(2)), 0);
-    // The same report of a member that stays has no effect.
+    // The same report from a member that is not leaving has no effect.
     let mut state = joined(3);
     applied(&mut state, |state| state.plan_moves(WAVE_MAX));
     for id in 1..=4 {

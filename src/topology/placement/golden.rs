@@ -1,10 +1,10 @@
-//! Frozen tables: the results of `place` must never change, on any platform or in any version.
+//! Golden tests: the results of `place` must be identical on every platform and version.
 //!
-//! `tests/data/placement_*.txt` hold steps. A person writes the first lines of each step: `step EPOCH`, and
-//! `member ID zone=Z weight=W up|down` for each member. The first step places from scratch, each later one
-//! from the table before. `GCACHE_BLESS=1 cargo test golden` writes the rest: the number of moves, `xxh3`
-//! over all assignments, and `owner/standby` for every partition, 32 a line. To add a case, write the first
-//! lines and bless. To bless a change of an old case means to remap running clusters.
+//! Each `tests/data/placement_*.txt` is a sequence of steps. A step's input is `step EPOCH`, followed by `member ID
+//! zone=Z weight=W up|down` for each member. The first step starts from scratch, and later steps from the previous
+//! table. `GCACHE_BLESS=1 cargo test golden` generates the output: the number of moves, the `xxh3` of all assignments,
+//! and `owner/standby` for every partition, 32 per line. To add a case, write its input and bless it. A change to an
+//! existing case's output means that running clusters would be remapped.
 
 use std::fmt::Write as _;
 use std::path::PathBuf;
@@ -49,7 +49,7 @@ fn parse_member(line: &str) -> Member {
 fn digest(table: &PartitionTable) -> u64 {
     let mut bytes = Vec::new();
     for (_, assignment) in table.iter() {
-        // Ids begin at 1 and so do epochs: 0 is none.
+        // IDs and epochs start at 1, so 0 encodes `None`.
         let id = |id: Option<NodeId>| id.map_or(0, |id| id.0).to_le_bytes();
         bytes.extend(id(assignment.owner));
         bytes.extend(id(assignment.standby));
@@ -77,7 +77,7 @@ fn render_table(out: &mut String, table: &PartitionTable) {
     }
 }
 
-/// The complete text for the first lines of the steps in `text`.
+/// Renders the complete golden file from the input lines in `text`.
 fn render(text: &str) -> String {
     let mut out = String::new();
     let mut table: Option<PartitionTable> = None;

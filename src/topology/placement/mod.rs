@@ -1,11 +1,10 @@
 //! Placement: chooses the owner and the standby of each partition. Pure and deterministic.
 //!
-//! Called where a table is planned: by a leader, a founder, a recovery. The same members and the same
-//! current table give the same table everywhere: integers only, members in order of their ids, and
-//! choices among partitions by a frozen hash.
+//! Used by the leader, at bootstrap and during recovery. The same members and current table give the same result
+//! everywhere: arithmetic is on integers, members are sorted by ID, and partitions are selected by a stable hash.
 //!
-//! It makes an explicit table of equal arcs, as in Dynamo (DeCandia et al. 2007, §6.2, strategy 3), instead
-//! of random tokens: so quotas are exact, and only what must move moves.
+//! The ring is an explicit table of equal ranges, as in Dynamo (DeCandia et al. 2007, §6.2, strategy 3). Unlike random
+//! tokens, this gives exact quotas and minimal movement.
 
 mod quota;
 pub mod rendezvous;
@@ -21,30 +20,32 @@ use crate::ids::{Epoch, Partition, Tenure};
 use crate::topology::model::member::Member;
 use crate::topology::model::partitions::{Assignment, PartitionTable, partitions};
 
-/// Assigns every partition to an owner and a standby among the `members` that may own, changing as
-/// little of `current` as fairness allows.
+/// Assigns each partition an owner and a standby from the eligible `members`, with minimal changes to `current`.
 ///
-/// Owners. Every member owns its exact share by weight, rounded down or up, so it is off by less than one
-/// partition. Among all such tables the result moves the fewest partitions from `current`. Hence a join takes
-/// from each member only what it has above its new quota, a leave spreads the leaver's partitions, and a
-/// change of weight moves the difference. (With unequal weights the rounding itself can shift: then a few
-/// partitions more move than the change asks for, fewer than there are members. No method that stays within
-/// one partition of the exact share avoids this: Balinski and Young 1982.) A partition that needs an owner
-/// goes to its standby as long as that is below its quota, because the standby may hold copies. The
-/// partitions that move are spread over the whole circle.
+/// # Owners
 ///
-/// Standbys. The standby is never the owner, and is in another zone than the owner if a member that may own
-/// is in another zone. The members that are allowed as standbys of an owner share its partitions in
-/// proportion to their weights, each within one partition, so that they share its load evenly when it dies.
-/// The sum over all owners is within one of the exact sum for every member. So zones of equal weight carry
-/// equal standby load, and a zone that is lighter than the others carries more for its weight (and so do
-/// members, where there is only one zone). A standby stays unless it is not allowed or above its share.
+/// Each member owns its weighted share, rounded up or down, so the error is less than one partition. Among all such
+/// tables, the result moves the fewest partitions. A join therefore moves only each member's excess over its new quota,
+/// a leave redistributes the leaving member's partitions, and a weight change moves the difference. With unequal
+/// weights, the rounding can shift and cause extra moves, fewer than there are members. No method that stays within one
+/// partition of the exact share avoids this (Balinski and Young 1982). An unowned partition goes to its standby if that
+/// member is below its quota, because it may hold copies. Moved partitions are spread over the entire ring.
 ///
-/// A partition whose owner changed starts the tenure `at` and inherits nothing; all others keep both. Copies
-/// are not touched. `at` is the epoch of the command that places, newer than every tenure in `current`.
+/// # Standbys
 ///
-/// The order of `members` does not matter. Their ids must differ, and there may be at most
-/// [`MAX_MEMBERS`](crate::topology::model::member::MAX_MEMBERS). If no member may own, nothing is assigned.
+/// The standby is never the owner, and is in a different zone if any eligible member is. An owner's partitions are
+/// divided among its eligible standbys by weight, to within one partition, which spreads its load when it fails. Each
+/// member's total over all owners is also within one of its exact share. Zones of equal weight therefore have equal
+/// standby load, and a lighter zone has more load relative to its weight. In a single zone, the same holds for members.
+/// A standby is replaced only if it is ineligible or above its share.
+///
+/// # Arguments
+///
+/// `at` is the epoch of the resulting command, and must be newer than every tenure in `current`. A partition whose
+/// owner changes starts tenure `at` and inherits nothing; the others keep their tenures. Copies are not updated.
+///
+/// `members` can be in any order. IDs must be unique, and there can be at most
+/// [`MAX_MEMBERS`](crate::topology::model::member::MAX_MEMBERS). If no member is eligible, nothing is assigned.
 ///
 /// # Panics
 ///
@@ -71,7 +72,7 @@ pub fn place(members: &[Member], current: Option<&PartitionTable>, at: Epoch) ->
     })
 }
 
-/// The seat that owns each partition.
+/// Returns the ring index of each partition's owner.
 fn place_owners(ring: &Ring<'_>, current: Option<&PartitionTable>) -> Vec<Option<usize>> {
     if ring.len() == 0 {
         return vec![None; PARTITIONS];
@@ -104,8 +105,8 @@ fn place_owners(ring: &Ring<'_>, current: Option<&PartitionTable>) -> Vec<Option
     owners
 }
 
-/// Fills every seat in `owned` up to its quota from `ownerless`, which has exactly as many partitions: first
-/// with those that the seat is the standby of, then with any.
+/// Fills each member's quota from `ownerless`, whose size must equal the total deficit. A member first gets the
+/// partitions for which it is the standby.
 fn deal(
     ring: &Ring<'_>,
     quotas: &[u64],

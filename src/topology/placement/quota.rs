@@ -1,18 +1,16 @@
-//! Divides a whole among weights in integers, by the method of largest remainders.
+//! Integer apportionment by the largest remainder method. Pure.
 //!
-//! Hamilton's method: each weight gets the integer part of its exact share, and the rest goes, one each, to
-//! the largest remainders. Every result is therefore less than one away from the exact share. Used for the
-//! partitions of each member and for the standbys of each owner. Pure.
+//! In Hamilton's method, each weight gets the integer part of its exact share, and the remaining units go to the
+//! largest remainders. Every result is therefore within one of the exact share. Used for owner and standby quotas.
 
 use std::cmp::Reverse;
 
 /// Divides `total` in proportion to `weights`; the result has the order of `weights` and sums to
 /// `total`, or to 0 if every weight is 0.
 ///
-/// The rest after the integer parts goes first to the weights that `prefers(index, integer part)` selects,
-/// then to the largest remainders, then to the lowest index. A weight without a remainder gets none of it.
-/// Preferring holders of more than their integer part makes the fewest units change hands: a unit given to
-/// such a holder is a unit that it need not give up.
+/// Remaining units go first to the weights that `prefers(index, integer part)` selects, then to the largest remainders,
+/// then to the lowest index. A weight without a remainder gets none. Preferring members that already hold more than
+/// their integer part minimizes the number of units moved.
 pub(super) fn apportion(
     total: u64,
     weights: &[u32],
@@ -35,7 +33,7 @@ pub(super) fn apportion(
         shares.push(floor);
     }
     claims.sort_unstable();
-    // The remainders sum to this many wholes and each is less than one: there are enough claims.
+    // The remainders sum to `left` and each is below one, so there are enough claims.
     let left = total - shares.iter().sum::<u64>();
     for (_, _, index) in claims.into_iter().take(left as usize) {
         shares[index] += 1;

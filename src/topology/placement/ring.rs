@@ -1,11 +1,11 @@
-//! The members among which owners and standbys are chosen, and the frozen order of the choices. Pure.
+//! The members eligible for placement, and the stable ranking of partitions. Pure.
 
 use crate::hash::PARTITIONS;
 use crate::ids::{NodeId, Partition};
 use crate::topology::model::member::Member;
 use crate::topology::model::partitions::{Assignment, PartitionTable};
 
-/// The members that may own, in ascending order of their ids. A *seat* is an index into this list.
+/// The eligible members, sorted by ID. A *ring index* is a position in this list.
 pub(super) struct Ring<'a>(Vec<&'a Member>);
 
 impl<'a> Ring<'a> {
@@ -31,8 +31,8 @@ impl<'a> Ring<'a> {
         self.0.binary_search_by_key(&id, |member| member.id).ok()
     }
 
-    /// The seat that `pick` names for each partition of `current`; `None` where it names no member, or one
-    /// that may not own.
+    /// Returns the ring index of the member that `pick` selects for each partition of `current`; `None` if there is no
+    /// such member or it is ineligible.
     pub(super) fn seats(
         &self,
         current: Option<&PartitionTable>,
@@ -51,8 +51,8 @@ impl<'a> Ring<'a> {
         self.0.iter().map(|member| member.weight).collect()
     }
 
-    /// For each seat, its weight if it may be the standby of `owner`, else 0. All members of other zones may
-    /// be, or all other members if there is no other zone.
+    /// Returns each member's weight as a standby of `owner`, or 0 if it is ineligible. Members in other zones are
+    /// eligible; with a single zone, all other members are.
     pub(super) fn standby_weights(&self, owner: usize) -> Vec<u32> {
         let zone = &self.0[owner].zone;
         let alone = self.0.iter().all(|member| member.zone == *zone);
@@ -69,12 +69,12 @@ impl<'a> Ring<'a> {
     }
 }
 
-/// Salt of [`rank`] for choices among owners.
+/// The [`rank`] salt for selecting owners.
 pub(super) const OWNER: u64 = 0;
-/// Salt of [`rank`] for choices among standbys, so that they are independent of those among owners.
+/// The [`rank`] salt for selecting standbys, which makes the two selections independent.
 pub(super) const STANDBY: u64 = 1;
 
-/// The rank of a partition for a member, lowest first: random, yet the same everywhere. Frozen.
+/// The deterministic pseudorandom rank of a partition for a member, lowest first. Must never change.
 ///
 /// `xxh3_64(partition as 2 little-endian bytes ‖ member id as 8, seed = salt)`.
 pub(super) fn rank(salt: u64, partition: Partition, member: NodeId) -> u64 {
@@ -86,7 +86,7 @@ pub(super) fn rank(salt: u64, partition: Partition, member: NodeId) -> u64 {
 
 /// Takes the `count` partitions with the lowest ranks out of `from`, or all if there are fewer.
 ///
-/// The set is deterministic, its order is not. Of equal ranks the lower partition is taken.
+/// The set is deterministic, but its order is not. Ties go to the lower partition number.
 pub(super) fn draw(
     from: &mut Vec<Partition>,
     count: usize,

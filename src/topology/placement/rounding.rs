@@ -1,4 +1,4 @@
-//! Rounds a matrix of fractions so that cells, rows and columns all stay within one.
+//! Rounds a matrix so that every cell, row sum and column sum changes by less than one.
 //!
 //! This is controlled rounding (Bacharach 1966; Cox 1987). Such a rounding always exists: the fractions are
 //! themselves a flow from rows to columns within integral bounds, and then there is an integral flow too
@@ -8,15 +8,14 @@
 use std::cmp::Reverse;
 use std::collections::VecDeque;
 
-/// The fixed-point unit in which shares are given: 2³² parts.
+/// The fixed-point representation of 1.
 pub(super) const ONE: u64 = 1 << 32;
 
-/// Rounds every cell of `shares`, in parts of [`ONE`], up or down to an integer.
+/// Rounds every fixed-point cell of `shares` up or down to an integer.
 ///
-/// Each row must sum to a whole number of [`ONE`]s, and keeps that sum. Each column sum is rounded up or down
-/// too. A cell or column that is whole stays as it is. Among the roundings that do all this, cells that
-/// `prefers(row, column, integer part)` selects are rounded up first, then those with the largest fraction,
-/// as far as the sums allow.
+/// Each row must sum to a multiple of [`ONE`], and keeps that sum. Each column sum is also rounded up or down. Integral
+/// cells and column sums are unchanged. Within these constraints, cells that `prefers(row, column, integer part)`
+/// selects are rounded up first, followed by those with the largest fraction.
 ///
 /// Takes O(cells × rows) time at worst.
 pub(super) fn round(
@@ -46,16 +45,16 @@ pub(super) fn round(
 /// The direction in which a cell is rounded.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Cell {
-    /// It has no fraction.
+    /// Already an integer.
     Whole,
-    /// Down, so far.
+    /// Currently rounded down.
     Lowered,
-    /// Up, so far.
+    /// Currently rounded up.
     Raised,
 }
 
-/// A rounding in progress. It has one row more than `shares`, the last, which makes every column sum whole:
-/// if its cell is raised, the sum of that column is rounded down, and otherwise up.
+/// A rounding in progress. An extra last row makes every column sum integral. If its cell is rounded up, the column's
+/// original sum is rounded down, and vice versa.
 struct Grid {
     cells: Vec<Vec<Cell>>,
     /// How many more cells of each row must be raised.
@@ -101,7 +100,7 @@ impl Grid {
                 if *cell == Cell::Whole {
                     continue;
                 }
-                // The balancing row comes last: it takes what the others leave.
+                // The balancing row has the lowest priority and absorbs the remainder.
                 let (preferred, fraction) = shares.get(row).map_or((false, 0), |shares| {
                     (
                         prefers(row, column, shares[column] / ONE),

@@ -1,5 +1,4 @@
-//! The standby half of placement: chooses the member that answers for a partition when its owner cannot.
-//! Pure.
+//! Standby placement: selects the member that serves each partition while its owner is unreachable. Pure.
 //!
 //! Called by `placement` once the owners are chosen. The rules and bounds are explained at
 //! [`place`](crate::topology::placement::place).
@@ -11,24 +10,24 @@ use crate::hash::PARTITIONS;
 use crate::ids::Partition;
 use crate::topology::model::partitions::{PartitionTable, partitions};
 
-/// One owner's partitions, by their present standby if that may remain one.
+/// One owner's partitions, grouped by their current standby if it is still eligible.
 struct Row {
-    /// For each seat, the partitions that it is the standby of.
+    /// The partitions of each standby, by ring index.
     stood_by: Vec<Vec<Partition>>,
-    /// The partitions that need another standby.
+    /// The partitions that need a new standby.
     bare: Vec<Partition>,
-    /// For each seat, its weight as a standby of this owner; 0 if it may not be one.
+    /// Each member's weight as a standby of this owner, by ring index; 0 if it is ineligible.
     weights: Vec<u32>,
 }
 
 impl Row {
-    /// How many partitions the owner owns.
+    /// The owner's partition count.
     fn owned(&self) -> usize {
         self.bare.len() + self.stood_by.iter().map(Vec::len).sum::<usize>()
     }
 }
 
-/// Chooses the seat of each partition's standby, given the seat of its owner.
+/// Returns the ring index of each partition's standby, given that of its owner.
 pub(super) fn place_standbys(
     ring: &Ring<'_>,
     owners: &[Option<usize>],
@@ -67,8 +66,8 @@ fn rows(ring: &Ring<'_>, owners: &[Option<usize>], current: Option<&PartitionTab
     rows
 }
 
-/// For each owner and seat, how many of the owner's partitions the seat should be the standby of: the exact
-/// shares by weight, rounded so that every pair and every seat's sum stay within one.
+/// Returns the partition quota for each pair of owner and standby. Weighted shares are rounded so that each pair and
+/// each standby's total stay within one of the exact value.
 fn quotas(rows: &[Row]) -> Vec<Vec<u64>> {
     // The exact shares have different denominators, one for each zone or member. In units of 2⁻³² a row still
     // sums exactly, and no share is off by more than one such unit.
@@ -81,8 +80,8 @@ fn quotas(rows: &[Row]) -> Vec<Vec<u64>> {
     })
 }
 
-/// Takes partitions from the seats above their quota and gives them to those below. An owner for which no
-/// seat may be standby has quotas of 0, and its partitions stay bare.
+/// Moves partitions from standbys above their quota to those below it. If the owner has no eligible standby, all quotas
+/// are 0 and its partitions get none.
 fn settle(ring: &Ring<'_>, row: &mut Row, quotas: &[u64]) {
     let Row { stood_by, bare, .. } = row;
     let by_rank = |seat| move |partition| rank(STANDBY, partition, ring.id(seat));

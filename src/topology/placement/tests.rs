@@ -1,6 +1,6 @@
-//! Claims about placement, over random members and random sequences of changes.
+//! Property tests of placement, with random members and random sequences of changes.
 //!
-//! These tests compute what is fair and what is minimal from the definitions, not by the code under test.
+//! Fairness and minimality are computed from their definitions, independently of the code under test.
 
 use std::collections::BTreeMap;
 
@@ -37,7 +37,7 @@ fn up(members: &[Member]) -> impl Iterator<Item = &Member> + Clone {
         .filter(|member| member.status == MemberStatus::Up)
 }
 
-/// 1 to 40 members in 1 to 5 zones, of equal or random weights, with ids in no order.
+/// 1 to 40 shuffled members in 1 to 5 zones, with equal or random weights.
 fn any_members() -> impl Strategy<Value = Vec<Member>> {
     (1..=40usize, 1..=5u64, any::<bool>()).prop_flat_map(|(count, zones, equal)| {
         let weight = if equal { 7..=7u32 } else { 1..=100 };
@@ -93,10 +93,10 @@ fn weight_of<'a>(members: impl Iterator<Item = &'a Member>) -> u128 {
     members.map(|member| u128::from(member.weight)).sum()
 }
 
-/// The fewest moves that reach any table in which every member is less than one partition off.
+/// The minimum number of moves that brings every member within one partition of its exact share.
 ///
-/// A member keeps at most its integer part of what it has, and one more if it has more and is rounded up. The
-/// sum determines how many members are rounded up.
+/// A member keeps at most the integer part of its share, plus one if it is rounded up and already has more. The total
+/// determines how many members are rounded up.
 fn fewest_moves(members: &[Member], current: &PartitionTable) -> usize {
     let whole = weight_of(up(members));
     if whole == 0 {
@@ -131,7 +131,7 @@ fn assert_owners_are_fair(members: &[Member], table: &PartitionTable) {
         );
         owned += held;
     }
-    // So no partition is owned by a member that is down or gone.
+    // This implies that no partition is owned by a down or removed member.
     assert_eq!(owned, if whole == 0 { 0 } else { PARTITIONS });
 }
 
@@ -197,7 +197,7 @@ fn assert_standbys_are_fair(members: &[Member], table: &PartitionTable) {
     }
 }
 
-/// No more partitions got another standby than the counts of each pair of owner and standby require.
+/// Asserts that standbys changed only as required by the counts for each pair of owner and standby.
 fn assert_standbys_stay(before: &PartitionTable, after: &PartitionTable) {
     let mut had: BTreeMap<(NodeId, NodeId), usize> = BTreeMap::new();
     let mut stayed = 0;
@@ -379,7 +379,7 @@ fn without_a_member_that_is_up_nothing_is_assigned() {
 
 #[test]
 fn a_dead_owners_partitions_go_to_their_standbys_where_quotas_allow() {
-    // In one zone every survivor is the standby of exactly what it will need, except for rounding.
+    // In a single zone, each survivor's standby share equals its quota increase, apart from rounding.
     let mut members = equal_members(12, 1);
     let before = place(&members, None, Epoch(1));
     members[4].status = MemberStatus::Down;
@@ -432,8 +432,7 @@ fn an_id_that_occurs_twice_is_a_bug() {
     let _ = place(&[member(1, "a", 1), member(1, "b", 1)], None, Epoch(1));
 }
 
-/// How many standbys changed, not counting those that no fair table could have kept: for each pair of owner
-/// and standby, at most their exact share rounded up may stay.
+/// Counts the avoidable standby changes. Each pair of owner and standby can keep at most its exact share, rounded up.
 fn needless_standby_changes(
     members: &[Member],
     before: &PartitionTable,
@@ -464,8 +463,8 @@ fn needless_standby_changes(
 
 #[test]
 fn hardly_a_standby_changes_that_could_have_stayed() {
-    // Of 4096. Rounding leaves a choice in each of some hundred pairs. A choice that ignores the present
-    // standbys costs 14.
+    // About a hundred pairs can be rounded either way. Ignoring the current standbys would cause 14 avoidable changes
+    // among the 4096 partitions.
     let weighted = |count, second| {
         let mut members = equal_members(count, 3);
         members.iter_mut().for_each(|member| member.weight = 100);

@@ -1,7 +1,7 @@
-//! The state that the log replicates: one value, which is the same on every node at the same entry. Pure.
+//! The Raft state machine, which is identical on every node at the same log index. Pure.
 //!
-//! `raft` owns it: it applies each committed command, puts the encoded state in its snapshots and compares
-//! hashes with other nodes. All others read it. `apply` has the effect of each command, `codec` the encoding.
+//! The `raft` module owns the state: it applies committed commands, writes snapshots, and compares hashes with other
+//! nodes. Other modules only read it. `apply` implements the commands, and `codec` the encoding.
 
 pub(super) mod apply;
 pub mod codec;
@@ -27,41 +27,40 @@ use crate::topology::model::timing::Timing;
 use crate::topology::placement::place;
 use crate::topology::view::{View, ViewError};
 
-/// The most removed members whose names are kept. Of earlier ones only the id stays reserved.
+/// The maximum number of tombstones retained. The IDs of members removed earlier stay reserved.
 pub const KEPT_TOMBSTONES: usize = 64;
 
-/// The most revisions of the groups that are kept; fewer if their text is too long.
+/// The maximum number of group revisions retained. A size limit can reduce it.
 pub const KEPT_REVISIONS: usize = 16;
 
-/// The most superseded clusters that are kept: each stands for one recovery after the loss of everything.
+/// The maximum number of superseded cluster IDs retained. Each disaster recovery adds one.
 pub const KEPT_SUPERSEDED: usize = 64;
 
-/// The founder's id. Later members get the ids after it.
+/// The bootstrap node's ID. Later members get increasing IDs.
 const FOUNDER: NodeId = NodeId(1);
 
-/// The version of a state that nobody has written anything into.
+/// The version of an empty state.
 const FIRST_VERSION: u32 = 1;
 
-/// The description of a new cluster.
+/// The parameters for bootstrapping a cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Founding {
-    /// Drawn at random.
+    /// A randomly generated ID.
     pub cluster: ClusterId,
-    /// The clusters that this one continues, the oldest first. If there are more than [`KEPT_SUPERSEDED`],
-    /// the oldest are forgotten.
+    /// The clusters that this one supersedes, oldest first. Only the last [`KEPT_SUPERSEDED`] are retained.
     pub supersedes: Vec<ClusterId>,
     /// The settings that all processes must share.
     pub settings: Agreed,
-    /// The founder, which becomes member 1.
+    /// The bootstrap node, which becomes member 1.
     pub first: Joiner,
 }
 
-/// One revision of the groups: the complete description by the operator at that time.
+/// A revision of the groups, with the complete set of definitions.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Revision {
-    /// Counts from 1.
+    /// The revision number, starting at 1.
     pub number: u64,
-    /// The proposer's time, in milliseconds since 1970. Data for operators, never compared.
+    /// The proposer's Unix time in milliseconds. Informational only; never compared.
     pub at_unix_ms: u64,
     /// The operator's note.
     pub note: Arc<str>,
@@ -69,39 +68,38 @@ pub struct Revision {
     pub groups: Arc<BTreeMap<Arc<str>, Arc<GroupSpec>>>,
 }
 
-/// The replicated state. Equal states have equal bytes, on every platform.
+/// The replicated state. Equal states have identical encodings on every platform.
 #[derive(Clone, Debug, PartialEq)]
 pub struct State {
     /// The version in use.
     pub(super) version: u32,
     pub(super) cluster: ClusterId,
-    /// The oldest first, at most [`KEPT_SUPERSEDED`].
+    /// Oldest first; at most [`KEPT_SUPERSEDED`].
     pub(super) supersedes: Vec<ClusterId>,
     pub(super) settings: Agreed,
     pub(super) epoch: Epoch,
-    /// The id of the next member. Every lower id was given.
+    /// The next member ID. All lower IDs have been assigned.
     pub(super) next_node: NodeId,
-    /// The id of the next group. Every lower id was given.
+    /// The next group ID. All lower IDs have been assigned.
     pub(super) next_group: GroupId,
     pub(super) members: BTreeMap<NodeId, MemberRecord>,
-    /// In the order of their removal, the latest last; at most [`KEPT_TOMBSTONES`].
+    /// In order of removal; at most [`KEPT_TOMBSTONES`].
     pub(super) tombstones: Vec<Tombstone>,
     pub(super) quorum: Quorum,
-    /// Shared with clones until one of them changes it, so that a clone is cheap.
+    /// Copy-on-write, so that cloning the state is cheap.
     pub(super) table: Arc<PartitionTable>,
     pub(super) groups: BTreeMap<GroupId, Group>,
-    /// The latest last, at most [`KEPT_REVISIONS`].
+    /// Oldest first; at most [`KEPT_REVISIONS`].
     pub(super) revisions: Vec<Revision>,
-    /// Whether an operator has paused the ring: partitions stay with owners that live until the operator
-    /// resumes it.
+    /// Whether an operator has paused the ring, so that live owners keep their partitions.
     pub(super) is_paused: bool,
-    /// The name of the cluster in the configurations of its members. None before version 3.
+    /// The cluster name that members must be configured with. `None` before version 3.
     pub(super) cluster_name: Option<Arc<str>>,
-    /// The times of leases.
+    /// The lease duration and the down timeout.
     pub(super) timing: Timing,
-    /// How many connections all members together may have to each server of the origin.
+    /// The cluster-wide connection budget for each origin server.
     pub(super) connections: u32,
-    /// The last changes of members, groups and settings, the oldest first. None before version 6.
+    /// The audit log, oldest first. Empty before version 6.
     pub(super) audit: Arc<Vec<Noted>>,
     /// The highest timeline of each database. Empty before version 9.
     pub(super) databases: Databases,
@@ -110,9 +108,9 @@ pub struct State {
 }
 
 impl State {
-    /// The state of a new cluster: one member, which is up, votes and owns every partition.
+    /// Bootstraps a cluster with one member, which is up, votes and owns every partition.
     ///
-    /// If [`Founding::check`] refuses the founder, the state has no [`view`](Self::view).
+    /// If [`Founding::check`] rejects the parameters, the state has no valid [`view`](Self::view).
     #[must_use]
     pub fn found(founding: Founding) -> Self {
         let Founding {
@@ -123,7 +121,7 @@ impl State {
         } = founding;
         supersedes.drain(..supersedes.len().saturating_sub(KEPT_SUPERSEDED));
         let epoch = Epoch(1);
-        // A new cluster has nobody to wait for.
+        // A new cluster has no older members, so it needs no finalization.
         let version = first.version.max(FIRST_VERSION);
         let first = first.for_version(version);
         let cluster_name = first.cluster_name.clone();
@@ -186,14 +184,14 @@ impl State {
         }
     }
 
-    /// Gives the ids of removed members out again: a mistake, for the simulator to find.
+    /// Reuses the IDs of removed members. An injected bug for the simulator.
     #[cfg(feature = "simulation")]
     pub fn forget_ids(&mut self) {
         let last = self.members.keys().next_back().copied().unwrap_or(FOUNDER);
         self.next_node = NodeId(last.0 + 1);
     }
 
-    /// Makes this the state of a cluster in which an earlier version is in use.
+    /// Downgrades the state to an earlier version, for tests.
     #[cfg(any(test, feature = "simulation"))]
     pub fn set_version(&mut self, version: u32) {
         self.version = version;
@@ -211,29 +209,28 @@ impl State {
         }
     }
 
-    /// Sets the times of leases without any rule: a mistake, for the simulator to find.
+    /// Sets the lease timing without validation. An injected bug for the simulator.
     #[cfg(feature = "simulation")]
     pub fn force_timing(&mut self, timing: Timing) {
         self.timing = timing;
     }
 
-    /// Takes the quorum over as raft has applied it. The epoch stays, because the quorum is no part of the
-    /// topology.
+    /// Records the configuration that Raft applied. It is not part of the topology, so the epoch is unchanged.
     pub fn set_quorum(&mut self, quorum: Quorum) {
         self.quorum = quorum;
     }
 
-    /// The quorum.
+    /// The Raft configuration.
     #[must_use]
     pub fn quorum(&self) -> &Quorum {
         &self.quorum
     }
 
-    /// Checks whether raft may make this change: its members exist, each is named once, there is a voter
-    /// afterwards, and no other change is under way.
+    /// Validates a Raft configuration change: its members exist and are listed once, a voter remains, and no other
+    /// change is in progress.
     ///
     /// # Errors
-    /// Why it may not.
+    /// Returns the first violated condition.
     pub fn may_change_quorum(&self, change: &QuorumChange) -> Result<(), Refusal> {
         if change.changes.is_empty() {
             return match self.quorum.is_joint() {
@@ -267,13 +264,13 @@ impl State {
         self.cluster
     }
 
-    /// The name of the cluster. None if it is of an earlier version than 3.
+    /// The cluster name. `None` before version 3.
     #[must_use]
     pub fn cluster_name(&self) -> Option<&Arc<str>> {
         self.cluster_name.as_ref()
     }
 
-    /// The last changes of members, groups and settings, the oldest first.
+    /// The audit log of recent changes to members, groups and settings, oldest first.
     #[must_use]
     pub fn audit(&self) -> &[Noted] {
         &self.audit
@@ -291,7 +288,7 @@ impl State {
         &self.changes
     }
 
-    /// The clusters that this one continues, the oldest first.
+    /// The clusters that this one supersedes, oldest first.
     #[must_use]
     pub fn supersedes(&self) -> &[ClusterId] {
         &self.supersedes
@@ -303,26 +300,26 @@ impl State {
         self.epoch
     }
 
-    /// The version in use: the founder's, or the highest version of a command that was applied since. An
-    /// executable that knows only lower versions cannot join.
+    /// The active command version: the bootstrap node's, or the highest of any command applied since. An executable
+    /// that does not support it cannot join.
     #[must_use]
     pub fn version(&self) -> u32 {
         self.version
     }
 
-    /// The highest version of a command that every member can apply. The leader proposes no command above it.
+    /// The highest command version that every member supports, and that the leader may propose.
     #[must_use]
     pub fn known_version(&self) -> u32 {
         let versions = self.members.values().map(|record| record.version);
         versions.min().unwrap_or(self.version)
     }
 
-    /// Every member of any status, in ascending order of the ids.
+    /// All members regardless of status, sorted by ID.
     pub fn members(&self) -> impl ExactSizeIterator<Item = &MemberRecord> {
         self.members.values()
     }
 
-    /// The member of this id.
+    /// Looks up a member by ID.
     #[must_use]
     pub fn member(&self, id: NodeId) -> Option<&MemberRecord> {
         self.members.get(&id)
@@ -341,13 +338,13 @@ impl State {
         (FOUNDER..self.next_node).contains(&id) && !self.members.contains_key(&id)
     }
 
-    /// The members that were removed last, the latest last: at most [`KEPT_TOMBSTONES`].
+    /// The last [`KEPT_TOMBSTONES`] removed members, oldest first.
     #[must_use]
     pub fn tombstones(&self) -> &[Tombstone] {
         &self.tombstones
     }
 
-    /// The id that the next member gets. Every lower id was given.
+    /// The next member ID. All lower IDs have been assigned.
     #[must_use]
     pub fn next_node(&self) -> NodeId {
         self.next_node
@@ -359,18 +356,18 @@ impl State {
         &self.table
     }
 
-    /// Every group, in ascending order of the ids.
+    /// All groups, sorted by ID.
     pub fn groups(&self) -> impl ExactSizeIterator<Item = &Group> {
         self.groups.values()
     }
 
-    /// Whether any group has two copies, so that standbys keep copies.
+    /// Whether any group has `copies = 2`.
     #[must_use]
     pub fn has_copies(&self) -> bool {
         self.groups.values().any(|group| group.spec.copies > 1)
     }
 
-    /// The latest revisions of the groups, the latest last: at most [`KEPT_REVISIONS`].
+    /// Up to [`KEPT_REVISIONS`] recent revisions of the groups, oldest first.
     #[must_use]
     pub fn revisions(&self) -> &[Revision] {
         &self.revisions
@@ -382,26 +379,26 @@ impl State {
         self.revisions.last().map_or(0, |revision| revision.number)
     }
 
-    /// Whether an operator has paused the ring: partitions stay with owners that live, and no member is
-    /// removed. Members still join and fail over.
+    /// Whether an operator has paused the ring. Live owners then keep their partitions and no member is removed, but
+    /// joins and failovers continue.
     #[must_use]
     pub fn is_paused(&self) -> bool {
         self.is_paused
     }
 
-    /// The times of leases.
+    /// The lease duration and the down timeout.
     #[must_use]
     pub fn timing(&self) -> Timing {
         self.timing
     }
 
-    /// How many connections all members together may have to each server of the origin.
+    /// The cluster-wide connection budget for each origin server.
     #[must_use]
     pub fn connections(&self) -> u32 {
         self.connections
     }
 
-    /// Whether the members share them: not before version 5.
+    /// Whether the connection budget is enforced, which requires version 5.
     #[must_use]
     pub fn shares_connections(&self) -> bool {
         self.version >= SHARES_VERSION
@@ -413,10 +410,10 @@ impl State {
         &self.settings
     }
 
-    /// The view of this topology, for readers.
+    /// Builds an immutable view of this topology.
     ///
     /// # Errors
-    /// The mistakes in the state. A state that [`apply`](Self::apply) made has none.
+    /// Returns all violated invariants. Never fails for a state produced by [`apply`](Self::apply).
     pub fn view(&self) -> Result<View, ViewError> {
         let groups = self.groups.values().cloned().collect();
         let cluster = self.cluster.to_string();
@@ -430,7 +427,7 @@ impl State {
         self.members.values().map(MemberRecord::member).collect()
     }
 
-    /// The member of this id, or the reason why there is none.
+    /// Looks up a member, failing if it is unknown or removed.
     pub(super) fn known(&self, id: NodeId) -> Result<&MemberRecord, Refusal> {
         self.members.get(&id).ok_or(if self.is_tombstone(id) {
             Refusal::Removed(id)
@@ -439,7 +436,7 @@ impl State {
         })
     }
 
-    /// The member of this id if `incarnation` is its latest start.
+    /// Looks up a member, failing unless `incarnation` is its current incarnation.
     pub(super) fn known_at(
         &self,
         id: NodeId,
@@ -456,7 +453,7 @@ impl State {
         Ok(record)
     }
 
-    /// The member of this id, for a change.
+    /// Returns a member's mutable record. Panics if the member does not exist.
     pub(super) fn record_mut(&mut self, id: NodeId) -> &mut MemberRecord {
         self.members
             .get_mut(&id)

@@ -1,7 +1,7 @@
-//! Makes a new cluster from the state of one that has lost its majority for good. Pure.
+//! Disaster recovery: creates a new cluster from the state of one that has permanently lost its quorum. Pure.
 //!
-//! Only `gcache cluster recover` asks for it, while no node runs. It is not a command of the log, because the
-//! old cluster can commit nothing to its log any more.
+//! Used only by `gcache cluster recover`, while all nodes are stopped. Recovery is not a Raft command, because the old
+//! cluster can no longer commit.
 
 use std::sync::Arc;
 
@@ -14,30 +14,28 @@ use crate::topology::model::quorum::Quorum;
 use crate::topology::placement::place;
 use crate::topology::state::{KEPT_SUPERSEDED, KEPT_TOMBSTONES, State};
 
-/// The description of the cluster that continues an old one.
+/// The parameters of a recovered cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Recovery {
-    /// The id of the new cluster, drawn at random.
+    /// The randomly generated ID of the new cluster.
     pub cluster: ClusterId,
-    /// The cluster that the data directory names, if it differs from the state's: the new cluster supersedes
-    /// it too.
+    /// The cluster ID recorded in the data directory, if it differs from the state's. It is also superseded.
     pub latched: Option<ClusterId>,
-    /// The only member of the new cluster, which gets the name that its configuration asks for: another one for
-    /// another environment. A cluster of an earlier version than 3 stays without a name.
+    /// The only member of the new cluster. Its configuration supplies the cluster name, which can differ when restoring
+    /// into another environment. Before version 3, the cluster stays unnamed.
     pub founder: Joiner,
 }
 
 impl State {
-    /// The first state of the cluster that takes the place of this one.
+    /// Returns the initial state of the cluster that supersedes this one.
     ///
-    /// It keeps the groups, their ids and revisions, whether the ring is paused, and what operators have set. Every group
-    /// gets its next generation, so that no entry that was cached under the old cluster is valid. The founder is the
-    /// only member, with an id that no member had: it is up, votes and owns every partition. All other
-    /// members are removed. Nodes and frontends that follow the old cluster find it among
-    /// [`supersedes`](State::supersedes), of which the oldest are forgotten beyond [`KEPT_SUPERSEDED`].
+    /// Groups, their IDs and revisions, the pause flag and cluster-wide settings are preserved. Every group's
+    /// generation is incremented, which invalidates all entries cached by the old cluster. The bootstrap node gets a
+    /// new ID and becomes the only member: it is up, votes and owns every partition. Nodes and frontends of the old
+    /// cluster find its ID in [`supersedes`](State::supersedes), which retains the last [`KEPT_SUPERSEDED`].
     ///
     /// # Errors
-    /// The founder cannot be a member, or a group has had too many generations.
+    /// Fails if the bootstrap node is invalid or incompatible, or a group's generation would overflow.
     pub fn recover(&self, recovery: Recovery) -> Result<Self, Refusal> {
         let Recovery {
             cluster,
@@ -196,7 +194,7 @@ mod tests {
         let mut new = old().recover(recovery(2)).unwrap();
         assert_eq!(State::decode(&new.encode()), Ok(new.clone()));
         new.view().unwrap();
-        // The other nodes come back under their old names.
+        // The other nodes rejoin under their old names.
         for n in [1, 3] {
             new.apply(&Command::Join(joiner(n))).unwrap();
         }

@@ -1,12 +1,11 @@
-//! The snapshot file, in which operators keep a state: `gcache cluster snapshot` writes it, `recover` reads
-//! it. Pure.
+//! The backup file format, written by `gcache cluster snapshot` and read by `gcache cluster recover`. Pure.
 //!
 //! ```text
 //! 0   8  the bytes "gcachess"
 //! 8   4  the format's version, little-endian: 1
 //! 12  8  the length of the state in bytes, little-endian
 //! 20  8  xxh3 of the state, little-endian
-//! 28     the state as the log's snapshots have it
+//! 28     the state, encoded as in a Raft snapshot
 //! ```
 
 use super::State;
@@ -18,13 +17,13 @@ const MAGIC: &[u8; 8] = b"gcachess";
 /// The version of the layout. Other versions are refused.
 const FORMAT: u32 = 1;
 
-/// Bytes before the state.
+/// The size of the header that precedes the state.
 const HEADER_BYTES: usize = 28;
 
-/// The reason why a file cannot be read: it is no snapshot file, or it is not as it was written.
+/// An unrecognized, unsupported or corrupt snapshot file.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BadFile {
-    /// It does not begin like a snapshot file.
+    /// The magic bytes or the header are missing.
     #[error("not a gcache snapshot file: create one with `gcache cluster snapshot FILE`")]
     Foreign,
     /// Written by another version of gcache.
@@ -33,7 +32,7 @@ pub enum BadFile {
         /// The format of the file.
         found: u32,
     },
-    /// The file has fewer or more bytes than were written.
+    /// The file's length does not match its header.
     #[error("the file contains {found} bytes of state instead of {wanted}: the copy is incomplete")]
     Length {
         /// The length in the header.
@@ -41,10 +40,10 @@ pub enum BadFile {
         /// The length of the rest of the file.
         found: u64,
     },
-    /// The bytes are not those that were written.
+    /// The checksum does not match.
     #[error("checksum mismatch: the file is corrupt, use another copy")]
     Checksum,
-    /// The state cannot be read.
+    /// The state cannot be decoded.
     #[error(transparent)]
     State(#[from] DecodeError),
 }
@@ -65,7 +64,7 @@ pub fn encode(state: &State) -> Vec<u8> {
 /// Decodes the state in the content of a snapshot file.
 ///
 /// # Errors
-/// [`BadFile`]. Every damage is noticed.
+/// Returns [`BadFile`] if the file is unrecognized, unsupported or corrupt.
 pub fn decode(file: &[u8]) -> Result<State, BadFile> {
     let rest = file.strip_prefix(MAGIC).ok_or(BadFile::Foreign)?;
     let (format, rest) = rest.split_first_chunk().ok_or(BadFile::Foreign)?;

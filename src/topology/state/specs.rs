@@ -1,7 +1,6 @@
-//! The distinct specs in the revisions of the groups, each once. Pure.
+//! Deduplication of group specs across revisions. Pure.
 //!
-//! Sixteen revisions of the same groups are nearly the same. So each pair of name and spec is counted and
-//! encoded only once.
+//! The retained revisions are mostly identical, so each distinct pair of name and spec is counted and encoded once.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -45,7 +44,7 @@ impl<'a> Pool<'a> {
     }
 }
 
-/// The number of bytes of a group's text.
+/// The total size of a group's text fields, in bytes.
 pub(super) fn text_bytes(name: &str, spec: &GroupSpec) -> usize {
     let source = match &spec.source {
         Source::Table {

@@ -1,6 +1,6 @@
-//! Claims about every state that commands can lead to, over random sequences of commands.
+//! Property tests of the state's invariants under random command sequences.
 //!
-//! Two replicas apply the same: one in memory, the other through bytes after every step.
+//! Two replicas apply the same commands. One stays in memory, and the other is encoded and decoded after every step.
 
 use std::collections::BTreeMap;
 
@@ -17,7 +17,7 @@ use crate::topology::commands::{
 use crate::topology::fixtures::{cluster, founding, joiner, query_spec, set_groups, table_spec};
 use crate::topology::model::member::MAX_WEIGHT;
 
-/// A wish for a command, made without knowledge of the state; most wishes can be fulfilled.
+/// A command template, generated independently of the state. Most resolve to a valid command.
 #[derive(Clone, Debug)]
 enum Wish {
     Join {
@@ -103,7 +103,7 @@ fn any_wish() -> impl Strategy<Value = Wish> {
                 first, count, owner, standby, is_inheriting, late,
             }
         ),
-        // Short runs: owners are scattered, so the target is among the owners of a long run.
+        // Use short runs. Owners are scattered, so the target would already own part of a long run.
         6 => (0..PARTITIONS as u16, 0..3u16, index()).prop_map(|(first, count, to)| Wish::Prepare { first, count, to }),
         3 => (index(), index()).prop_map(|(at, standby)| Wish::Activate { at, standby }),
         2 => index().prop_map(|at| Wish::Abort { at }),
@@ -118,12 +118,12 @@ fn any_wish() -> impl Strategy<Value = Wish> {
     ]
 }
 
-/// An id that was given, whether or not its member still exists; sometimes one that was not given.
+/// Picks a current or removed member's ID, or occasionally an unassigned one.
 fn any_id(state: &State, which: &Index) -> NodeId {
     NodeId(which.index(state.next_node.0 as usize + 1) as u64)
 }
 
-/// The start of a member, or the one before it.
+/// A member's current incarnation, or the previous one if `late`.
 fn start(state: &State, id: NodeId, late: bool) -> Incarnation {
     let known = state.member(id).map_or(1, |record| record.incarnation.0);
     Incarnation(known - u64::from(late))
@@ -138,7 +138,7 @@ fn moving(state: &State, at: &Index) -> Option<(Partition, Tenure)> {
     (!moves.is_empty()).then(|| *at.get(&moves))
 }
 
-/// The command for a wish about members, if there can be one.
+/// Resolves a membership template to a command, if possible.
 fn member_command(state: &State, wish: &Wish) -> Option<Command> {
     Some(match wish {
         Wish::Join { n, nonce } => Command::Join(Joiner {
@@ -183,7 +183,7 @@ fn member_command(state: &State, wish: &Wish) -> Option<Command> {
     })
 }
 
-/// The command for any other wish, if there can be one.
+/// Resolves any other template to a command, if possible.
 fn other_command(state: &State, wish: &Wish) -> Option<Command> {
     let id = |which| Some(any_id(state, which)).filter(|id| id.0 != 0);
     Some(match *wish {
@@ -270,7 +270,7 @@ fn other_command(state: &State, wish: &Wish) -> Option<Command> {
     })
 }
 
-/// Changes the quorum as raft would, by a member that may be in it.
+/// Adds or removes one voter as Raft would, if the change is valid.
 fn change_quorum(state: &mut State, which: &Index, is_member: bool) {
     let id = any_id(state, which);
     let role = if is_member {
@@ -290,7 +290,7 @@ fn change_quorum(state: &mut State, which: &Index, is_member: bool) {
     }
 }
 
-/// The values seen so far that must never go back.
+/// Previously observed values, for monotonicity checks.
 #[derive(Default)]
 struct Seen {
     generations: BTreeMap<GroupId, Generation>,
@@ -455,7 +455,7 @@ fn a_state_of_a_dozen_members_and_a_score_of_groups_is_below_64_kib() {
             expected: state.epoch,
             runs: vec![run],
         };
-        // Refused where `to` owns it already.
+        // Refused if `to` already owns the partition.
         let _ = state.apply(&Command::PrepareMoves(prepare));
     }
     let bytes = state.encode();

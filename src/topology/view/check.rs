@@ -1,7 +1,7 @@
-//! Checks the parts of a view, and describes their mistakes. Pure.
+//! Validation of a view's members, groups and partition table. Pure.
 //!
-//! Called by [`View::new`](super::View::new). One run finds all mistakes. Each is reported once, even if many
-//! partitions share it, so their number is bounded by the input.
+//! Called by [`View::new`](super::View::new). A single pass reports all violations. Each is reported once, even if it
+//! affects many partitions, so the number of errors is bounded by the input.
 
 use std::fmt;
 use std::sync::Arc;
@@ -13,10 +13,10 @@ use crate::topology::model::group::Group;
 use crate::topology::model::member::{MAX_MEMBERS, MAX_WEIGHT, Member};
 use crate::topology::model::partitions::{Assignment, PartitionTable};
 
-/// All mistakes in the parts of a view. The maker of the topology is at fault, and a retry does not help.
+/// All validation errors of a view. The topology itself is invalid, so a retry does not help.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub struct ViewError {
-    /// At least one.
+    /// The violations. Never empty.
     pub mistakes: Vec<ViewMistake>,
 }
 
@@ -31,7 +31,7 @@ impl fmt::Display for ViewError {
     }
 }
 
-/// One mistake in the parts of a view. For partitions it has the first, and the number of others.
+/// One validation error. Partition errors carry the first affected partition and a count of the others.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum ViewMistake {
     /// More than [`MAX_MEMBERS`].
@@ -48,7 +48,7 @@ pub enum ViewMistake {
     WeightOutOfRange {
         /// The member.
         id: NodeId,
-        /// Its weight.
+        /// The invalid weight.
         weight: u32,
     },
     /// Two groups share an id.
@@ -57,38 +57,38 @@ pub enum ViewMistake {
     /// Two groups share a name.
     #[error("group name {0:?} occurs twice")]
     DuplicateGroupName(Arc<str>),
-    /// An owner or a standby is no member.
+    /// An owner, standby or move target is not a member.
     #[error("partition {first} and {others} others refer to member {id}, which does not exist")]
     UnknownMember {
-        /// The id that no member has.
+        /// The unknown ID.
         id: NodeId,
-        /// The first partition that names it.
+        /// The first affected partition.
         first: Partition,
-        /// How many more name it.
+        /// The number of other affected partitions.
         others: usize,
     },
-    /// A partition breaks a rule that concerns it alone.
+    /// A partition violates a per-partition invariant.
     #[error("partition {first} and {others} others: {rule}")]
     BrokenRule {
         /// The rule.
         rule: PartitionRule,
-        /// The first partition that breaks it.
+        /// The first affected partition.
         first: Partition,
-        /// How many more break it.
+        /// The number of other affected partitions.
         others: usize,
     },
 }
 
-/// A rule for each partition by itself.
+/// A per-partition invariant.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 pub enum PartitionRule {
-    /// The standby is another member than the owner.
+    /// The standby differs from the owner.
     #[error("the standby is the owner")]
     StandbyIsNotOwner,
-    /// Where there is a standby, there is an owner.
+    /// A partition with a standby has an owner.
     #[error("the partition has a standby but no owner")]
     StandbyHasOwner,
-    /// A tenure is the epoch of a command that was committed, and no ownership is older than its tenure.
+    /// Ownership began no earlier than its tenure, and no later than the current epoch.
     #[error("the tenure is newer than the ownership, or the ownership is newer than the epoch")]
     TenureWithinEpoch,
     /// An inherited tenure is older than the tenure.
@@ -97,10 +97,10 @@ pub enum PartitionRule {
     /// A move goes from an owner to another member.
     #[error("the partition is moving to its current owner, or is moving without an owner")]
     MovesElsewhere,
-    /// The tenure of a move is newer than the tenure, and is the epoch of a command that was committed.
+    /// A move's tenure is newer than the current tenure, and no later than the current epoch.
     #[error("the move's tenure is not newer than the current tenure, or is newer than the epoch")]
     MoveTenureNewer,
-    /// Where there are copies, there is a standby; they count from a command that was committed.
+    /// A partition with copies has a standby, and its copies epoch is no later than the current epoch.
     #[error("the partition has copies but no standby, or copies from a later epoch")]
     CopiesWithStandby,
 }
@@ -144,7 +144,7 @@ impl PartitionRule {
     }
 }
 
-/// Checks whether these parts make a view. `members` and `groups` are sorted by id.
+/// Validates the inputs of a view. `members` and `groups` must be sorted by ID.
 pub(super) fn check(
     epoch: Epoch,
     members: &[Member],
@@ -220,7 +220,7 @@ fn check_partitions(
         }
     }
     unknown.sort_unstable();
-    // A partition that names the same unknown member twice counts once.
+    // Count a partition once even if it refers to the same unknown member twice.
     unknown.dedup();
     for same in unknown.chunk_by(|(a, _), (b, _)| a == b) {
         let (id, first) = same[0];
@@ -232,7 +232,7 @@ fn check_partitions(
     }
 }
 
-/// The values that occur more than once, each of them once, in ascending order.
+/// Returns each duplicated value once, in ascending order.
 fn repeated<T: Ord>(values: impl Iterator<Item = T>) -> Vec<T> {
     let mut values: Vec<T> = values.collect();
     values.sort_unstable();

@@ -1,6 +1,4 @@
-//! A topology that never changes: members and groups, placed from scratch. Pure.
-//!
-//! For tests and benchmarks of the data plane alone; in a cluster the nodes agree on the topology.
+//! A static topology, for tests and benchmarks that run the data plane without Raft. Pure.
 
 use std::sync::Arc;
 
@@ -13,13 +11,13 @@ use crate::topology::view::{View, ViewError};
 /// The only epoch.
 const EPOCH: Epoch = Epoch(1);
 
-/// The id of such a cluster, as its view shows it.
+/// The cluster ID of a static view.
 pub const CLUSTER: &str = "static";
 
-/// The view of these members and groups. Groups get ids in their given order, from 1.
+/// Builds a view of these members and groups. Groups are numbered in order, starting at 1.
 ///
 /// # Errors
-/// [`ViewError`], with all mistakes.
+/// Returns a [`ViewError`] with all validation errors.
 pub fn fixed_view(
     members: Vec<Member>,
     groups: Vec<(String, GroupSpec)>,

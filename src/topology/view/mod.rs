@@ -1,7 +1,7 @@
-//! The view: an immutable topology snapshot in memory, made for fast reads.
+//! The view: an immutable in-memory topology snapshot, optimized for reads. Pure.
 //!
-//! Frontends route by it, and nodes decide by it whether they may answer. Pure: a process that follows the
-//! topology builds a new view for every epoch and replaces the whole view; readers never lock.
+//! Frontends use it for routing, and nodes to check whether they may serve a key. A process that watches the topology
+//! swaps in a new view for every epoch, so readers take no locks.
 
 pub mod fixed;
 
@@ -29,24 +29,24 @@ pub use standing::{Stamps, Standing};
 pub struct View {
     cluster: Arc<str>,
     epoch: Epoch,
-    /// In ascending order of their ids.
+    /// Sorted by ID.
     members: Box<[Member]>,
     slots: Box<[Slot]>,
     /// Separate from the slots, because frontends do not need them.
     copies: Box<[Copies]>,
-    /// In ascending order of their partitions.
+    /// Sorted by partition.
     moving: Box<[Moving]>,
-    /// In ascending order of their ids.
+    /// Sorted by ID.
     groups: Box<[Arc<Group>]>,
     groups_by_name: HashMap<Arc<str>, Arc<Group>, foldhash::fast::RandomState>,
     normalizes_uuids: bool,
     changes: ChangesState,
-    /// In ascending order of the group ids.
+    /// Sorted by group ID.
     following: Box<[(GroupId, Following)]>,
 }
 
-/// The index of a member in [`View::members`]: small and dense, so that a frontend can keep its data of each
-/// member in a `Vec` beside the view. It has no meaning in any other view.
+/// A dense index into [`View::members`], which lets a frontend store per-member data in a parallel `Vec`. Valid only
+/// for the view that returned it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct MemberIndex(u16);
 
@@ -58,55 +58,55 @@ impl MemberIndex {
     }
 }
 
-/// The members that answer for a partition, and the stamps of valid entries.
+/// The members that serve a partition, and the stamps of valid entries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Route {
-    /// The partition asked about.
+    /// The partition.
     pub partition: Partition,
-    /// The member that answers for it.
+    /// The member that serves the partition.
     pub owner: Option<MemberIndex>,
-    /// The member that answers in place of an unreachable owner.
+    /// The member that serves the partition while the owner is unreachable.
     pub standby: Option<MemberIndex>,
     /// Entries of this tenure are valid.
     pub tenure: Tenure,
     /// Entries of this earlier tenure are valid too.
     pub inherits: Option<Tenure>,
-    /// Since when the owner owns it: later than the tenure if the partition was moved to it.
+    /// The epoch in which ownership began. Later than the tenure if the partition was moved.
     pub since: Epoch,
 }
 
-/// A partition on its way to another owner.
+/// A partition that is moving to a new owner.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Moving {
     /// The partition.
     pub partition: Partition,
-    /// Its present owner.
+    /// The current owner.
     pub from: NodeId,
-    /// Its next owner.
+    /// The target of the move.
     pub to: NodeId,
-    /// Its future tenure.
+    /// The tenure after the move.
     pub tenure: Tenure,
 }
 
 /// The role of a member for a partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Role {
-    /// It answers for it.
+    /// Serves the partition.
     Owner,
-    /// It answers in place of an unreachable owner.
+    /// Serves the partition while the owner is unreachable.
     Standby,
-    /// It answers `NotOwner`.
+    /// Responds with `NotOwner`.
     Neither,
 }
 
-/// A [`Route`] as the view stores it: half a cache line, and never across two.
+/// The stored form of a [`Route`]: half a cache line, aligned so that it never straddles two.
 #[derive(Clone, Copy, Debug)]
 #[repr(align(32))]
 struct Slot {
     owner: Option<MemberIndex>,
     standby: Option<MemberIndex>,
     tenure: Tenure,
-    /// 0 is none: no partition was owned before the first epoch.
+    /// 0 means `None`, because epochs start at 1.
     inherits: Tenure,
     since: Epoch,
 }
@@ -114,14 +114,13 @@ struct Slot {
 const _: () = assert!(size_of::<Slot>() == 32);
 
 impl View {
-    /// The view of this topology.
+    /// Builds a view of this topology.
     ///
-    /// A member that is down may still own partitions here: its requests go to the standby until
-    /// the topology says otherwise.
+    /// A down member can still own partitions. Its requests go to the standby until they are reassigned.
     ///
     /// # Errors
     ///
-    /// All mistakes in the parts, at once.
+    /// Returns all validation errors.
     pub fn new(
         cluster: impl Into<Arc<str>>,
         epoch: Epoch,
@@ -233,19 +232,19 @@ impl View {
         self.epoch
     }
 
-    /// Every member, up or down, in ascending order of their ids.
+    /// All members regardless of status, sorted by ID.
     #[must_use]
     pub fn members(&self) -> &[Member] {
         &self.members
     }
 
-    /// The member of this id.
+    /// Looks up a member by ID.
     #[must_use]
     pub fn member(&self, id: NodeId) -> Option<&Member> {
         self.index_of(id).map(|index| self.at(index))
     }
 
-    /// The index of the member of this id in [`members`](Self::members). A binary search.
+    /// Finds a member's index in [`members`](Self::members) by binary search.
     #[must_use]
     pub fn index_of(&self, id: NodeId) -> Option<MemberIndex> {
         index_of(&self.members, id)
@@ -262,12 +261,12 @@ impl View {
         &self.members[index.get()]
     }
 
-    /// Every group, in ascending order of their ids.
+    /// All groups, sorted by ID.
     pub fn groups(&self) -> impl ExactSizeIterator<Item = &Arc<Group>> {
         self.groups.iter()
     }
 
-    /// The group of this id. A binary search.
+    /// Looks up a group by ID, using binary search.
     #[must_use]
     pub fn group(&self, id: GroupId) -> Option<&Arc<Group>> {
         let place = self
@@ -277,20 +276,20 @@ impl View {
         Some(&self.groups[place])
     }
 
-    /// The group of this name.
+    /// Looks up a group by name.
     #[must_use]
     pub fn group_by_name(&self, name: &str) -> Option<&Arc<Group>> {
         self.groups_by_name.get(name)
     }
 
-    /// The members that answer for a key: one load from an array.
+    /// Returns the route of a key, with a single array lookup.
     #[must_use]
     #[inline]
     pub fn route(&self, hash: KeyHash) -> Route {
         self.route_of(hash.partition())
     }
 
-    /// The members that answer for a partition.
+    /// Returns the route of a partition.
     ///
     /// # Panics
     ///
@@ -315,7 +314,7 @@ impl View {
         }
     }
 
-    /// Whether the standby of a partition keeps copies, and since when.
+    /// Whether a partition's standby stores copies, and since which epoch.
     ///
     /// # Panics
     ///
@@ -346,8 +345,7 @@ impl View {
         partitions().map(|partition| self.route_of(partition))
     }
 
-    /// Among the partitions that `node` owns, the latest epoch since when it owns one, or since when the
-    /// copies of one count; 0 if it owns none.
+    /// The latest ownership or copies epoch among the partitions that `node` owns; 0 if it owns none.
     #[must_use]
     pub fn latest_since(&self, node: NodeId) -> Epoch {
         let Some(own) = self.index_of(node) else {
@@ -383,15 +381,14 @@ impl View {
         }
     }
 
-    /// The member that loads a key when its owner and its standby are both unreachable. Of the members that
-    /// `is_reachable` accepts, it is the one with the highest [score](rendezvous::score); members that are up
-    /// come before all others.
+    /// Selects the member that loads a key when its owner and standby are both unreachable: the reachable member with
+    /// the highest [score](rendezvous::score), preferring members that are up.
     ///
-    /// A member that is not up is asked all the same if no other is reachable: a frontend on its side of a
-    /// network partition reaches it first, and values that a last resort loads are never kept.
+    /// A member that is not up is used if no other is reachable, as when it is on the frontend's side of a network
+    /// partition. This is safe because a last resort never caches values.
     ///
-    /// The owner and the standby are not left out: only the caller knows that they are unreachable, so
-    /// `is_reachable` must reject them. It is called for few members, in no particular order.
+    /// The owner and standby are not excluded, so `is_reachable` must reject them. It is called for only a few members,
+    /// in no particular order.
     #[must_use]
     pub fn last_resort(
         &self,
@@ -402,7 +399,7 @@ impl View {
         for member in self.members.iter() {
             let is_up = member.status == MemberStatus::Up;
             let rank = (is_up, rendezvous::score(hash, member.id));
-            // Members come in ascending order, so of equal scores the lower id wins.
+            // Members are sorted, so ties go to the lower ID.
             let is_better = best.is_none_or(|(highest, _)| rank > highest);
             if is_better && is_reachable(member.id) {
                 best = Some((rank, member));

@@ -1,7 +1,7 @@
-//! How a member stands to a partition, and which entries are valid there. Pure.
+//! A member's role in a partition, and the stamps of valid entries. Pure.
 //!
-//! A node looks at its view once for each call ([`View::standing`]). [`Stamps`] are made here and nowhere else, so
-//! that a read, the load that it begins and an operator's question never differ about what is valid.
+//! A node reads its view once per request ([`View::standing`]). [`Stamps`] are built only here, so that reads, loads
+//! and operator queries agree on which entries are valid.
 
 use branches::prefetch_read_data;
 
@@ -10,21 +10,21 @@ use crate::ids::{Generation, NodeId, Partition, Tenure};
 use crate::topology::model::group::Group;
 use crate::topology::model::partitions::Copies;
 
-/// What a view says of one member and one partition.
+/// A member's role in a partition, with the partition's route and copies.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Standing {
-    /// The members that answer for the partition.
+    /// The members that serve the partition.
     pub route: Route,
-    /// Whether the standby keeps copies, and since when.
+    /// Whether the standby stores copies, and since which epoch.
     pub copies: Copies,
     /// The member's role.
     pub role: Role,
 }
 
-/// What is valid of a group in a partition, by one view.
+/// The stamps of a group's valid entries in one partition and view.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Stamps {
-    /// The partition's tenure: what is loaded now will carry it.
+    /// The partition's tenure, with which new entries are stamped.
     pub tenure: Tenure,
     /// An earlier tenure whose entries stay valid.
     pub inherits: Option<Tenure>,
@@ -35,7 +35,7 @@ pub struct Stamps {
 }
 
 impl Stamps {
-    /// The stamps of a group that is gone: nothing is valid, and nothing that is loaded is kept.
+    /// The stamps of a removed group: no entry is valid, and loaded values are not cached.
     pub const NOTHING: Self = Self {
         tenure: Tenure(u64::MAX),
         inherits: None,
@@ -51,7 +51,7 @@ impl Stamps {
 }
 
 impl Standing {
-    /// What is valid of `group` there.
+    /// Returns the valid stamps for `group` in this partition.
     #[must_use]
     #[inline]
     pub fn stamps(&self, group: &Group) -> Stamps {
@@ -60,7 +60,7 @@ impl Standing {
 }
 
 impl View {
-    /// How `node` stands to `partition`; panics as [`route_of`](Self::route_of) does.
+    /// Returns the role of `node` in `partition`, with its route; panics as [`route_of`](Self::route_of) does.
     #[must_use]
     #[inline]
     pub fn standing(&self, node: NodeId, partition: Partition) -> Standing {
@@ -72,7 +72,7 @@ impl View {
         }
     }
 
-    /// Has the processor fetch what [`standing`](Self::standing) reads. Both tables together exceed its L1 cache.
+    /// Prefetches the data that [`standing`](Self::standing) reads. The two tables together exceed the L1 cache.
     #[inline]
     pub(crate) fn prefetch_standing(&self, partition: Partition) {
         let index = usize::from(partition.0);
@@ -80,7 +80,7 @@ impl View {
         prefetch_read_data::<_, 0>(self.copies.as_ptr().wrapping_add(index));
     }
 
-    /// What is valid of `group` in `partition`, for any member; panics as [`route_of`](Self::route_of) does.
+    /// Returns the valid stamps for `group` in `partition`; panics as [`route_of`](Self::route_of) does.
     #[must_use]
     #[inline]
     pub fn stamps(&self, partition: Partition, group: &Group) -> Stamps {

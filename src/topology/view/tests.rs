@@ -1,4 +1,4 @@
-//! Claims about the view, and the frozen order of the last resort.
+//! View tests, including the golden order of last resorts.
 
 use std::fmt::Write as _;
 use std::time::Duration;
@@ -58,7 +58,7 @@ fn view(members: Vec<Member>) -> View {
     View::new("test", Epoch(1), members, &table, vec![]).unwrap()
 }
 
-/// A sequence of hashes that reaches every partition alike.
+/// A sequence of hashes that is uniformly distributed over the partitions.
 fn hashes(count: u64) -> impl Iterator<Item = KeyHash> {
     (1..=count).map(|n| KeyHash(n.wrapping_mul(0x9e37_79b9_7f4a_7c15)))
 }
@@ -190,7 +190,7 @@ fn a_member_that_is_down_may_still_own_but_is_the_last_of_last_resorts() {
             .any(|route| view.at(route.owner.unwrap()).id == NodeId(1))
     );
     assert!(hashes(100).all(|hash| view.last_resort(hash, |_| true).unwrap().id == NodeId(2)));
-    // It is the last resort if no other member is reachable.
+    // The down member is the last resort if no other is reachable.
     let alone = |id| id == NodeId(1);
     assert!(hashes(100).all(|hash| view.last_resort(hash, alone).unwrap().id == NodeId(1)));
 }

@@ -1,14 +1,15 @@
-//! Tests of the autopilot, as pairs of facts that a leader knows and the steps that follow.
+//! Data-driven autopilot tests.
 //!
-//! Each file of tests/data/autopilot is such a pair: lines of facts, a line `---`, and the steps that are
-//! taken until there is none to take. `GCACHE_BLESS=1` writes the steps. The facts:
+//! Each file in tests/data/autopilot has input lines, a `---` separator, and the steps that the autopilot takes until
+//! it converges. `GCACHE_BLESS=1` regenerates the steps. The input lines are:
 //!
-//! - `leader ID`, `voters 3|5` (wanted), `members COUNT` (all up, in one zone, learners, heard and caught
-//!   up), `unassigned` (the founder still owns everything), `failed-over MS` (ago), `paused` (the ring);
-//! - `member IDS WORD…` with any of `zone=Z`, `voter`, `none` (in no quorum), `joining`, `leaving`, `left`
-//!   (it was leaving before it was down), `down`, `back` (renews), `replaced`, `leaves-on-term`, `unlisted`,
-//!   `votes-last`, `lag=ENTRIES`, `heard=TICKS` (ago), `never` (heard), `snapshot` (is sent one, or probed), `stable=MS`
-//!   (how long it has been caught up; 60000 by default).
+//! - `leader ID`, `voters 3|5` (target count), `members COUNT` (by default up, responsive and caught-up learners in one
+//!   zone), `unassigned` (the bootstrap node still owns all partitions), `failed-over MS` (time since the last
+//!   failover), `paused` (the ring is paused);
+//! - `member IDS OPTION…` with any of `zone=Z`, `voter`, `none` (not in the Raft configuration), `joining`, `leaving`,
+//!   `left` (was leaving before it went down), `down`, `back` (is renewing again), `replaced`, `leaves-on-term`,
+//!   `unlisted`, `votes-last`, `lag=ENTRIES`, `heard=TICKS` (time since last contact), `never` (no contact), `snapshot`
+//!   (in the snapshot or probe state), `stable=MS` (time caught up; default 60000).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
@@ -26,13 +27,13 @@ use crate::topology::model::quorum::{Progress, Quorum};
 use crate::topology::moves::{MoveBook, MoveReport};
 use crate::topology::state::{Founding, State};
 
-/// The most steps of a case: one with more goes round in circles.
+/// A case that needs more steps than this is assumed not to converge.
 const STEPS_MAX: usize = 20;
 
 const LAST_INDEX: u64 = 10_000;
 const NOW: Millis = Millis(1_000_000);
 
-/// The facts of a file.
+/// The parsed input of a test file.
 struct Case {
     leader: NodeId,
     wanted: usize,
@@ -44,7 +45,7 @@ struct Case {
     failed_over: Option<Millis>,
 }
 
-/// A member as a file describes it.
+/// The options of a `member` line.
 #[derive(Clone)]
 struct Words(BTreeMap<String, String>);
 
@@ -75,7 +76,7 @@ fn joiner(id: u64, words: &Words) -> Joiner {
     }
 }
 
-/// Reads the facts of a file.
+/// Parses the input section of a test file.
 fn case(text: &str) -> Case {
     let mut members: Vec<Words> = Vec::new();
     let (mut leader, mut wanted, mut failed_over, mut is_assigned) = (NodeId(1), 3, None, true);
@@ -130,7 +131,7 @@ fn case(text: &str) -> Case {
 }
 
 impl Case {
-    /// Adds what the leader knows of a member beside the state.
+    /// Records the leader's non-replicated information about a member.
     fn know(&mut self, id: NodeId, words: &Words) {
         if !words.has("none") {
             self.progress.push(Progress {
@@ -152,7 +153,7 @@ impl Case {
         }
     }
 
-    /// A member renews, and has the connections that it may have.
+    /// Records a renewal in which the member complies with its connection share.
     fn hear(&mut self, id: NodeId) {
         let renewal = Renewal {
             member: id,
@@ -203,7 +204,7 @@ impl Case {
         }
     }
 
-    /// Takes a step as if it were committed. Returns it in words.
+    /// Applies a step as if it were committed, and returns its description.
     fn take(&mut self, step: Step) -> String {
         match step {
             Step::Propose(command) => {
@@ -244,7 +245,7 @@ impl Case {
                     });
                     let is_peer = self.progress.iter().any(|peer| peer.node == id);
                     if !is_peer && role == QuorumRole::Learner {
-                        // The member gets the log from now on, and catches up at once.
+                        // The new learner catches up immediately.
                         self.progress.push(Progress {
                             node: id,
                             matched: LAST_INDEX,
@@ -265,7 +266,7 @@ impl Case {
         }
     }
 
-    /// All steps until there is none to take, and what each member owns then.
+    /// Runs to convergence. Returns the steps, followed by each member's partition count.
     fn steps(mut self) -> String {
         let mut steps = String::new();
         for _ in 0..STEPS_MAX {

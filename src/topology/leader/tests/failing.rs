@@ -1,11 +1,11 @@
-//! Whoever wants a member failed over, it has no lease when it is.
+//! Tests that a removal never fails over a member that may hold a lease.
 
 use super::*;
 use crate::topology::commands::Resume;
 use crate::topology::fixtures::named;
 
-/// The leader of five members, the last of which is down, has started again and is being removed by an operator: its
-/// Raft was not heard yet. The question that the removal waits for.
+/// Sets up five members. Member 5 was failed over, has restarted without making Raft contact, and is being removed.
+/// Also returns the removal's pending leadership check.
 fn removal_of_one_that_comes_back() -> (Desk, Question) {
     let mut desk = Desk::of(5);
     desk.renew(&[1, 2, 3, 4, 5]);
@@ -33,7 +33,7 @@ fn removal_of_one_that_comes_back() -> (Desk, Question) {
     (desk, question)
 }
 
-/// Member 5 renews, and a quorum confirms at once.
+/// Renews member 5's lease, with an immediately successful leadership check.
 fn renew_again(desk: &mut Desk) -> Answer {
     let renewal = Renewal {
         incarnation: Incarnation(2),
@@ -68,7 +68,7 @@ fn a_member_that_a_removal_takes_down_gets_no_lease_meanwhile() {
     assert!(takes_it_down(&step), "{step:?}");
     let answer = renew_again(&mut desk);
     assert!(matches!(answer, Answer::Refused(_)), "{answer:?}");
-    // Nobody learns the outcome: it may still be applied.
+    // The outcome is unknown, so the failover may still be applied.
     desk.end(Outcome::Unknown);
     let answer = renew_again(&mut desk);
     assert!(matches!(answer, Answer::Refused(_)), "{answer:?}");
@@ -82,7 +82,7 @@ fn a_member_that_has_a_lease_is_not_taken_down_by_a_removal() {
     let step = desk.confirm(question);
     assert!(!takes_it_down(&step), "{step:?}");
     assert!(!takes_it_down(&desk.look()));
-    // It is silent again: once its lease is over, the removal goes on.
+    // The member stops renewing, and the removal proceeds once its lease expires.
     desk.now = desk.now.plus(DOWN_MS);
     desk.renew(&[1, 2, 3, 4]);
     let mut effects = desk.look();

@@ -1,9 +1,9 @@
-//! Claims about a leader while operators change the times of leases.
+//! Leader tests for lease timing changes.
 
 use super::*;
 use crate::topology::commands::SetTiming;
 
-/// A leader of a cluster in which the times may be set.
+/// A leader of a version 3 cluster, which supports timing changes.
 fn desk() -> Desk {
     let mut desk = Desk::of(3);
     desk.state = {

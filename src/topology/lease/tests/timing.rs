@@ -1,9 +1,9 @@
-//! Claims about leases and the book while operators change the times.
+//! Lease tests for timing changes.
 
 use super::*;
 use crate::topology::model::timing::Timing;
 
-/// Sets the times in `state`, as an operator's command does.
+/// Sets the timing in `state`, as `Command::SetTiming` does.
 fn set(state: &mut State, lease_ms: u64, down_ms: u64) {
     let epoch = Epoch(state.epoch.0 + 1);
     state.timing = state.timing.set(lease_ms, down_ms, epoch);
@@ -15,7 +15,7 @@ fn lower_down(state: &mut State) {
     state.epoch = Epoch(state.epoch.0 + 1);
 }
 
-/// The members of a round, each with the length of its lease.
+/// Runs a round, and returns the member and lease duration of each grant.
 fn granted(book: &mut LeaseBook, now: u64, state: &State, members: &[u64]) -> Vec<(u64, u64)> {
     for member in members {
         let arrived = book.arrived(renewal(*member, now, state.epoch()), state);
@@ -32,7 +32,7 @@ fn granted(book: &mut LeaseBook, now: u64, state: &State, members: &[u64]) -> Ve
 #[test]
 fn a_lease_is_as_long_as_its_grant_says() {
     let mut lease = Lease::new(NodeId(1), Incarnation(1));
-    // When the renewal was sent, how long its lease is, and the end of the lease after it.
+    // (send time, lease duration, expected expiry)
     let table = [
         (100, 2_000, 2_100),
         (200, 10_000, 10_200),
@@ -51,7 +51,7 @@ fn a_lease_is_as_long_as_its_grant_says() {
 
 #[test]
 fn a_short_lease_is_renewed_more_often_and_waited_for_less_long() {
-    // The length, the time between two renewals, and how long an answer may take.
+    // (lease duration, renewal interval, renewal timeout)
     let table = [
         (1_000, 250, 1_000),
         (1_500, 375, 1_500),
@@ -127,13 +127,13 @@ fn the_down_time_is_lowered_once_every_longer_lease_is_over() {
         assert!(!book.are_older_over(Millis(now), &state), "{now}");
     }
     assert!(book.are_older_over(Millis(22_000), &state));
-    // Until then the old down time was in force: member 3 has the lease of 9,999, and no other.
+    // The old down timeout applied until then. Member 3 last renewed at 9,999.
     assert_eq!(book.down(Millis(19_998), &state), None);
     lower_down(&mut state);
     assert_eq!(book.down(Millis(22_000), &state), Some(NodeId(3)));
 }
 
-/// Its predecessor granted by the times before.
+/// The previous leader may have granted leases under the old timing.
 #[test]
 fn a_new_leader_lowers_the_down_time_one_down_time_after_its_first_commit() {
     let mut state = cluster(3);
@@ -162,7 +162,7 @@ fn times_that_are_set_again_are_waited_for_anew() {
     assert!(book.are_older_over(Millis(19_500), &state));
 }
 
-/// What was settled is settled: the leases of other leaders do not begin to run again.
+/// The settled epoch never regresses: expired leases from previous leaders stay expired.
 #[test]
 fn a_longer_down_time_takes_nothing_back() {
     let mut state = cluster(3);
@@ -172,7 +172,7 @@ fn a_longer_down_time_takes_nothing_back() {
     set(&mut state, 60_000, 90_000);
     round(&mut book, 3_500, &state, &[1, 2, 3]);
     assert_eq!(book.settled(Millis(3_500), &state), state.epoch());
-    // But what a member may hold from now on is waited for longer.
+    // Later epochs wait for the longer timeout.
     let before = state.epoch();
     state.apply(&status(3, MemberStatus::Leaving)).unwrap();
     round(&mut book, 4_000, &state, &[1, 2]);

@@ -1,4 +1,4 @@
-//! Tests of which standbys lose copies and get them back, and of which inherit them.
+//! Tests of disabling, re-enabling and inheriting standby copies.
 
 use super::*;
 use crate::hash::PARTITIONS;
@@ -12,7 +12,7 @@ fn applied(state: &mut State, plan: impl FnOnce(&State) -> Option<Command>) {
     state.apply(&command).unwrap();
 }
 
-/// A cluster of three members with a group of two copies.
+/// A three-member cluster with a group that has `copies = 2`.
 fn copied() -> State {
     let mut state = cluster(3);
     let spec = GroupSpec {
@@ -78,7 +78,7 @@ fn an_unheard_standby_loses_its_copies_of_that_owner_and_no_others() {
     assert_eq!(next(&mut book, &state, 9_999), None);
     applied(&mut state, |state| next(&mut book, state, 10_000));
     assert_eq!((pair(&state), all(&state)), (its, before));
-    // The report is about earlier copies.
+    // The report refers to an earlier copies epoch, and is ignored.
     assert_eq!(next(&mut book, &state, 10_100), None);
 }
 

@@ -1,4 +1,4 @@
-//! Notes who has changed what.
+//! Appends records to the audit log.
 
 use std::sync::Arc;
 
@@ -11,7 +11,7 @@ use crate::topology::model::audit::{
 };
 use crate::topology::state::State;
 
-/// Carries out what somebody has ordered, if anything, and notes it.
+/// Applies the wrapped command, if any, and appends its audit record.
 pub(super) fn carry_out(state: &mut State, audited: &Audited) -> Result<Change, Refusal> {
     let Audited {
         who,
@@ -31,7 +31,7 @@ pub(super) fn carry_out(state: &mut State, audited: &Audited) -> Result<Change, 
     Ok(change)
 }
 
-/// Notes what a member does by itself, or the leader for it.
+/// Appends an audit record for a member's join or removal.
 pub(super) fn note_member(state: &mut State, command: &Command, name: Option<Arc<str>>) {
     let (name, what) = match command {
         Command::Join(joiner) => (joiner.name.clone(), "joined"),
@@ -43,7 +43,7 @@ pub(super) fn note_member(state: &mut State, command: &Command, name: Option<Arc
     }
 }
 
-/// The name of the member that a command removes, as long as it is there.
+/// Returns the name of the member that `command` removes. Must be called before the command is applied.
 pub(super) fn removed(state: &State, command: &Command) -> Option<Arc<str>> {
     match command {
         Command::RemoveMember(id) => name(state, *id),

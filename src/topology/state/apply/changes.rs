@@ -163,7 +163,7 @@ fn start(
         restores: state.databases.restores,
         at_unix_ms: record.at_unix_ms,
     };
-    // A command makes one epoch, even if the observation makes one too.
+    // A command increments the epoch only once, even if the observation also increments it.
     let epoch = state.epoch;
     databases::observe(state, &observation)?;
     state.epoch = epoch;
@@ -229,7 +229,7 @@ pub(super) fn define(state: &mut State, id: GroupId, before: Option<&GroupSpec>)
     }
 }
 
-/// Makes every followed group start again, after the database was replaced or restored. The caller makes the epoch.
+/// Restarts every followed group after the database was replaced or restored. The caller increments the epoch.
 pub(super) fn restart_all(state: &mut State) {
     let definition = next_epoch(state);
     for progress in state.changes.groups.values_mut() {

@@ -1,4 +1,4 @@
-//! The effect of commands on the connections that members have to the origin. Pure.
+//! Applies commands that change the origin connection budget and its shares. Pure.
 
 use super::epoch::{bump, check_epoch, next_epoch};
 use crate::topology::commands::refusal::Refusal;
@@ -6,25 +6,25 @@ use crate::topology::commands::{Change, SHARES_VERSION, ShareConnections};
 use crate::topology::model::connections::{SPARE, Share, least, mistake};
 use crate::topology::state::State;
 
-/// Returns how many connections belong to no member.
+/// Returns the number of unallocated connections.
 pub(super) fn free(state: &State) -> u32 {
     let free = u64::from(state.connections).saturating_sub(held(state));
     u32::try_from(free).unwrap_or(u32::MAX)
 }
 
-/// Returns how many connections the members may have now.
+/// Returns the total number of connections that the members may have open.
 fn held(state: &State) -> u64 {
     let shares = state.members.values().map(|member| member.share.held);
     shares.map(u64::from).sum()
 }
 
-/// Begins to share connections, if `version` is the first in use that does: each member gets the same.
+/// Initializes equal shares if finalizing `version` enables the shared budget.
 pub(super) fn begin(state: &mut State, version: u32) {
     if state.shares_connections() || version < SHARES_VERSION {
         return;
     }
     let members = state.members.len();
-    // Nobody is left without one who has had some until now.
+    // Every existing member must keep at least one connection.
     state.connections = state.connections.max(least(members));
     let all = (state.connections - SPARE) as usize;
     let most = Share::first(u32::MAX, state.epoch).most;
@@ -38,7 +38,7 @@ pub(super) fn begin(state: &mut State, version: u32) {
     }
 }
 
-/// Sets how many connections all members together may have. Where it is less than they have, their shares shrink.
+/// Sets the budget. If the current shares exceed it, the leader shrinks them later.
 pub(super) fn set(state: &mut State, most: u32) -> Result<Change, Refusal> {
     if let Some(mistake) = mistake(most, state.members.len()) {
         return Err(Refusal::BadConnections(mistake));
@@ -50,7 +50,7 @@ pub(super) fn set(state: &mut State, most: u32) -> Result<Change, Refusal> {
     Ok(bump(state))
 }
 
-/// Gives members other shares. What they may have together never grows above what they may have.
+/// Updates the members' shares. Refuses any increase that would leave the total above the budget.
 pub(super) fn share(state: &mut State, plan: &ShareConnections) -> Result<Change, Refusal> {
     check_epoch(state, plan.expected)?;
     let (before, since) = (held(state), next_epoch(state));

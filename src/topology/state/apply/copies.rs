@@ -1,4 +1,4 @@
-//! Changes of copies: whether standbys keep them, and since when they count. Pure.
+//! Applies changes to standby copies. Pure.
 
 use std::sync::Arc;
 
@@ -9,7 +9,7 @@ use crate::topology::commands::{Change, CopiesRun};
 use crate::topology::model::partitions::{Assignment, Copies, PartitionTable};
 use crate::topology::state::State;
 
-/// Sets whether standbys keep copies from now on. Copies that they kept before are void.
+/// Enables or disables standby copies. Either change invalidates the existing copies.
 pub(super) fn set(state: &mut State, runs: &[CopiesRun]) -> Result<Change, Refusal> {
     let mut table = state.table.clone();
     let wanted = state.has_copies();
@@ -39,8 +39,8 @@ pub(super) fn set(state: &mut State, runs: &[CopiesRun]) -> Result<Change, Refus
     Ok(take(state, table))
 }
 
-/// Makes all copies count anew, or drops them if no group has two: a standby that begins to receive the
-/// deletes of a group has not received the earlier ones.
+/// Starts a new copies epoch for all partitions, or disables copies if no group has `copies = 2`. A standby has missed
+/// the earlier invalidations of a newly replicated group.
 pub(super) fn renew(state: &mut State) {
     let (at, wanted) = (next_epoch(state), state.has_copies());
     let table = PartitionTable::from_fn(|partition| {

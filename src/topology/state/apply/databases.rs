@@ -1,4 +1,4 @@
-//! The effect of commands on the remembered system identifiers and timelines. Pure.
+//! Applies commands that change the recorded system identifiers and timelines. Pure.
 
 use super::epoch::bump;
 // An import cycle: the start of a followed group records a timeline, and a new timeline stops followed groups.
@@ -20,7 +20,7 @@ pub(super) fn apply(state: &mut State, command: &DatabaseCommand) -> Result<Chan
 }
 
 /// Only an unknown system identifier resets the groups, so two databases that alternate cause one reset. A timeline is
-/// not part of the topology and makes no epoch, unless it stops followed groups.
+/// not part of the topology and does not increment the epoch, unless it stops followed groups.
 pub(super) fn observe(state: &mut State, observation: &Observation) -> Result<Change, Refusal> {
     let reporter = state.known(observation.reporter)?.name.clone();
     let databases = &mut state.databases;

@@ -1,27 +1,27 @@
-//! The epochs and tenures that commands make, and the check that a plan is for the present epoch. Pure.
+//! Epoch and tenure allocation, and detection of stale plans. Pure.
 
 use crate::ids::{Epoch, Tenure};
 use crate::topology::commands::Change;
 use crate::topology::commands::refusal::Refusal;
 use crate::topology::state::State;
 
-/// The epoch that the command under way makes.
+/// The epoch that the current command creates.
 pub(in crate::topology) fn next_epoch(state: &State) -> Epoch {
     Epoch(state.epoch.0 + 1)
 }
 
-/// The tenure of the partitions that the command under way assigns.
+/// The tenure of the partitions that the current command assigns.
 pub(super) fn next_tenure(state: &State) -> Tenure {
     Tenure(next_epoch(state).0)
 }
 
-/// Makes the next epoch.
+/// Increments the epoch.
 pub(super) fn bump(state: &mut State) -> Change {
     state.epoch = next_epoch(state);
     Change::Epoch(state.epoch)
 }
 
-/// Checks that a plan was made for the present epoch.
+/// Checks that a plan is based on the current epoch.
 pub(super) fn check_epoch(state: &State, expected: Epoch) -> Result<(), Refusal> {
     let found = state.epoch;
     if expected == found {

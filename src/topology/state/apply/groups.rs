@@ -1,7 +1,7 @@
-//! Changes of groups: they are created, changed, removed and reset. Pure.
+//! Applies commands that create, update, remove and reset groups. Pure.
 //!
-//! Ids and generations only grow. A name that comes back gets a new id, so that entries of the earlier group
-//! of that name are never found.
+//! IDs and generations are monotonic. A recreated group gets a new ID, so entries of an earlier group with the same
+//! name never match.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -17,17 +17,17 @@ use crate::topology::model::rules::{MAX_GROUPS, is_group_name, wrong_field};
 use crate::topology::state::specs::{Pool, Specs, text_bytes};
 use crate::topology::state::{KEPT_REVISIONS, Revision, State};
 
-/// The longest note of a revision.
+/// The maximum length of a revision note.
 pub(in crate::topology) const MAX_NOTE_BYTES: usize = 256;
 
-/// The most bytes of text of all groups together: they are a part of every topology, and fit in one entry of
-/// the log.
+/// The maximum total text size of all group definitions, which are sent with every topology and must fit in one Raft
+/// entry.
 const MAX_SET_BYTES: usize = 512 << 10;
 
-/// The most bytes of text of the revisions before the latest, each spec counted once.
+/// The maximum total text size of the earlier revisions, counting each distinct spec once.
 const MAX_HISTORY_BYTES: usize = 1 << 20;
 
-/// Makes the next revision of the groups.
+/// Creates the next revision of the groups.
 pub(super) fn set(state: &mut State, set: &SetGroups) -> Result<Change, Refusal> {
     check(state, set)?;
     let before = state.revisions.last();
@@ -90,7 +90,7 @@ fn copied(state: &State) -> BTreeMap<GroupId, u8> {
     groups.map(|group| (group.id, group.spec.copies)).collect()
 }
 
-/// Checks that the command is for this state and names each group once.
+/// Checks that the command is based on the current revision, is valid, and lists each group once.
 fn check(state: &State, set: &SetGroups) -> Result<(), Refusal> {
     let found = state.revision();
     if set.expected != found {
@@ -135,7 +135,7 @@ pub(in crate::topology) fn check_spec(name: &Arc<str>, spec: &GroupSpec) -> Resu
     }
 }
 
-/// Checks that all groups together are within their bounds.
+/// Checks the limits on the number and total size of the groups.
 pub(in crate::topology) fn check_set(specs: &Specs) -> Result<(), Refusal> {
     if specs.len() > MAX_GROUPS {
         return Err(Refusal::TooManyGroups(specs.len()));
@@ -153,8 +153,7 @@ pub(in crate::topology) fn check_set(specs: &Specs) -> Result<(), Refusal> {
     Ok(())
 }
 
-/// Creates a group or changes it. Only another source makes its entries void, because they may be of other
-/// rows.
+/// Creates or updates a group. Only a source change invalidates its entries, because keys may map to different rows.
 fn upsert(
     state: &mut State,
     name: &Arc<str>,
@@ -190,7 +189,7 @@ fn upsert(
     Ok((id, generation))
 }
 
-/// Makes every entry of a group void.
+/// Invalidates every entry of a group.
 pub(super) fn reset(state: &mut State, group: &GroupRef) -> Result<Change, Refusal> {
     let id = match group {
         GroupRef::Name(name) => by_name(state, name)?,
@@ -237,7 +236,7 @@ pub(super) fn raise_generation(state: &mut State, id: GroupId) -> Result<Generat
     Ok(next)
 }
 
-/// Drops the oldest revisions beyond the bounds; never the latest.
+/// Drops the oldest revisions that exceed the count or size limit. The latest is always retained.
 fn forget(revisions: &mut Vec<Revision>) {
     let mut pool = Pool::default();
     let mut bytes = 0;

@@ -1,4 +1,4 @@
-//! Changes of members: they join, start again, change their status and are removed. Pure.
+//! Applies membership commands: joins, restarts, status changes and removals. Pure.
 
 use std::sync::Arc;
 
@@ -14,11 +14,11 @@ use crate::topology::model::member::{
 use crate::topology::model::rules::{is_host, is_name};
 use crate::topology::state::{KEPT_TOMBSTONES, State};
 
-/// What a name is.
+/// The valid name format, for error messages.
 const NAME: &str =
     "a name of 1 to 63 characters from a-z 0-9 . - that starts and ends with a letter or digit";
 
-/// Checks whether a node's description of itself is valid.
+/// Validates a node's metadata.
 pub(in crate::topology) fn check_joiner(joiner: &Joiner) -> Result<(), Refusal> {
     let name = NAME;
     let host = "an IP address or a DNS name";
@@ -64,7 +64,7 @@ pub(in crate::topology) fn check_joiner(joiner: &Joiner) -> Result<(), Refusal> 
     Ok(())
 }
 
-/// Checks whether a node has the settings of the cluster.
+/// Checks that a node's settings match the cluster's.
 pub(in crate::topology) fn check_settings(ours: &Agreed, joiner: &Joiner) -> Result<(), Refusal> {
     let theirs = &joiner.settings;
     let number = |ours: u64, theirs: u64| (ours.to_string(), theirs.to_string());
@@ -92,7 +92,7 @@ pub(in crate::topology) fn check_settings(ours: &Agreed, joiner: &Joiner) -> Res
     Ok(())
 }
 
-/// Checks whether `name` may be the name of a cluster.
+/// Validates a cluster name.
 pub(in crate::topology) fn check_cluster_name(name: &str) -> Result<(), Refusal> {
     match is_name(name) {
         true => Ok(()),
@@ -104,7 +104,7 @@ pub(in crate::topology) fn check_cluster_name(name: &str) -> Result<(), Refusal>
     }
 }
 
-/// Checks that the configuration of a node asks for this cluster, if it has a name.
+/// Checks that a node's configured cluster name matches the cluster's, if it has one.
 pub(in crate::topology) fn check_name(state: &State, joiner: &Joiner) -> Result<(), Refusal> {
     let theirs = joiner.cluster_name.as_ref();
     match &state.cluster_name {
@@ -113,7 +113,7 @@ pub(in crate::topology) fn check_name(state: &State, joiner: &Joiner) -> Result<
     }
 }
 
-/// The refusal of a node whose configuration asks for the cluster `theirs`, or for none.
+/// Builds the refusal for a mismatched or missing cluster name.
 pub(in crate::topology) fn other_name(ours: &Arc<str>, theirs: Option<&Arc<str>>) -> Refusal {
     Refusal::OtherName {
         ours: ours.clone(),
@@ -121,7 +121,7 @@ pub(in crate::topology) fn other_name(ours: &Arc<str>, theirs: Option<&Arc<str>>
     }
 }
 
-/// Checks whether a node may take part in this cluster at all.
+/// Checks that a node is compatible with this cluster.
 fn check(state: &State, joiner: &Joiner) -> Result<(), Refusal> {
     check_joiner(joiner)?;
     check_settings(&state.settings, joiner)?;
@@ -134,13 +134,12 @@ fn check(state: &State, joiner: &Joiner) -> Result<(), Refusal> {
     check_name(state, joiner)
 }
 
-/// Gives a node an id. A member of the same name that is down loses its name to it.
+/// Adds a node under a new ID. It replaces a down member with the same name.
 pub(super) fn join(state: &mut State, joiner: &Joiner) -> Result<Change, Refusal> {
     check(state, joiner)?;
     let holder = holder(state, &joiner.name).map(|record| (record.id, record.clone()));
     if let Some((id, record)) = &holder {
-        // This may be the same join again, because the first answer was lost. The node's address may have
-        // changed since.
+        // This may be a retry after a lost response, possibly from a new address.
         let status = record.status;
         let is_same = joiner.nonce != 0
             && joiner.nonce == record.nonce
@@ -181,7 +180,7 @@ pub(super) fn join(state: &mut State, joiner: &Joiner) -> Result<Change, Refusal
     Ok(Change::Joined(id))
 }
 
-/// The member that has this name now.
+/// The member that currently has this name.
 fn holder<'a>(state: &'a State, name: &Arc<str>) -> Option<&'a MemberRecord> {
     state
         .members
@@ -189,7 +188,7 @@ fn holder<'a>(state: &'a State, name: &Arc<str>) -> Option<&'a MemberRecord> {
         .find(|record| record.replaced_by.is_none() && record.name == *name)
 }
 
-/// Records a member's new start with its new description. If it was down or leaving, it has to come up again.
+/// Records a member's new incarnation and metadata. A down or leaving member returns to `Joining`.
 pub(super) fn resume(state: &mut State, resume: &Resume) -> Result<Change, Refusal> {
     let Resume { id, ref node } = *resume;
     let record = state.known(id)?.clone();
@@ -204,7 +203,7 @@ pub(super) fn resume(state: &mut State, resume: &Resume) -> Result<Change, Refus
             found: node.name.clone(),
         });
     }
-    // The member keeps the nonce of its directory; the nonce in the command does not count.
+    // The member keeps its original nonce; the nonce in the command is ignored.
     let status = match record.status {
         MemberStatus::Up => MemberStatus::Up,
         MemberStatus::Joining | MemberStatus::Leaving | MemberStatus::Down => MemberStatus::Joining,
@@ -252,7 +251,7 @@ pub(super) fn set_status(state: &mut State, set: &SetStatus) -> Result<Change, R
     Ok(bump(state))
 }
 
-/// Changes whether a member votes only when nothing else is left.
+/// Sets whether a member is a non-preferred voter.
 pub(super) fn set_voting(state: &mut State, set: &SetVoting) -> Result<Change, Refusal> {
     let SetVoting {
         id,
@@ -266,7 +265,7 @@ pub(super) fn set_voting(state: &mut State, set: &SetVoting) -> Result<Change, R
     Ok(bump(state))
 }
 
-/// Removes a member for ever.
+/// Removes a member permanently.
 pub(super) fn remove(state: &mut State, id: NodeId) -> Result<Change, Refusal> {
     let record = state.known(id)?;
     if state.quorum.contains(id) {

@@ -1,8 +1,7 @@
-//! The effect of each command on the state. Pure and deterministic: no clock, no randomness, no order except
-//! that of ids.
+//! Applies commands to the state. Pure and deterministic: no clocks or randomness, and iteration is in ID order.
 //!
-//! [`State::apply`](super::State::apply) calls the functions here with a state that it drops if the command
-//! is refused, so they never have to undo anything.
+//! [`State::apply`](super::State::apply) passes these functions a copy of the state and discards it if the command is
+//! refused, so they need no rollback.
 
 mod audit;
 mod changes;
@@ -27,10 +26,10 @@ pub(super) use groups::{MAX_NOTE_BYTES, check_set, check_spec};
 pub(super) use members::{check_cluster_name, check_joiner, check_settings};
 
 impl Founding {
-    /// Checks whether this can found a cluster.
+    /// Validates the bootstrap parameters.
     ///
     /// # Errors
-    /// What is wrong with the founder.
+    /// Fails if the bootstrap node's metadata or settings are invalid.
     pub fn check(&self) -> Result<(), Refusal> {
         check_joiner(&self.first)?;
         check_settings(&self.settings, &self.first)
@@ -38,25 +37,25 @@ impl Founding {
 }
 
 impl State {
-    /// Carries `command` out, or changes nothing at all. The result is the same on every node.
+    /// Applies `command` atomically. The result is the same on every node.
     ///
     /// # Errors
-    /// The reason why nothing was changed.
+    /// Returns the reason if the command is refused. The state is then unchanged.
     pub fn apply(&mut self, command: &Command) -> Result<Change, Refusal> {
         self.may_use(command)?;
         self.carry_out(command)
     }
 
-    /// Checks that commands of the version of `command` are in use: every member knows them, and if they are not
-    /// those of the oldest release, the operator has taken them into use.
+    /// Checks that the version of `command` is enabled: every member supports it and, if it is newer than the oldest
+    /// compatible release, the operator has finalized it.
     ///
     /// # Errors
-    /// They are not.
+    /// Fails if the version is unsupported or not finalized, or if `command` is an unnecessary finalization.
     pub fn may_use(&self, command: &Command) -> Result<(), Refusal> {
         let needs = command.version();
         self.must_know(needs)?;
         let in_use = self.version.max(UNFINALIZED_VERSION);
-        // Who orders it is no reason against it.
+        // An audit wrapper must not prevent a finalization.
         let ordered = match command {
             Command::Audited(audited) if self.version >= AUDIT_VERSION => {
                 audited.command.as_deref()
@@ -73,13 +72,12 @@ impl State {
         }
     }
 
-    /// Checks that every member knows commands of this version. The leader has checked it for the members
-    /// that it knew when it proposed the command; one that knows less may have joined before the command in
-    /// the log. A member whose executable cannot even read the command refuses it by this rule, as all others
-    /// do.
+    /// Checks that every member supports this command version. The leader checks before proposing, but an older
+    /// member's join may precede the command in the Raft log. A member that cannot decode the command uses this check
+    /// to refuse it, consistently with all other members.
     ///
     /// # Errors
-    /// A member does not know the version.
+    /// Fails if a member does not support the version.
     pub fn must_know(&self, needs: u32) -> Result<(), Refusal> {
         let known = self.known_version();
         match needs > known {
@@ -105,12 +103,12 @@ impl State {
         }
     }
 
-    /// [`apply`](Self::apply) without asking whether every member knows the command.
+    /// Like [`apply`](Self::apply), but skips the version check.
     ///
     /// # Errors
-    /// The reason why nothing was changed.
+    /// Returns the reason if the command is refused. The state is then unchanged.
     pub(crate) fn carry_out(&mut self, command: &Command) -> Result<Change, Refusal> {
-        // A clone is changed, so that a refusal half-way leaves no trace.
+        // Modify a clone, so that a refusal leaves no partial changes.
         let mut next = self.clone();
         let removed = audit::removed(&next, command);
         let change = apply_to(&mut next, command)?;
@@ -121,7 +119,7 @@ impl State {
     }
 }
 
-/// Carries `command` out on `state`.
+/// Dispatches `command` to its handler.
 fn apply_to(state: &mut State, command: &Command) -> Result<Change, Refusal> {
     match command {
         Command::Join(joiner) => members::join(state, joiner),
@@ -148,7 +146,7 @@ fn apply_to(state: &mut State, command: &Command) -> Result<Change, Refusal> {
     }
 }
 
-/// Takes a version into use, and gives the cluster its name if it has none.
+/// Finalizes a version, and sets the cluster name if there is none.
 fn finalize(state: &mut State, order: &Finalize) -> Result<Change, Refusal> {
     let version = order.version;
     if version <= UNFINALIZED_VERSION {
@@ -172,8 +170,8 @@ fn finalize(state: &mut State, order: &Finalize) -> Result<Change, Refusal> {
     }
 }
 
-/// Pauses or resumes the ring. This makes an epoch, so that a plan made before it is refused: once a pause is
-/// committed, no move begins.
+/// Pauses or resumes the ring. Incrementing the epoch invalidates earlier plans, so no move starts after a pause is
+/// committed.
 fn set_paused(state: &mut State, is_paused: bool) -> Change {
     if state.is_paused == is_paused {
         return Change::Nothing;

@@ -1,7 +1,7 @@
-//! Changes of owners and standbys: at once, by moves, or because a member failed. Pure.
+//! Applies partition assignments, moves and failovers. Pure.
 //!
-//! Tenures only grow: each new tenure is the epoch of the command that makes it, and every tenure in the
-//! table is of an earlier epoch.
+//! Tenures are monotonic: a new tenure is the epoch of the command that creates it, which is newer than every tenure in
+//! the table.
 
 use std::sync::Arc;
 
@@ -16,14 +16,14 @@ use crate::topology::model::member::MemberStatus;
 use crate::topology::model::partitions::{Assignment, PartitionTable, PendingMove};
 use crate::topology::state::State;
 
-/// Gives partitions other owners or standbys, at once.
+/// Reassigns owners or standbys immediately.
 pub(super) fn assign(state: &mut State, assign: &Assign) -> Result<Change, Refusal> {
     check_epoch(state, assign.expected)?;
     let table = assigned(state, &state.table, &assign.runs)?;
     Ok(take(state, table))
 }
 
-/// The table `before`, changed by these runs.
+/// Returns `before` with `runs` applied.
 fn assigned(
     state: &State,
     before: &Arc<PartitionTable>,
@@ -63,11 +63,11 @@ fn assigned(
 fn inherited(partition: Partition, was: &Assignment, run: &Run) -> Result<Option<Tenure>, Refusal> {
     match run.owner.filter(|_| run.is_inheriting) {
         None => Ok(None),
-        // Entries that a move has brought have the stamp of the move's tenure.
+        // Transferred entries are stamped with the move's tenure.
         Some(id) if was.move_to.is_some_and(|moving| moving.to == id) => {
             Ok(was.move_to.map(|moving| moving.tenure))
         }
-        // Only a standby that kept copies has received every delete.
+        // Only a standby with copies has received every invalidation.
         Some(id) => {
             let stamp = was.copies.stamp().filter(|_| was.standby == Some(id));
             stamp
@@ -77,8 +77,7 @@ fn inherited(partition: Partition, was: &Assignment, run: &Run) -> Result<Option
     }
 }
 
-/// Checks whether a partition may be assigned like this. A member that is not up may keep its part as owner
-/// or standby, but may not get a new one.
+/// Validates an assignment. A member that is not up can remain an owner or standby, but cannot become one.
 fn check(
     state: &State,
     partition: Partition,
@@ -104,7 +103,7 @@ fn check(
     Ok(())
 }
 
-/// Checks whether a member may be given a partition.
+/// Checks that a member is eligible for a partition.
 fn check_up(state: &State, partition: Partition, id: NodeId) -> Result<(), Refusal> {
     match state.known(id)?.status {
         MemberStatus::Up => Ok(()),
@@ -116,7 +115,7 @@ fn check_up(state: &State, partition: Partition, id: NodeId) -> Result<(), Refus
     }
 }
 
-/// Begins to move partitions.
+/// Starts partition moves.
 pub(super) fn prepare(state: &mut State, prepare: &PrepareMoves) -> Result<Change, Refusal> {
     check_epoch(state, prepare.expected)?;
     let tenure = next_tenure(state);
@@ -144,7 +143,7 @@ pub(super) fn prepare(state: &mut State, prepare: &PrepareMoves) -> Result<Chang
     Ok(take(state, table))
 }
 
-/// Completes moves: their targets own, under the tenure that was prepared.
+/// Completes moves: each target becomes the owner, with the prepared tenure.
 pub(super) fn activate(state: &mut State, runs: &[ActivateRun]) -> Result<Change, Refusal> {
     let mut table = state.table.clone();
     let wanted = state.has_copies();
@@ -168,8 +167,7 @@ pub(super) fn activate(state: &mut State, runs: &[ActivateRun]) -> Result<Change
     Ok(take(state, table))
 }
 
-/// Gives moves up: owners and tenures stay, and the entries that the targets have received are void by their
-/// stamps.
+/// Aborts moves. Owners and tenures are unchanged, so the stamps of already transferred entries never become valid.
 pub(super) fn abort(state: &mut State, runs: &[AbortRun]) -> Result<Change, Refusal> {
     let mut table = state.table.clone();
     let mut named = Named::default();
@@ -184,7 +182,7 @@ pub(super) fn abort(state: &mut State, runs: &[AbortRun]) -> Result<Change, Refu
     Ok(take(state, table))
 }
 
-/// The next owner of a partition, if its move has this tenure.
+/// Returns the target of the partition's move, which must have this tenure.
 fn moving(partition: Partition, was: &Assignment, tenure: Tenure) -> Result<NodeId, Refusal> {
     was.move_to
         .filter(|moving| moving.tenure == tenure)
@@ -192,7 +190,7 @@ fn moving(partition: Partition, was: &Assignment, tenure: Tenure) -> Result<Node
         .ok_or(Refusal::NoSuchMove { partition, tenure })
 }
 
-/// Takes a member down and gives its partitions to others, in one step.
+/// Atomically marks a member down and reassigns its partitions.
 pub(super) fn fail_over(state: &mut State, fail_over: &FailOver) -> Result<Change, Refusal> {
     let FailOver {
         expected,
@@ -234,7 +232,7 @@ pub(super) fn fail_over(state: &mut State, fail_over: &FailOver) -> Result<Chang
     Ok(change)
 }
 
-/// Makes `table` the state's table, with a new epoch if it differs.
+/// Installs `table`, and increments the epoch if it changed.
 pub(super) fn take(state: &mut State, table: Arc<PartitionTable>) -> Change {
     if state.table == table {
         return Change::Nothing;
@@ -247,7 +245,7 @@ fn set(table: &mut Arc<PartitionTable>, partition: Partition, assignment: Assign
     Arc::make_mut(table).set(partition, assignment);
 }
 
-/// The partitions that a command has named so far.
+/// The partitions seen so far in a command, for duplicate detection.
 pub(super) struct Named(Box<[bool; PARTITIONS]>);
 
 impl Default for Named {
@@ -257,7 +255,7 @@ impl Default for Named {
 }
 
 impl Named {
-    /// Marks the partitions of a run as named. Returns them if they exist and none was named before.
+    /// Marks a run's partitions as seen and returns them. Fails if any is out of range or a duplicate.
     pub(super) fn run(
         &mut self,
         first: Partition,

@@ -1,7 +1,7 @@
-//! Plans that a leader may propose: assignments that follow from the members that are up now. Pure.
+//! Plans partition assignments and failovers for the leader to propose. Pure.
 //!
-//! The leader makes a plan once, and the log then contains all of it. So a later version may plan in another
-//! way without a change of the meaning of old entries.
+//! The Raft log stores the complete plan, so a later version can change the algorithm without changing the meaning of
+//! old entries.
 
 use super::epoch::next_epoch;
 use crate::ids::{NodeId, Partition};
@@ -13,10 +13,9 @@ use crate::topology::placement::place;
 use crate::topology::state::State;
 
 impl State {
-    /// The command that gives every member that is up its share; none if nothing has to change.
+    /// Plans an immediate rebalance across the members that are up. Returns `None` if no change is needed.
     ///
-    /// Partitions that are moving are left out. If no member is up there is no plan: members that are down
-    /// then keep what they own.
+    /// Moving partitions are skipped. If no member is up, there is no plan, and down members keep their partitions.
     #[must_use]
     pub fn plan_assign(&self) -> Option<Command> {
         let ring = self.ring();
@@ -32,10 +31,9 @@ impl State {
         (!runs.is_empty()).then_some(Command::Assign(Assign { expected, runs }))
     }
 
-    /// The command that gives partitions without an owner, or with one that is down, to members that are up;
-    /// none if there are no such partitions. While the ring is paused, no other assignment is due. Such
-    /// partitions remain when [`plan_fail_over`](Self::plan_fail_over) finds no member that is up to take
-    /// them.
+    /// Plans the reassignment of partitions whose owner is missing or down. Returns `None` if there are none. This is
+    /// the only assignment made while the ring is paused. Such partitions remain if no member was up at the time of
+    /// [`plan_fail_over`](Self::plan_fail_over).
     #[must_use]
     pub fn plan_rescue(&self) -> Option<Command> {
         let ring = self.ring();
@@ -55,13 +53,12 @@ impl State {
         (!runs.is_empty()).then_some(Command::Assign(Assign { expected, runs }))
     }
 
-    /// The command that takes a member down. It gives what the member owns to the standbys, or, where there
-    /// is none, to the member that placement chooses; and it gives other standbys to partitions that the
-    /// member is the standby of. None if there is no such member, or if it is down and has no partitions.
+    /// Plans a member's failover. Each of its partitions goes to the standby or, failing that, to the member chosen by
+    /// placement. Partitions for which it was the standby get a new one. Returns `None` if the member does not exist,
+    /// or is already down and has no partitions.
     ///
-    /// A partition that was moving goes to the target of its move, and the entries that were sent there stay
-    /// valid; so do the copies of a standby that takes over. Shares are uneven afterwards, until
-    /// [`plan_assign`](Self::plan_assign).
+    /// A moving partition goes to the target of its move. Transferred entries and the copies of a promoted standby stay
+    /// valid. The ring is then unbalanced until [`plan_assign`](Self::plan_assign).
     #[must_use]
     pub fn plan_fail_over(&self, id: NodeId) -> Option<Command> {
         let record = self.members.get(&id)?;
@@ -74,7 +71,7 @@ impl State {
             let is_up = |id: &NodeId| ring.iter().any(|other| other.id == *id && other.may_own());
             let target = place(&ring, Some(&self.table), next_epoch(self));
             runs = self.difference(|partition, was| {
-                // Of other members' partitions that are moving to others, even the standby stays.
+                // A partition that is moving between two other members keeps its standby.
                 let is_others = was.move_to.is_some_and(|moving| moving.to != id);
                 let moving_to = was.move_to.map(|moving| moving.to).filter(is_up);
                 if was.owner == Some(id) {
@@ -102,9 +99,8 @@ impl State {
         }))
     }
 
-    /// The changes that `pick` wants, in as few runs as possible. For each partition `pick` returns an owner,
-    /// a standby and whether the owner inherits; partitions that already have this owner and standby are left
-    /// out.
+    /// Returns the assignments from `pick` that differ from the current table, merged into runs. `pick` returns a
+    /// partition's owner, its standby, and whether the owner inherits entries.
     fn difference(
         &self,
         pick: impl Fn(Partition, &Assignment) -> Option<(Option<NodeId>, Option<NodeId>, bool)>,
@@ -125,8 +121,7 @@ impl State {
     }
 }
 
-/// The standby for `owner`, chosen from `target`: its standby of the partition, or else its owner; never
-/// `owner` itself.
+/// Selects a standby other than `owner`: the partition's standby in `target`, or else its owner in `target`.
 fn standby_for(
     owner: Option<NodeId>,
     target: &PartitionTable,

@@ -1,4 +1,4 @@
-//! Claims about single commands: their effects and their refusals.
+//! Tests of the effects and refusals of individual commands.
 
 mod copies;
 mod groups;
@@ -20,7 +20,7 @@ fn refused(state: &mut State, command: &Command) -> Refusal {
     refusal
 }
 
-/// Applies a command that must make the next epoch.
+/// Applies a command that must increment the epoch.
 fn changed(state: &mut State, command: &Command) -> Change {
     let before = state.epoch();
     let change = state.apply(command).unwrap();
@@ -29,7 +29,7 @@ fn changed(state: &mut State, command: &Command) -> Change {
     change
 }
 
-/// Applies a command that must find the state already as it wants it.
+/// Applies a command that must be a no-op.
 fn unchanged(state: &mut State, command: &Command) {
     let before = state.encode();
     assert_eq!(state.apply(command), Ok(Change::Nothing));

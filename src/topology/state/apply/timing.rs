@@ -1,6 +1,6 @@
-//! The effect of commands on the times of leases. Pure.
+//! Applies lease timing commands. Pure.
 //!
-//! `topology/lease` explains why a shorter down time takes two commands, and why each makes an epoch.
+//! `topology/lease` explains why a shorter down timeout takes two commands, and why each increments the epoch.
 
 use super::epoch::{bump, next_epoch};
 use crate::ids::Epoch;
@@ -9,7 +9,7 @@ use crate::topology::commands::{Change, SetTiming};
 use crate::topology::model::timing::mistakes;
 use crate::topology::state::State;
 
-/// Sets the times of leases.
+/// Sets the lease duration and the down timeout.
 pub(super) fn set(state: &mut State, set: &SetTiming) -> Result<Change, Refusal> {
     check_since(state, set.expected)?;
     let mistakes = mistakes(set.lease_ms, set.down_ms);
@@ -24,7 +24,7 @@ pub(super) fn set(state: &mut State, set: &SetTiming) -> Result<Change, Refusal>
     Ok(bump(state))
 }
 
-/// Takes the shorter down time of the epoch `since` into use.
+/// Activates the shorter down timeout that was set in epoch `since`.
 pub(super) fn lower_down(state: &mut State, since: Epoch) -> Result<Change, Refusal> {
     check_since(state, since)?;
     if state.timing.lowers_to.is_none() {
@@ -34,7 +34,7 @@ pub(super) fn lower_down(state: &mut State, since: Epoch) -> Result<Change, Refu
     Ok(bump(state))
 }
 
-/// Checks that the times were last set in the epoch `expected`.
+/// Checks that the timing was last set in epoch `expected`.
 fn check_since(state: &State, expected: Epoch) -> Result<(), Refusal> {
     let found = state.timing.since;
     match expected == found {

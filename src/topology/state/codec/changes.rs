@@ -1,4 +1,4 @@
-//! The `follow` options, the change reader's state and its commands as messages. Pure.
+//! Protobuf encoding of the `follow` options and of the change reader's state and commands. Pure.
 
 use std::time::Duration;
 
@@ -239,7 +239,7 @@ fn progress(wire: &pb::GroupProgress) -> Result<GroupProgress, DecodeError> {
     })
 }
 
-/// Checks that commands can lead to this state of the change reader.
+/// Checks the invariants of the change reader's state.
 pub(super) fn check(state: &State) -> Result<(), DecodeError> {
     let changes = &state.changes;
     let followed = state.groups().filter(|group| group.spec.is_followed());
@@ -254,7 +254,7 @@ pub(super) fn check(state: &State) -> Result<(), DecodeError> {
     let is_valid = followed.map(|group| &group.id).eq(changes.groups.keys())
         && changes.groups.iter().all(is_progress)
         && changes.spare.is_none_or(has_other_reader)
-        // Each term makes an epoch.
+        // Each term increments the epoch.
         && changes.term <= state.epoch.0
         && (state.version >= FOLLOW_VERSION || *changes == ChangesState::default());
     if is_valid {

@@ -1,4 +1,4 @@
-//! Commands as messages. Pure.
+//! Protobuf encoding of commands. Pure.
 
 use super::error::{DecodeError, bad, malformed};
 use super::group::{spec, spec_to_wire};
@@ -27,7 +27,7 @@ fn audited_to_wire(audited: &Audited) -> pb::Audited {
 fn audited(wire: pb::Audited) -> Result<Command, DecodeError> {
     let command = wire.command.map(|command| from_wire(*command));
     let command = command.transpose()?;
-    // One in another has no end.
+    // Reject nested audit records, which would allow unbounded recursion.
     if matches!(command, Some(Command::Audited(_))) {
         return Err(bad("the command of an audit record"));
     }
@@ -179,7 +179,7 @@ pub(super) fn from_wire(envelope: pb::CommandEnvelope) -> Result<Command, Decode
     })
 }
 
-/// Reads all of `wires`, or returns the first error.
+/// Decodes all of `wires`, or returns the first error.
 fn all<W, T>(
     wires: Vec<W>,
     read: impl Fn(W) -> Result<T, DecodeError>,
@@ -187,7 +187,7 @@ fn all<W, T>(
     wires.into_iter().map(read).collect()
 }
 
-/// The first partition of a run and its length. `apply` checks whether they exist.
+/// Decodes a run's first partition and length. `apply` validates the range.
 fn span(first: u32, count: u32) -> Result<(Partition, u16), DecodeError> {
     let first = u16::try_from(first).map_err(|_| bad("partition"))?;
     let count = u16::try_from(count).map_err(|_| bad("partition"))?;

@@ -1,4 +1,4 @@
-//! System identifiers, timelines and their commands as messages. Pure.
+//! Protobuf encoding of system identifiers, timelines and their commands. Pure.
 
 use super::error::{DecodeError, bad};
 use super::{changes, pb};
@@ -64,7 +64,7 @@ pub(super) fn from_wire(wire: Option<pb::Databases>) -> Databases {
     }
 }
 
-/// Checks that commands can lead to these databases.
+/// Checks the invariants of the recorded databases.
 pub(super) fn check(state: &State) -> Result<(), DecodeError> {
     let databases = &state.databases;
     let known = &databases.known;
@@ -74,7 +74,7 @@ pub(super) fn check(state: &State) -> Result<(), DecodeError> {
     };
     let is_valid = known.len() <= KEPT_DATABASES
         && !(0..known.len()).any(is_repeated)
-        // Each accepted restore makes an epoch.
+        // Each accepted restore increments the epoch.
         && databases.restores <= state.epoch.0
         && (state.version >= DATABASES_VERSION || *databases == Databases::default());
     if is_valid {

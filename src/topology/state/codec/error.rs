@@ -1,27 +1,25 @@
-//! The errors of decoding a command or a state.
+//! Decoding errors for commands and states.
 
 use std::fmt;
 
 use thiserror::Error;
 
-/// The reason why bytes are no command or state. They must not be skipped, because other nodes may understand
-/// them.
+/// A failure to decode a command or state. The data must not be skipped, because other nodes may be able to decode it.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum DecodeError {
-    /// No executable writes such bytes, or they are damaged.
+    /// The data is invalid or corrupt.
     #[error("malformed data: {0}")]
     Malformed(String),
-    /// A later executable wrote the bytes. This one must be upgraded.
+    /// A newer executable wrote the data, so this one must be upgraded.
     #[error("version {found} is in use, but this executable supports versions up to {known}")]
     UnknownVersion {
-        /// The version of the bytes.
+        /// The version of the data.
         found: u32,
-        /// The highest version that this executable knows.
+        /// The highest version that this executable supports.
         known: u32,
     },
 }
 
-/// The error with this reason.
 pub(super) fn malformed(reason: impl fmt::Display) -> DecodeError {
     DecodeError::Malformed(reason.to_string())
 }

@@ -1,6 +1,6 @@
-//! The spec of a group as a message, with its name. Pure.
+//! Protobuf encoding of a group's name and spec. Pure.
 //!
-//! Durations are whole nanoseconds, and the jitter is written as its bits, so that nothing is rounded.
+//! The encoding is lossless: durations are integer nanoseconds, and the jitter is stored as its bit pattern.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,7 +13,7 @@ use crate::topology::model::group::{
 use crate::topology::model::keys::KeyType;
 
 pub(super) fn spec_to_wire(name: &str, spec: &GroupSpec) -> pb::GroupSpec {
-    // A duration beyond the range is written as the longest in range: `apply` refuses both.
+    // Saturate on overflow. `apply` refuses both the original and the saturated duration.
     let ns = |duration: Duration| u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX);
     pb::GroupSpec {
         name: name.to_owned(),

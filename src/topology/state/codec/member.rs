@@ -1,4 +1,4 @@
-//! Members, joiners and the quorum as messages. Pure.
+//! Protobuf encoding of members, join metadata and the Raft configuration. Pure.
 
 use std::sync::Arc;
 
@@ -10,22 +10,22 @@ use crate::topology::model::connections::Share;
 use crate::topology::model::member::{MemberRecord, MemberStatus, Tombstone, Zone};
 use crate::topology::model::quorum::Quorum;
 
-/// The id of a member; 0 is none.
+/// Decodes an optional member ID; 0 means `None`.
 pub(super) fn maybe_id(id: u64) -> Option<NodeId> {
     (id != 0).then_some(NodeId(id))
 }
 
-/// The number for an id; 0 for none.
+/// Encodes an optional member ID; `None` becomes 0.
 pub(super) fn maybe_number(id: Option<NodeId>) -> u64 {
     id.map_or(0, |id| id.0)
 }
 
-/// The name of a cluster; none if it is empty.
+/// Decodes an optional cluster name; an empty string means `None`.
 pub(super) fn maybe_name(text: String) -> Option<Arc<str>> {
     (!text.is_empty()).then(|| text.into())
 }
 
-/// The text for the name of a cluster; empty for none.
+/// Encodes an optional cluster name; `None` becomes an empty string.
 pub(super) fn maybe_text(name: Option<&str>) -> String {
     name.unwrap_or_default().to_owned()
 }

@@ -1,8 +1,7 @@
-//! Commands and states as bytes. Pure.
+//! Canonical binary encoding of commands and states. Pure.
 //!
-//! Each value has exactly one encoding: bytes that decode to a value with another encoding are malformed. So
-//! a field that this executable does not know is an error and is never dropped, and all nodes that decode the
-//! same bytes get the same value.
+//! Each value has exactly one encoding, and non-canonical input is rejected as malformed. An unknown field is therefore
+//! an error instead of being dropped, and all nodes that decode the same bytes get the same value.
 
 mod changes;
 mod command;
@@ -26,7 +25,7 @@ pub use self::version::as_version;
 use crate::topology::commands::Command;
 use crate::topology::state::State;
 
-/// Checks that a decoded value is encoded to the bytes it was decoded from.
+/// Checks that a decoded value re-encodes to the original bytes.
 fn check_canonical(found: &[u8], written: &[u8]) -> Result<(), DecodeError> {
     if found == written {
         Ok(())
@@ -38,17 +37,17 @@ fn check_canonical(found: &[u8], written: &[u8]) -> Result<(), DecodeError> {
 }
 
 impl Command {
-    /// Encodes the command for an entry of the log.
+    /// Encodes the command for a Raft log entry.
     #[must_use]
     pub fn encode(&self) -> Bytes {
         command::to_wire(self).encode_to_vec().into()
     }
 
-    /// Decodes the command in an entry of the log.
+    /// Decodes the command in a Raft log entry.
     ///
     /// # Errors
-    /// The entry is of a later version, or not an encoded command. A node that applies the log must then
-    /// stop: if it skipped an entry that others apply, its state would differ from theirs.
+    /// Fails if the entry is malformed or has a newer version. The node must then stop, because skipping an entry that
+    /// other nodes apply would make its state diverge.
     pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
         let envelope = pb::CommandEnvelope::decode(bytes).map_err(malformed)?;
         version::check(envelope.version)?;
@@ -68,12 +67,12 @@ impl State {
     /// Decodes the state in a snapshot.
     ///
     /// # Errors
-    /// The bytes are no state, or a state that only a later executable understands.
+    /// Fails if the data is malformed or has a newer version.
     pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
         let wire = pb::State::decode(bytes).map_err(malformed)?;
         version::check(wire.version)?;
         let state = state::from_wire(wire)?;
-        // In this order: only a consistent state can be encoded.
+        // Validate first, because only a consistent state can be encoded.
         state::check(&state)?;
         check_canonical(bytes, &state.encode())?;
         Ok(state)

@@ -1,4 +1,4 @@
-//! The state as a message, and the checks of a state that was decoded. Pure.
+//! Protobuf encoding of the state, and validation after decoding. Pure.
 
 use std::sync::Arc;
 
@@ -24,7 +24,7 @@ use crate::topology::state::apply::{MAX_NOTE_BYTES, check_set, check_spec};
 use crate::topology::state::specs::{Pool, Specs};
 use crate::topology::state::{KEPT_REVISIONS, KEPT_SUPERSEDED, KEPT_TOMBSTONES, Revision, State};
 
-/// Counters of a state must be below this, so that none overflows in the life of any cluster.
+/// The exclusive limit for decoded counters, which leaves enough headroom that none can overflow.
 const MAX_COUNTER: u64 = 1 << 62;
 
 pub(super) fn to_wire(state: &State) -> pb::State {
@@ -181,7 +181,7 @@ fn revision(wire: pb::Revision, pairs: &Pairs) -> Result<Revision, DecodeError> 
     })
 }
 
-/// Checks that commands can lead to this state.
+/// Checks the invariants that every state produced by commands satisfies.
 pub(super) fn check(state: &State) -> Result<(), DecodeError> {
     let counters = [state.epoch.0, state.next_node.0, state.revision()];
     if state.epoch.0 == 0 || counters.into_iter().any(|counter| counter >= MAX_COUNTER) {
@@ -220,7 +220,7 @@ pub(super) fn check(state: &State) -> Result<(), DecodeError> {
     Ok(())
 }
 
-/// Checks that nothing is used that the version in use does not have.
+/// Validates the version 3 fields, which must be unset in earlier versions.
 fn check_version(state: &State) -> Result<(), DecodeError> {
     let name = state.cluster_name.as_deref();
     if name.is_some_and(|name| !is_name(name)) {
@@ -233,7 +233,7 @@ fn check_version(state: &State) -> Result<(), DecodeError> {
     }
 }
 
-/// Checks that commands can lead to this record of changes.
+/// Checks the invariants of the audit log.
 fn check_audit(state: &State) -> Result<(), DecodeError> {
     let is_right = |noted: &Noted| {
         noted.epoch <= state.epoch
@@ -247,7 +247,7 @@ fn check_audit(state: &State) -> Result<(), DecodeError> {
     }
 }
 
-/// Checks that commands can lead to these shares of the connections to the origin.
+/// Checks the invariants of the origin connection shares.
 fn check_shares(state: &State) -> Result<(), DecodeError> {
     let is_right = |share: &Share| share.held >= share.most && share.since <= state.epoch;
     let mut shares = state.members.values().map(|member| &member.share);

@@ -1,8 +1,8 @@
-//! The partition table as a message: one column of short numbers for each field. Pure.
+//! Columnar encoding of the partition table, with dictionary and run-length compression. Pure.
 //!
-//! Placement scatters owners over the circle, so runs alone would save nothing. Instead each partition names
-//! its owner by an index into the few distinct owners, in one byte while these are fewer than 64. A value
-//! that all partitions share, such as "no move", is one run.
+//! Placement scatters owners around the ring, so run-length encoding alone would save nothing. Each cell is an index
+//! into the column's distinct values, and takes one byte if there are fewer than 64. A constant column, such as "no
+//! move", is a single run.
 
 use super::error::{DecodeError, bad};
 use super::member::{maybe_id, maybe_number};
@@ -23,7 +23,7 @@ pub(super) fn table_to_wire(table: &PartitionTable) -> pb::Table {
         inherits: column(|at| at.inherits.map_or(0, |tenure| tenure.0)),
         move_to: column(|at| at.move_to.map_or(0, |moving| moving.to.0)),
         move_tenure: column(|at| at.move_to.map_or(0, |moving| moving.tenure.0)),
-        // Left out if it equals the tenure everywhere.
+        // Omitted if it equals the tenure for every partition.
         since: match table.iter().all(|(_, at)| at.since.0 == at.tenure.0) {
             true => None,
             false => column(|at| at.since.0),
@@ -45,7 +45,7 @@ pub(super) fn table(wire: Option<pb::Table>) -> Result<PartitionTable, DecodeErr
         None => tenures.clone(),
         since => column(since)?,
     };
-    // Left out if there never were copies.
+    // Omitted if copies were never enabled.
     let copies = |wire: Option<pb::Column>| match wire {
         None => Ok(vec![0; PARTITIONS]),
         wire => column(wire),
@@ -78,7 +78,7 @@ fn is_not_all_zero(column: &pb::Column) -> bool {
 
 fn column_to_wire(numbers: &[u64]) -> pb::Column {
     let mut values = numbers.to_vec();
-    // Deduplicated once before the sort, so that a column of one run costs no sorting.
+    // Deduplicate first, so that a constant column needs no sorting.
     values.dedup();
     values.sort_unstable();
     values.dedup();
@@ -96,7 +96,7 @@ fn column_to_wire(numbers: &[u64]) -> pb::Column {
     pb::Column { values, cells }
 }
 
-/// The numbers of a column: exactly [`PARTITIONS`].
+/// Decodes a column, which must have exactly [`PARTITIONS`] values.
 fn column(wire: Option<pb::Column>) -> Result<Vec<u64>, DecodeError> {
     let pb::Column { values, cells } = wire.ok_or_else(|| bad("column"))?;
     let mut numbers = Vec::with_capacity(PARTITIONS);

@@ -1,4 +1,4 @@
-//! Claims about encodings: they are frozen and canonical, and no bytes cause a panic.
+//! Tests that encodings are stable and canonical, and that no input causes a panic.
 
 use std::fmt::Write as _;
 use std::sync::Arc;
@@ -127,7 +127,7 @@ fn commands() -> Vec<(&'static str, Command)> {
     .collect()
 }
 
-/// Node `n` as an executable of the first version described it.
+/// The metadata of node `n` at command version 1.
 fn of_first_version(n: u64) -> Joiner {
     Joiner {
         version: 1,
@@ -135,7 +135,7 @@ fn of_first_version(n: u64) -> Joiner {
     }
 }
 
-/// A state with something in every field.
+/// A state with every field populated.
 fn state() -> State {
     let mut state = cluster(4);
     let mut apply = |command: Command| state.apply(&command).unwrap();
@@ -245,8 +245,8 @@ fn golden_commands_hold() {
     check_golden("commands_v1.txt", &rendered);
 }
 
-/// `tests/data/state_v1.txt` has the hash and the bytes of a state, 32 a line. Frozen, because snapshots
-/// contain them. Written by `GCACHE_BLESS=1 cargo test golden`.
+/// `tests/data/state_v1.txt` has a state's hash and its encoding, 32 bytes per line. Frozen, because snapshots contain
+/// these bytes. Written by `GCACHE_BLESS=1 cargo test golden`.
 #[test]
 fn golden_states_hold() {
     let mut state = state();
@@ -441,7 +441,7 @@ fn a_column_of_another_length_is_malformed() {
     assert!(is_malformed(&[0], &[1, 4095]) && is_malformed(&[0], &[1, 4097]));
     assert!(is_malformed(&[0], &[1]) && is_malformed(&[0], &[3, 4096]));
     assert!(is_malformed(&[0], &[1, u32::MAX]) && is_malformed(&[], &[]));
-    // Two runs instead of one: the same table, but not its one encoding.
+    // Two runs instead of one: a non-canonical encoding of the same table.
     assert!(is_malformed(&[0], &[1, 4000, 1, 96]));
 }
 

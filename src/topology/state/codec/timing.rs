@@ -1,6 +1,6 @@
-//! The times of leases as a message. Pure.
+//! Protobuf encoding of the lease timing. Pure.
 //!
-//! Times that nobody has set have no message: a state of version 2 is encoded as executables of that version do.
+//! The default timing is omitted, which preserves the encoding of version 2 states.
 
 use super::error::{DecodeError, bad};
 use super::pb;
@@ -29,7 +29,7 @@ pub(super) fn from_wire(wire: Option<pb::Timing>) -> Timing {
     wire.map(timing).unwrap_or_default()
 }
 
-/// Checks that commands can lead to these times.
+/// Checks the invariants of the lease timing.
 pub(super) fn check(state: &State) -> Result<(), DecodeError> {
     let timing = state.timing;
     if timing == Timing::default() {

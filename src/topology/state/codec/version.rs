@@ -1,10 +1,10 @@
-//! Which versions of commands and states this executable knows. Pure.
+//! Version checks for encoded commands and states. Pure.
 
 use super::DecodeError;
 use super::error::malformed;
 use crate::topology::commands::COMMAND_VERSION;
 
-/// Checks that this executable knows a version.
+/// Checks that this executable supports a version.
 pub(super) fn check(found: u32) -> Result<(), DecodeError> {
     let known = known();
     if found == 0 {
@@ -26,7 +26,7 @@ pub use self::simulation::as_version;
 #[cfg(feature = "simulation")]
 use self::simulation::known;
 
-/// Nodes of several versions in one process.
+/// Simulates nodes of different versions in one process.
 #[cfg(feature = "simulation")]
 mod simulation {
     use std::cell::Cell;
@@ -41,7 +41,7 @@ mod simulation {
         KNOWN.get()
     }
 
-    /// Runs `run` as an executable would that knows no version above `version`. Not to be nested.
+    /// Calls `run` with the supported version capped at `version`. Calls must not be nested.
     pub fn as_version<T>(version: u32, run: impl FnOnce() -> T) -> T {
         KNOWN.set(version.min(COMMAND_VERSION));
         let result = run();

@@ -14,12 +14,12 @@ use crate::topology::state::recover::Recovery;
 const A: GroupId = GroupId(1);
 const B: GroupId = GroupId(2);
 
-/// A state whose every step is checked: a refusal leaves no trace, and a snapshot restores the rest.
+/// Checks after every command that a refusal changes nothing and that the state round-trips through a snapshot.
 #[derive(Clone)]
 struct Cluster(State);
 
 impl Cluster {
-    /// Member 1 reads, member 2 is the spare, and both groups are started.
+    /// Member 1 is the reader, member 2 is the spare, and both groups are started.
     fn started() -> Self {
         let mut cluster = Self(following(3));
         cluster.assign(Some(1), Some(2)).unwrap();
@@ -96,7 +96,7 @@ impl Cluster {
         &self.0.changes.groups[&group]
     }
 
-    /// The oldest retained generation and the current one, as a view has them.
+    /// The oldest retained generation and the current one, read from a view.
     fn generations(&self, group: GroupId) -> [u32; 2] {
         let view = self.0.view().unwrap();
         let retained_from = view.following(group).unwrap().retained_from;

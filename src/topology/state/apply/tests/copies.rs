@@ -1,4 +1,4 @@
-//! Claims about copies: when there are some, since when they count, and which members inherit them.
+//! Tests of standby copies, their epochs and their inheritance.
 
 use super::*;
 use crate::ids::{NodeId, Partition, Tenure};
@@ -39,7 +39,7 @@ fn assign(state: &mut State, owner: u64, standby: u64) {
     changed(state, &command);
 }
 
-/// Three members and a group of two copies; member 1 owns [`P`], and 2 is its standby.
+/// Three members and a group with `copies = 2`. Member 1 owns [`P`], and member 2 is its standby.
 fn copied() -> State {
     let mut state = cluster(3);
     assign(&mut state, 3, 1);
@@ -72,7 +72,7 @@ fn copies_count_from_the_last_change_of_owner_standby_or_copied_groups() {
         assert_eq!(copies(&state), now(&state), "{owner} {standby}");
     }
     let before = copies(&state);
-    // A change of one group that does not change which groups are copied leaves the copies as they are.
+    // Adding or removing a group does not affect the existing copies.
     set(&mut state, &[("b", spec(2)), ("c", spec(1))], &[]);
     assert_eq!(copies(&state), before);
     set(&mut state, &[], &["b"]);
@@ -95,7 +95,7 @@ fn copies_count_from_the_last_change_of_owner_standby_or_copied_groups() {
         are_kept: false,
     };
     assert_eq!(copies(&state), nothing);
-    // Then the owner has to wait for no member.
+    // Without copies, a standby change gives the owner no new epoch to wait for.
     assign(&mut state, 2, 3);
     assert_eq!(copies(&state), nothing);
 }

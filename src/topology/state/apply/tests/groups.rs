@@ -1,4 +1,4 @@
-//! Claims about groups: identities, generations, revisions and bounds.
+//! Tests of group IDs, generations, revisions and limits.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -43,7 +43,7 @@ fn another_source_voids_entries_and_other_freshness_does_not() {
     assert_eq!(fresher.groups, [("b".into(), GroupId(2), Generation(1))]);
     set(&mut state, &[("b", table_spec("u", 30))], &[]);
     assert_eq!(generation(&state, "b"), (2, 2));
-    // Going back is another change: entries of the first generation must not come back.
+    // Reverting the source also increments the generation, so first-generation entries stay invalid.
     set(&mut state, &[("b", table_spec("t", 30))], &[]);
     assert_eq!(generation(&state, "b"), (2, 3));
     assert_eq!(generation(&state, "a"), (1, 1));
@@ -285,7 +285,7 @@ fn revisions_with_much_text_are_forgotten_earlier_and_the_same_everywhere() {
     let spec = |round: usize| query_spec(&format!("SELECT $1, {round} {}", "x".repeat(16_000)));
     let names: Vec<String> = (0..30).map(|n| format!("g{n}")).collect();
     for round in 0..8 {
-        // Every second revision is the same: by value, and after decoding also in memory.
+        // Every second revision has equal specs, which also share memory after decoding.
         let spec = spec(round % 2 * round);
         let upserts: Vec<_> = names
             .iter()

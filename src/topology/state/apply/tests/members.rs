@@ -1,4 +1,4 @@
-//! Claims about members and the quorum.
+//! Tests of membership commands and Raft configuration changes.
 
 use super::*;
 use crate::ids::{Incarnation, NodeId};

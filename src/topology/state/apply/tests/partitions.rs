@@ -1,4 +1,4 @@
-//! Claims about owners, tenures, moves and failures, and about the plans for them.
+//! Tests of assignments, tenures, moves, failovers and their plans.
 
 use super::*;
 use crate::ids::{Incarnation, NodeId, Partition};
@@ -261,7 +261,7 @@ fn a_failed_member_loses_all_in_one_epoch() {
     for (partition, now) in state.table().iter() {
         let was = was[partition];
         if was.owner == Some(NodeId(1)) {
-            // To the target of the move, or to the standby.
+            // The new owner is the target of the move, or else the standby.
             let heir = was.move_to.map(|moving| moving.to).or(was.standby);
             assert_eq!((now.owner, now.tenure), (heir, tenure));
         } else {

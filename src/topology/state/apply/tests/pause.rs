@@ -1,4 +1,4 @@
-//! Claims about a ring that an operator has paused.
+//! Tests of a paused ring.
 
 use super::*;
 use crate::ids::NodeId;
@@ -58,7 +58,7 @@ fn only_partitions_that_no_member_answers_for_are_given_to_others() {
     paused(&mut state, true);
     assert_eq!(state.plan_rescue(), None, "every owner answers");
     let before: Vec<_> = state.table().iter().map(|(_, at)| at.owner).collect();
-    // At first no member is up to take over, and then one that owns nothing is.
+    // No member is up during the failover. Member 4, which owns nothing, comes up afterwards.
     for n in [1, 2, 3] {
         changed(&mut state, &status(n, MemberStatus::Leaving));
     }

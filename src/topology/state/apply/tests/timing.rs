@@ -1,4 +1,4 @@
-//! Claims about the times of leases.
+//! Tests of lease timing commands.
 
 use super::*;
 use crate::topology::commands::SetTiming;
@@ -59,7 +59,7 @@ fn times_that_were_set_meanwhile_are_not_overwritten() {
         found,
     };
     assert_eq!(refused(&mut state, &set(0, 5_000, 6_000)), stale);
-    // A lower down time that was decided before must not come after a longer lease.
+    // A stale `LowerDown` must not apply after the lease duration was raised.
     changed(&mut state, &set(found.0, 1_000, 2_000));
     let decided = Command::LowerDown(state.epoch());
     let since = state.timing().since.0;

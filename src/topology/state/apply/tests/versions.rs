@@ -1,4 +1,4 @@
-//! Claims about which version is in use, and what is refused before that.
+//! Tests of command versions and finalization.
 
 use super::*;
 use crate::ids::{Incarnation, NodeId};
@@ -8,7 +8,7 @@ use crate::topology::model::follow::{Consistency, Follow};
 use crate::topology::model::group::{GroupSpec, OnOversize, OnPrimaryDown, Source, TableValue};
 use crate::topology::state::Founding;
 
-/// A cluster in which version 2 is in use, and whose members but the last know version 3.
+/// A version 2 cluster in which all members except the last support version 3.
 fn upgraded() -> State {
     let mut state = cluster(3);
     for id in [1, 2] {
@@ -17,7 +17,7 @@ fn upgraded() -> State {
     state
 }
 
-/// Member `id` starts again with an executable that knows `version`.
+/// Restarts member `id` with an executable that supports `version`.
 fn resume(state: &mut State, id: u64, version: u32) {
     let node = Joiner {
         incarnation: Incarnation(2),
@@ -38,7 +38,7 @@ fn a_version_comes_into_use_once_every_member_knows_it_and_only_once() {
     let epoch = state.epoch();
     let finalized = state.apply(&finalize(3, "gcache"));
     assert_eq!(finalized, Ok(Change::Finalized(3)));
-    // The topology is the same, and so is the state if it is asked for again.
+    // Finalization leaves the epoch unchanged and is idempotent.
     assert_eq!((state.version(), state.epoch()), (3, epoch));
     assert_eq!(state.apply(&finalize(3, "gcache")), Ok(Change::Nothing));
     let older = state.apply(&Command::Join(joiner(4)));
@@ -46,7 +46,7 @@ fn a_version_comes_into_use_once_every_member_knows_it_and_only_once() {
     assert_eq!(older, Err(Refusal::TooOld { ours, theirs }));
 }
 
-/// An executable of the oldest release could not even read it.
+/// The oldest compatible release could not decode the command.
 #[test]
 fn a_version_that_needs_no_finalizing_is_refused_before_it_is_proposed() {
     let state = upgraded();
@@ -226,7 +226,7 @@ fn near_cache_does_not_restart_following_and_is_refused_for_a_strict_group() {
     assert_eq!(*state.changes(), before);
 }
 
-/// The order to take a version into use in the cluster of this name.
+/// A command that finalizes `version` with this cluster name.
 fn finalize(version: u32, name: &str) -> Command {
     Command::Finalize(Finalize {
         version,
@@ -234,7 +234,7 @@ fn finalize(version: u32, name: &str) -> Command {
     })
 }
 
-/// Node 4, whose configuration asks for the cluster of this name, or for none.
+/// A join command for node 4 with this configured cluster name.
 fn asks_for(name: Option<&str>) -> Command {
     Command::Join(Joiner {
         version: 3,
@@ -248,7 +248,7 @@ fn finalizing_names_the_cluster_and_only_nodes_of_that_name_join_then() {
     let mut state = upgraded();
     resume(&mut state, 3, 3);
     assert_eq!(state.cluster_name(), None);
-    // Before that no command has a name: an executable of the oldest release could not read it.
+    // Commands carry no cluster name before finalization, because the oldest release could not decode it.
     let (needs, in_use) = (3, 2);
     let refused = state.apply(&asks_for(Some("east")));
     assert_eq!(refused, Err(Refusal::NotFinalized { needs, in_use }));
