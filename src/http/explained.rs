@@ -1,5 +1,5 @@
-//! What the HTTP library refuses by itself it refuses without a word: an empty answer to a head that it cannot
-//! read, and nothing at all to a client that begins with HTTP/2. This wraps the connection and says why.
+//! A connection wrapper that adds explanations to hyper's parse errors. By itself, hyper sends an empty response to a
+//! malformed request, and nothing to an HTTP/2 client.
 
 use std::io;
 use std::pin::Pin;
@@ -12,29 +12,29 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use super::Reply;
 
-/// What a client of HTTP/2 sends first (RFC 9113, 3.4).
+/// The HTTP/2 client preface (RFC 9113, 3.4).
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 
-/// Empty SETTINGS, with which a server of HTTP/2 begins, and GOAWAY of no stream with `HTTP_1_1_REQUIRED`: a client
-/// that can may ask again in HTTP/1.1 (RFC 9113, 6.5, 6.8 and 7).
+/// The server preface (empty SETTINGS), then GOAWAY with `HTTP_1_1_REQUIRED`, which lets the client retry over HTTP/1.1
+/// (RFC 9113, 6.5, 6.8 and 7).
 const HTTP_1_1_REQUIRED: &[u8] = &[
     0, 0, 0, 4, 0, 0, 0, 0, 0, // SETTINGS
     0, 0, 8, 7, 0, 0, 0, 0, 0, // GOAWAY, eight bytes long
-    0, 0, 0, 0, 0, 0, 0, 0x0d, // the last stream that was looked at, and why
+    0, 0, 0, 0, 0, 0, 0, 0x0d, // last stream ID and error code
 ];
 
-/// The library's own answers are shorter.
+/// Upper bound on the size of hyper's built-in error responses.
 const BARE_MAX: usize = 512;
 
-/// A connection whose refusals have a body: that of the reply that `refuse` makes for their status.
+/// A connection that replaces hyper's built-in error responses with those returned by `refuse`.
 pub(super) struct Explained<T, R> {
     inner: T,
     refuse: R,
-    /// How many bytes of the preface of HTTP/2 have come, and nothing else; none once it is not that.
+    /// Number of HTTP/2 preface bytes matched so far. `None` once matching has ended.
     preface: Option<usize>,
-    /// Whether all that was written is on its way, so that what comes next begins an answer.
+    /// Whether all output has been flushed, so that the next write starts a response.
     is_between: bool,
-    /// What is still to be sent instead of what the library said.
+    /// The unsent part of the replacement response.
     instead: Bytes,
 }
 
@@ -49,9 +49,9 @@ impl<T, R: Fn(StatusCode) -> Reply> Explained<T, R> {
         }
     }
 
-    /// Takes an answer of the library's own, and has a better one sent.
+    /// If `buf` is a built-in error response, queues its replacement and returns true.
     fn takes(&mut self, buf: &[u8]) -> bool {
-        // A value may look like a refusal. It never comes first: its own head does.
+        // A cached value may look like an error response, but it is always preceded by its own headers.
         let begins = std::mem::replace(&mut self.is_between, false);
         let Some(status) = refusal(buf).filter(|_| begins) else {
             return false;
@@ -61,7 +61,7 @@ impl<T, R: Fn(StatusCode) -> Reply> Explained<T, R> {
     }
 }
 
-/// The status of a head that the library wrote by itself: each of ours has a type.
+/// Returns the status if `buf` is a built-in error response of hyper. Unlike ours, those have no content type.
 fn refusal(buf: &[u8]) -> Option<StatusCode> {
     let rest = buf.strip_prefix(b"HTTP/1.1 4")?;
     if buf.len() > BARE_MAX {
@@ -74,7 +74,7 @@ fn refusal(buf: &[u8]) -> Option<StatusCode> {
     StatusCode::from_bytes(&[b'4', last[0], last[1]]).ok()
 }
 
-/// A reply as the last one of its connection.
+/// Serializes a response, with `Connection: close`.
 fn written(reply: &Reply) -> Bytes {
     let body = body(reply.body());
     let mut text = BytesMut::new();
@@ -103,7 +103,7 @@ fn body(full: &Full<Bytes>) -> Bytes {
     let collected = std::pin::pin!(full.clone().collect());
     match collected.poll(&mut Context::from_waker(std::task::Waker::noop())) {
         Poll::Ready(Ok(body)) => body.to_bytes(),
-        // It is in memory.
+        // Unreachable: the body is in memory.
         Poll::Pending => Bytes::new(),
     }
 }
@@ -141,7 +141,7 @@ where
             if self.preface == Some(PREFACE.len()) {
                 self.preface = None;
                 (self.refuse)(StatusCode::HTTP_VERSION_NOT_SUPPORTED);
-                // The library closes now. Nothing was sent before, so that there is room for this little.
+                // hyper closes the connection next. The send buffer is still empty, so this small write fits.
                 let _ = Pin::new(&mut self.inner).poll_write(cx, HTTP_1_1_REQUIRED);
                 let _ = Pin::new(&mut self.inner).poll_flush(cx);
             }
@@ -214,7 +214,7 @@ mod tests {
         let bare = b"HTTP/1.1 400 Bad Request\r\ncontent-length: 0\r\n\r\n";
         let (mut client, server) = tokio::io::duplex(4096);
         let mut server = Explained::new(server, ours);
-        // The first write took a head and no more, as it may.
+        // Simulate a partial write of only the headers.
         let head = b"HTTP/1.1 200 OK\r\ncontent-length: 47\r\n\r\n";
         server.write_all(head).await.unwrap();
         server.write_all(bare).await.unwrap();

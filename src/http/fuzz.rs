@@ -1,4 +1,4 @@
-//! The property of the wrappers around a connection: the result does not depend on how its bytes are split.
+//! Fuzz property for the connection wrappers: the output does not depend on how the bytes are split.
 
 use std::io;
 use std::pin::Pin;
@@ -31,7 +31,7 @@ pub(crate) const PROPERTIES: &[Property] = &[Property {
 
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 
-/// What hyper writes for a request that it cannot parse.
+/// hyper's response to a request that it cannot parse.
 const REFUSAL: &[u8] = b"HTTP/1.1 400 Bad Request\r\ncontent-length: 0\r\n\r\n";
 
 const HEAD: &[u8] = b"HTTP/1.1 200 OK\r\ncontent-type: text/plain\r\n\r\n";

@@ -1,7 +1,7 @@
-//! The HTTP/1.1 server under the frontend and the admin port: an accept loop with every limit set.
+//! The HTTP/1.1 server of the frontend and the admin port.
 //!
-//! `axum::serve` and hyper's defaults leave slow clients, header size and the number of connections
-//! unbounded; here each bound has a name. What a request means is the caller's business.
+//! `axum::serve` and hyper's defaults do not adequately limit slow clients, header size or the number of connections,
+//! so this accept loop sets each limit explicitly. The caller provides the request handler.
 
 mod explained;
 #[cfg(any(test, feature = "fuzz"))]
@@ -20,30 +20,28 @@ pub(crate) use self::serve::{ACCEPT_PAUSE, Places, serve_within, set_up};
 pub use self::serve::{Client, Port, Service, serve, why_refused};
 pub(crate) use self::timer::RequestTimer;
 
-/// What every handler answers with.
+/// The response type of all handlers.
 pub type Reply = Response<Full<Bytes>>;
 
-/// hyper refuses a smaller buffer.
+/// The minimum buffer size that hyper accepts.
 const MIN_HEADER_BYTES: usize = 8192;
 
-/// The bounds of one listener.
+/// The limits of one listener.
 #[derive(Clone, Debug)]
 pub struct Limits {
-    /// Open connections; further ones wait in the kernel's backlog.
+    /// Maximum open connections. Further ones wait.
     pub max_connections: usize,
-    /// From a head's first byte until it is complete; slower clients are closed.
+    /// Timeout for receiving a request's headers, measured from their first byte.
     pub header_timeout: Duration,
-    /// From the opening of a connection, or the end of the last answer, until the next request's
-    /// head is complete; idle clients are closed.
+    /// Timeout for the next request to start, measured from the accept or the end of the last response.
     pub idle_timeout: Duration,
-    /// From the moment nothing more could be sent until the client has taken enough for more: about
-    /// 170 KiB.
+    /// Timeout for a blocked write. The client must read about 170 KiB to unblock it.
     pub write_timeout: Duration,
-    /// A request's head; a larger one is answered with 431. At least 8 KiB.
+    /// Maximum size of the request line and headers, at least 8 KiB. Larger requests get status 431.
     pub max_header_bytes: usize,
 }
 
-/// An answer without a body.
+/// Returns a response without a body.
 #[must_use]
 pub fn empty(status: StatusCode) -> Reply {
     let mut reply = Reply::default();
@@ -51,13 +49,13 @@ pub fn empty(status: StatusCode) -> Reply {
     reply
 }
 
-/// A short text answer.
+/// Returns a plain text response.
 #[must_use]
 pub fn text(status: StatusCode, body: impl Into<Bytes>) -> Reply {
     with_type(status, "text/plain; charset=utf-8", body)
 }
 
-/// An answer with a body of `content_type`, which must be a valid header value.
+/// Returns a response with a body of `content_type`, which must be a valid header value.
 #[must_use]
 pub fn with_type(status: StatusCode, content_type: &'static str, body: impl Into<Bytes>) -> Reply {
     let mut reply = Response::new(Full::new(body.into()));

@@ -1,9 +1,7 @@
-//! How long a client may take: until its next request, over a request's head once it has begun one, and to
-//! read what it asked for.
+//! Idle, header and write timeouts for HTTP connections.
 //!
-//! hyper has one timer for the head and the idle time before it, and none for writing. This wraps the
-//! connection with all three. Bytes that are no head, such as the rest of a body that nobody wanted, count
-//! as the beginning of one: then the connection has the shorter time.
+//! hyper has one timer for both the idle time and the headers, and none for writes, so this wrapper implements all
+//! three. Any bytes between requests, such as the rest of an unread body, start the shorter header timeout.
 //!
 //! A busy connection sets no timer, and reads the clock once per request: see `timer`.
 
@@ -24,9 +22,9 @@ use super::timer::LazyTimer;
 pub(super) struct Turns(Arc<AtomicU64>);
 
 impl Turns {
-    /// A request begins or ends.
+    /// Marks the start or end of a request.
     pub(super) fn next(&self) {
-        // Only the connection's own task counts.
+        // The connection's task is the only writer.
         self.0.store(self.now() + 1, Ordering::Relaxed);
     }
 
@@ -35,31 +33,31 @@ impl Turns {
     }
 }
 
-/// The bounds of one client.
+/// The timeouts of one connection.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Patience {
-    /// From the end of a request, or the beginning of the connection, until a byte of the next.
+    /// From the accept or the end of a request until the first byte of the next request.
     pub(super) idle: Duration,
-    /// From a head's first byte until the request reaches its handler.
+    /// From a request's first byte until it reaches its handler.
     pub(super) head: Duration,
-    /// From the moment nothing more could be sent until the client has taken enough for more.
+    /// Maximum time that a write may stay blocked.
     pub(super) write: Duration,
 }
 
-/// A connection that fails once its client takes too long.
+/// A connection whose I/O fails when a timeout expires.
 pub(super) struct Patient<T> {
     inner: T,
     turns: Turns,
     patience: Patience,
     wait: Wait,
     read: LazyTimer,
-    /// Runs while the client takes nothing.
+    /// Runs while a write is blocked.
     write: Option<Timer>,
 }
 
 /// The wait for one request.
 struct Wait {
-    /// The even turn that precedes the request.
+    /// The even value of the request counter that precedes the request.
     turn: u64,
     /// Whether a byte of the request has arrived.
     has_begun: bool,
@@ -113,7 +111,7 @@ impl<T> Patient<T> {
         (patient, turns)
     }
 
-    /// Whether a read that waits has waited too long; if not, the task is woken by then.
+    /// Whether the read deadline has passed. If not, the task is woken by then.
     fn is_out_of_time(&mut self, cx: &mut Context<'_>) -> bool {
         let deadline = self.wait.deadline(&self.patience);
         self.read.poll_until(deadline, cx).is_ready()
@@ -130,7 +128,7 @@ impl<T> Patient<T> {
         }
     }
 
-    /// Fails a write that has been waiting for too long.
+    /// Applies the write timeout to the result of a poll.
     fn bounded<R>(
         &mut self,
         cx: &mut Context<'_>,
@@ -169,7 +167,7 @@ impl<T: AsyncRead + Unpin> AsyncRead for Patient<T> {
             this.wait = Wait::new(turn, has_come);
             false
         } else {
-            // More of a head that had begun: a client which never lets a read wait has no more time either.
+            // Check the deadline on successful reads too, in case the client never lets a read block.
             has_come && Instant::now() >= this.wait.deadline(&this.patience)
         };
         if is_late || (read.is_pending() && self.is_out_of_time(cx)) {
@@ -313,7 +311,7 @@ mod tests {
         for _ in 0..20 {
             client.write_all(b"G").await.unwrap();
             patient.read_exact(&mut byte).await.unwrap();
-            // Handled without a read meanwhile, as hyper does with requests it has already read.
+            // hyper handles an already buffered request without another read.
             turns.next();
             turns.next();
             advance(Duration::from_secs(5)).await;

@@ -1,4 +1,4 @@
-//! The accept loop: places for connections, and the life of one of them.
+//! The HTTP accept loop, connection limits and connection tasks.
 
 use std::convert::Infallible;
 use std::future::Future;
@@ -28,20 +28,21 @@ use crate::net::{Affinity, Cores, MobileStream, Passed, open_file_limit};
 use crate::security::{Front, Stream};
 use crate::shutdown::Shutdown;
 
-/// How long accepting pauses after it failed, as it does when no file descriptor is left.
+/// Backoff after a failed accept, such as when file descriptors are exhausted.
 pub(crate) const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
-/// What the kernel may hold for a client; it doubles it. A client's progress shows in steps of a third.
+/// Socket send buffer size. The kernel doubles it, and unblocks writes when a third of it is free.
 const SEND_BUFFER_BYTES: usize = 256 << 10;
 
-/// Connections beyond `max_connections` that are open until one of those ends. Only health is answered there, so that a
-/// load balancer does not take a full process for a dead one. Further ones wait in the kernel's backlog.
+/// Maximum number of parked connections, which are accepted beyond `max_connections` and wait for a slot. They serve
+/// only health checks, so that a load balancer does not consider a saturated process dead. Further connections wait in
+/// the kernel's backlog.
 const PARKED_CONNECTIONS: usize = 1024;
 
-/// File descriptors that clients leave to parked connections, other ports, connections to nodes and files, at most.
+/// Maximum file descriptors reserved for parked connections, other ports, connections to nodes and files.
 const OTHER_FILES: usize = 3_072;
 
-/// Why the library refuses a request with this status.
+/// Describes the parse error for which hyper returns `status`.
 #[must_use]
 pub fn why_refused(status: StatusCode) -> &'static str {
     match status {
@@ -54,24 +55,24 @@ pub fn why_refused(status: StatusCode) -> &'static str {
     }
 }
 
-/// Who asks.
+/// The client of a request.
 #[derive(Clone, Copy, Debug)]
 pub struct Client {
-    /// The address that the connection comes from.
+    /// The connection's remote address.
     pub address: Option<SocketAddr>,
 }
 
-/// What requests mean.
+/// An HTTP request handler.
 pub trait Service: Clone + Send + Sync + 'static {
-    /// Answers a request.
+    /// Handles a request.
     fn answer(
         self,
         request: Request<Incoming>,
         client: Client,
     ) -> impl Future<Output = Reply> + Send + 'static;
 
-    /// Answers a request of a connection that owns `timer`. Unlike [`answer`](Self::answer), it borrows the service. Not
-    /// a stable API.
+    /// Handles a request on a connection that owns `timer`. Unlike [`answer`](Self::answer), it borrows the service.
+    /// Not a stable API.
     #[doc(hidden)]
     fn respond<'a>(
         &'a self,
@@ -82,12 +83,12 @@ pub trait Service: Clone + Send + Sync + 'static {
         self.clone().answer(request, client)
     }
 
-    /// Whether a request is answered although all places are taken.
+    /// Whether a request is served even at the connection limit.
     fn is_urgent(_request: &Request<Incoming>) -> bool {
         false
     }
 
-    /// The answer where no place has become free in time.
+    /// The response if no connection slot becomes free in time.
     fn full(&self) -> Reply {
         text(
             StatusCode::SERVICE_UNAVAILABLE,
@@ -95,8 +96,8 @@ pub trait Service: Clone + Send + Sync + 'static {
         )
     }
 
-    /// The answer to a request that could not be read: with 400, 414 or 431, or none at all where the client
-    /// speaks HTTP/2, for which `status` is 505.
+    /// The response to a request that cannot be parsed, with status 400, 414 or 431. For an HTTP/2 client, `status` is
+    /// 505 and the response is not sent.
     fn refused(&self, status: StatusCode) -> Reply {
         text(status, format!("{}\n", why_refused(status)))
     }
@@ -116,23 +117,23 @@ where
     }
 }
 
-/// A port that is served.
+/// An HTTP listener and its configuration.
 pub struct Port {
-    /// Bound by the caller.
+    /// The listener, bound by the caller.
     pub listener: TcpListener,
-    /// What serves its connections.
+    /// The workers that serve the connections.
     pub cores: Cores,
-    /// The bounds of clients.
+    /// Connection limits and timeouts.
     pub limits: Limits,
-    /// What clients are shown if they are to speak TLS.
+    /// The TLS acceptor, or `None` for plaintext.
     pub front: Option<Front>,
-    /// Shows how many connections are open, without those that wait for a place.
+    /// The number of open connections, excluding parked ones.
     pub connections: Gauge,
-    /// Whether clients are asked to leave after their answer.
+    /// While set, responses carry `Connection: close`.
     pub is_draining: Arc<AtomicBool>,
 }
 
-/// What the connections of a port have in common.
+/// State shared by the connections of a port.
 struct Common<S> {
     limits: Limits,
     front: Option<Front>,
@@ -141,8 +142,8 @@ struct Common<S> {
     services: Vec<S>,
 }
 
-/// Serves `port` until shutdown begins, then lets each connection finish its request. Each core has a service of its own,
-/// which `service` makes by the core's number: what all requests touch is best not shared between threads.
+/// Serves `port` until shutdown begins, then lets each connection finish its request. `service` creates one service per
+/// core from the core's number, which avoids contention between threads.
 ///
 /// Resolves when accepting has stopped; the connections' tasks belong to `shutdown`.
 pub async fn serve<S: Service>(port: Port, shutdown: Shutdown, service: impl Fn(usize) -> S) {
@@ -196,31 +197,30 @@ pub(crate) async fn serve_within<S: Service>(
     }
 }
 
-/// The places for connections.
+/// Enforces the limits on active and parked connections.
 pub(crate) struct Places {
     usual: Arc<Semaphore>,
     parked: Arc<Semaphore>,
-    /// Limits the parked connections that wait for a usual place, so that others stay free for health checks.
+    /// Limits the parked connections that wait for an active slot, so that others stay free for health checks.
     waiting: Arc<Semaphore>,
     taken: Gauge,
 }
 
-/// One of them.
+/// One connection's slot, active or parked.
 struct Place {
     usual: Arc<Semaphore>,
     waiting: Arc<Semaphore>,
     slot: Mutex<OwnedSemaphorePermit>,
-    /// Whether it is only for health.
+    /// Whether the connection may serve only health checks.
     is_parked: AtomicBool,
-    /// Shows how many of the usual places are taken.
+    /// The number of active slots in use.
     taken: Gauge,
 }
 
-/// Nobody closes the semaphores.
 const OPEN: &str = "the places are there as long as the port";
 
 impl Places {
-    /// The places that the limits of `port` allow.
+    /// Creates the slots for the limits of `port`.
     pub(crate) fn of(port: &Port) -> Self {
         let taken = port.connections.clone();
         Self::new(port.limits.max_connections, open_file_limit(), taken)
@@ -231,7 +231,7 @@ impl Places {
         Arc::clone(&self.usual)
     }
 
-    /// Places for `max_connections`, or fewer if that many would exhaust `open_files` file descriptors.
+    /// Creates `max_connections` active slots, or fewer if that many would exhaust `open_files` file descriptors.
     fn new(max_connections: usize, open_files: usize, taken: Gauge) -> Self {
         let usual = max_connections.min(open_files - OTHER_FILES.min(open_files / 2));
         if usual < max_connections {
@@ -250,13 +250,13 @@ impl Places {
         }
     }
 
-    /// Waits until one more connection may come. It has a usual place if there is one when it comes.
+    /// Waits for a parked permit, which is needed to accept a connection.
     async fn free(&self) -> OwnedSemaphorePermit {
         let parked = Arc::clone(&self.parked).acquire_owned().await;
         parked.expect(OPEN)
     }
 
-    /// The place of a connection that has come.
+    /// Assigns a slot to an accepted connection: active if one is free, otherwise parked.
     fn place(&self, parked: OwnedSemaphorePermit) -> Place {
         let place = Place {
             usual: Arc::clone(&self.usual),
@@ -273,7 +273,7 @@ impl Places {
 }
 
 impl Place {
-    /// Waits for one of the usual places, if it is none. Returns false if too many connections wait already. Cancel-safe.
+    /// Waits for an active slot if parked. Returns false if too many connections are already waiting. Cancel-safe.
     async fn upgrade(&self) -> bool {
         if self.is_parked.load(Ordering::Relaxed) {
             let Ok(_waiting) = self.waiting.try_acquire() else {
@@ -306,16 +306,16 @@ async fn accept(listener: &TcpListener, places: &Places) -> std::io::Result<(Tcp
     Ok((stream, places.place(free)))
 }
 
-/// Sets a connection up, and shakes hands if clients are to speak TLS.
+/// Sets the socket options, and performs the TLS handshake if TLS is configured.
 pub(crate) async fn set_up(
     passed: Passed,
     affinity: &Affinity,
     front: Option<&Front>,
 ) -> std::io::Result<MobileStream> {
     let (stream, seat) = passed.arrive()?;
-    // Without it a small answer may wait 40 ms for the client's delayed ACK.
+    // Otherwise a small response may wait 40 ms for the client's delayed ACK.
     stream.set_nodelay(true)?;
-    // Else the kernel would take megabytes at once and report progress only when a third is gone.
+    // Otherwise the kernel would buffer megabytes, and report progress only after a third has drained.
     SockRef::from(&stream).set_send_buffer_size(SEND_BUFFER_BYTES)?;
     let stream = match front {
         None => Stream::plain(stream),
@@ -324,11 +324,11 @@ pub(crate) async fn set_up(
     Ok(MobileStream::new(stream, affinity.clone(), seat))
 }
 
-/// How long a client may take in this place.
+/// Returns the timeouts of a connection.
 fn patience(limits: &Limits, place: &Place) -> Patience {
     Patience {
         head: limits.header_timeout,
-        // Who is parked and says nothing is soon in the way.
+        // An idle parked connection must release its slot quickly.
         idle: match place.is_parked.load(Ordering::Relaxed) {
             true => limits.header_timeout,
             false => limits.idle_timeout,
@@ -337,7 +337,7 @@ fn patience(limits: &Limits, place: &Place) -> Patience {
     }
 }
 
-/// Answers a request of a parked connection, if it gets a usual place within `wait`.
+/// Handles a request on a parked connection, if it gets an active slot within `wait`.
 async fn answer_parked<S: Service>(
     service: &S,
     place: &Place,
@@ -368,7 +368,7 @@ async fn converse<S: Service>(
         address: stream.peer().address,
     };
     let (stream, turns) = Patient::new(stream, patience(limits, &place));
-    // It has less time than others to stay idle, so that it ends with its answer.
+    // A connection that starts out parked keeps the short idle timeout, so close it after one response.
     let was_parked = place.is_parked.load(Ordering::Relaxed);
     let timer = RequestTimer::default();
     let (common, place, turns, timer) = (&*common, &place, &turns, &timer);
@@ -395,14 +395,14 @@ async fn converse<S: Service>(
     let stream = Explained::new(stream, |status| {
         common.services[affinity.worker()].refused(status)
     });
-    // Up to 100 headers: for a bound of one's own hyper fills the lists anew with each request.
+    // Keep the default of 100 headers. With a custom limit, hyper reinitializes its header arrays for every request.
     let connection = http1::Builder::new()
         .header_read_timeout(None)
         .max_buf_size(limits.max_header_bytes.max(MIN_HEADER_BYTES))
         .serve_connection(TokioIo::new(stream), handler);
     let mut connection = std::pin::pin!(connection);
-    // Polled when it is woken itself and not with every request: it takes a lock that all connections
-    // share.
+    // Polling the shutdown signal takes a lock that all connections share. `FuturesUnordered` polls it only when it is
+    // woken, not on every request.
     let mut stop = FuturesUnordered::from_iter([shutdown.begun()]);
     let ended = tokio::select! {
         biased;
@@ -413,7 +413,7 @@ async fn converse<S: Service>(
         }
     };
     if let Err(error) = ended {
-        // A client's broken connection is its own affair: nothing to log above debug.
+        // Client connection errors are routine, so log them at debug level.
         tracing::debug!(%error, "connection ended");
     }
 }

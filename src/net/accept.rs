@@ -1,4 +1,4 @@
-//! Incoming connections of a gRPC port: a bounded number, each of which must begin to speak.
+//! Accepts gRPC connections, with a connection limit and a timeout for the HTTP/2 preface.
 
 use std::future::Future;
 use std::pin::Pin;
@@ -18,15 +18,15 @@ use super::affinity::Affinity;
 use super::cores::{Core, Passed, Seat};
 use crate::security::{Peer, Stream as Encrypted};
 
-/// HTTP/2's preface and the header of the first frame, with which every client begins.
+/// Size of the HTTP/2 client preface and the first frame header.
 const FIRST_BYTES: usize = 24 + 9;
-/// How long a client may take for them.
+/// Timeout for receiving the preface and the first frame header.
 pub(super) const FIRST_BYTES_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long accepting pauses after it failed, as it does when no file descriptor is left.
+/// Backoff after a failed accept, such as when file descriptors are exhausted.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
-/// The connections that come to `listener`, at most `max` at once: further ones wait in the kernel's
-/// backlog. One that stays silent is closed. `open` shows how many there are.
+/// Accepts up to `max` concurrent connections, counted in `open`. Further ones wait in the kernel's backlog. A
+/// connection that sends no preface in time is closed.
 pub fn incoming(
     listener: TcpListener,
     max: usize,
@@ -55,11 +55,11 @@ pub fn incoming(
     )
 }
 
-/// A connection that holds its place among the others, and loses it if it stays silent.
+/// An accepted connection, which holds a permit of the connection limit.
 pub struct Accepted {
     stream: Encrypted,
     _place: Place,
-    /// Runs until HTTP/2 has begun: before it, nothing keeps the connection alive or gives it up.
+    /// Runs until the preface arrives. HTTP/2 keepalive cannot detect a dead client before that.
     silence: Option<Pin<Box<Sleep>>>,
     received: usize,
     /// Set if the connection moves between workers.
@@ -72,15 +72,15 @@ impl std::fmt::Debug for Accepted {
     }
 }
 
-/// The place of one connection among those that are open.
+/// Counts a connection toward the limit and the gauge until dropped.
 struct Place {
     _slot: OwnedSemaphorePermit,
     open: Gauge,
-    /// Its seat on the core that serves it, if it was passed to one.
+    /// Counts the connection in its core's load, once it has been handed to one.
     _seat: Option<Seat>,
 }
 
-/// A connection on its way to the core that serves it.
+/// A connection being handed over to the core that will serve it.
 pub struct Passing {
     stream: Passed,
     place: Place,
@@ -107,16 +107,16 @@ impl Accepted {
         }
     }
 
-    /// Makes the connection follow `affinity`. From now on only tasks of that affinity may use it.
+    /// Binds the connection to `affinity`. From now on only tasks of that affinity may use it.
     pub(crate) fn following(mut self, affinity: Affinity) -> Self {
         self.affinity = Some(affinity);
         self
     }
 
-    /// Passes the connection to `core`. It keeps its place.
+    /// Hands the connection and its permit over to `core`.
     ///
     /// # Errors
-    /// It is encrypted already, or cannot be taken from its runtime.
+    /// The connection is already encrypted, or cannot be deregistered from its runtime.
     pub fn pass(self, core: &Core) -> std::io::Result<Passing> {
         let Self {
             stream,
@@ -131,12 +131,12 @@ impl Accepted {
         })
     }
 
-    /// The connection as it came, unless it is encrypted by now.
+    /// Returns the socket if the connection is plaintext.
     pub(super) fn plain(&self) -> Option<&TcpStream> {
         self.stream.as_plain()
     }
 
-    /// The connection with its place, over another stream.
+    /// Upgrades a plaintext connection with `make`, keeping its permit.
     pub(super) async fn over<E>(
         self,
         make: impl AsyncFnOnce(TcpStream) -> Result<Encrypted, E>,
@@ -153,17 +153,17 @@ impl Accepted {
         Ok(Self::at(place, stream))
     }
 
-    /// The connection alone: it gives its place back, and nobody watches over its silence.
+    /// Unwraps a plaintext socket, releasing the permit and canceling the preface timeout.
     pub(super) fn into_stream(self) -> Option<TcpStream> {
         self.stream.into_plain().ok()
     }
 }
 
 impl Passing {
-    /// The connection. To be called on the core.
+    /// Completes the handover. Must be called on the target core.
     ///
     /// # Errors
-    /// The core's runtime cannot take it.
+    /// The socket cannot be registered with the core's runtime.
     pub fn arrive(self) -> std::io::Result<Accepted> {
         let Self { stream, mut place } = self;
         let (stream, seat) = stream.arrive()?;

@@ -22,7 +22,7 @@ use crate::security::{Peer, Stream};
 /// The generation of a connection that must choose a worker at its first read.
 const UNASSIGNED: u64 = u64::MAX;
 
-/// Which workers serve connections: the first `active` ones.
+/// The set of workers that serve connections: the first `active` ones.
 #[derive(Debug)]
 pub(crate) struct Placement {
     workers: usize,
@@ -61,7 +61,7 @@ impl Placement {
         self.active.load(Ordering::Relaxed)
     }
 
-    /// How often a connection has moved to another worker.
+    /// The number of connection moves between workers.
     pub(crate) fn moves(&self) -> u64 {
         self.counters.moves.load(Ordering::Relaxed)
     }
@@ -207,7 +207,7 @@ impl Future for MobileTask {
     }
 }
 
-/// A client connection that follows its [`Affinity`].
+/// A client connection that moves between workers with its [`Affinity`].
 #[derive(Debug)]
 pub(crate) struct MobileStream {
     stream: Stream,

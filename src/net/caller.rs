@@ -1,9 +1,8 @@
-//! Which cluster a process is of, on every connection between processes: the caller names it, and the called
-//! compares.
+//! Cluster name and role checks for RPCs between processes.
 //!
-//! The name is that of `cluster.name`. It keeps the processes of two environments apart that reach each other by a
-//! stale address. A cluster has no name in its state before it is finalized at version 3; until then it also takes
-//! callers that name none, because they may run an older executable.
+//! The client sends its `cluster.name`, and the server compares it with its own. This separates environments that reach
+//! each other through a stale address. The state has no cluster name until version 3 is finalized. Until then, callers
+//! without a name are accepted, because they may run an older version.
 
 use std::fmt;
 use std::net::IpAddr;
@@ -22,7 +21,7 @@ use crate::security::{Peer, Role, Security};
 /// The header with the name of the sender's cluster, in requests and in refusals.
 const NAME_HEADER: &str = "gcache-cluster";
 
-/// The name of a cluster that nobody has given another name.
+/// The default cluster name.
 pub const DEFAULT_CLUSTER: &str = "gcache";
 
 /// A connection whose requests name the caller's cluster.
@@ -58,19 +57,19 @@ impl fmt::Display for ClusterName {
     }
 }
 
-/// A process that opens connections.
+/// The parameters of a process's outgoing connections.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Caller {
-    /// The local address that they leave from.
+    /// The source address.
     pub address: IpAddr,
-    /// The cluster that the process is of.
+    /// The process's cluster name.
     pub cluster: ClusterName,
-    /// How it proves that.
+    /// The process's mTLS credentials.
     pub security: Security,
 }
 
 impl<T: Into<IpAddr>> From<T> for Caller {
-    /// A process of the cluster that has the default name, in plain text.
+    /// Creates a plaintext caller with the default cluster name.
     fn from(address: T) -> Self {
         Self {
             address: address.into(),
@@ -81,14 +80,14 @@ impl<T: Into<IpAddr>> From<T> for Caller {
 }
 
 impl Caller {
-    /// The connection over `channel`.
+    /// Wraps `channel` so that requests carry the cluster name.
     #[must_use]
     pub fn over(&self, channel: Channel) -> Connection {
         InterceptedService::new(channel, Naming(ascii(&self.cluster)))
     }
 }
 
-/// The name as a header has it. One that no configuration accepts, and no header, is as good as none.
+/// Converts the name to a header value. `None` only for a name that configuration validation rejects.
 fn ascii(name: &ClusterName) -> Option<MetadataValue<Ascii>> {
     name.as_str().parse().ok()
 }
@@ -106,7 +105,7 @@ impl Interceptor for Naming {
     }
 }
 
-/// Whose requests a method answers, where callers have proved who they are. In plain text anybody may say anything.
+/// The roles that may call a method. Not enforced on plaintext connections, which are unauthenticated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Whom {
     /// Any process of the cluster.
@@ -129,10 +128,10 @@ impl Whom {
         }
     }
 
-    /// Checks the caller of a request by what its connection knows of it.
+    /// Authorizes a request by the peer identity of its connection.
     ///
     /// # Errors
-    /// It may not ask for this.
+    /// The caller's role is not allowed.
     pub fn check(self, connection: &Extensions) -> Result<(), Status> {
         let peer = connection.get::<Peer>();
         let identity = peer.and_then(|peer| peer.identity.as_deref());
@@ -148,7 +147,7 @@ impl Whom {
     }
 }
 
-/// Whether the caller of a request may speak for the process `name`: it has proved to be it, or speaks plain text.
+/// Whether the caller may act as the process `name`: its certificate matches, or the connection is plaintext.
 #[must_use]
 pub fn speaks_for(connection: &Extensions, name: &str) -> bool {
     let peer = connection.get::<Peer>();
@@ -156,7 +155,7 @@ pub fn speaks_for(connection: &Extensions, name: &str) -> bool {
     identity.is_none_or(|identity| identity.speaks_for(name))
 }
 
-/// Refuses callers of another cluster. Clones are the same gate.
+/// Rejects callers from another cluster. Clones share their state.
 #[derive(Clone, Debug, Default)]
 pub struct Gate {
     own: ClusterName,
@@ -164,8 +163,8 @@ pub struct Gate {
 }
 
 impl Gate {
-    /// The gate of a process of the cluster `own`. It lets in callers that name no cluster, until
-    /// [`set_named`](Self::set_named) says otherwise.
+    /// Creates a gate for the cluster `own`. It accepts callers without a cluster name until
+    /// [`set_named`](Self::set_named) requires one.
     #[must_use]
     pub fn new(own: ClusterName) -> Self {
         Self {
@@ -174,15 +173,15 @@ impl Gate {
         }
     }
 
-    /// Whether the cluster has a name in its state: from then on a caller must name it.
+    /// Sets whether the state has a cluster name. If it does, callers must send the name.
     pub fn set_named(&self, is_named: bool) {
         self.is_named.store(is_named, Ordering::Relaxed);
     }
 
-    /// The same for a request that anybody may send: a caller that names no cluster is let in.
+    /// Like [`Self::check`], but always accepts a caller that sends no cluster name.
     ///
     /// # Errors
-    /// The caller is of another cluster.
+    /// The caller belongs to another cluster.
     pub fn check_if_named(&self, headers: &MetadataMap) -> Result<(), Status> {
         match headers.contains_key(NAME_HEADER) {
             true => self.check(headers),
@@ -190,10 +189,10 @@ impl Gate {
         }
     }
 
-    /// Lets a request in whose caller is of this cluster and may ask for it.
+    /// Checks the caller's cluster name and role.
     ///
     /// # Errors
-    /// It is not, or may not.
+    /// The cluster name does not match, or the role is not allowed.
     pub fn admit<T>(&self, request: &Request<T>, whom: Whom) -> Result<(), Status> {
         self.check(request.metadata())?;
         whom.check(request.extensions())
@@ -202,7 +201,7 @@ impl Gate {
     /// Checks the headers of a request.
     ///
     /// # Errors
-    /// The caller is of another cluster, or names none where it must.
+    /// The caller belongs to another cluster, or omitted a required cluster name.
     pub fn check(&self, headers: &MetadataMap) -> Result<(), Status> {
         let theirs = headers.get(NAME_HEADER);
         let own = self.own.as_str();
@@ -233,7 +232,7 @@ impl Interceptor for Gate {
     }
 }
 
-/// Whether a call was refused because the called is of a cluster of another name.
+/// Whether a call was rejected because the server has a different cluster name.
 #[must_use]
 pub fn is_other_name(status: &Status) -> bool {
     status.metadata().contains_key(NAME_HEADER)
@@ -244,7 +243,7 @@ mod tests {
     use super::*;
     use crate::security::Identity;
 
-    /// What is known of a caller with this certificate; of one who speaks plain text, without.
+    /// The request extensions for a caller with this identity, or for a plaintext caller if `None`.
     fn connection(identity: Option<Identity>) -> Extensions {
         let mut connection = Extensions::new();
         connection.insert(Peer {
@@ -270,7 +269,7 @@ mod tests {
         assert!(Whom::Nodes.check(&unknown).is_ok() && speaks_for(&unknown, "b"));
     }
 
-    /// The headers of a caller whose cluster has this name; of an older executable, without one.
+    /// The headers of a caller with this cluster name, or of an older version if `None`.
     fn headers(name: Option<&str>) -> MetadataMap {
         let request = Request::new(());
         match name {

@@ -1,4 +1,4 @@
-//! Outgoing connections: from the process's own address, to whichever of a host's can be had.
+//! Outgoing connections, from the process's source address to the first reachable address of a host.
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};
@@ -11,14 +11,14 @@ use super::race::race;
 use super::resolve::resolve_or_last_known;
 use crate::security::Stream;
 
-/// The head start of each address of a host over the next, as RFC 8305 recommends.
+/// Delay between connection attempts to a host's addresses, as RFC 8305 recommends.
 const ATTEMPT_DELAY: Duration = Duration::from_millis(250);
 
-/// A connection to a node, from the process `from`: encrypted if that is. While a cluster is changed to TLS, a node that
-/// does not speak it yet is spoken to in plain text.
+/// Connects to a node, with mTLS if `from` enables it. In `migrate` mode, falls back to plaintext if the node does not
+/// support TLS yet.
 ///
 /// # Errors
-/// The node cannot be had, or is none of this cluster.
+/// The node is unreachable, or fails authentication.
 pub async fn dial(host: &str, port: u16, from: &Caller) -> io::Result<Stream> {
     let stream = open(host, port, from.address).await?;
     match from.security.connect(stream).await {
@@ -30,7 +30,7 @@ pub async fn dial(host: &str, port: u16, from: &Caller) -> io::Result<Stream> {
     }
 }
 
-/// Whether a handshake failed as it does where nobody speaks TLS: the other end hangs up, or answers something else.
+/// Whether a handshake error indicates a plaintext peer, which closes the connection or sends non-TLS data.
 fn speaks_plain(error: &io::Error) -> bool {
     let source = error.get_ref().and_then(|source| source.downcast_ref());
     match source {
@@ -46,11 +46,11 @@ fn speaks_plain(error: &io::Error) -> bool {
     }
 }
 
-/// A TCP connection to the first of the host's addresses that accepts it. It leaves from `from`, unless that is
-/// unspecified or of the other family.
+/// Opens a TCP connection to the first of the host's addresses that accepts it. The source address is `from`, unless
+/// that is unspecified or of another address family.
 ///
 /// # Errors
-/// The host has no address, or why the last one could not be connected to.
+/// Name resolution failed, or all attempts did. The last error is returned.
 pub async fn open(host: &str, port: u16, from: IpAddr) -> io::Result<TcpStream> {
     let addresses = resolve_or_last_known(host, port).await?;
     open_any(addresses, from, |address| open_one(address, from)).await
@@ -86,14 +86,14 @@ async fn open_one(address: SocketAddr, from: IpAddr) -> io::Result<TcpStream> {
     Ok(stream)
 }
 
-/// An error and what caused it: many say little of themselves.
+/// Formats an error with its chain of sources, because the top-level message is often vague.
 #[must_use]
 pub fn chain(error: &dyn std::error::Error) -> String {
     let mut text = error.to_string();
     let mut source = error.source();
     while let Some(error) = source {
         let cause = error.to_string();
-        // Some say what their cause says.
+        // Some errors already include their source's message.
         if !text.ends_with(&cause) {
             text = format!("{text}: {cause}");
         }

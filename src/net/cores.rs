@@ -1,15 +1,14 @@
-//! The threads that serve connections: one for each core that a process may use.
+//! Thread-per-core workers that serve connections.
 //!
-//! Each has a runtime of its own, so that what belongs to one request is done on one thread and wakes no other. Threads that
-//! share a runtime steal work from each other, and waking them reduces throughput (docs/architecture.md). The
-//! runtime beside them does everything else. It also accepts connections, and hands each to the core that has the fewest.
-//! A pipeline counts as many: it carries what thousands of clients ask for. Adaptive cores instead keep connections on as
-//! few threads as the load needs. This file and `affinity`, which moves them, import each other because the cores own the
-//! placement that all connections share.
+//! Each worker has its own runtime, so a request stays on one thread. In a shared runtime, the wakeups for work
+//! stealing reduce throughput (docs/architecture.md). The main runtime runs all other tasks, accepts connections, and
+//! hands each to the least loaded core. A pipeline has extra weight, because it multiplexes thousands of clients.
+//! Adaptive cores instead keep connections on as few threads as the load needs. This file and `affinity`, which moves
+//! them, import each other because the cores own the placement that all connections share.
 //!
-//! `SO_REUSEPORT` would spare that hand-over, once for each connection, and leave the choice to a hash: four pipelines would
-//! find a core each in one case of ten. And whatever a port has once, it would have once for each core: its backlog, its
-//! bound, its end, and the error when another process has it.
+//! `SO_REUSEPORT` would save one handover per connection, but it assigns by hash: four pipelines would land on four
+//! different cores only one time in ten. Each core would also need its own backlog, connection limit, shutdown and
+//! handling of port conflicts.
 
 use std::io;
 use std::sync::Arc;
@@ -22,13 +21,13 @@ use tokio_util::sync::CancellationToken;
 use super::affinity::Placement;
 use crate::shutdown::Shutdown;
 
-/// So many other connections count as much as a pipeline when a core is chosen.
+/// The weight of a pipeline when a core is chosen, in ordinary connections.
 const PIPELINE_WEIGHS: usize = 64;
 
-/// Where there are many pipelines, a core is not crowded with one part in so many more than another has.
+/// A core may exceed the least loaded core's pipeline count by one, plus that count divided by this number.
 const SLACK: usize = 4;
 
-/// The cores of a process, at least one. Clones are the same.
+/// A process's workers, at least one. Clones share the threads.
 #[derive(Clone, Debug)]
 pub struct Cores {
     all: Arc<[Core]>,
@@ -37,7 +36,7 @@ pub struct Cores {
     placement: Option<Arc<Placement>>,
 }
 
-/// One of them. Clones are the same. The default is no thread of its own, but the runtime of whoever has it.
+/// A handle to one worker. The default has no dedicated thread, and uses the caller's runtime.
 #[derive(Clone, Debug, Default)]
 pub struct Core(Arc<Shared>);
 
@@ -45,7 +44,7 @@ pub struct Core(Arc<Shared>);
 struct Shared {
     number: usize,
     runtime: Option<Handle>,
-    /// What each core has.
+    /// The load of every core, by number.
     loads: Arc<[Load]>,
 }
 
@@ -72,7 +71,7 @@ impl Default for Shared {
 }
 
 impl Default for Cores {
-    /// One without a thread of its own.
+    /// A single core that uses the caller's runtime.
     fn default() -> Self {
         Self {
             all: Arc::new([Core::default()]),
@@ -83,10 +82,10 @@ impl Default for Cores {
 }
 
 impl Cores {
-    /// Starts so many threads, at least one.
+    /// Starts `count` worker threads, at least one.
     ///
     /// # Errors
-    /// The machine has none left.
+    /// A thread or its runtime could not be created.
     pub fn start(count: usize) -> io::Result<Self> {
         let end = CancellationToken::new();
         let loads: Arc<[Load]> = (0..count.max(1)).map(|_| Load::default()).collect();
@@ -118,23 +117,23 @@ impl Cores {
         &self.all[number]
     }
 
-    /// Ends the threads, and cuts off what still runs there.
+    /// Stops the threads, and cancels their remaining tasks.
     pub fn end(&self) {
         self.end.cancel();
     }
 
-    /// All of them, by number.
+    /// Iterates over the cores in order.
     pub fn iter(&self) -> impl Iterator<Item = &Core> {
         self.all.iter()
     }
 
-    /// The first.
+    /// Returns core 0.
     #[must_use]
     pub fn first(&self) -> &Core {
         &self.all[0]
     }
 
-    /// The same shutdown on each runtime of the process: that of each core, and the one beside them.
+    /// Returns a handle to `shutdown` for each runtime: those of the cores, and the main one.
     #[must_use]
     pub fn everywhere(&self, shutdown: &Shutdown) -> Arc<[Shutdown]> {
         let has_threads = self.first().0.runtime.is_some();
@@ -143,7 +142,7 @@ impl Cores {
         cores.chain(beside).collect()
     }
 
-    /// The one for the next connection: it has the fewest.
+    /// Returns the least loaded core.
     #[must_use]
     pub fn freest(&self) -> &Core {
         let freest = self.iter().min_by_key(|core| {
@@ -171,19 +170,19 @@ impl Core {
         Ok(Self(Arc::new(core)))
     }
 
-    /// Its place among the cores, from 0.
+    /// The core's zero-based index.
     #[must_use]
     pub fn number(&self) -> usize {
         self.0.number
     }
 
-    /// Where its tasks are spawned. To be called in a runtime.
+    /// Returns the core's runtime. Must be called within a Tokio runtime.
     #[must_use]
     pub fn runtime(&self) -> Handle {
         self.0.runtime.clone().unwrap_or_else(Handle::current)
     }
 
-    /// The same shutdown, whose tasks run on this core.
+    /// Returns a handle to `shutdown` that spawns tasks on this core.
     #[must_use]
     pub fn of(&self, shutdown: &Shutdown) -> Shutdown {
         match &self.0.runtime {
@@ -196,15 +195,15 @@ impl Core {
         &self.0.loads[self.0.number]
     }
 
-    /// Counts a pipeline among those that the core serves, until the result is dropped.
+    /// Counts a pipeline in this core's load until the returned guard is dropped.
     #[must_use]
     pub fn pipeline(&self) -> Carried {
         self.load().pipelines.fetch_add(1, Ordering::Relaxed);
         Carried(self.clone())
     }
 
-    /// Whether a pipeline had better be on another core than this one, which has it: so much more is served here. What a
-    /// connection is for is not known before it is here.
+    /// Whether this core has so many more pipelines than another that one should move. Imbalance can arise because a
+    /// connection is assigned before it is known to carry a pipeline.
     #[must_use]
     pub fn is_crowded(&self) -> bool {
         let fewest = self.0.loads.iter().map(Load::pipelines).min();
@@ -212,10 +211,10 @@ impl Core {
         self.load().pipelines() > fewest + 1 + fewest / SLACK
     }
 
-    /// Takes a connection that this or another runtime has accepted. It counts here from now on.
+    /// Starts handing an accepted connection over to this core, and counts it in the core's load.
     ///
     /// # Errors
-    /// It cannot be taken from there.
+    /// The socket cannot be deregistered from its current runtime.
     pub fn take(&self, stream: TcpStream) -> io::Result<Passed> {
         self.load().connections.fetch_add(1, Ordering::Relaxed);
         let seat = Seat(self.clone());
@@ -227,7 +226,7 @@ impl Core {
     }
 }
 
-/// A connection on its way to the core that serves it.
+/// A connection being handed over to the core that will serve it.
 #[derive(Debug)]
 pub struct Passed {
     stream: Io,
@@ -240,7 +239,7 @@ enum Io {
     Passed(std::net::TcpStream),
 }
 
-/// Counts a connection among those of its core, until it is dropped.
+/// Counts a connection in its core's load until dropped.
 #[derive(Debug)]
 pub struct Seat(Core);
 
@@ -250,7 +249,7 @@ impl Drop for Seat {
     }
 }
 
-/// Counts a pipeline among those of its core, until it is dropped.
+/// Counts a pipeline in its core's load until dropped.
 #[derive(Debug)]
 pub struct Carried(Core);
 
@@ -261,10 +260,10 @@ impl Drop for Carried {
 }
 
 impl Passed {
-    /// The connection, and its seat, which is to be kept as long. To be called on the core.
+    /// Completes the handover. Must be called on the target core. Keep the returned guard as long as the connection.
     ///
     /// # Errors
-    /// The core's runtime cannot take it.
+    /// The socket cannot be registered with the core's runtime.
     pub fn arrive(self) -> io::Result<(TcpStream, Seat)> {
         let stream = match self.stream {
             Io::Stays(stream) => stream,
@@ -303,7 +302,7 @@ mod tests {
             assert_eq!(name, expected);
             open.push(serving.await.unwrap());
         }
-        // Who has lost one gets the next.
+        // A core whose connection has closed gets the next one.
         drop(open.swap_remove(1));
         assert_eq!(cores.freest().number(), 1);
         cores.end();

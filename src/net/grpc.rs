@@ -1,7 +1,6 @@
-//! What every gRPC server bounds on each connection.
+//! Per-connection HTTP/2 limits for gRPC servers.
 //!
-//! tonic passes "no limit" to hyper for concurrent streams and local resets, which switches hyper's own protections off;
-//! so both are set here, with all the others.
+//! By default tonic disables hyper's limits on concurrent streams and local resets, so both are set explicitly.
 
 use std::time::Duration;
 
@@ -12,21 +11,21 @@ use tonic::transport::Server;
 const MAX_LOCAL_RESETS: usize = 1024;
 const MAX_PENDING_RESETS: usize = 20;
 
-/// The bounds that differ between ports.
+/// The limits that differ between ports.
 #[derive(Clone, Copy, Debug)]
 pub struct PerConnection {
-    /// Streams and calls open at once; further ones are refused.
+    /// Maximum concurrent streams and calls. Further ones are rejected.
     pub streams: u32,
-    /// Bytes of headers of one call.
+    /// Maximum header size of a call.
     pub header_bytes: u32,
-    /// Bytes on their way of one stream, and of all of a connection.
+    /// Flow control windows of a stream and of a connection.
     pub window_bytes: (u32, u32),
-    /// After how long without a word the other side is asked for one, and how long it has for that.
+    /// Keepalive ping interval and timeout.
     pub keepalive: (Duration, Duration),
 }
 
 impl PerConnection {
-    /// A server with these bounds, which serves nothing yet.
+    /// Returns a server builder with these limits.
     #[must_use]
     pub fn server(self) -> Server {
         Server::builder()
@@ -42,7 +41,8 @@ impl PerConnection {
             .initial_connection_window_size(self.window_bytes.1)
     }
 
-    /// The same bounds for a connection whose streams run on `executor`. The caller must limit concurrent handlers.
+    /// Returns a connection builder with these limits, whose streams run on `executor`. The caller must limit
+    /// concurrent handlers.
     pub(crate) fn http2<E>(self, executor: E) -> http2::Builder<E> {
         let mut builder = http2::Builder::new(executor);
         builder

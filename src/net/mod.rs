@@ -1,5 +1,7 @@
-//! Sockets: listeners are bound early, by the caller of a role, with an error that names the address;
-//! incoming connections are bounded, outgoing ones leave from the process's own address.
+//! TCP listeners, incoming and outgoing connections, and the worker threads that serve them.
+//!
+//! Listeners are bound before a role starts. Incoming connections are limited in number, and outgoing ones use the
+//! process's own address as their source.
 
 mod accept;
 mod affinity;
@@ -35,17 +37,16 @@ pub use race::race;
 pub(crate) use resolve::resolve;
 pub use secure::{Unknown, secured};
 
-/// Connections the kernel holds for a listener that accepts too slowly, unless a role says otherwise.
-/// The kernel cuts it to `net.core.somaxconn`.
+/// The default listen backlog. The kernel caps it at `net.core.somaxconn`.
 pub const BACKLOG: u32 = 1024;
 
-/// A port could not be listened on.
+/// Binding a listener failed.
 #[derive(Debug, thiserror::Error)]
 #[error("cannot listen on {address} for {purpose}: {reason}")]
 pub struct BindError {
-    /// What was asked for.
+    /// The requested address.
     pub address: SocketAddr,
-    /// What the port is for, as an operator calls it.
+    /// The port's name in messages to the operator.
     pub purpose: &'static str,
     reason: String,
 }
@@ -53,7 +54,7 @@ pub struct BindError {
 /// Listens on `address` with `backlog`; `purpose` names the port in the error.
 ///
 /// # Errors
-/// [`BindError`], which says which port is taken and by which flag another is chosen.
+/// [`BindError`], with the address and a remedy.
 pub fn listen(
     address: SocketAddr,
     purpose: &'static str,
@@ -70,7 +71,7 @@ pub fn listen(
         Some(Protocol::TCP),
     )
     .map_err(fail)?;
-    // Without it a restart would wait a minute for the last run's connections to be forgotten.
+    // Otherwise a restart would have to wait for the previous run's connections to leave `TIME_WAIT`.
     socket.set_reuse_address(true).map_err(fail)?;
     socket.set_nonblocking(true).map_err(fail)?;
     socket.bind(&address.into()).map_err(fail)?;
@@ -83,7 +84,7 @@ pub fn listen(
 /// Raises the soft limit of open files to the hard one: every connection is an open file, and the
 /// soft limit is often 1024 for the sake of programs that use `select`.
 ///
-/// Failing is no reason not to start: then the limit is what it was.
+/// A failure is only logged, and leaves the limit unchanged.
 pub fn raise_open_files() {
     match rlimit::increase_nofile_limit(u64::MAX) {
         Ok(limit) => tracing::debug!(limit, "raised the open file limit"),
@@ -98,7 +99,7 @@ pub(crate) fn open_file_limit() -> usize {
     soft.unwrap_or(usize::MAX)
 }
 
-/// Half to all of `pause`, drawn evenly, so that processes which lost the same peer do not return in step.
+/// Returns a uniformly random 50% to 100% of `pause`, so that processes do not reconnect in lockstep.
 #[must_use]
 pub fn jittered(pause: Duration) -> Duration {
     pause.mul_f64(0.5 + fastrand::f64() / 2.0)

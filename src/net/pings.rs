@@ -1,10 +1,9 @@
-//! Pings that wait behind nothing: on connections of their own, answered by a thread of its own.
+//! Liveness pings, on dedicated connections served by a dedicated thread.
 //!
-//! A process that is short of processor time answers late whatever goes through its runtime: ten thousand tasks may be
-//! ready before the one that answers a ping. A thread that nearly always sleeps is run within milliseconds of its
-//! wake-up. It says that the process lives, and nothing of how busy it is.
+//! In a CPU-starved process, a ping on the main runtime can queue behind thousands of tasks. A mostly idle thread is
+//! scheduled within milliseconds, so its response shows that the process is alive, regardless of load.
 //!
-//! Such a connection comes to the port of gRPC and begins with [`PING`], which HTTP/2 does not. Each byte is sent back.
+//! A ping connection uses the gRPC port and starts with [`PING`], which HTTP/2 never does. Every byte is echoed.
 
 use std::io;
 use std::time::Duration;
@@ -18,20 +17,22 @@ use tokio::time::timeout;
 
 use super::accept::{Accepted, FIRST_BYTES_TIMEOUT};
 
-/// A ping, and its answer.
+/// The byte of a ping and of its response.
 pub const PING: u8 = b'?';
 
-/// Pings of one peer that are answered with one call of the kernel; it has one outstanding.
+/// Maximum number of pings echoed per system call. A peer normally has one outstanding.
 const AT_ONCE: usize = 16;
 
-/// A peer that sends no ping for so long is gone: it sends one every 20 seconds.
+/// Idle timeout of a ping connection. Peers ping every 20 seconds.
 const IDLE: Duration = Duration::from_secs(60);
 
-/// Connections that wait to be taken by the thread.
+/// Capacity of the connection queue to the ping thread.
 const QUEUE: usize = 64;
 
-/// Returns the connections of `incoming` that are for gRPC. Pings on the others are answered, of `max` peers at most, by a thread that ends
-/// with this stream and their peers. Without such a thread they are closed, and their peers have to do without.
+/// Returns the gRPC connections of `incoming`, and serves up to `max` ping connections on a dedicated thread.
+///
+/// The thread exits once the stream is dropped and its connections have closed. If it cannot be started, ping
+/// connections are closed.
 pub fn answering_pings(
     incoming: impl Stream<Item = io::Result<Accepted>> + Send,
     max: usize,
@@ -56,7 +57,7 @@ pub(crate) fn answering_pings_of(
         .filter_map(std::future::ready)
 }
 
-/// Waits for the first byte. None if the connection is none for gRPC, or silent.
+/// Dispatches a connection by its first byte. Returns `None` for a ping connection, or if no byte arrives.
 async fn sort(
     accepted: io::Result<Accepted>,
     pinged: mpsc::Sender<Accepted>,
@@ -73,12 +74,12 @@ async fn sort(
     if first != [PING] {
         return Some(Ok(accepted));
     }
-    // Full or without a thread: closed.
+    // The connection is closed if the queue is full or the thread is not running.
     let _closed = pinged.try_send(accepted);
     None
 }
 
-/// The thread. It answers so many peers at most.
+/// Runs the ping thread, which serves at most `max` connections.
 fn answer(mut taken: mpsc::Receiver<Accepted>, max: usize) {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
@@ -93,18 +94,18 @@ fn answer(mut taken: mpsc::Receiver<Accepted>, max: usize) {
         let mut open = JoinSet::new();
         while let Some(accepted) = taken.recv().await {
             while open.try_join_next().is_some() {}
-            // It ends with its peer, whom an error means, too.
+            // The task ends when the peer disconnects. An error is treated as a disconnect.
             if open.len() < max {
                 open.spawn(echo(accepted));
             }
         }
-        // A process that stops lives as long as a peer waits for it.
+        // Keep responding during shutdown, while peers are still connected.
         while open.join_next().await.is_some() {}
     });
 }
 
 async fn echo(accepted: Accepted) -> io::Result<()> {
-    // From the runtime that accepted it to this one. Its place among the connections for gRPC is free again.
+    // Move the socket to this thread's runtime, and release its gRPC connection permit.
     let Some(stream) = accepted.into_stream() else {
         return Ok(());
     };

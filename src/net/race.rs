@@ -1,5 +1,5 @@
-//! One that answers, of several that may be gone: who was stopped often leaves no machine behind that would refuse a
-//! connection, and each would cost a time-out.
+//! Staggered, concurrent connection attempts. A stopped host often drops packets instead of refusing connections, so
+//! sequential attempts would each cost a full timeout.
 
 use std::future::Future;
 use std::time::Duration;
@@ -7,14 +7,16 @@ use std::time::Duration;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use tokio::time::sleep;
 
-/// So many are being opened at once at most: who is slow because of many callers must not get as many more.
+/// Maximum concurrent attempts, which limits the extra load on servers that are already overloaded.
 const OPENING_MAX: usize = 6;
 
-/// Opens each of `targets` in turn, the next one when one has failed or `stagger` has passed, up to six at once, and takes
-/// the first that opens; the others are dropped. (After "Happy Eyeballs", RFC 8305, section 5.) Cancel-safe if `open` is.
+/// Tries `targets` in order, and returns the first success ("Happy Eyeballs", RFC 8305, section 5).
+///
+/// The next attempt starts after a failure or after `stagger`, with at most six in flight. The remaining attempts are
+/// dropped on success. Cancel-safe if `open` is.
 ///
 /// # Errors
-/// How each of them failed, in this order, once all have; nothing if there was none to open.
+/// All attempts failed. The errors are in order of completion, and empty if there were no targets.
 pub async fn race<T, O, E, F>(
     targets: impl IntoIterator<Item = T>,
     stagger: Duration,
@@ -54,8 +56,8 @@ mod tests {
 
     const STAGGER: Duration = Duration::from_millis(100);
 
-    /// Opens "silent" never, "refuses" not, "gone" fails after a second, and any other opens after 30 ms; what was opened,
-    /// when, and how many were asked.
+    /// Returns the result of a race, the elapsed milliseconds and the number of attempts. The target "silent" hangs,
+    /// "refuses" fails immediately, "gone" fails after a second, and any other succeeds after 30 ms.
     async fn run(targets: &[&'static str]) -> (Result<&'static str, Vec<String>>, u128, usize) {
         let asked = RefCell::new(0);
         let begun = Instant::now();

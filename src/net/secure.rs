@@ -1,4 +1,4 @@
-//! Incoming connections become encrypted ones, or are refused, each beside the others.
+//! Concurrent TLS handshakes for incoming connections.
 
 use std::collections::HashMap;
 use std::io;
@@ -12,15 +12,14 @@ use tokio::time::timeout;
 use super::accept::{Accepted, FIRST_BYTES_TIMEOUT};
 use crate::security::{Port, Security};
 
-/// What a TLS client begins with: the record of a handshake.
+/// The first byte from a TLS client: the handshake record type.
 const HANDSHAKE: u8 = 0x16;
 
-/// Connections from one address that have not shown yet who they are: nobody is to take all places with such ones.
-/// A frontend opens one for each of its cores at once.
+/// Maximum unauthenticated connections per source address, so that one host cannot exhaust the connection limit. A
+/// frontend opens one per core at once.
 const UNKNOWN_PER_ADDRESS: u32 = 256;
 
-/// Returns the connections of `incoming`, to `port`, with their handshakes done, of which `max` are under way at most.
-/// Whoever is refused is left out.
+/// Performs up to `max` concurrent handshakes on `incoming`, and yields the connections that are accepted for `port`.
 pub fn secured(
     incoming: impl Stream<Item = io::Result<Accepted>> + Send,
     (security, port, unknown): (Security, Port, Unknown),
@@ -35,18 +34,18 @@ pub fn secured(
         .filter_map(|secured| std::future::ready(secured.ok().flatten()))
 }
 
-/// How many connections of each address to a port have not shown yet who they are. Clones count together.
+/// Counts a port's unauthenticated connections by source address. Clones share the counts.
 #[derive(Clone, Default)]
 pub struct Unknown(Arc<Mutex<HashMap<IpAddr, u32>>>);
 
-/// One of them.
+/// Counts one unauthenticated connection until dropped.
 struct Counted {
     all: Unknown,
     from: IpAddr,
 }
 
 impl Unknown {
-    /// Counts one more, unless there are too many.
+    /// Registers a connection, or returns `None` if its address is at the limit.
     fn enter(&self, from: IpAddr) -> Option<Counted> {
         let mut all = self.0.lock();
         let count = all.entry(from).or_default();

@@ -1,7 +1,7 @@
-//! Our own certificate authorities: one for each role of a cluster, small enough to be a secret of that role's tasks.
+//! Built-in certificate authorities (CAs): one per role of a cluster, small enough to deploy as a task secret.
 //!
-//! An authority vouches for the processes of its role and for no others, which its own certificate says: what the
-//! frontends' authority signs is never taken for a node's.
+//! A CA's certificate restricts it to its role, so a certificate signed by the frontend CA is never accepted for a
+//! node.
 
 use std::time::{Duration, SystemTime};
 
@@ -14,10 +14,10 @@ use time::OffsetDateTime;
 
 use super::identity::{Identity, Scope};
 
-/// How much earlier than now a certificate begins: the clocks of processes differ.
+/// Certificates are backdated by this much to tolerate clock skew.
 const BACKDATED: Duration = Duration::from_secs(10 * 60);
 
-/// An authority that can sign.
+/// A CA with its private key.
 #[derive(Debug)]
 pub(super) struct Authority {
     pub(super) scope: Scope,
@@ -25,14 +25,14 @@ pub(super) struct Authority {
     pub(super) key: KeyPair,
 }
 
-/// A certificate, and the key that it is about.
+/// An issued certificate and its private key.
 #[derive(Debug)]
 pub(super) struct Issued {
     pub(super) certificate: CertificateDer<'static>,
     pub(super) key: PrivateKeyDer<'static>,
 }
 
-/// The subject of an authority's certificate. That of the next one is the same: who verifies tries both.
+/// The subject of a CA certificate. A rotated CA has the same subject, so verifiers try both.
 fn subject(scope: &Scope) -> DistinguishedName {
     let mut name = DistinguishedName::new();
     name.push(
@@ -46,7 +46,7 @@ fn subject(scope: &Scope) -> DistinguishedName {
     name
 }
 
-/// What certificates have in common. They begin earlier than `now`.
+/// Returns the common certificate parameters, with a backdated start.
 fn params(subject: DistinguishedName, now: SystemTime, until: SystemTime) -> CertificateParams {
     let mut params = CertificateParams::default();
     params.not_before = OffsetDateTime::from(now - BACKDATED);
@@ -60,10 +60,10 @@ fn uri(text: &str) -> Result<SanType, rcgen::Error> {
 }
 
 impl Authority {
-    /// A new authority for the processes of `scope`, from `now` on for as long as `valid`.
+    /// Generates a CA for `scope` that expires at `now + valid`.
     ///
-    /// Its validity starts at least a second after `predecessor`, whatever the clock says. That order is how a rotation
-    /// tells the new CA from the old one.
+    /// Its validity starts at least a second after `predecessor`, regardless of the clock. Rotation uses that order to
+    /// distinguish the new CA from the old one.
     pub(super) fn new(
         scope: Scope,
         predecessor: Option<SystemTime>,
@@ -89,7 +89,7 @@ impl Authority {
         })
     }
 
-    /// A certificate for `identity` from `now` on until `until`, with a key of its own.
+    /// Issues a certificate with a new key for `identity`, which expires at `until`.
     pub(super) fn issue(
         &self,
         identity: &Identity,
@@ -105,7 +105,7 @@ impl Authority {
             ExtendedKeyUsagePurpose::ClientAuth,
         ];
         params.subject_alt_names = vec![uri(&identity.to_string())?];
-        // Clients of other makes compare a host's name, and know nothing of ours.
+        // Third-party clients verify a host name and ignore the gcache URI.
         if let Ok(name) = identity.name.as_str().try_into() {
             params.subject_alt_names.push(SanType::DnsName(name));
         }

@@ -1,7 +1,7 @@
-//! Bundles: what a role's processes are given, as one text in PEM form.
+//! CA bundles: the PEM file given to each role's processes, and its rotation.
 //!
-//! A bundle has the authorities of its own role with their keys, of which the first signs, and the certificates of the
-//! other roles' authorities. During a rotation there are two of each role.
+//! A bundle contains the CAs of its own role with their keys, and the CA certificates of the other roles. The first CA
+//! signs. During a rotation, each role has two.
 
 use std::cmp::Reverse;
 use std::time::{Duration, SystemTime};
@@ -17,24 +17,24 @@ use super::roots::validity;
 use super::source::{pem_error, without_marks};
 use super::trust::scope_of;
 
-/// The longest bundle: some hundred certificates.
+/// Maximum bundle size: several hundred certificates.
 pub(super) const MAX_BUNDLE_BYTES: usize = 256 << 10;
 
-/// The authorities of a role, the first of which signs, and those of others.
+/// A role's own CAs, signer first, and the CA certificates of the other roles.
 #[derive(Debug)]
 pub(super) struct Bundle {
     pub(super) own: Vec<Authority>,
     pub(super) others: Vec<CertificateDer<'static>>,
 }
 
-/// What the next step of a rotation does.
+/// A step of a CA rotation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Step {
-    /// New authorities are believed beside the old ones, which still sign.
+    /// The new CAs are trusted, but the old ones still sign.
     Introduce,
-    /// The new authorities sign.
+    /// The new CAs sign.
     Switch,
-    /// The old authorities are believed no more.
+    /// The old CAs are no longer trusted.
     Retire,
 }
 
@@ -43,7 +43,7 @@ fn malformed(why: impl Into<String>) -> SecurityError {
 }
 
 impl Bundle {
-    /// Reads a bundle.
+    /// Parses a bundle.
     pub(super) fn read(text: &str) -> Result<Self, SecurityError> {
         if text.len() > MAX_BUNDLE_BYTES {
             return Err(malformed(format!(
@@ -109,7 +109,7 @@ impl Bundle {
         Err(SecurityError::Authority(reason.to_owned()))
     }
 
-    /// Every authority that it vouches for.
+    /// Returns all CA certificates in the bundle.
     pub(super) fn trusted(&self) -> impl Iterator<Item = &CertificateDer<'static>> {
         let own = self.own.iter().map(|own| &own.certificate);
         own.chain(&self.others)
@@ -131,7 +131,7 @@ impl Bundle {
     }
 }
 
-/// A section in PEM form.
+/// Encodes a PEM section.
 fn section(tag: &str, der: impl Into<Vec<u8>>) -> String {
     let lines = pem::EncodeConfig::new().set_line_ending(pem::LineEnding::LF);
     pem::encode_config(&pem::Pem::new(tag, der), lines)
@@ -144,10 +144,10 @@ fn certificate(certificate: &CertificateDer<'static>) -> String {
 /// The bundles of a cluster's roles, by role.
 pub type Bundles = Vec<(Role, String)>;
 
-/// Returns the bundles of a new cluster, whose authorities are valid from `now` on for as long as `valid`.
+/// Generates the bundles of a new cluster, with CAs that expire at `now + valid`.
 ///
 /// # Errors
-/// The machine gives no random numbers, or the name is none of a cluster.
+/// The system's random number generator failed, or the cluster name is invalid.
 pub fn new_bundles(
     cluster: &str,
     now: SystemTime,
@@ -163,7 +163,7 @@ pub fn new_bundles(
     ))
 }
 
-/// The bundles of these authorities, which are grouped by role.
+/// Encodes a bundle for each role, from CAs grouped by role.
 fn written(by_role: Vec<Vec<Authority>>) -> Bundles {
     let certificates: Vec<Vec<_>> = by_role
         .iter()
@@ -180,14 +180,14 @@ fn written(by_role: Vec<Vec<Authority>>) -> Bundles {
     .collect()
 }
 
-/// A certificate by a bundle, for a program of another make.
+/// PEM files issued from a bundle for a third-party client.
 #[derive(Clone)]
 pub struct ForeignFiles {
     /// The certificate, in PEM form.
     pub certificate: String,
-    /// Its key.
+    /// The private key.
     pub key: String,
-    /// The authorities of all roles.
+    /// The CA certificates of all roles.
     pub authorities: String,
 }
 
@@ -200,10 +200,11 @@ impl std::fmt::Debug for ForeignFiles {
     }
 }
 
-/// Issues a certificate for `name` in the role of a bundle, from `now` on for as long as `valid`.
+/// Issues a certificate for `name` in the bundle's role. It expires at `now + valid`, or with the CA if that is
+/// earlier.
 ///
 /// # Errors
-/// The bundle is malformed, or its authority has ended.
+/// The bundle is malformed, or has no currently valid CA.
 pub fn issue(
     bundle: &str,
     name: &str,
@@ -221,11 +222,11 @@ pub fn issue(
     })
 }
 
-/// Takes the next of the three steps by which the authorities of a cluster are replaced while it serves. After each,
-/// all processes must have the new bundles before the next is taken.
+/// Performs the next of the three steps of an online CA rotation. All processes must load the resulting bundles before
+/// the following step.
 ///
 /// # Errors
-/// A bundle is malformed, or they are not of the same cluster and in the same step.
+/// A bundle is malformed, or the bundles differ in cluster or rotation step.
 pub fn rotate(
     bundles: &Bundles,
     now: SystemTime,

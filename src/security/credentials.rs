@@ -1,4 +1,4 @@
-//! What a process shows and whom it believes, ready for handshakes.
+//! Builds the rustls configurations from a process's certificate and trusted CAs.
 
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
@@ -21,31 +21,31 @@ use super::source::{Texts, pem_error};
 use super::trust::{Admitting, Refusal, Trust, Verified, identity_in, unix_now};
 use super::{Port, SecurityError};
 
-/// What HTTP/2 is called in a handshake.
+/// The ALPN identifier of HTTP/2.
 const HTTP_2: &[u8] = b"h2";
 
-/// A certificate of ours is renewed after this part of its life, so that what it opened can be replaced long before
-/// it ends.
+/// A certificate issued from a bundle is renewed after its lifetime divided by this number, so that its connections can
+/// be replaced long before it expires.
 const RENEWED_AFTER: u32 = 3;
 
-/// One state of a process's certificate and trust.
+/// An immutable snapshot of a process's certificate and trusted CAs.
 pub(super) struct Credentials {
-    /// What it was made from.
+    /// The PEM input, kept to detect changes.
     pub(super) texts: Texts,
-    /// For connections to nodes.
+    /// The configuration for outgoing connections to nodes.
     pub(super) connecting: Arc<ClientConfig>,
     accepting: [Arc<ServerConfig>; Port::ALL.len()],
-    /// Whom it believes.
+    /// The trusted CAs.
     pub(super) trust: Arc<Trust>,
-    /// The validity period of its own certificate, which ends no later than that of its CA.
+    /// The validity period of the process's certificate, capped at that of its CA.
     pub(super) life: (SystemTime, SystemTime),
-    /// When its own CA expires, or the last CA of any role if that is earlier.
+    /// When the issuing CA expires, or the last CA of any role if that is earlier.
     pub(super) ca_expires: SystemTime,
-    /// When the process makes itself another. None: it is given one.
+    /// When renewal is due. `None` for an externally issued certificate.
     pub(super) renewed_at: Option<SystemTime>,
 }
 
-/// A certificate with what stands between it and its authority, and its key.
+/// The process's certificate chain and private key.
 struct Own {
     chain: Vec<CertificateDer<'static>>,
     key: PrivateKeyDer<'static>,
@@ -53,7 +53,7 @@ struct Own {
 }
 
 impl Credentials {
-    /// What `texts` make of `identity`, whose certificate is to live for `lifetime` from `now` on if it makes its own.
+    /// Builds the credentials of `identity`. For a bundle, this issues a certificate that is valid for `lifetime`.
     pub(super) fn new(
         texts: Texts,
         identity: &Identity,
@@ -92,13 +92,13 @@ impl Credentials {
         })
     }
 
-    /// For connections that come to `port`.
+    /// The configuration for incoming connections on `port`.
     pub(super) fn accepting(&self, port: Port) -> Arc<ServerConfig> {
         Arc::clone(&self.accepting[port as usize])
     }
 }
 
-/// The role that `texts` are for, and the name if they have one.
+/// Returns the role of a bundle, or the role and name of a certificate.
 pub(super) fn named(texts: &Texts) -> Option<(Role, Option<String>)> {
     match texts {
         Texts::Bundle(text) => {
@@ -166,7 +166,7 @@ fn of_files(
     Ok((own, trust))
 }
 
-/// Checks that others of the cluster would believe what this process shows. Returns when its CA expires.
+/// Checks that peers would accept this process's certificate. Returns when its CA expires.
 fn check(own: &Own, trust: &Trust, identity: &Identity) -> Result<SystemTime, SecurityError> {
     let (certificate, intermediates) = own.chain.split_first().expect("read or made above");
     let fail = |why: String| SecurityError::Own(why);
@@ -191,7 +191,7 @@ fn check(own: &Own, trust: &Trust, identity: &Identity) -> Result<SystemTime, Se
             "the certificate was issued to {named}, but this process is {identity}"
         )));
     }
-    // Nodes are connected to.
+    // Nodes also act as TLS servers.
     if identity.role == Role::Node {
         let served = trust.verify(
             (certificate, intermediates),
@@ -217,7 +217,7 @@ fn provider() -> Arc<CryptoProvider> {
     })
 }
 
-/// For connections to nodes. No session is taken up again: each handshake looks at both certificates anew.
+/// Builds the client configuration. Session resumption is disabled, so every handshake verifies both certificates.
 fn connecting(own: &Own, trust: &Arc<Trust>) -> Result<ClientConfig, rustls::Error> {
     let verifier = Admitting {
         trust: Arc::clone(trust),
@@ -234,7 +234,7 @@ fn connecting(own: &Own, trust: &Arc<Trust>) -> Result<ClientConfig, rustls::Err
     Ok(config)
 }
 
-/// For connections that come to `port`.
+/// Builds the server configuration for `port`.
 fn accepting(own: &Own, trust: &Arc<Trust>, port: Port) -> Result<ServerConfig, rustls::Error> {
     let verifier = Admitting {
         trust: Arc::clone(trust),

@@ -1,4 +1,4 @@
-//! TLS in front of clients, who prove nothing by it: the certificate that a frontend shows on its HTTP port.
+//! Client-facing TLS on a frontend, without client certificates.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -17,13 +17,13 @@ use super::source::{file, pem_error};
 use super::{HANDSHAKE_TIMEOUT, SecurityError, Stream};
 use crate::shutdown::Shutdown;
 
-/// Between two looks at the files.
+/// Interval between checks of the files for changes.
 const LOOK_EVERY: Duration = Duration::from_secs(10);
 
-/// What HTTP/1.1 is called in a handshake.
+/// The ALPN identifier of HTTP/1.1.
 const HTTP_1: &[u8] = b"http/1.1";
 
-/// The certificate of an HTTP port. Clones are the same.
+/// A TLS acceptor for clients, with a reloadable certificate. Clones share the certificate.
 #[derive(Clone)]
 pub struct Front {
     certificate: PathBuf,
@@ -71,10 +71,10 @@ impl Current {
 }
 
 impl Front {
-    /// Reads a certificate with its chain, and its key.
+    /// Loads a certificate chain and its private key.
     ///
     /// # Errors
-    /// They cannot be read, or do not belong together.
+    /// A file cannot be read, or the key does not match the certificate.
     pub fn open(certificate: PathBuf, key: PathBuf) -> Result<Self, SecurityError> {
         let current = Current::read(&certificate, &key)?;
         Ok(Self {
@@ -84,7 +84,7 @@ impl Front {
         })
     }
 
-    /// Reads the files again when they change, until `shutdown`.
+    /// Spawns a task that reloads the files when they change, until `shutdown`.
     pub fn keep(&self, shutdown: &Shutdown) {
         let (front, stop) = (self.clone(), shutdown.clone());
         shutdown.spawn_critical("HTTPS certificate reloader", async move {
@@ -113,10 +113,10 @@ impl Front {
         }
     }
 
-    /// A client's stream, once it has shaken hands.
+    /// Performs the TLS handshake with a client.
     ///
     /// # Errors
-    /// It speaks no TLS, does not believe the certificate, or takes too long.
+    /// The client does not use TLS, rejects the certificate, or times out.
     pub async fn accept(&self, stream: TcpStream) -> std::io::Result<Stream> {
         let config = Arc::clone(&self.current.borrow().config);
         let handshake = TlsAcceptor::from(config).accept(stream);

@@ -39,7 +39,7 @@ pub(crate) const BUNDLES: &[Property] = &[Property {
     tokens: "$ ----- -----BEGIN -----END CERTIFICATE PRIVATE KEY \n \r \\n",
 }];
 
-/// A name has one spelling, and the name that is made for any host can be parsed.
+/// Identities round-trip through parsing, including those derived from an arbitrary host name.
 fn identity(input: &[u8]) {
     let text = String::from_utf8_lossy(input);
     if let Ok(identity) = text.parse::<Identity>() {
@@ -52,7 +52,7 @@ fn identity(input: &[u8]) {
     assert_eq!(made.to_string().parse(), Ok(made));
 }
 
-/// An error shows nothing of the bundle. Each `$` of the input stands for key material.
+/// Errors do not leak the bundle's contents. Each `$` in the input stands for key material.
 fn bundle(input: &[u8]) {
     if let Err(error) = Bundle::read(&String::from_utf8_lossy(input).replace('$', SECRET)) {
         assert_hides_secret(&format!("{error} {error:?}"));

@@ -1,36 +1,36 @@
-//! Who a process is, as its certificate says it: `gcache://CLUSTER/ROLE/NAME` among the subject's alternative names,
-//! after the manner of SPIFFE. Pure.
+//! Process identities: a SPIFFE-style URI, `gcache://CLUSTER/ROLE/NAME`, among a certificate's subject alternative
+//! names. Performs no I/O.
 
 use std::fmt;
 use std::str::FromStr;
 
 use crate::config::is_name;
 
-/// What the names begin with.
+/// The prefix of identity URIs.
 const SCHEME: &str = "gcache://";
 
-/// The name of a certificate that several processes share: it speaks for any of them.
+/// The wildcard name, for a certificate that several processes share.
 const ANY: &str = "*";
 
-/// The longest name.
+/// Maximum length of a process name.
 const MAX_NAME_CHARS: usize = 63;
 
-/// What a process may do in a cluster.
+/// A process's role, which determines its permissions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Role {
-    /// It keeps values, and agrees with the others on the topology.
+    /// Caches values and replicates the topology.
     Node,
-    /// It asks nodes for values.
+    /// Requests values from nodes.
     Frontend,
-    /// It changes members, groups and settings.
+    /// Changes members, groups and settings.
     Operator,
 }
 
 impl Role {
-    /// All of them.
+    /// All roles.
     pub const ALL: [Self; 3] = [Self::Node, Self::Frontend, Self::Operator];
 
-    /// Its word in certificates and names of files.
+    /// The role's name in certificates and file names.
     #[must_use]
     pub fn word(self) -> &'static str {
         match self {
@@ -45,19 +45,19 @@ impl Role {
     }
 }
 
-/// Who a process is.
+/// The identity of a process.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Identity {
-    /// The name of its cluster.
+    /// The cluster name.
     pub cluster: String,
-    /// What it may do there.
+    /// The process's role.
     pub role: Role,
-    /// Its own name, or `*` where several share a certificate.
+    /// The process name, or `*` for a shared certificate.
     pub name: String,
 }
 
 impl Identity {
-    /// The identity of the process `name`. What no name of ours has, as names of hosts may, becomes a hyphen.
+    /// Creates an identity. `name` is lowercased and truncated, and invalid characters become hyphens.
     #[must_use]
     pub fn new(cluster: &str, role: Role, name: &str) -> Self {
         let plain = |c: char| match c.to_ascii_lowercase() {
@@ -73,7 +73,7 @@ impl Identity {
         }
     }
 
-    /// Whether it may speak in this name.
+    /// Whether this identity matches `name`, exactly or by wildcard.
     #[must_use]
     pub fn speaks_for(&self, name: &str) -> bool {
         self.name == name || self.name == ANY
@@ -91,7 +91,7 @@ impl fmt::Display for Identity {
     }
 }
 
-/// Not the name of a process.
+/// A string is not a valid identity URI.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("not of the form gcache://CLUSTER/ROLE/NAME")]
 pub struct NotAnIdentity;
@@ -114,8 +114,7 @@ impl FromStr for Identity {
     }
 }
 
-/// Whom an authority vouches for: the processes of one role in one cluster. It stands in the authority's own
-/// certificate as `gcache://CLUSTER/ROLE`.
+/// The cluster and role for which a CA may sign. Stored in the CA's certificate as `gcache://CLUSTER/ROLE`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Scope {
     pub(super) cluster: String,
@@ -132,7 +131,7 @@ impl Scope {
         })
     }
 
-    /// The scope that a URI names.
+    /// Parses a scope URI.
     pub(super) fn of(uri: &str) -> Option<Self> {
         Self::read(uri.strip_prefix(SCHEME)?)
     }

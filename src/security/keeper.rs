@@ -1,4 +1,4 @@
-//! Renews a process's certificate, and reads again what it was given when that changes.
+//! Renews the process's mTLS certificate, and reloads its files when they change.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,17 +12,17 @@ use crate::clock::calendar;
 use crate::metrics::Registry;
 use crate::shutdown::Shutdown;
 
-/// The longest pause between two looks at the files.
+/// Maximum interval between checks of the files.
 const LOOK_EVERY: Duration = Duration::from_secs(10);
 
-/// A certificate that lives for a short time is looked after more often: so many times in its life.
+/// Number of checks per lifetime of a short-lived certificate.
 const LOOKS: u32 = 30;
 
-/// Timers do not reach further.
+/// Upper limit for sleeps, because timers have a limited range.
 pub(super) const LONGEST_SLEEP: Duration = Duration::from_secs(24 * 60 * 60);
 
 impl Security {
-    /// Looks after the certificate until `shutdown`, and counts in `registry`.
+    /// Registers the TLS metrics, and spawns a task that renews and reloads the certificate until `shutdown`.
     pub fn keep(&self, registry: &Registry, shutdown: &Shutdown) {
         let Some(shared) = &self.0 else {
             return;
@@ -61,7 +61,7 @@ async fn keep(shared: &Arc<Shared>) {
     loop {
         sleep(pause).await;
         let looked = Arc::clone(shared);
-        // Files may be slow.
+        // File I/O can block.
         let looked = tokio::task::spawn_blocking(move || look(&looked)).await;
         let failed = match looked {
             Ok(Ok(())) => None,
@@ -80,8 +80,8 @@ async fn keep(shared: &Arc<Shared>) {
     }
 }
 
-/// Takes over what has changed, and makes another certificate when it is time: by what was there before, if what is there
-/// now cannot be used.
+/// Reloads the source if it has changed, and renews the certificate when due. If the source has become unusable,
+/// renewal uses its previous contents.
 pub(super) fn look(shared: &Shared) -> Result<(), SecurityError> {
     let now = calendar();
     let make = |texts| Credentials::new(texts, &shared.identity, shared.lifetime, now);

@@ -1,4 +1,4 @@
-//! What is counted of connections between processes, and told of those that are refused.
+//! mTLS metrics, and logging of rejected connections.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -11,18 +11,18 @@ use super::Port;
 use super::trust::Refusal;
 use crate::metrics::Registry;
 
-/// How often refusals are told: whoever scans ports is not to fill the log.
+/// Minimum interval between logged rejections, so that a port scan cannot flood the logs.
 const TOLD_EVERY: Duration = Duration::from_secs(10);
 
-/// Counts what comes to the ports between processes.
+/// Metrics of incoming cluster connections and of the process's certificate.
 pub(super) struct Metrics {
     registry: Registry,
     accepted: [[Counter; 2]; Port::ALL.len()],
-    /// For how long the own certificate is still valid.
+    /// The certificate's remaining validity, in seconds.
     pub(super) valid: Gauge,
-    /// The same as a part of its life.
+    /// The remaining validity as a fraction of the lifetime.
     pub(super) left: Gauge,
-    /// Attempts to renew it that failed.
+    /// Failed renewals.
     pub(super) failed: Counter,
     told: Mutex<Option<Instant>>,
 }

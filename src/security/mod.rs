@@ -1,14 +1,13 @@
-//! Who may speak to whom: mutual TLS between the processes of a cluster.
+//! Mutual TLS (mTLS) between the processes of a cluster.
 //!
-//! Every connection of the gRPC port and of the Raft port goes through here, unless `tls.mode` is `off`: both ends show
-//! a certificate that names their cluster, role and name ([`Identity`]), and believe only authorities that vouch for
-//! that role. A process that has its role's bundle makes its own short-lived certificate; one that has a
-//! certificate of a company's authority reads it again when the file changes.
+//! It covers all connections to the gRPC and Raft ports, unless `tls.mode` is `off`. Both ends present a certificate
+//! with their cluster, role and name ([`Identity`]), which must be signed by a CA for that role. A process with a
+//! bundle issues its own short-lived certificate. A certificate from an external CA is reloaded when its file changes.
 //!
 //! ```text
-//! bundle or files → source → credentials (certificate, whom it believes) → keeper renews them
+//! bundle or files → source → credentials (certificate, trusted CAs) → periodic renewal
 //!                                  ↓
-//!              connect · accept → Stream, which ends with its peer's certificate
+//!              connect · accept → Stream, closed when the peer's certificate expires
 //! ```
 
 mod authority;
@@ -55,19 +54,19 @@ pub use self::visitor::Visitor;
 use crate::clock::calendar;
 use crate::config::{Tls, TlsMode};
 
-/// How long a handshake may take.
+/// Timeout for a TLS handshake.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Connections are replaced within this time after a process was given other authorities or another certificate.
+/// Connections are replaced within this time after the CA or certificate files change.
 const REPLACED_WITHIN: Duration = Duration::from_secs(5);
 
-/// Connections are replaced within this part of a certificate's life after it was renewed, so that not all are at once.
+/// After a renewal, reconnects are spread over the certificate's lifetime divided by this number.
 const SPREAD: u32 = 20;
 
-/// What a process was given does not let it speak TLS. The operator's to correct.
+/// A TLS configuration error that the operator must correct.
 #[derive(Debug, thiserror::Error)]
 pub enum SecurityError {
-    /// Plain text would leave the machine, and nobody has said that it may.
+    /// Plaintext on a non-loopback address was not explicitly allowed.
     #[error(
         "refusing to use plaintext on non-loopback address {0}: set tls.bundle (create bundles with `gcache \
          certs new`), or set tls.mode=off"
@@ -76,17 +75,17 @@ pub enum SecurityError {
     /// A file or a variable cannot be read.
     #[error("{setting}: cannot read {place}: {reason}")]
     Unreadable {
-        /// The setting that names it.
+        /// The name of the setting.
         setting: &'static str,
-        /// What it names.
+        /// The file or variable.
         place: String,
-        /// Why.
+        /// The cause.
         reason: String,
     },
-    /// A bundle has something else in it.
+    /// The bundle is malformed.
     #[error("tls.bundle is not a valid bundle from `gcache certs new`: {0}")]
     Bundle(String),
-    /// The bundle is of another role.
+    /// The bundle is for another role.
     #[error("tls.bundle is for role {theirs:?}, but this process has role {own:?}")]
     OtherRole {
         /// The role of this process.
@@ -94,37 +93,37 @@ pub enum SecurityError {
         /// The role of the bundle.
         theirs: &'static str,
     },
-    /// An authority is of another cluster.
+    /// A CA belongs to another cluster.
     #[error("tls: a CA belongs to cluster {theirs:?}, but cluster.name is {own:?}")]
     OtherCluster {
         /// The name of this cluster.
         own: String,
-        /// The name that the authority has.
+        /// The cluster name in the CA's certificate.
         theirs: String,
     },
-    /// An authority cannot be used.
+    /// A CA certificate is invalid.
     #[error("tls: invalid CA certificate: {0}")]
     Authority(String),
-    /// The process's own certificate would be believed by nobody.
+    /// Peers would reject this process's certificate.
     #[error("tls: peers would reject this process: {0}")]
     Own(String),
-    /// A token with characters that no header has.
+    /// The token is not a valid header value.
     #[error("the token contains characters that are not allowed in a header")]
     Token,
-    /// What clients of the HTTP port would be shown.
+    /// The frontend's client-facing certificate cannot be loaded.
     #[error("failed to load frontend.tls_certificate: {0}")]
     Front(String),
-    /// A certificate could not be made.
+    /// Certificate generation failed.
     #[error("tls: failed to generate a certificate: {0}")]
     Making(#[from] rcgen::Error),
 }
 
-/// A port between processes, by whom it admits.
+/// A cluster-internal port, which determines the roles that may connect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Port {
-    /// Raft: nodes alone.
+    /// The Raft port, for nodes only.
     Raft,
-    /// The data plane and control: each method looks at the role itself.
+    /// The gRPC port, for all roles. Each method performs its own authorization.
     Grpc,
 }
 
@@ -146,7 +145,7 @@ impl Port {
     }
 }
 
-/// What a process proves who it is with, and whom it believes. Clones are the same. The default is plain text.
+/// A process's mTLS certificate and trusted CAs, shared between clones. The default is plaintext.
 #[derive(Clone, Default)]
 pub struct Security(Option<Arc<Shared>>);
 
@@ -178,7 +177,7 @@ impl PartialEq for Security {
 impl Eq for Security {}
 
 impl Security {
-    /// What `tls` says for the process `identity`, whose connections leave from `address`. Reads files.
+    /// Loads the credentials that `tls` configures for `identity`, whose source address is `address`. Reads files.
     ///
     /// # Errors
     /// [`SecurityError`].
@@ -187,7 +186,7 @@ impl Security {
         let (source, is_migrating) = match (tls.mode, source) {
             (TlsMode::Off, _) => return Ok(Self(None)),
             (TlsMode::Auto, None) if address.is_loopback() => return Ok(Self(None)),
-            // The two others demand a source, which the configuration has checked.
+            // Only `auto` gets here: configuration validation requires a source for the other modes.
             (_, None) => return Err(SecurityError::Plain(address)),
             (mode, Some(source)) => (source, mode == TlsMode::Migrate),
         };
@@ -202,8 +201,8 @@ impl Security {
         }))))
     }
 
-    /// The same in whatever role and name the bundle or the certificate has: for an operator's command, which may be run
-    /// beside a node with what that was given.
+    /// Like [`Self::open`], but takes the role and name from the bundle or certificate. This lets an operator run a
+    /// command with a node's credentials.
     ///
     /// # Errors
     /// [`SecurityError`].
@@ -243,32 +242,32 @@ impl Security {
         self.0.is_some()
     }
 
-    /// Whether plain text is spoken with whoever speaks nothing else.
+    /// Whether plaintext is allowed with peers that do not support TLS.
     #[must_use]
     pub fn is_migrating(&self) -> bool {
         self.0.as_ref().is_some_and(|shared| shared.is_migrating)
     }
 
-    /// A stream over `stream`, to a node. Plain text if TLS is off.
+    /// Performs the client handshake with a node. Returns a plaintext stream if TLS is off.
     ///
     /// # Errors
-    /// The other end is no node of this cluster, speaks no TLS, or does not answer in time.
+    /// The peer is not a node of this cluster, does not support TLS, or times out.
     pub async fn connect(&self, stream: TcpStream) -> std::io::Result<Stream> {
         let Some(shared) = &self.0 else {
             return Ok(Stream::plain(stream));
         };
         let config = Arc::clone(&shared.current.borrow().connecting);
-        // Whom it is connected to shows in the certificate, whatever the address is called.
+        // The server name is a placeholder. The peer is verified by the identity in its certificate.
         let name = ServerName::try_from("gcache").expect("a name that DNS could have");
         let handshake = TlsConnector::from(config).connect(name, stream);
         let stream = timeout(HANDSHAKE_TIMEOUT, handshake).await??;
         Stream::encrypted(stream.into(), shared.current.subscribe())
     }
 
-    /// A stream over `stream`, which came to `port` and begins a handshake.
+    /// Performs the server handshake for a connection to `port`.
     ///
     /// # Errors
-    /// Why the other end is refused. It is counted, and told now and then.
+    /// The reason for rejecting the peer. Rejections are counted, and logged at a limited rate.
     pub async fn accept(&self, stream: TcpStream, port: Port) -> Result<Stream, Refusal> {
         let shared = self.0.as_ref().ok_or(Refusal::Failed)?;
         let from = stream.peer_addr().ok();
@@ -291,7 +290,7 @@ impl Security {
         accepted
     }
 
-    /// Whether `stream`, which came to `port` and speaks plain text, may go on. It is counted.
+    /// Returns whether a plaintext connection to `port` is allowed, and records the result in the metrics.
     #[must_use]
     pub fn admits_plain(&self, stream: &TcpStream, port: Port) -> bool {
         let Some(shared) = &self.0 else {
@@ -306,8 +305,8 @@ impl Security {
         shared.is_migrating
     }
 
-    /// Resolves when a connection that is open now should be replaced: the process has a new certificate, or that of the
-    /// peer, which ends at `until`, ends soon. Never where TLS is off.
+    /// Resolves when a currently open connection should be replaced: after this process gets a new certificate, or
+    /// shortly before the peer's expires at `until`. Never resolves if TLS is off.
     pub async fn replaces(&self, until: Option<SystemTime>) {
         let Some(shared) = &self.0 else {
             return std::future::pending().await;
@@ -322,14 +321,14 @@ impl Security {
         }
         let spread = match current.borrow().texts == before.texts {
             true => (shared.lifetime / SPREAD).min(left / SPREAD),
-            // Soon nobody may believe what the connection goes by.
+            // The connection's certificates may soon stop being trusted.
             false => REPLACED_WITHIN,
         };
         sleep(spread.mul_f64(fastrand::f64())).await;
     }
 }
 
-/// Why a handshake failed.
+/// Classifies a handshake error.
 fn refusal(error: &std::io::Error) -> Refusal {
     let source = error.get_ref().and_then(|source| source.downcast_ref());
     source.map_or(Refusal::Failed, Refusal::of)

@@ -55,7 +55,7 @@ impl TrustedCa {
     }
 }
 
-/// What a client requires of a server's certificate.
+/// The verification level for a server's certificate.
 ///
 /// In every case the server must prove that it has the certificate's key, which channel binding relies on.
 #[derive(Debug)]

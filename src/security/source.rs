@@ -1,4 +1,4 @@
-//! Where a process's certificate comes from: its role's bundle, or files of a company's authority.
+//! Reads a process's credentials from its role's bundle, or from files issued by an external CA.
 
 use std::env::VarError;
 use std::io;
@@ -10,7 +10,7 @@ use super::SecurityError;
 use crate::config::{TextSource, Tls, redact_path, redact_variable};
 use crate::file::{SECRET_MAX_BYTES, decode, read_bytes};
 
-/// Where it comes from.
+/// The configured location of the credentials.
 #[derive(Clone)]
 pub(super) enum Source {
     Bundle(TextSource),
@@ -21,7 +21,7 @@ pub(super) enum Source {
     },
 }
 
-/// What was read there.
+/// The PEM text read from a source.
 #[derive(Clone, PartialEq, Eq)]
 pub(super) enum Texts {
     Bundle(String),
@@ -33,7 +33,7 @@ pub(super) enum Texts {
 }
 
 impl Source {
-    /// Where `tls` says; none if it says nothing.
+    /// Returns the source that `tls` configures, if any.
     pub(super) fn of(tls: &Tls) -> Option<Self> {
         if let Some(bundle) = &tls.bundle {
             return Some(Self::Bundle(bundle.clone()));
@@ -45,7 +45,7 @@ impl Source {
         })
     }
 
-    /// Reads it. Not to be called on a thread that others wait for.
+    /// Reads the source. Blocks, so it must not run on an async worker thread.
     pub(super) fn read(&self) -> Result<Texts, SecurityError> {
         Ok(match self {
             Self::Bundle(TextSource::File(path)) => Texts::Bundle(file("tls.bundle", path)?),

@@ -1,4 +1,4 @@
-//! A connection between two processes: encrypted or plain. An encrypted one ends with its peer's certificate.
+//! A TLS or plaintext connection. An mTLS connection closes when the peer's certificate becomes invalid.
 
 use std::io;
 use std::net::SocketAddr;
@@ -24,27 +24,27 @@ use super::roots::validity;
 use super::trust::{Trust, unix_now};
 use crate::clock::calendar;
 
-/// How long a connection goes on whose peer is not believed any more, because an authority was retired.
+/// Grace period for a connection whose peer's CA has been retired.
 #[cfg(not(test))]
 const FAREWELL: Duration = Duration::from_secs(30);
 #[cfg(test)]
 const FAREWELL: Duration = Duration::from_millis(100);
 
-/// Who is at the other end.
+/// The remote end of a connection.
 #[derive(Clone, Debug)]
 pub struct Peer {
-    /// Its address.
+    /// The remote address.
     pub address: Option<SocketAddr>,
-    /// Who it has proved to be. None: it speaks plain text.
+    /// The identity authenticated by mTLS, if any.
     pub identity: Option<Arc<Identity>>,
 }
 
-/// A connection. One that is encrypted fails once its peer's certificate has expired or is not believed any more.
+/// A connection. With mTLS, reads fail once the peer's certificate has expired or is no longer trusted.
 pub struct Stream {
     io: Io,
     peer: Peer,
     until: Option<SystemTime>,
-    /// Resolves with the reason to end. Polled when it is woken itself and not with every read.
+    /// Resolves with the reason to close. `FuturesUnordered` polls it only when it is woken, not on every read.
     end: FuturesUnordered<End>,
 }
 
@@ -62,7 +62,7 @@ impl std::fmt::Debug for Stream {
 }
 
 impl Stream {
-    /// A connection in plain text.
+    /// Wraps a plaintext connection.
     #[must_use]
     pub fn plain(stream: TcpStream) -> Self {
         Self {
@@ -76,7 +76,7 @@ impl Stream {
         }
     }
 
-    /// A connection with a client of whom nothing is known.
+    /// Wraps a client-facing TLS connection, whose peer has no cluster identity.
     pub(super) fn of_client(stream: TlsStream<TcpStream>) -> Self {
         Self {
             peer: Peer {
@@ -89,7 +89,7 @@ impl Stream {
         }
     }
 
-    /// A connection whose handshake has ended well, for as long as what is `current` believes its peer.
+    /// Wraps an established mTLS connection, which stays open while the `current` credentials trust the peer.
     pub(super) fn encrypted(
         stream: TlsStream<TcpStream>,
         current: watch::Receiver<Arc<Credentials>>,
@@ -121,7 +121,7 @@ impl Stream {
         })
     }
 
-    /// What is below plain text.
+    /// Returns the underlying socket if the connection is plaintext.
     #[must_use]
     pub fn as_plain(&self) -> Option<&TcpStream> {
         match &self.io {
@@ -130,7 +130,7 @@ impl Stream {
         }
     }
 
-    /// What is below plain text.
+    /// Unwraps the socket of a plaintext connection.
     ///
     /// # Errors
     /// The stream itself, if it is encrypted.
@@ -141,7 +141,7 @@ impl Stream {
         }
     }
 
-    /// The socket, also below TLS. Reading or writing it would corrupt an encrypted stream.
+    /// The underlying socket. Reading or writing it would corrupt an encrypted stream.
     pub(crate) fn socket_mut(&mut self) -> &mut TcpStream {
         match &mut self.io {
             Io::Plain(stream) => stream,
@@ -149,7 +149,7 @@ impl Stream {
         }
     }
 
-    /// Who is at the other end.
+    /// Returns the remote end.
     #[must_use]
     pub fn peer(&self) -> &Peer {
         &self.peer
@@ -173,7 +173,7 @@ fn latest(current: &mut watch::Receiver<Arc<Credentials>>) -> Arc<Trust> {
     Arc::clone(&current.borrow_and_update().trust)
 }
 
-/// Waits until a peer is to be believed no longer; says why.
+/// Waits until the peer's certificate expires or is no longer trusted, and returns the reason.
 async fn end(
     chain: Vec<CertificateDer<'static>>,
     usage: fn() -> KeyUsage,
@@ -189,7 +189,7 @@ async fn end(
             () = sleep(left.min(LONGEST_SLEEP)) => false,
             changed = current.changed() => match changed {
                 Ok(()) => true,
-                // The process is about to end.
+                // The process is shutting down.
                 Err(_) => return std::future::pending().await,
             },
         };
@@ -201,7 +201,7 @@ async fn end(
             if is_believed(&latest(&mut current)) {
                 continue;
             }
-            // Both ends have time to go on with another connection.
+            // Give both ends time to switch to a new connection.
             sleep(left.min(FAREWELL)).await;
             if !is_believed(&latest(&mut current)) {
                 return "the peer's CA is no longer trusted";
@@ -220,7 +220,7 @@ impl AsyncRead for Stream {
             Io::Plain(stream) => return Pin::new(stream).poll_read(cx, buf),
             Io::Encrypted(stream) => Pin::new(&mut **stream).poll_read(cx, buf),
         };
-        // A busy connection comes here, too, whenever it has read everything.
+        // A busy connection is checked too, whenever it has drained its input.
         if read.is_pending()
             && let Some(error) = self.has_ended(cx)
         {

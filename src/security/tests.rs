@@ -1,4 +1,4 @@
-//! Handshakes between processes that are whom they say, and others.
+//! Tests of mTLS handshakes, certificate expiry and CA rotation.
 
 use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -50,7 +50,7 @@ impl Files {
     }
 }
 
-/// What becomes of a connection from `client` to `port` of `server`; the first byte shows whether it is admitted.
+/// Connects `client` to `port` of `server` and echoes one byte. Returns the server's authentication result.
 async fn meet(client: &Security, server: &Security, port: Port) -> Result<Identity, Refusal> {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
@@ -105,7 +105,7 @@ async fn a_port_admits_its_roles_and_nobody_else() {
             .map(|identity| identity.role);
         assert_eq!(met, outcome);
     }
-    // They would not believe this node either: what it is told is that the handshake broke off, so it is asked alone.
+    // These clients reject the server's certificate first, so the server sees only an aborted handshake.
     for other in [
         west.open("west", Role::Node),
         stranger.open("east", Role::Node),
@@ -135,7 +135,7 @@ async fn whom_no_authority_vouches_for_is_refused_with_the_reason() {
     let hour = Duration::from_secs(60 * 60);
     for (role, identity, at, outcome) in [
         (Role::Node, as_node("east"), now, Ok(())),
-        // A frontend's authority that signs for a node.
+        // A node certificate signed by the frontend CA.
         (
             Role::Frontend,
             as_node("east"),
@@ -190,7 +190,7 @@ async fn a_connection_ends_with_the_trust_in_its_peer_and_outlives_a_rotation() 
         assert_eq!(taken, step);
         bundles = next;
         files.write(&bundles);
-        // One has the new files before the other.
+        // The server reloads before the client.
         renew(&server);
         let (mut called, mut accepted) = connect(&client, &server).await;
         called.write_all(b"a").await.unwrap();
@@ -216,7 +216,7 @@ async fn a_connection_ends_with_its_peer_s_certificate() {
         let loopback = std::net::Ipv4Addr::LOCALHOST.into();
         Security::open(&tls, Identity::new("east", role, "a"), loopback).unwrap()
     };
-    // Certificates end at whole seconds.
+    // Certificate expiry has a resolution of one second.
     let client = open(Role::Frontend, Duration::from_secs(2));
     let server = open(Role::Node, DAY);
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();

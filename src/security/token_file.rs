@@ -6,7 +6,7 @@ use std::path::Path;
 use crate::config::TokenList;
 use crate::file::read_bytes;
 
-/// Room for about a thousand tokens. A wrong path may name anything.
+/// Enough for about a thousand tokens. Guards against a path to the wrong file.
 const MAX_FILE_BYTES: u64 = 64 << 10;
 
 /// Reads and parses the file at `path`, which may be a pipe. Blocks the thread.

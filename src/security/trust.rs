@@ -1,4 +1,4 @@
-//! Whom a process believes: authorities, and what each of them vouches for.
+//! Verifies peer certificates against the trusted CAs of each role.
 
 use std::cmp::Reverse;
 use std::time::{Duration, SystemTime};
@@ -17,40 +17,40 @@ use super::identity::{Identity, Role, Scope};
 use super::roots::{TrustedCa, validity};
 use crate::clock::calendar;
 
-/// Why a certificate is not believed.
+/// The reason for rejecting a peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Refusal {
-    /// It is none, or has no name of ours.
+    /// The certificate cannot be parsed, or has no gcache identity.
     #[error("the certificate does not identify a gcache process")]
     Nameless,
-    /// It is of another cluster.
+    /// The certificate belongs to another cluster.
     #[error("the certificate belongs to another cluster")]
     OtherCluster,
-    /// Its role has no business here.
+    /// The role is not allowed on this connection.
     #[error("the certificate's role is not allowed on this connection")]
     WrongRole,
-    /// No authority vouches for it in the role that it claims.
+    /// No trusted CA for the claimed role issued the certificate.
     #[error("the certificate was not issued by a trusted CA for its role")]
     UnknownAuthority,
-    /// It was valid.
+    /// The certificate or its CA has expired.
     #[error("the certificate or its CA has expired")]
     Expired,
-    /// It will be valid.
+    /// The certificate or its CA is not valid yet.
     #[error("the certificate or its CA is not valid yet")]
     NotYetValid,
-    /// It shows none.
+    /// The peer presented no certificate.
     #[error("the peer presented no certificate")]
     NoCertificate,
-    /// It speaks plain text where TLS is required.
+    /// The peer used plaintext where TLS is required.
     #[error("the peer used plaintext where TLS is required")]
     PlainText,
-    /// Anything else, such as a connection that broke.
+    /// Any other failure, such as a broken connection.
     #[error("the TLS handshake failed")]
     Failed,
 }
 
 impl Refusal {
-    /// The value of its label in metrics.
+    /// The metric label value.
     pub(super) fn label(self) -> &'static str {
         match self {
             Self::Nameless => "nameless",
@@ -65,7 +65,7 @@ impl Refusal {
         }
     }
 
-    /// As the library has it, which tells the other side what it knows a word for.
+    /// Converts to a rustls error, using a standard variant where possible so that the peer gets a specific alert.
     fn error(self) -> Error {
         Error::InvalidCertificate(match self {
             Self::UnknownAuthority => CertificateError::UnknownIssuer,
@@ -75,7 +75,7 @@ impl Refusal {
         })
     }
 
-    /// Why a handshake failed.
+    /// Classifies a handshake error.
     pub(super) fn of(error: &Error) -> Self {
         match error {
             Error::NoCertificatesPresented => Self::NoCertificate,
@@ -90,21 +90,21 @@ impl Refusal {
     }
 }
 
-/// The only name of ours in a certificate.
+/// Returns the certificate's URI name that `read` accepts, if there is exactly one.
 fn name_in<T>(certificate: &CertificateDer<'_>, read: impl Fn(&str) -> Option<T>) -> Option<T> {
     let certificate = EndEntityCert::try_from(certificate).ok()?;
     let mut names = certificate.valid_uri_names().filter_map(read);
     let first = names.next();
-    // Which of two would count?
+    // Multiple names would be ambiguous.
     first.filter(|_| names.next().is_none())
 }
 
-/// Whom a certificate names, whoever issued it.
+/// Returns the identity in a certificate, without verifying the issuer.
 pub(super) fn identity_in(certificate: &CertificateDer<'_>) -> Option<Identity> {
     name_in(certificate, |uri| uri.parse().ok())
 }
 
-/// Whom an authority says that it vouches for. None: for whomever its certificates name.
+/// Returns the scope of a CA. `None` means that it may sign for any role.
 pub(super) fn scope_of(authority: &CertificateDer<'_>) -> Option<Scope> {
     name_in(authority, Scope::of)
 }
@@ -116,7 +116,7 @@ pub(super) struct Verified {
     pub(super) ca_expires: SystemTime,
 }
 
-/// The authorities of a cluster, by the role that each may vouch for.
+/// A cluster's trusted CAs, by the role for which they may sign.
 #[derive(Debug)]
 pub(super) struct Trust {
     cluster: String,
@@ -126,7 +126,7 @@ pub(super) struct Trust {
 }
 
 impl Trust {
-    /// Trust in these authorities, for processes of `cluster`.
+    /// Builds the trust store of `cluster` from CA certificates.
     pub(super) fn new<'a>(
         cluster: &str,
         authorities: impl IntoIterator<Item = &'a CertificateDer<'static>>,
@@ -201,13 +201,13 @@ impl Trust {
     }
 }
 
-/// Now, as certificates count it.
+/// The current wall-clock time, for certificate validation.
 pub(super) fn unix_now() -> UnixTime {
     let since = calendar().duration_since(SystemTime::UNIX_EPOCH);
     UnixTime::since_unix_epoch(since.unwrap_or(Duration::ZERO))
 }
 
-/// Believes processes of some roles.
+/// A rustls verifier that accepts trusted peers with one of `roles`.
 #[derive(Debug)]
 pub(super) struct Admitting {
     pub(super) trust: std::sync::Arc<Trust>,
@@ -240,7 +240,7 @@ impl Admitting {
         crypto::verify_tls13_signature(message, certificate, signature, &self.trust.algorithms)
     }
 
-    /// TLS 1.2 is not spoken here.
+    /// Rejects TLS 1.2.
     fn old() -> Result<HandshakeSignatureValid, Error> {
         Err(Error::General("TLS 1.3 is required".to_owned()))
     }

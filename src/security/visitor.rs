@@ -1,4 +1,4 @@
-//! How a command reaches a frontend: over TLS if its URL says so, and with a token if it has one.
+//! Client credentials for commands that connect to a frontend: trusted CAs and an optional token.
 
 use std::fmt;
 use std::io;
@@ -18,7 +18,7 @@ use super::roots::{ServerVerifier, TrustedCa};
 use super::source::{file, pem_error};
 use super::{HANDSHAKE_TIMEOUT, SecurityError, Stream};
 
-/// A client of HTTP. By default it believes the machine's authorities, and has no token.
+/// A frontend client's credentials. The default trusts the system's CAs and has no token.
 #[derive(Clone, Default)]
 pub struct Visitor {
     ca: Option<PathBuf>,
@@ -35,10 +35,10 @@ impl fmt::Debug for Visitor {
 }
 
 impl Visitor {
-    /// A client that believes the authorities in the file `ca`, if it is given, and has this token.
+    /// Creates credentials with an optional CA file and bearer token.
     ///
     /// # Errors
-    /// The file has no authority, or the token cannot stand in a header.
+    /// The file contains no valid CA certificate, or the token is not a valid header value.
     pub fn new(ca: Option<PathBuf>, token: Option<&str>) -> Result<Self, SecurityError> {
         let authorization = token.map(|token| format!("Bearer {}", token.trim()));
         let visitor = Self {
@@ -51,10 +51,10 @@ impl Visitor {
         Ok(visitor)
     }
 
-    /// A client that shows `authorization` as it is.
+    /// Creates credentials that send `authorization` verbatim.
     ///
     /// # Errors
-    /// It cannot stand in a header.
+    /// `authorization` is not a valid header value.
     pub fn signed(authorization: Option<&str>) -> Result<Self, SecurityError> {
         let value = authorization.map(HeaderValue::from_str).transpose();
         let mut authorization = value.map_err(|_| SecurityError::Token)?;
@@ -80,10 +80,10 @@ impl Visitor {
         authorization.as_bytes().strip_prefix(b"Bearer ")
     }
 
-    /// A stream over `stream`, which is connected to `host`: encrypted if `is_tls`.
+    /// Wraps a connection to `host`, performing a TLS handshake if `is_tls`.
     ///
     /// # Errors
-    /// No authority that is believed vouches for the host, or it speaks no TLS.
+    /// The host's certificate is not trusted, or the handshake failed.
     pub async fn connect(&self, stream: TcpStream, host: &str, is_tls: bool) -> io::Result<Stream> {
         if !is_tls {
             return Ok(Stream::plain(stream));
