@@ -1,4 +1,4 @@
-//! Checks between settings: each is right alone and they cannot be meant together. Pure.
+//! Cross-setting validation: detects values that are valid individually but conflict with each other. Pure.
 
 use super::Config;
 use super::names::OriginUrl;
@@ -11,16 +11,16 @@ use super::tls::TlsMode;
 use super::tokens::Access;
 use super::value::show_duration;
 
-/// Two settings that do not fit.
+/// Two conflicting settings.
 struct Conflict {
-    /// The setting whose place is reported unless only the other one was changed.
+    /// The setting whose location is reported, unless it still has its default.
     first: (&'static str, &'static str),
     second: (&'static str, &'static str),
     what: String,
     right: &'static str,
 }
 
-/// Notes every pair of settings that do not fit, except where one of them has a mistake of its own.
+/// Reports every conflict, except those that involve a setting that already has an error.
 pub(super) fn check(config: &Config, resp: &Resp, settings: &Settings, mistakes: &mut Mistakes) {
     for conflict in conflicts(config).into_iter().chain(of_resp(config, resp)) {
         let row = |(section, key)| {
@@ -68,7 +68,6 @@ pub(crate) fn warnings(config: &Config) -> Vec<String> {
     values.into_iter().filter_map(warn).collect()
 }
 
-/// Every pair of settings that do not fit.
 fn conflicts(config: &Config) -> Vec<Conflict> {
     let Config {
         node,
@@ -117,7 +116,6 @@ fn conflicts(config: &Config) -> Vec<Conflict> {
     found
 }
 
-/// Those of the frontend's clients.
 fn of_frontend(frontend: &Frontend) -> Vec<Conflict> {
     let mut found = Vec::new();
     if frontend.tls_certificate.is_some() != frontend.tls_key.is_some() {
@@ -159,7 +157,6 @@ fn of_resp(config: &Config, resp: &Resp) -> Option<Conflict> {
     })
 }
 
-/// Those of encryption.
 fn of_tls(tls: &Tls) -> Option<Conflict> {
     let files = [
         ("certificate", tls.certificate.is_some()),
@@ -198,7 +195,6 @@ fn of_tls(tls: &Tls) -> Option<Conflict> {
     }
 }
 
-/// Those of the origin.
 fn of_origin(origin: &Origin) -> Vec<Conflict> {
     let mut found = Vec::new();
     if origin.password.is_some() && origin.password_file.is_some() {

@@ -1,7 +1,7 @@
-//! TOML text to a table with positions, every syntax error noted. Pure.
+//! Parses TOML into a table with source positions, and collects all syntax errors. Pure.
 //!
-//! The rest of a document with syntax errors is still read, so that its other mistakes are
-//! reported in the same run, unless a broken header makes it unclear what belongs where.
+//! Validation continues after a syntax error, so that one run reports all errors. It stops after a malformed table
+//! header, because the keys that follow cannot be assigned to a section.
 
 use std::collections::HashSet;
 
@@ -14,13 +14,13 @@ use super::rule::Rule;
 use super::suggest::instead_of;
 use super::value::Given;
 
-/// The largest text that is read. A configuration is a few KiB; a wrong path may be anything.
+/// The maximum file size. A configuration is a few KiB, but a wrong path can name a file of any size.
 const MAX_TEXT_BYTES: usize = 1 << 18;
 
-/// The parser's message for a key or table that stands twice. A golden file pins it.
+/// The parser's message for a duplicate key or table. A golden file pins it.
 const DUPLICATE: &str = "duplicate key";
 
-/// How the parser's message begins for a value that is nothing. A golden file pins it.
+/// The prefix of the parser's message for a missing or unquoted value. A golden file pins it.
 const UNQUOTED: &str = "string values must be quoted";
 
 /// Part of the parser's messages for arrays, tables or dotted keys that exceed its depth limit.
@@ -60,12 +60,12 @@ pub(super) struct Document<'a> {
     lines: Lines<'a>,
     /// The top-level table.
     pub(super) root: DeTable<'a>,
-    /// The lines with a syntax error: what else seems wrong there is only its echo.
+    /// The lines with a syntax error. Further errors on these lines are suppressed.
     broken: HashSet<usize>,
 }
 
 impl<'a> Document<'a> {
-    /// Parses `file`; `None` if nothing in it can be checked any further.
+    /// Parses `file`. Returns `None` if its errors prevent further validation.
     pub(super) fn parse(file: SourceFile<'a>, mistakes: &mut Mistakes) -> Option<Self> {
         let lines = Lines::of(file);
         if file.text.len() > MAX_TEXT_BYTES {
@@ -94,7 +94,7 @@ impl<'a> Document<'a> {
         let mut headers_hold = true;
         for error in errors {
             let line = lines.line(offset(&error));
-            // The first error of a line is the cause; the parser may see more behind it.
+            // Report only the first error of a line; the others follow from it.
             if !broken.insert(line) {
                 continue;
             }
@@ -119,22 +119,22 @@ impl<'a> Document<'a> {
         })
     }
 
-    /// The place of the byte at `offset`.
+    /// The location of the byte at `offset`.
     pub(super) fn place(&self, offset: usize) -> Place {
         self.lines.place(offset)
     }
 
-    /// The place of the whole document, for what is missing from it.
+    /// The location for errors that concern the whole document, such as a missing section.
     pub(super) fn whole(&self) -> Place {
         self.lines.whole()
     }
 
-    /// Whether the line of the byte at `offset` has a syntax error that was already noted.
+    /// Whether a syntax error was already reported for the line that contains `offset`.
     pub(super) fn is_broken_at(&self, offset: usize) -> bool {
         self.broken.contains(&self.lines.line(offset))
     }
 
-    /// Notes every top-level key but `expected`, the only one of this kind of document.
+    /// Reports every top-level key other than `expected`.
     pub(super) fn only(&self, expected: &str, right: &str, mistakes: &mut Mistakes) {
         for key in self.root.keys().filter(|key| key.get_ref() != expected) {
             let offset = key.span().start;
@@ -148,7 +148,7 @@ impl<'a> Document<'a> {
     }
 }
 
-/// Returns what is wrong and what would be right, from the parser's message.
+/// Converts a parser message into a problem and a remedy.
 fn explain(message: &str) -> (String, &'static str) {
     if message == DUPLICATE {
         (
@@ -170,20 +170,20 @@ fn explain(message: &str) -> (String, &'static str) {
     }
 }
 
-/// One table of a document while its fields are read: wrong, missing and unknown fields are noted.
+/// Reads the fields of one table, and reports invalid, missing and unknown fields.
 pub(super) struct Fields<'d, 'a> {
     document: &'d Document<'a>,
     table: &'d DeTable<'a>,
-    /// How messages name the table, such as `groups.scores`.
+    /// The table's name in messages, such as `groups.scores`.
     name: String,
-    /// Where the table begins, for what is missing from it.
+    /// The table's byte offset, at which missing fields are reported.
     start: usize,
-    /// The fields that were asked for: all that exist.
+    /// The valid field names registered so far.
     known: Vec<&'static str>,
 }
 
 impl<'d, 'a> Fields<'d, 'a> {
-    /// The fields of `table`, which messages call `name` and which begins at byte `start`.
+    /// Creates a reader for `table`, which starts at byte offset `start`.
     pub(super) fn new(
         document: &'d Document<'a>,
         table: &'d DeTable<'a>,
@@ -199,7 +199,7 @@ impl<'d, 'a> Fields<'d, 'a> {
         }
     }
 
-    /// Reads a field that must be there; `None` once a mistake was noted.
+    /// Reads a required field. Returns `None` after reporting an error.
     pub(super) fn required<R: Rule>(
         &mut self,
         key: &'static str,
@@ -216,7 +216,7 @@ impl<'d, 'a> Fields<'d, 'a> {
         None
     }
 
-    /// Reads a field that has a default; `None` once a mistake was noted.
+    /// Reads a field that has a default. Returns `None` after reporting an error.
     pub(super) fn optional<R: Rule>(
         &mut self,
         key: &'static str,
@@ -232,7 +232,7 @@ impl<'d, 'a> Fields<'d, 'a> {
         }
     }
 
-    /// Reads a field that may be missing; the outer `None` once a mistake was noted.
+    /// Reads a field without a default. Returns `Some(None)` if it is absent, and `None` after reporting an error.
     pub(super) fn maybe<R: Rule>(
         &mut self,
         key: &'static str,
@@ -263,17 +263,16 @@ impl<'d, 'a> Fields<'d, 'a> {
         entries.collect()
     }
 
-    /// Whether the field is there.
     pub(super) fn has(&self, key: &str) -> bool {
         self.table.contains_key(key)
     }
 
-    /// Takes note that the field exists, for tables which do not read it.
+    /// Registers `key` as a valid field name without reading it.
     pub(super) fn know(&mut self, key: &'static str) {
         self.known.push(key);
     }
 
-    /// Notes a field that is there and must not be beside others.
+    /// Reports the field, if it is present, as conflicting with another field.
     pub(super) fn refuse(&mut self, key: &'static str, right: &str, mistakes: &mut Mistakes) {
         self.reject(key, "conflicts with another field", right, mistakes);
     }
@@ -294,13 +293,13 @@ impl<'d, 'a> Fields<'d, 'a> {
         }
     }
 
-    /// Notes that the table says nothing of `what`.
+    /// Reports that the table has no `what`.
     pub(super) fn lacks(&self, what: &str, right: &str, mistakes: &mut Mistakes) {
         let what = format!("{} has no {what}", self.name);
         mistakes.push(self.document.place(self.start), what, right.to_owned());
     }
 
-    /// Reads a field that is there.
+    /// Parses a field that is present, and reports an invalid value.
     fn read<R: Rule>(&self, key: &str, rule: &R, mistakes: &mut Mistakes) -> Option<R::Out> {
         let value = self.table.get(key)?;
         let given = Given::of(value.get_ref());
@@ -314,7 +313,7 @@ impl<'d, 'a> Fields<'d, 'a> {
         out
     }
 
-    /// Notes every field that nobody asked for. Call it last.
+    /// Reports unknown fields. Call it after all valid fields are read or registered.
     pub(super) fn finish(self, mistakes: &mut Mistakes) {
         for key in self
             .table
@@ -335,7 +334,7 @@ impl<'d, 'a> Fields<'d, 'a> {
     }
 }
 
-/// Returns what a value is, for messages about tables that are none.
+/// Describes a value that was found where a table was expected.
 pub(super) fn describe(value: &DeValue<'_>) -> String {
     Given::of(value).describe()
 }

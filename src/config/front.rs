@@ -1,14 +1,14 @@
-//! What a frontend does at its end, and what it writes of requests.
+//! Value types for the frontend's drain delay and access log settings.
 
 use std::time::Duration;
 
 use super::rule::{Rule, Span, Text, explain_or_auto};
 use super::value::Given;
 
-/// How a setting says that the process finds out by itself.
+/// The keyword that selects automatic detection.
 const AUTO: &str = "auto";
 
-/// A duration, or one that the process finds out.
+/// A duration, or `"auto"`, which parses as `None`.
 pub(super) struct AutoSpan(pub(super) Span);
 
 impl Rule for AutoSpan {
@@ -37,16 +37,16 @@ impl Rule for AutoSpan {
     }
 }
 
-/// Requests that have a line in the log.
+/// Selects the requests that are written to the access log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AccessLog {
-    /// None.
+    /// No requests.
     Off,
-    /// Those that were not answered as asked: 4xx but "no such key", and 5xx.
+    /// Failed requests: 5xx, and 4xx other than "no such key".
     Errors,
-    /// These, and a share of the others.
+    /// Failed requests and a sample of the others.
     Sampled,
-    /// All.
+    /// All requests.
     All,
 }
 
@@ -59,7 +59,7 @@ impl AccessLog {
     ];
 }
 
-/// These requests, as a setting.
+/// The rule for `frontend.access_log`.
 pub(super) const ACCESS_LOG: Text<AccessLog> = Text {
     expects: "\"off\", \"errors\", \"sampled\" or \"all\"",
     read: |text| {

@@ -8,7 +8,7 @@
 //! ttl = "60s"
 //! ```
 //!
-//! Pure: whether the table exists is for the origin to find out. Called by `cli` and the roles.
+//! Pure: the origin checks whether the table exists. Called by `cli` and the roles.
 
 mod follow;
 mod query;
@@ -194,7 +194,7 @@ const CONTENT_TYPE: Text<String> = Text {
 ///
 /// # Errors
 ///
-/// Every mistake in the file, and a file without any group.
+/// Returns all errors in the file. A file that defines no group is an error.
 pub fn read_groups(file: SourceFile<'_>) -> Result<Vec<(String, GroupSpec)>, ConfigError> {
     let mut mistakes = Mistakes::default();
     let mut groups = Vec::new();
@@ -205,7 +205,7 @@ pub fn read_groups(file: SourceFile<'_>) -> Result<Vec<(String, GroupSpec)>, Con
     mistakes.or(groups)
 }
 
-/// Reads every group that has no mistake.
+/// Reads all valid groups.
 fn read_document(document: &Document<'_>, mistakes: &mut Mistakes) -> Vec<(String, GroupSpec)> {
     document.only("groups", "expected [groups.NAME]", mistakes);
     let Some(value) = document.root.get("groups") else {
@@ -260,7 +260,7 @@ fn read_document(document: &Document<'_>, mistakes: &mut Mistakes) -> Vec<(Strin
     groups
 }
 
-/// Reads one group; `None` if it has a mistake.
+/// Reads one group; `None` if it is invalid.
 fn read_group(mut fields: Fields<'_, '_>, mistakes: &mut Mistakes) -> Option<GroupSpec> {
     let source = read_source(&mut fields, mistakes);
     let uuid_columns = read_uuid_columns(&mut fields, source.as_ref(), mistakes);
@@ -339,7 +339,7 @@ fn read_near_cache(
     Some(is_enabled)
 }
 
-/// Reads where a group's rows are: three identifiers or a query.
+/// Reads a group's source: a table with key and value columns, or a query.
 fn read_source(fields: &mut Fields<'_, '_>, mistakes: &mut Mistakes) -> Option<Source> {
     let key_type = fields.maybe("key_type", &KEY_TYPE, mistakes);
     if fields.has("query") {
@@ -386,7 +386,7 @@ fn read_source(fields: &mut Fields<'_, '_>, mistakes: &mut Mistakes) -> Option<S
     })
 }
 
-/// Reads which parts of a composite key are UUIDs. `source` is `None` if it has a mistake.
+/// Reads which parts of a composite key are UUIDs. `source` is `None` if it is invalid.
 fn read_uuid_columns(
     fields: &mut Fields<'_, '_>,
     source: Option<&Source>,
@@ -425,7 +425,7 @@ fn read_value(fields: &mut Fields<'_, '_>, mistakes: &mut Mistakes) -> Option<Ta
     column.map(TableValue::Column)
 }
 
-/// The fields that say where a table's rows are.
+/// The fields that define a table source.
 const TABLE_FIELDS: [&str; 6] = [
     "table",
     "key_column",

@@ -1,4 +1,4 @@
-//! The layers of a configuration, laid over each other from the weakest to the strongest.
+//! Merges the configuration layers in order of increasing precedence.
 //!
 //! Pure: the caller has read the file and the environment. Called by [`load`](super::load).
 
@@ -16,52 +16,52 @@ use super::suggest::instead_of;
 use super::value::{Given, without_line_ending};
 use super::variables::suggestion;
 
-/// What environment variables of ours begin with, and what parts section and key.
+/// The prefix of environment variables for settings, and the separator between section and key.
 pub(super) const PREFIX: &str = "GCACHE__";
 const SEPARATOR: &str = "__";
 
-/// The seeds, for every role and every operator's command. Weaker than `GCACHE__CLUSTER__SEEDS`.
+/// The variable for the seeds, read by all roles and operator commands. `GCACHE__CLUSTER__SEEDS` overrides it.
 pub const SEEDS_VARIABLE: &str = "GCACHE_SEEDS";
 
-/// The name of the cluster, likewise. Weaker than `GCACHE__CLUSTER__NAME`.
+/// The variable for the cluster name, read by all roles and operator commands. `GCACHE__CLUSTER__NAME` overrides it.
 pub const NAME_VARIABLE: &str = "GCACHE_CLUSTER_NAME";
 
-/// The variables that every role and every operator's command reads, with the key of `cluster` that each sets.
+/// The shorthand variables, each with the `cluster` key that it sets.
 const SHORT_VARIABLES: [(&str, &str); 2] = [(SEEDS_VARIABLE, "seeds"), (NAME_VARIABLE, "name")];
 
 /// The defaults of every setting.
 pub(super) const DEFAULTS: &str = include_str!("../../config/default.toml");
 
-/// What may be laid over the defaults, weakest first.
+/// The sources that override the defaults, in order of increasing precedence.
 ///
 /// Not `Debug`: it may hold credentials.
 #[derive(Clone, Default)]
 pub struct Layers<'a> {
     /// The file of `--config`.
     pub file: Option<SourceFile<'a>>,
-    /// The environment, as `std::env::vars_os` has it; only `GCACHE_SEEDS`,
-    /// `GCACHE_CLUSTER_NAME` and `GCACHE__SECTION__KEY` are looked at.
+    /// The environment, as returned by `std::env::vars_os`. Only `GCACHE_SEEDS`, `GCACHE_CLUSTER_NAME` and
+    /// `GCACHE__SECTION__KEY` are read.
     pub environment: Vec<(OsString, OsString)>,
-    /// The values of `--set`, each `section.key=value`; of several for one key the last wins.
+    /// The `--set` arguments, each `section.key=value`. The last value for a key wins.
     pub sets: Vec<String>,
-    /// Flags that stand for one setting each.
+    /// Flags that each override one setting.
     pub flags: Vec<Flag>,
 }
 
-/// A flag of its own for one setting, such as `--port` for `frontend.port`.
+/// A dedicated flag for one setting, such as `--port` for `frontend.port`.
 ///
 /// Not `Debug`: the value may hold credentials.
 #[derive(Clone)]
 pub struct Flag {
     /// The flag as it was typed, with its dashes.
     pub name: &'static str,
-    /// The setting it stands for, as `section.key`.
+    /// The setting that the flag overrides, as `section.key`.
     pub setting: &'static str,
-    /// Its value.
+    /// The flag's argument.
     pub value: String,
 }
 
-/// Lays the defaults and then all of `layers`.
+/// Applies the defaults and then `layers`.
 pub(super) fn lay_all(layers: &Layers<'_>, settings: &mut Settings, mistakes: &mut Mistakes) {
     let defaults = SourceFile {
         name: "config/default.toml",
@@ -87,7 +87,7 @@ pub(super) fn lay_all(layers: &Layers<'_>, settings: &mut Settings, mistakes: &m
     }
 }
 
-/// Lays a file, or the defaults, which are a file whose places nobody wants to know.
+/// Applies a TOML file. Source positions are not recorded for the defaults.
 fn lay_document(
     file: SourceFile<'_>,
     is_default: bool,
@@ -103,7 +103,7 @@ fn lay_document(
         if let (Some(_), DeValue::Table(table)) = (SCHEMA.section_named(name), value.get_ref()) {
             for (key, value) in table {
                 let known = settings.row(name, key.get_ref()).is_some();
-                // A name that is unknown is wrong where it stands, anything else at its value.
+                // An unknown setting is reported at its key, and any other error at the value.
                 let offset = if known {
                     value.span().start
                 } else {
@@ -128,7 +128,7 @@ fn lay_document(
     }
 }
 
-/// Returns what is wrong with a top-level value that is no section, and what was probably meant.
+/// Returns the problem and a suggestion for a top-level key that is not a known section.
 fn no_section(name: &str, value: &DeValue<'_>) -> (String, String) {
     if value.is_table() {
         return SCHEMA.unknown(name, "");
@@ -151,7 +151,7 @@ fn no_section(name: &str, value: &DeValue<'_>) -> (String, String) {
     }
 }
 
-/// Lays the variables of ours, in the order of their names: the system's order means nothing.
+/// Applies gcache's environment variables, sorted by name because the environment's order is arbitrary.
 fn lay_environment(
     environment: &[(OsString, OsString)],
     settings: &mut Settings,
@@ -164,7 +164,7 @@ fn lay_environment(
         let Some((_, text)) = set.next() else {
             continue;
         };
-        // What is not UTF-8 is neither an address nor a name, and is refused as one.
+        // Invalid UTF-8 becomes U+FFFD, which the rules for seeds and names reject.
         let text = Given::Word(text.to_string_lossy().into_owned());
         let place = Place::Environment(variable.to_owned());
         settings.lay(("cluster", key), text, place, mistakes);
@@ -196,7 +196,7 @@ fn lay_environment(
             );
             continue;
         };
-        // One spelling per setting, or two variables could stand for one.
+        // Require uppercase, so that two variables cannot name the same setting.
         if name.chars().any(char::is_lowercase) {
             let right = format!("expected {}", name.to_uppercase());
             mistakes.push(
@@ -216,7 +216,7 @@ fn lay_environment(
     }
 }
 
-/// Lays one `section.key=value`.
+/// Applies one `section.key=value` argument.
 fn lay_set(set: &str, settings: &mut Settings, mistakes: &mut Mistakes) {
     // With the `=` missing or mistyped, the value is part of what looks like the name.
     let is_separator = |c: char| c == ' ' || c.is_ascii_punctuation() && !"._-".contains(c);
@@ -247,7 +247,7 @@ fn lay_set(set: &str, settings: &mut Settings, mistakes: &mut Mistakes) {
     );
 }
 
-/// A setting's name as the command line had it: bounded and on one line, bare if it is harmless.
+/// Formats a setting name from the command line. It is quoted if it must be escaped, truncated or redacted.
 fn shown(name: &str) -> String {
     let quoted = quote(name);
     let bare = &quoted[1..quoted.len() - 1];

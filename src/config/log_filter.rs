@@ -10,7 +10,7 @@ use super::value::Given;
 
 const LEVELS: [&str; 6] = ["off", "error", "warn", "info", "debug", "trace"];
 
-/// The levels of other logging libraries, each with the closest one of ours.
+/// The levels of other logging libraries, each with the closest `tracing` level.
 const FOREIGN_LEVELS: [(&str, &str); 8] = [
     ("none", "off"),
     ("fatal", "error"),

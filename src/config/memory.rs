@@ -1,35 +1,35 @@
-//! How much memory a cache may have.
+//! The cache's memory budget (`node.memory`).
 
 use super::rule::{Rule, Size, explain_or_auto};
 use super::value::{ByteSize, Given};
 
-/// How a setting says that the process finds out by itself.
+/// The keyword that selects automatic sizing.
 const AUTO: &str = "auto";
 
-/// What the process may need beside its cache, whatever it holds: connections, loads, answers, Raft.
+/// Memory reserved for uses other than the cache: connections, loads, responses and Raft.
 const BESIDE: ByteSize = ByteSize::mib(128);
 
-/// The budget of a cache where nothing limits the process.
+/// The budget if the process has no memory limit.
 const UNLIMITED: ByteSize = ByteSize::mib(256);
 
-/// The budget of the cache, or where to take it from.
+/// A fixed or automatically sized memory budget for the cache.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CacheMemory {
-    /// Three quarters of what the process may use, less 128 MiB: see [`within`](Self::within). The memory of its ECS
-    /// task counts as such a limit, too, if it is known.
+    /// 75% of the process's memory limit minus 128 MiB; see [`within`](Self::within). The memory of the ECS task also
+    /// counts as a limit, if it is known.
     Auto {
         /// The task's memory.
         task: Option<ByteSize>,
     },
-    /// This much.
+    /// A fixed size.
     Literal(ByteSize),
 }
 
 impl CacheMemory {
-    /// Returns the budget for a process that may use `limit` bytes, or any number of them.
+    /// Returns the budget for a process with a memory limit of `limit` bytes, if any.
     ///
-    /// Without a limit it is 256 MiB. A limit under 256 MiB leaves a quarter of it: less than that serves nobody, and
-    /// more would be a cache that is killed.
+    /// The automatic budget is 256 MiB without a limit, and 25% of a limit below 256 MiB: a smaller cache would be
+    /// useless, and a larger one would risk an OOM kill.
     #[must_use]
     pub fn within(self, limit: Option<u64>) -> ByteSize {
         let task = match self {
@@ -80,7 +80,7 @@ mod tests {
     #[test]
     fn a_cache_leaves_room_for_the_rest_of_its_process() {
         let mib = |size: u64| ByteSize::mib(size);
-        // What the process may use, what its task has, and the cache's part, in MiB.
+        // The process limit, the task memory and the expected budget, in MiB.
         for (limit, task, part) in [
             (None, None, 256),
             (Some(512), None, 256),

@@ -1,12 +1,11 @@
-//! Configuration: one struct per section, read from layers, all mistakes reported at once.
+//! Layered configuration, with one struct per section. All errors are reported together.
 //!
-//! Compiled-in `config/default.toml` < `--config FILE` < `GCACHE__SECTION__KEY` < `--set` < flags.
-//! One schema serves all roles: a section that another role uses is accepted and checked. Pure:
-//! `cli` reads the file and the environment and passes their text; consumers get finished types
-//! and never parse again. The groups file is read here too.
+//! Precedence: compiled-in `config/default.toml` < `--config FILE` < `GCACHE__SECTION__KEY` < `--set` < flags. All
+//! roles share one schema, so each accepts and validates the sections of the others. This module also parses the groups
+//! file. Pure: `cli` reads the file and the environment, and consumers receive typed values.
 //!
-//! To add a setting: a line in `sections`, and its default with an explanation in `default.toml`.
-//! docs/development.md has the steps, including those for a section that a release has published.
+//! To add a setting, declare it in `sections` and document its default in `default.toml`. docs/development.md has the
+//! steps, including those for a section that a release has published.
 
 mod addresses;
 mod changes;
@@ -92,35 +91,35 @@ use report::Mistakes;
 use sections::SCHEMA;
 use settings::Settings;
 
-/// Everything that can be set, in the types that the program works with.
+/// The parsed and validated settings.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Config {
-    /// The process as such, whatever its role.
+    /// Settings common to all roles.
     pub process: Process,
-    /// What the cluster is made of.
+    /// Cluster name, data directory and discovery.
     pub cluster: Cluster,
-    /// How its processes speak to each other.
+    /// mTLS between the cluster's processes.
     pub tls: Tls,
-    /// The node.
+    /// Node ports, cache size and limits.
     pub node: Node,
-    /// Raft.
+    /// Raft elections and log compaction.
     pub raft: Raft,
-    /// What a node sends of partitions that move to another.
+    /// Transfer of cached entries during partition moves.
     pub transfer: Transfer,
-    /// The origin.
+    /// Origin connections and load limits.
     pub origin: Origin,
-    /// The frontend.
+    /// The frontend's HTTP server and client limits.
     pub frontend: Frontend,
     /// The pipeline from a frontend to a node.
     pub pipeline: Pipeline,
-    /// Keys that are asked for all the time.
+    /// The frontend's near cache.
     pub hot: Hot,
-    /// Traces of single requests.
+    /// Request tracing.
     pub trace: Trace,
 }
 
 impl Config {
-    /// Reads settings that were checked when they were laid.
+    /// Builds the configuration from validated settings.
     fn read(settings: &Settings) -> Self {
         let config = Self {
             process: Process::read(settings),
@@ -139,12 +138,12 @@ impl Config {
     }
 }
 
-/// A configuration, with its own account of where each value came from.
+/// A configuration and its printable form.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Loaded {
     /// The values.
     pub config: Config,
-    /// The same as TOML, each value with where it came from. Credentials are hidden.
+    /// The settings as TOML, each annotated with its source. Credentials are redacted.
     pub printed: String,
 }
 
@@ -161,10 +160,10 @@ pub(crate) struct AllSections {
 }
 
 impl Process {
-    /// The address that listeners bind to and that connections leave from.
+    /// The bind address of listeners, and the source address of outgoing connections.
     ///
     /// # Panics
-    /// It comes from the task's metadata, and nobody has asked for that: `cli` does before a role starts.
+    /// If the setting is still `from-task-metadata`. `cli` resolves it before a role starts.
     #[must_use]
     pub fn address(&self) -> IpAddr {
         match self.host {
@@ -174,7 +173,7 @@ impl Process {
         }
     }
 
-    /// The zone that it runs in.
+    /// The availability zone of the process.
     ///
     /// # Panics
     /// As [`Process::address`] does.
@@ -189,7 +188,7 @@ impl Process {
 }
 
 impl Raft {
-    /// Whether this node votes only when nothing else is left.
+    /// Whether this node becomes a voter only if no other candidate is available.
     ///
     /// # Panics
     /// As [`Process::address`] does.
@@ -202,11 +201,11 @@ impl Raft {
     }
 }
 
-/// Lays `layers` over the defaults. A host name in `process.host` is not resolved, and reads as [`Host::Auto`].
+/// Applies `layers` to the defaults. A host name in `process.host` is not resolved, and reads as [`Host::Auto`].
 ///
 /// # Errors
 ///
-/// Every mistake of every layer, also of values that a stronger layer replaces.
+/// Returns the errors of all layers, including those in values that a later layer overrides.
 pub fn load(layers: &Layers<'_>) -> Result<Loaded, ConfigError> {
     load_all(layers).map(|all| all.loaded)
 }

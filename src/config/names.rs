@@ -1,6 +1,6 @@
-//! The kinds of text that settings hold: process names, zones, log formats, origin URLs, paths.
+//! Types and rules for string settings: process names, zones, log formats, origin URLs and paths.
 //!
-//! Pure: a path is not opened and a host name not resolved; that is the business of the roles.
+//! Pure: the roles open the paths and resolve the host names.
 
 use std::fmt;
 use std::net::IpAddr;
@@ -15,63 +15,63 @@ use super::seeds::NodeAddress;
 use super::value::{Given, without_line_ending};
 use crate::topology::model::rules::is_name;
 
-/// Ids and zones with this beginning name a source; those we do not know are mistakes, not names.
+/// The prefix reserved for keywords such as `from-hostname`. An unknown ID or zone with this prefix is an error.
 const SOURCE_PREFIX: &str = "from-";
 
-/// Where a process takes its name from.
+/// The source of a process's name.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ProcessId {
     /// The machine's host name, which must pass [`is_name`].
     FromHostname,
     /// The id of the ECS task, from its metadata.
     FromTaskMetadata,
-    /// This name.
+    /// An explicit name.
     Literal(String),
 }
 
-/// Where a process takes its address from.
+/// The source of a process's bind address.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Host {
-    /// As from the metadata in an ECS task, and this machine's loopback elsewhere.
+    /// The address from the task metadata on ECS, and the loopback address elsewhere.
     Auto,
     /// The container's own address in the network of its ECS task, from its metadata.
     FromTaskMetadata,
-    /// This address.
+    /// An explicit address.
     Literal(IpAddr),
 }
 
-/// Where a process takes its zone from.
+/// The source of a process's availability zone.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ProcessZone {
     /// From the task's metadata if the name or the address comes from there, else [`DEFAULT_ZONE`].
     Unset,
     /// The zone of the ECS task, from its metadata.
     FromTaskMetadata,
-    /// This zone.
+    /// An explicit zone.
     Literal(String),
 }
 
-/// The zone of a process that was given none.
+/// The zone of a process that has none configured.
 pub const DEFAULT_ZONE: &str = "default";
 
-/// How a setting says that its value comes from the metadata of the ECS task.
+/// The keyword that reads a value from the ECS task metadata.
 const FROM_TASK: &str = "from-task-metadata";
 
-/// How a setting says that the process finds out by itself.
+/// The keyword that selects automatic detection.
 const AUTO: &str = "auto";
 
-/// How log lines look.
+/// The format of log output.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LogFormat {
-    /// JSON in an ECS task, where nobody reads them as they are, and text elsewhere.
+    /// JSON in an ECS task, where logs go to a collector, and text elsewhere.
     Auto,
-    /// For people.
+    /// Human-readable text.
     Text,
     /// One JSON object per line.
     Json,
 }
 
-/// Where the rows come from.
+/// The location of the origin.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum OriginUrl {
     /// The embedded origin, with rows from this file.
@@ -81,7 +81,7 @@ pub enum OriginUrl {
 }
 
 impl OriginUrl {
-    /// What an origin is written as.
+    /// The accepted syntax, for error messages.
     pub const EXPECTED: &str = "\"memory:FILE\", \"postgres://…\" or \"postgresql://…\"";
 
     /// Reads an origin; `None` if it is not [`OriginUrl::EXPECTED`]. Final line breaks are ignored.
@@ -134,7 +134,7 @@ impl fmt::Debug for PostgresUrl {
     }
 }
 
-/// A process's name or where to take it from.
+/// The rule for `process.id`.
 pub(super) const PROCESS_ID: Text<ProcessId> = Text {
     expects: "\"from-hostname\", \"from-task-metadata\", or a name of 1 to 63 characters (a-z, 0-9, \".\" and \
               \"-\") that starts and ends with a letter or digit and does not start with \"from-\"",
@@ -158,15 +158,15 @@ pub(super) const CLUSTER_NAME: Text<String> = Text {
     write: String::clone,
 };
 
-/// The name of a cluster in `text`, as `cluster.name` has it.
+/// Parses a value of `cluster.name`.
 ///
 /// # Errors
-/// What would be right.
+/// Returns a description of the accepted syntax.
 pub fn read_cluster_name(text: &str) -> Result<String, &'static str> {
     (CLUSTER_NAME.read)(text).ok_or(CLUSTER_NAME.expects)
 }
 
-/// An IP address to bind to, or where to take it from.
+/// An IP address to bind to, or a keyword for its source.
 pub(super) const HOST: Text<Host> = Text {
     expects: "\"auto\", \"from-task-metadata\", or an IP address such as \"127.0.0.1\" or \"::1\"",
     read: |text| match text {
@@ -181,15 +181,15 @@ pub(super) const HOST: Text<Host> = Text {
     },
 };
 
-/// The address in `text`, as `process.host` has it. Host names are rejected.
+/// Parses a value of `process.host`. Host names are rejected.
 ///
 /// # Errors
-/// What would be right.
+/// Returns a description of the accepted syntax.
 pub fn read_host(text: &str) -> Result<Host, &'static str> {
     (HOST.read)(text).ok_or(HOST.expects)
 }
 
-/// A process's zone or where to take it from.
+/// The rule for `process.zone`.
 pub(super) const PROCESS_ZONE: Text<ProcessZone> = Text {
     expects: "\"from-task-metadata\", \"\" for none, or a name of 1 to 63 characters (a-z, 0-9, \".\" and \"-\") \
               that starts and ends with a letter or digit and does not start with \"from-\"",
@@ -206,19 +206,19 @@ pub(super) const PROCESS_ZONE: Text<ProcessZone> = Text {
     },
 };
 
-/// How the machine is paid for that a process runs on.
+/// The capacity type (purchasing option) of the machine that runs a process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Capacity {
-    /// By the metadata of its ECS task, and on demand if they do not say.
+    /// Detected from the ECS task metadata; on-demand by default.
     Auto,
-    /// At the list price.
+    /// On-demand capacity.
     OnDemand,
-    /// For less, as long as nobody else wants it.
+    /// Spot capacity, which is discounted and can be interrupted.
     Spot,
 }
 
 impl Capacity {
-    /// Its word in metrics, and in settings.
+    /// The name used in metrics and settings.
     #[must_use]
     pub fn word(self) -> &'static str {
         match self {
@@ -228,7 +228,7 @@ impl Capacity {
     }
 }
 
-/// How the machine is paid for.
+/// The rule for `process.capacity`.
 pub(super) const CAPACITY: Text<Capacity> = Text {
     expects: "\"auto\", \"on-demand\" or \"spot\"",
     read: |text| match text {
@@ -244,12 +244,12 @@ pub(super) const CAPACITY: Text<Capacity> = Text {
     },
 };
 
-/// Whether a node may vote, or where to learn that.
+/// A node's eligibility as a Raft voter.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum MayVote {
-    /// It may unless its ECS task runs on Spot capacity, by the task's metadata.
+    /// Eligible unless the ECS task metadata reports Spot capacity.
     FromTaskMetadata,
-    /// Yes or no.
+    /// An explicit value.
     Literal(bool),
 }
 
@@ -285,7 +285,7 @@ pub(super) const OPTIONAL_USER: Text<Option<String>> = Text {
     write: |user| user.clone().unwrap_or_default(),
 };
 
-/// How log lines look.
+/// The rule for `process.log_format`.
 pub(super) const LOG_FORMAT: Text<LogFormat> = Text {
     expects: "\"auto\", \"text\" or \"json\"",
     read: |text| match text {
@@ -329,7 +329,7 @@ pub(super) const OPTIONAL_DIRECTORY: Text<Option<PathBuf>> = Text {
     ..OPTIONAL_FILE
 };
 
-/// An OpenTelemetry collector, or none. Without TLS: it is beside the process, or in its network.
+/// An OpenTelemetry collector, or none. TLS is not supported: the collector is a sidecar or on the same network.
 pub(super) const OPTIONAL_COLLECTOR: Text<Option<String>> = Text {
     expects: "an http:// URL with a port, such as \"http://127.0.0.1:4317\", or \"\" for none",
     read: |text| {
@@ -352,7 +352,7 @@ pub(super) const OPTIONAL_COMMAND: Text<Option<String>> = Text {
     write: |command| command.as_ref().map_or("", |_| HIDDEN).to_owned(),
 };
 
-/// Where the rows come from, or nothing yet.
+/// The rule for `origin.url`, which may be empty.
 pub(super) const OPTIONAL_ORIGIN: Text<Option<OriginUrl>> = Text {
     expects: "\"memory:FILE\", \"postgres://…\" or \"postgresql://…\", or \"\" for none",
     read: |text| {
@@ -368,7 +368,7 @@ pub(super) const OPTIONAL_ORIGIN: Text<Option<OriginUrl>> = Text {
     },
 };
 
-/// A path that was made from text, as text.
+/// Lossless, because the path was created from a string.
 fn path_text(path: &Path) -> String {
     path.to_string_lossy().into_owned()
 }

@@ -1,6 +1,4 @@
-//! Where a setting was written: the half of an error message, and of the print-out, that says where.
-//!
-//! Pure text arithmetic. Used by everything in `config`.
+//! Source locations of settings, for error messages and `--print-config`. Pure.
 
 use std::fmt;
 
@@ -9,13 +7,13 @@ use std::fmt;
 /// Not `Debug`: the text may hold credentials.
 #[derive(Clone, Copy)]
 pub struct SourceFile<'a> {
-    /// How messages name the file, usually the path as the operator typed it.
+    /// The file name in messages, usually the path as the operator typed it.
     pub name: &'a str,
     /// The whole content.
     pub text: &'a str,
 }
 
-/// A text with an index of its lines, so that finding a place costs no walk through the text.
+/// A source file with a line index, which maps byte offsets to locations without rescanning the text.
 pub(super) struct Lines<'a> {
     file: SourceFile<'a>,
     /// The offset of the first byte of each line. The first is 0.
@@ -35,14 +33,14 @@ impl<'a> Lines<'a> {
         }
     }
 
-    /// The line that holds the byte at `offset`, counted from 0; past the end is the last one.
+    /// The zero-based line that contains `offset`, or the last line if `offset` is past the end.
     pub(super) fn line(&self, offset: usize) -> usize {
         self.starts
             .partition_point(|start| *start <= offset)
             .saturating_sub(1)
     }
 
-    /// The text of a line, with whatever ends it.
+    /// The text of a line, including its terminator.
     pub(super) fn text(&self, line: usize) -> &'a str {
         let end = self
             .starts
@@ -52,7 +50,7 @@ impl<'a> Lines<'a> {
         &self.file.text[self.starts[line]..end]
     }
 
-    /// The place of the byte at `offset`.
+    /// The location of the byte at `offset`.
     pub(super) fn place(&self, offset: usize) -> Place {
         let line = self.line(offset);
         let text = self.text(line);
@@ -64,13 +62,13 @@ impl<'a> Lines<'a> {
         }
     }
 
-    /// The place of the whole text, for what is missing from it.
+    /// The location for errors that concern the whole file.
     pub(super) fn whole(&self) -> Place {
         Place::WholeFile(self.file.name.to_owned())
     }
 }
 
-/// Where a setting was written.
+/// The source location of a setting.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Place {
     /// In the defaults that are compiled in.
@@ -88,14 +86,14 @@ pub enum Place {
     WholeFile(String),
     /// In an environment variable of this name.
     Environment(String),
-    /// In `--set` for this setting; empty if what was given names none.
+    /// In `--set` for this setting; empty if the argument names no setting.
     Set(String),
-    /// In a flag of its own, such as `--port`.
+    /// In a dedicated flag, such as `--port`.
     Flag(String),
 }
 
 impl Place {
-    /// Sorts places as the layers apply, and those of a file as they stand in it.
+    /// The sort key: layer precedence, then position in the file.
     pub(super) fn order(&self) -> (u8, usize, usize) {
         match self {
             Self::Default => (0, 0, 0),

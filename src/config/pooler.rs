@@ -1,20 +1,20 @@
-//! What stands between a node and its database.
+//! The connection pooler mode (`origin.pooler`).
 
 use super::rule::Text;
 
-/// What stands between a node and its database.
+/// The kind of connection pooler between a node and the database.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Pooler {
-    /// Nothing: each connection is a session of our own.
+    /// No pooler: each connection has a dedicated server session.
     None,
-    /// A pooler that gives each transaction any session, as `PgBouncer` with `pool_mode = transaction` and RDS Proxy do.
+    /// Transaction pooling, as in `PgBouncer` with `pool_mode = transaction` and RDS Proxy.
     Transaction,
 }
 
 impl Pooler {
     const ALL: [Self; 2] = [Self::None, Self::Transaction];
 
-    /// Its word in settings.
+    /// The name used in settings.
     #[must_use]
     pub fn word(self) -> &'static str {
         match self {

@@ -1,4 +1,4 @@
-//! What AWS asks for, from the price file that Prometheus reads too: one place to change them. Pure.
+//! Parses AWS prices from a Prometheus rules file, so that commands and dashboards share one price list. Pure.
 
 mod limits;
 
@@ -8,51 +8,51 @@ use yaml_rust2::{Yaml, YamlLoader};
 
 use super::report::{paste_artifact, quote};
 
-/// The price file as this release has it.
+/// The built-in price file.
 const OURS: &str = include_str!("../../grafana/prometheus/prices.yml");
 
-/// How the series ends by which it names a price.
+/// The name suffix of the series that record prices.
 const SERIES: &str = "_price_usd";
 
 /// Nodes that never run on Spot, in the stacks of `ecs/`.
 const ON_DEMAND: usize = 3;
 
-/// An hour's seconds.
+/// Seconds per hour.
 const HOUR: f64 = 3600.0;
 
 /// Prices in US dollars.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Prices {
-    /// Of tasks on demand.
+    /// The prices of on-demand tasks.
     pub on_demand: Task,
-    /// Of tasks on Spot.
+    /// The prices of Spot tasks.
     pub spot: Task,
-    /// Of a million keys that the database is asked for.
+    /// The cost of loading one million keys from the database.
     pub million_loads: f64,
 }
 
-/// What a task costs an hour.
+/// The hourly prices of an ECS task.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Task {
-    /// For each core.
+    /// Per vCPU.
     pub core: f64,
-    /// For each GiB of memory.
+    /// Per GiB of memory.
     pub gib: f64,
 }
 
 impl Prices {
-    /// Those that this release knows.
+    /// Returns the built-in prices.
     #[must_use]
     pub fn ours() -> Self {
         Self::read(OURS).expect("a test reads it")
     }
 
-    /// Reads a price file: Prometheus' rules, of which those that record prices count.
+    /// Parses a Prometheus rules file. Rules that do not record a price are ignored.
     ///
     /// # Errors
-    /// What is wrong, or all prices that are missing.
+    /// Returns the parse error, or a list of all missing prices.
     pub fn read(text: &str) -> Result<Self, String> {
-        // YAML takes such a line for text, so the error is reported elsewhere.
+        // YAML parses a line with a paste artifact as a string, so the parser reports a different position.
         Self::parse(text).map_err(|error| {
             let mut lines = (1..).zip(text.lines());
             match lines.find_map(|(number, line)| Some((number, paste_artifact(line)?))) {
@@ -115,7 +115,7 @@ impl Prices {
         }
     }
 
-    /// What so many nodes cost an hour, of which at most three are on demand.
+    /// The hourly cost of `count` nodes. The first three are on-demand, and the rest run on Spot.
     #[must_use]
     pub fn nodes(&self, count: usize, cores: f64, gib: f64) -> f64 {
         let each = |task: Task| task.core * cores + task.gib * gib;
@@ -123,7 +123,7 @@ impl Prices {
         steady as f64 * each(self.on_demand) + (count - steady) as f64 * each(self.spot)
     }
 
-    /// What it costs an hour to ask the database for so many keys a second.
+    /// The hourly cost of loading `per_second` keys per second from the database.
     #[must_use]
     pub fn loads(&self, per_second: f64) -> f64 {
         per_second * HOUR / 1e6 * self.million_loads
@@ -135,7 +135,7 @@ fn is_price(rule: &Yaml) -> bool {
     series.is_some_and(|name| name.ends_with(SERIES))
 }
 
-/// The items of a list; none if it is none.
+/// The items of a list; empty for any other value.
 fn list(yaml: &Yaml) -> &[Yaml] {
     yaml.as_vec().map_or(&[], Vec::as_slice)
 }

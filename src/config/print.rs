@@ -1,6 +1,6 @@
-//! The effective configuration as TOML, each value with where it came from. Pure.
+//! Prints the effective configuration as TOML, with the source of each value. Pure.
 //!
-//! What it prints can be read back as a `--config` file, except for the credentials it hides.
+//! The output is a valid `--config` file, except that credentials are redacted.
 
 use std::fmt::Write as _;
 
@@ -31,7 +31,7 @@ pub(super) fn print(settings: &Settings) -> String {
     out
 }
 
-/// A comment ends with its line: a file's name may hold anything.
+/// Replaces control characters, because a line break in a file name would end the TOML comment.
 fn one_line(text: &str) -> String {
     text.chars()
         .map(|c| if c.is_control() { '?' } else { c })

@@ -1,4 +1,4 @@
-//! The replicas of the database.
+//! The read replica setting (`origin.replicas`).
 
 use std::fmt;
 use std::path::PathBuf;
@@ -8,17 +8,17 @@ use super::redact::{redact, redact_path};
 use super::rule::Rule;
 use super::value::Given;
 
-/// The most replicas: each has connections of its own from every node.
+/// The maximum number of replicas. Every node keeps a connection pool for each.
 pub(super) const MAX_REPLICAS: usize = 8;
 
-/// A server that follows the origin's.
+/// A read replica of the origin.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Replica {
-    /// Where it is.
+    /// The connection URL.
     pub url: PostgresUrl,
-    /// The user, in place of the URL's.
+    /// Overrides the user in the URL.
     pub user: Option<String>,
-    /// The file that holds the user's password, in place of the URL's.
+    /// A password file, which overrides the password in the URL.
     pub password_file: Option<PathBuf>,
 }
 
@@ -28,7 +28,7 @@ impl fmt::Debug for Replica {
     }
 }
 
-/// Replicas as a setting: URLs with spaces between them, or an array of tables.
+/// The rule for `origin.replicas`: space-separated URLs, or an array of URLs or tables.
 pub(super) struct Replicas;
 
 impl Replica {

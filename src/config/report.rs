@@ -1,27 +1,26 @@
-//! Mistakes: collected while reading, reported together, never with a credential in them.
+//! Collects and formats configuration errors, with credentials redacted.
 //!
-//! Every reader in `config` pushes into one [`Mistakes`] and goes on, so that an operator sees
-//! all that is wrong in one run.
+//! Every parser in `config` adds its errors to one [`Mistakes`] and continues, so that one run reports all of them.
 
 use std::fmt;
 
 use super::place::Place;
 use super::redact::{HIDDEN, redact_rejected};
 
-/// How many mistakes a report lists; the rest is counted. More than anybody repairs in one go.
+/// The maximum number of errors that a report lists. Further errors are only counted.
 const MAX_LISTED: usize = 100;
 
-/// How many characters of what the operator wrote a message repeats.
+/// The maximum length of input that a message quotes.
 const MAX_QUOTED_CHARS: usize = 80;
 
-/// One thing that is wrong: where it stands, what it is and what would be right.
+/// One configuration error, with its location and remedy.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Mistake {
-    /// Where it was written.
+    /// The source location.
     pub place: Place,
-    /// What is wrong, without credentials.
+    /// The problem, without credentials.
     pub what: String,
-    /// What would be right.
+    /// The remedy, or the expected value.
     pub right: String,
 }
 
@@ -31,9 +30,9 @@ impl fmt::Display for Mistake {
     }
 }
 
-/// Everything that is wrong with a configuration or a groups file.
+/// All errors in a configuration or a groups file.
 ///
-/// The operator's fault: nothing was started and nothing is worth retrying.
+/// The input must be corrected; a retry cannot succeed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ConfigError {
     mistakes: Vec<Mistake>,
@@ -41,7 +40,7 @@ pub struct ConfigError {
 }
 
 impl ConfigError {
-    /// The mistakes, in the order of the layers and of the file. Bounded; the text counts the rest.
+    /// The errors, ordered by layer and file position. The list is capped; `Display` also counts the omitted errors.
     #[must_use]
     pub fn mistakes(&self) -> &[Mistake] {
         &self.mistakes
@@ -66,7 +65,7 @@ impl fmt::Display for ConfigError {
     }
 }
 
-/// The collector that every reader pushes into.
+/// Accumulates errors during parsing.
 #[derive(Default)]
 pub(super) struct Mistakes {
     listed: Vec<Mistake>,
@@ -74,13 +73,11 @@ pub(super) struct Mistakes {
 }
 
 impl Mistakes {
-    /// Takes note of a mistake.
     pub(super) fn push(&mut self, place: Place, what: String, right: String) {
         self.push_with(|| (place, what, right));
     }
 
-    /// Takes note of a mistake of which there may be any number: one that is only counted is not
-    /// looked into, which keeps a large file of nonsense cheap.
+    /// Adds an error lazily. Beyond the list's limit the closure is not called, which keeps a large invalid file cheap.
     pub(super) fn push_with(&mut self, mistake: impl FnOnce() -> (Place, String, String)) {
         if self.listed.len() < MAX_LISTED {
             let (place, what, right) = mistake();
@@ -90,7 +87,7 @@ impl Mistakes {
         }
     }
 
-    /// `value` if nothing is wrong, else all that is.
+    /// Returns `value` if there are no errors, and otherwise the sorted errors.
     pub(super) fn or<T>(mut self, value: T) -> Result<T, ConfigError> {
         if self.listed.is_empty() {
             return Ok(value);
@@ -103,7 +100,7 @@ impl Mistakes {
     }
 }
 
-/// Returns what an operator wrote, as messages repeat it: one line, bounded, without credentials.
+/// Quotes user input for a message: escaped to one line, truncated and redacted.
 pub(super) fn quote(text: &str) -> String {
     let text = redact_rejected(text);
     let mut shown: String = text.chars().take(MAX_QUOTED_CHARS).collect();
@@ -113,7 +110,7 @@ pub(super) fn quote(text: &str) -> String {
     format!("{shown:?}")
 }
 
-/// Names what a line with a syntax error has kept from a web page or a word processor, and the remedy.
+/// Detects characters pasted from a web page or a word processor. Returns their description and the remedy.
 pub(super) fn paste_artifact(line: &str) -> Option<(&'static str, &'static str)> {
     // These are harmless in a string or a comment, so only the text before the first one counts.
     let syntax = line.split(['"', '\'', '#']).next().unwrap_or(line);

@@ -1,7 +1,6 @@
-//! Rules: what a setting accepts, how it is read into its type, how it is named in messages and
-//! how it is shown. One small type per kind of value.
+//! Rules that parse, validate, describe and format setting values, with one type per kind of value. Pure.
 //!
-//! Pure. A rule stands once per setting, in `sections` or `groups`.
+//! `sections` and `groups` assign a rule to each setting.
 
 use std::fmt;
 use std::time::Duration;
@@ -10,18 +9,18 @@ use super::redact::redact;
 use super::units::{read_duration, read_size};
 use super::value::{ByteSize, Given, show_duration};
 
-/// What one setting accepts.
+/// The syntax and valid values of a setting.
 pub(super) trait Rule {
-    /// What the program works with.
+    /// The parsed type.
     type Out;
 
     /// Reads a value; `None` if the rule does not accept it.
     fn read(&self, given: &Given) -> Option<Self::Out>;
 
-    /// Returns what would be right, for "expected {}". The comment in `default.toml` says the same.
+    /// Describes the valid values, for "expected {}". The comment in `default.toml` must match.
     fn expects(&self) -> String;
 
-    /// Describes the accepted syntax if `given` does not parse. `None` if it parses, or if `expects` says enough.
+    /// Describes the accepted syntax if `given` does not parse. `None` if it parses, or if `expects` is sufficient.
     fn syntax_hint(&self, _given: &Given) -> Option<&'static str> {
         None
     }
@@ -48,9 +47,9 @@ pub(super) trait Rule {
     }
 }
 
-/// A [`Rule`] whatever it reads, for tables of settings.
+/// A type-erased [`Rule`], as stored in the schema.
 pub(super) trait AnyRule: Sync {
-    /// Returns what would be right.
+    /// See [`Rule::expects`].
     #[cfg(test)]
     fn expects(&self) -> String;
 
@@ -76,7 +75,7 @@ impl<R: Rule + Sync> AnyRule for R {
     }
 }
 
-/// A whole number between two bounds.
+/// An integer in an inclusive range.
 pub(super) struct Count<T> {
     pub(super) min: T,
     pub(super) max: T,
@@ -103,7 +102,7 @@ impl<T: Copy + TryFrom<i128> + PartialOrd + fmt::Display> Rule for Count<T> {
     }
 }
 
-/// One of two whole numbers.
+/// One of two integers.
 pub(super) struct Either(pub(super) usize, pub(super) usize);
 
 impl Rule for Either {
@@ -126,7 +125,7 @@ impl Rule for Either {
     }
 }
 
-/// A number between two bounds, such as a share of something.
+/// A floating-point number in an inclusive range.
 pub(super) struct Share {
     pub(super) min: f64,
     pub(super) max: f64,
@@ -138,7 +137,7 @@ impl Rule for Share {
     fn read(&self, given: &Given) -> Option<f64> {
         let number = match given.scalar() {
             Given::Float(number) => number,
-            // `1` for `1.0`. Out of range either way where the conversion rounds.
+            // Accept `1` for `1.0`. An integer large enough to be rounded is out of range anyway.
             Given::Integer(number) => number as f64,
             _ => return None,
         };
@@ -155,7 +154,7 @@ impl Rule for Share {
     }
 }
 
-/// Yes or no.
+/// A boolean.
 pub(super) struct Switch;
 
 impl Rule for Switch {
@@ -177,7 +176,7 @@ impl Rule for Switch {
     }
 }
 
-/// A duration between two bounds, in whole milliseconds.
+/// A duration in an inclusive range, with millisecond precision.
 pub(super) struct Span {
     pub(super) min: Duration,
     pub(super) max: Duration,
@@ -208,7 +207,7 @@ impl Rule for Span {
     }
 }
 
-/// A size in bytes between two bounds.
+/// A size in bytes in an inclusive range.
 pub(super) struct Size {
     pub(super) min: ByteSize,
     pub(super) max: ByteSize,
@@ -252,13 +251,13 @@ pub(super) fn explain_or_auto(rule: &impl Rule, given: &Given) -> String {
     }
 }
 
-/// Text that means something: a name, an address, a URL, one of a few words.
+/// A string with a custom parser, such as a name, an address, a URL or a keyword.
 pub(super) struct Text<T> {
-    /// What would be right.
+    /// A description of the valid values.
     pub(super) expects: &'static str,
-    /// Reads the text; `None` if it means nothing.
+    /// Parses the string; `None` if it is invalid.
     pub(super) read: fn(&str) -> Option<T>,
-    /// Writes the text that reads back as the value.
+    /// Formats a value; the inverse of `read`.
     pub(super) write: fn(&T) -> String,
 }
 

@@ -1,4 +1,4 @@
-//! What a schema is made of, and what is wrong with a name that it does not have. `sections` declares ours.
+//! Schema types, and errors for unknown setting names. `sections` declares the schema itself.
 
 use super::report::quote;
 use super::rule::AnyRule;
@@ -10,7 +10,7 @@ pub(super) struct Schema {
     pub(super) sections: &'static [Section],
 }
 
-/// A section, for tables of settings.
+/// The declaration of a section.
 pub(super) struct Section {
     /// The name in brackets.
     pub(super) name: &'static str,
@@ -18,11 +18,10 @@ pub(super) struct Section {
     pub(super) keys: &'static [Key],
 }
 
-/// A setting, for tables of settings.
+/// The declaration of a setting.
 pub(super) struct Key {
     /// The name within its section.
     pub(super) name: &'static str,
-    /// What it accepts.
     pub(super) rule: &'static dyn AnyRule,
 }
 
@@ -32,7 +31,7 @@ impl Schema {
         self.sections.iter().find(|section| section.name == name)
     }
 
-    /// Returns what is wrong with a setting that does not exist, and what was probably meant.
+    /// Returns the problem and a suggestion for an unknown setting.
     pub(super) fn unknown(self, section: &str, key: &str) -> (String, String) {
         let Some(known) = self.section_named(section) else {
             let what = format!("unknown section {}", quote(section));

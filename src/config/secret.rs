@@ -1,6 +1,6 @@
-//! A setting that nobody may see: a password given outside the origin's URL.
+//! Secret settings, such as a password given outside the origin's URL. Pure.
 //!
-//! Pure. `Debug`, `--print-config` and messages show that there is one, never what it is.
+//! `Debug`, `--print-config` and messages show only whether a secret is set.
 
 use std::fmt;
 

@@ -1,8 +1,7 @@
 //! The schema: every section and setting, each declared once with its type and its rule.
 //!
-//! From one declaration come the struct that consumers read, the list of known names, the checks
-//! and the print-out, so that they cannot drift apart. The default and the explanation of each
-//! setting stand in `config/default.toml`; a test holds it against this file.
+//! One declaration generates the struct, the list of valid names, the validation and the printed form, which keeps them
+//! consistent. `config/default.toml` has each setting's default and documentation; a test compares it with this file.
 
 use std::net::IpAddr;
 use std::path::PathBuf;
@@ -59,7 +58,7 @@ macro_rules! sections {
             }
 
             impl $name {
-                /// Reads the section from settings that were checked when they were taken.
+                /// Builds the section from validated settings.
                 pub(super) fn read(settings: &Settings) -> Self {
                     Self { $( $key: settings.read($section, stringify!($key), &$rule), )* }
                 }
@@ -84,7 +83,7 @@ macro_rules! sections {
     };
 }
 
-/// A duration between two bounds in milliseconds.
+/// A duration rule with an inclusive range in milliseconds.
 const fn span_ms(min: u64, max: u64) -> Span {
     Span {
         min: Duration::from_millis(min),
@@ -92,7 +91,7 @@ const fn span_ms(min: u64, max: u64) -> Span {
     }
 }
 
-/// One second, one minute and one hour in milliseconds, for bounds that read as such.
+/// Time units in milliseconds.
 const SECOND: u64 = 1_000;
 const MINUTE: u64 = 60 * SECOND;
 const HOUR: u64 = 60 * MINUTE;
@@ -103,173 +102,173 @@ pub(super) const PORT: Count<u16> = Count {
     max: u16::MAX,
 };
 
-/// A share between nothing and all.
+/// A fraction from 0 to 1.
 const SHARE: Share = Share { min: 0.0, max: 1.0 };
 
 sections! {
-    /// The process as such, whatever its role.
+    /// Settings common to all roles.
     pub Process("process") {
-        /// The name of this process, or where to take it from.
+        /// The name of this process, or its source.
         id: ProcessId = PROCESS_ID;
-        /// Listeners bind to it and outgoing connections leave from it: see [`Process::address`].
+        /// The bind address, and the source address of outgoing connections: see [`Process::address`].
         host: Host = HostOrName;
         + resolve_timeout = RESOLVE_TIMEOUT;
         + advertise_host = ADVERTISED_HOST;
         /// The availability zone this process runs in: see [`Process::zone`].
         zone: ProcessZone = PROCESS_ZONE;
-        /// How the machine is paid for that it runs on.
+        /// The machine's capacity type: on-demand or Spot.
         capacity: Capacity = CAPACITY;
-        /// The port of metrics, health and admin HTTP; 0 is any free one.
+        /// The HTTP port for metrics, health and admin endpoints; 0 selects a free port.
         admin_port: u16 = PORT;
-        /// Where that port is bound in place of [`Process::address`].
+        /// The bind address of the admin port; defaults to [`Process::address`].
         admin_host: Option<IpAddr> = OPTIONAL_ADDRESS;
         + advertise_admin_port = PORT;
-        /// Which log lines are written, as a `tracing` filter.
+        /// The `tracing` log filter.
         log: String = LogFilter;
-        /// How log lines look.
+        /// The format of log output.
         log_format: LogFormat = LOG_FORMAT;
-        /// How many cores the process may use; 0 is all.
+        /// The number of CPU cores to use; 0 uses all.
         workers: usize = Count { min: 0, max: 1024 };
-        /// How long work in progress may take to end after the signal to stop.
+        /// The time allowed for in-flight work to finish after the shutdown signal.
         shutdown_grace: Duration = span_ms(0, 10 * MINUTE);
     }
 
-    /// What the cluster is made of.
+    /// Cluster name, data directory and discovery.
     pub Cluster("cluster") {
-        /// The name that all its processes have in common.
+        /// The cluster name, which must be the same on all processes.
         name: String = CLUSTER_NAME;
-        /// The directory of the nodes' logs, which nodes may share.
+        /// The directory for Raft logs. Several nodes may share it.
         data_dir: Option<PathBuf> = OPTIONAL_DIRECTORY;
-        /// Where nodes may be found: hints, of which one that answers is enough.
+        /// The seeds for node discovery. One reachable seed is sufficient.
         seeds: Vec<Seed> = Seeds;
         + bootstrap_expect = SEED_COUNT;
     }
 
-    /// How the processes of the cluster speak to each other.
+    /// mTLS between the cluster's processes.
     pub Tls("tls") {
-        /// Whether connections between them are encrypted.
+        /// Whether internal connections are encrypted.
         mode: TlsMode = TLS_MODE;
-        /// The authorities of this process's role, by which it makes its own certificates.
+        /// The CA bundle for this process's role, from which the process issues its own certificates.
         bundle: Option<TextSource> = OPTIONAL_SOURCE;
-        /// A certificate of another authority, in place of a bundle.
+        /// A certificate from an external CA, used instead of a bundle.
         certificate: Option<PathBuf> = OPTIONAL_FILE;
-        /// Its key.
+        /// The private key for `certificate`.
         key: Option<PathBuf> = OPTIONAL_FILE;
-        /// The authorities that vouch for the other processes.
+        /// The CA certificates used to verify peers.
         ca: Option<PathBuf> = OPTIONAL_FILE;
-        /// How long a certificate is valid that a process makes itself.
+        /// The validity period of self-issued certificates.
         lifetime: Duration = span_ms(10 * SECOND, 90 * 24 * HOUR);
     }
 
     /// The node: the cache and its limits.
     pub Node("node") {
-        /// The port of the data plane and of control; 0 is any free one.
+        /// The gRPC port for the data plane and control requests; 0 selects a free port.
         grpc_port: u16 = PORT;
-        /// The port of Raft; 0 is any free one.
+        /// The Raft port; 0 selects a free port.
         raft_port: u16 = PORT;
         + advertise_grpc_port = PORT;
         + advertise_raft_port = PORT;
-        /// The budget of the cache: keys, values and what each entry costs beyond them.
+        /// The memory budget for cached keys and values, including per-entry overhead.
         memory: CacheMemory = Memory(Size { min: ByteSize::mib(1), max: ByteSize::gib(1024) });
-        /// How many callers may wait for the load of one key.
+        /// The maximum number of requests waiting for the load of one key.
         max_waiters_per_key: usize = Count { min: 1, max: 1_000_000 };
-        /// How many callers may wait for all the loads of one group.
+        /// The maximum number of requests waiting for the loads of one group.
         max_waiters_per_group: usize = Count { min: 1, max: 10_000_000 };
-        /// How many callers may wait for loads in all.
+        /// The maximum number of requests waiting for loads across all groups.
         max_waiters: usize = Count { min: 1, max: 10_000_000 };
-        /// How many misses may queue for a place among the loads in flight.
+        /// The maximum number of misses queued for a load slot.
         miss_queue: usize = Count { min: 1, max: 1_000_000 };
-        /// How long a miss may queue for it.
+        /// The maximum time that a miss waits in the queue.
         miss_queue_timeout: Duration = span_ms(10, 5 * MINUTE);
-        /// How many refreshes of stale entries one group may queue.
+        /// The maximum number of queued refreshes of stale entries per group.
         refresh_queue: usize = Count { min: 0, max: 1_000_000 };
-        /// The pause between two sweeps that drop expired entries.
+        /// The interval between sweeps for expired entries.
         sweep_interval: Duration = span_ms(10, MINUTE);
-        /// How much memory answers may take that wait for frontends to read them.
+        /// The memory limit for responses that frontends have not read yet.
         max_unsent: ByteSize = Size { min: ByteSize::mib(1), max: ByteSize::gib(16) };
-        /// How many gRPC connections may be open.
+        /// The maximum number of open gRPC connections.
         max_connections: usize = Count { min: 1, max: 65_536 };
-        /// How long a request of a newer epoch waits for this node to have it too.
+        /// The maximum time that a request with a newer epoch waits for this node to catch up.
         epoch_wait: Duration = span_ms(0, 5 * SECOND);
-        /// The longest that a request may wait for a load, whatever its deadline.
+        /// The maximum time that a request waits for a load, regardless of its deadline.
         max_deadline: Duration = span_ms(10, 5 * MINUTE);
-        /// How long a node that is stopped waits for others to take what it owns.
+        /// The maximum time that a node waits at shutdown for its partitions to be handed over.
         leave_timeout: Duration = span_ms(0, 90 * SECOND);
-        /// Whether a node that is stopped is gone for good.
+        /// Whether the node leaves the cluster permanently at shutdown.
         leave_on_term: bool = Switch;
     }
 
-    /// Raft: the log that the nodes agree on.
+    /// Raft elections and log compaction.
     pub Raft("raft") {
-        /// Entries after which a snapshot takes their place.
+        /// The number of Raft log entries between snapshots.
         snapshot_entries: u64 = Count { min: 1, max: 1_000_000 };
-        /// Entries before a snapshot that are kept for nodes that lag.
+        /// The number of entries retained before a snapshot, for lagging nodes.
         kept_entries: u64 = Count { min: 0, max: 1_000_000 };
-        /// Ticks of 100 ms without a leader after which another is elected.
+        /// The election timeout, in ticks of 100 ms.
         election_ticks: usize = Count { min: 10, max: 100 };
-        /// How many members vote, as soon as there are so many.
+        /// The target number of voters.
         voters: usize = Either(3, 5);
-        /// Whether this node may vote, or does so only when nothing else is left.
+        /// Whether this node is eligible as a voter. If not, it votes only when no other candidate is available.
         may_vote: MayVote = Vote;
     }
 
-    /// Transfers: what a node sends of partitions that move to another.
+    /// Transfer of cached entries during partition moves.
     pub Transfer("transfer") {
-        /// Whether partitions are handed over warm.
+        /// Whether a partition's cached entries are sent to its new owner.
         enabled: bool = Switch;
-        /// How many bytes a second one transfer may send.
+        /// The rate limit of one transfer, in bytes per second.
         max_rate: ByteSize = Size { min: ByteSize::kib(64), max: ByteSize::gib(16) };
     }
 
-    /// The origin: where rows come from, and how hard it may be asked.
+    /// Origin connections and load limits.
     pub Origin("origin") {
-        /// Where the rows come from; a node needs one.
+        /// The origin's URL. Required for nodes.
         url: Option<OriginUrl> = OPTIONAL_ORIGIN;
-        /// The database user, in place of the URL's.
+        /// Overrides the user in the URL.
         user: Option<String> = OPTIONAL_USER;
-        /// The user's password, in place of the URL's.
+        /// Overrides the password in the URL.
         password: Option<Secret> = OptionalSecret;
-        /// The file that holds the password, in place of the URL's; read for each connection.
+        /// A password file, read for each connection. Overrides the password in the URL.
         password_file: Option<PathBuf> = OPTIONAL_FILE;
-        /// The command that prints the password, in place of the URL's.
+        /// A command that prints the password. Overrides the password in the URL.
         password_command: Option<String> = OPTIONAL_COMMAND;
-        /// Servers that follow the database's, and are read as far as they are new enough.
+        /// Read replicas, which serve loads once they have replayed the required WAL.
         replicas: Vec<Replica> = Replicas;
-        /// How far a replica may lag and still be read.
+        /// The replication lag above which a replica is not used.
         max_replica_lag: Duration = span_ms(100, HOUR);
-        /// What stands between a node and the database.
+        /// The kind of connection pooler between a node and the database.
         pooler: Pooler = POOLER;
-        /// How long connecting to the database may take.
+        /// The timeout for connecting to the database.
         connect_timeout: Duration = span_ms(10, MINUTE);
-        /// How many connections to the database a node may hold.
+        /// The maximum number of database connections per node.
         max_connections: usize = Count { min: 1, max: 1000 };
-        /// How many of them a node opens before it joins.
+        /// The number of connections that a node opens before it joins.
         initial_connections: usize = Count { min: 0, max: 1000 };
-        /// How long a connection is used before another takes its place.
+        /// The age at which a connection is replaced.
         max_lifetime: Duration = span_ms(SECOND, 24 * HOUR);
-        /// How many statements may be in flight on one connection.
+        /// The maximum number of in-flight statements per connection.
         pipeline_depth: usize = Count { min: 1, max: 64 };
-        /// How much memory long rows may take while they are read.
+        /// The memory limit for large rows that are being read.
         max_loading: ByteSize = Size { min: ByteSize::mib(1), max: ByteSize::gib(16) };
-        /// How long one call may take.
+        /// The timeout for one origin call.
         timeout: Duration = span_ms(10, 5 * MINUTE);
-        /// A statement that takes longer is counted, and told now and then.
+        /// The threshold for slow statements, which are counted and logged with a rate limit.
         slow_statement: Duration = span_ms(1, 5 * MINUTE);
-        /// How many keys one call may ask for.
+        /// The maximum number of keys per call.
         max_batch: usize = Count { min: 1, max: 10_000 };
-        /// How many calls of one group may be in flight.
+        /// The maximum number of in-flight calls per group.
         max_concurrent_loads: usize = Count { min: 1, max: 1024 };
-        /// How many calls more of one group may be in flight to refresh stale entries.
+        /// The maximum number of additional in-flight calls per group for refreshing stale entries.
         max_concurrent_refreshes: usize = Count { min: 1, max: 1024 };
-        /// How long the embedded origin takes for a call.
+        /// The simulated latency of the embedded origin.
         memory_latency: Duration = span_ms(0, MINUTE);
-        /// At most how much longer it takes, drawn evenly.
+        /// The maximum additional latency, uniformly distributed.
         memory_jitter: Duration = span_ms(0, MINUTE);
-        /// The share of calls that the embedded origin fails.
+        /// The fraction of embedded origin calls that fail.
         memory_failure_ratio: f64 = SHARE;
-        /// The share of calls that the embedded origin never answers.
+        /// The fraction of embedded origin calls that hang.
         memory_hang_ratio: f64 = SHARE;
-        /// Whether the operator knows that the role may write.
+        /// Suppresses the warning about a database role with write privileges.
         read_only: bool = Switch;
     }
 
@@ -279,9 +278,9 @@ sections! {
         url: Option<PostgresUrl> = OPTIONAL_POSTGRES_URL;
         /// The publication that contains the followed tables.
         publication: String = PUBLICATION;
-        /// The most WAL that a replication slot may retain.
+        /// The maximum WAL that a replication slot may retain.
         max_retained: ByteSize = Size { min: ByteSize::mib(1), max: ByteSize::gib(1024) };
-        /// The most memory for invalidations that are not acknowledged yet.
+        /// The memory limit for unacknowledged invalidations.
         max_pending: ByteSize = Size { min: ByteSize::kib(64), max: ByteSize::gib(16) };
         /// How long a strict or token read waits for the stream before it reads the primary.
         wait: Duration = span_ms(0, MINUTE);
@@ -291,56 +290,56 @@ sections! {
 
     /// The frontend: HTTP and its limits.
     pub Frontend("frontend", host = OPTIONAL_ADDRESS) {
-        /// The port of HTTP; 0 is any free one.
+        /// The HTTP port; 0 selects a free port.
         port: u16 = PORT;
-        /// How many look-ups may wait for their nodes.
+        /// The maximum number of lookups waiting for nodes.
         max_waiting: usize = Count { min: 1, max: 10_000_000 };
-        /// How many of them may be of one group.
+        /// The maximum number of waiting lookups per group.
         max_waiting_per_group: usize = Count { min: 1, max: 10_000_000 };
-        /// How long a client's request may take in all.
+        /// The overall timeout for a client request.
         deadline: Duration = span_ms(10, 5 * MINUTE);
-        /// How many HTTP connections may be open.
+        /// The maximum number of open client connections.
         max_connections: usize = Count { min: 1, max: 1_000_000 };
-        /// How many connections the kernel may hold that were not accepted yet.
+        /// The listen backlog.
         backlog: u32 = Count { min: 1, max: 65_535 };
-        /// How long the head of a request may take to arrive.
+        /// The timeout for receiving request headers.
         header_timeout: Duration = span_ms(100, 10 * MINUTE);
-        /// How long a connection may stay open without a request.
+        /// The timeout for idle connections.
         idle_timeout: Duration = span_ms(100, HOUR);
-        /// How long the body of a request may take to arrive.
+        /// The timeout for receiving a request body.
         body_timeout: Duration = span_ms(100, 10 * MINUTE);
-        /// How long a client may take to read the next part of a long answer.
+        /// The timeout for a client to read the next part of a large response.
         write_timeout: Duration = span_ms(100, 10 * MINUTE);
-        /// How much memory long answers may take that wait for clients to read them.
+        /// The memory limit for large responses that clients have not read yet.
         max_unread: ByteSize = Size { min: ByteSize::mib(1), max: ByteSize::gib(64) };
-        /// How large the head of a request may be.
+        /// The maximum size of the request line and headers.
         max_header_bytes: ByteSize = Size { min: ByteSize::kib(8), max: ByteSize::mib(1) };
-        /// How large the body of a request may be.
+        /// The maximum size of a request body.
         max_body_bytes: ByteSize = Size { min: ByteSize::kib(1), max: ByteSize::mib(64) };
-        /// How many keys one request may ask for.
+        /// The maximum number of keys in a multi-get.
         multi_get_max_keys: usize = Count { min: 1, max: 10_000 };
-        /// How large all the values of one answer to many keys may be together.
+        /// The maximum total size of the values in a multi-get response.
         multi_get_max_bytes: ByteSize = Size { min: ByteSize::kib(1), max: ByteSize::gib(1) };
-        /// Which requests need a token.
+        /// Selects the requests that require a token.
         access: Access = ACCESS;
-        /// The tokens of clients.
+        /// The clients' bearer tokens.
         tokens: Vec<Token> = Tokens;
-        /// The certificate that clients are shown, with its chain; none: plain HTTP.
+        /// The server certificate chain for client connections; `None` disables TLS.
         tls_certificate: Option<PathBuf> = OPTIONAL_FILE;
-        /// Its key.
+        /// The private key for `tls_certificate`.
         tls_key: Option<PathBuf> = OPTIONAL_FILE;
-        /// How long a frontend that is stopped serves on, unready, so that load balancers take note. None: as long as
-        /// that takes on ECS, and not at all elsewhere.
+        /// How long a frontend keeps serving at shutdown while it reports not ready, so that load balancers can
+        /// deregister it. `None` selects a suitable delay on ECS, and no delay elsewhere.
         drain_delay: Option<Duration> = AutoSpan(span_ms(0, 5 * MINUTE));
-        /// Which requests have a line in the log.
+        /// Selects the requests that are written to the access log.
         access_log: AccessLog = ACCESS_LOG;
-        /// The share of the others that has one, if some are sampled.
+        /// The fraction of successful requests that are logged in `sampled` mode.
         access_log_ratio: f64 = SHARE;
-        /// Whether these lines have keys.
+        /// Whether the access log includes keys.
         access_log_keys: bool = Switch;
-        /// How many retries are allowed per request.
+        /// The retry budget, as a fraction of requests.
         retry_ratio: f64 = SHARE;
-        /// How many retries per second are allowed in any case.
+        /// The retries per second that are allowed regardless of `retry_ratio`.
         retry_floor_per_second: u32 = Count { min: 0, max: 100_000 };
     }
 
@@ -356,47 +355,47 @@ sections! {
 
     /// The pipeline from a frontend to a node.
     pub Pipeline("pipeline") {
-        /// The pause between two pings.
+        /// The interval between pings.
         ping_interval: Duration = span_ms(10, 10 * SECOND);
-        /// How long a ping may stay unanswered before the node counts as unreachable.
+        /// The time without a ping response after which the node is considered unreachable.
         ping_timeout: Duration = span_ms(20, MINUTE);
-        /// How long connecting may take.
+        /// The timeout for connecting to a node.
         connect_timeout: Duration = span_ms(10, MINUTE);
-        /// The first pause before connecting again.
+        /// The initial reconnect backoff.
         reconnect_min: Duration = span_ms(1, MINUTE);
-        /// The longest pause before connecting again.
+        /// The maximum reconnect backoff.
         reconnect_max: Duration = span_ms(1, 5 * MINUTE);
-        /// How many requests may wait for an answer of one node.
+        /// The maximum number of in-flight requests to one node.
         max_in_flight: usize = Count { min: 1, max: 1_000_000 };
-        /// How many of them may be of one group.
+        /// The maximum number of in-flight requests to one node per group.
         max_in_flight_per_group: usize = Count { min: 1, max: 1_000_000 };
-        /// How many requests or answers go in one message.
+        /// The maximum number of requests or responses per message.
         max_batch: usize = Count { min: 1, max: 4096 };
-        /// How large one message may be.
+        /// The maximum message size.
         max_message: ByteSize = Size { min: ByteSize::kib(64), max: ByteSize::mib(64) };
     }
 
-    /// Keys that are asked for all the time.
+    /// The frontend's near cache.
     pub Hot("hot") {
-        /// How long a frontend may answer for one without asking its owner; 0 is never.
+        /// How long a frontend may serve a frequently read key without contacting its owner; 0 disables this.
         max_age: Duration = span_ms(0, LOAN_MAX_MS);
-        /// How much memory a frontend may take for that.
+        /// The memory budget of the near cache.
         memory: ByteSize = Size { min: ByteSize::kib(64), max: ByteSize::gib(1) };
     }
 
-    /// A node's part in the near cache.
+    /// Near-cache key tracking on a node.
     pub(crate) NearCache("near_cache") {
         /// The memory budget for the keys that frontends hold, divided among the open lease streams.
         tracking_memory: ByteSize = Size { min: ByteSize::kib(1), max: ByteSize::gib(16) };
     }
 
-    /// Traces of single requests.
+    /// Request tracing.
     pub Trace("trace") {
-        /// The collector that gets them; none: nothing is traced.
+        /// The OpenTelemetry collector; `None` disables tracing.
         endpoint: Option<String> = OPTIONAL_COLLECTOR;
-        /// The share of requests without a `traceparent` that is traced.
+        /// The fraction of requests without a `traceparent` that are traced.
         sample_ratio: f64 = SHARE;
-        /// How many traces may begin in a second, whoever asks for them.
+        /// The maximum number of traces started per second, including those that clients request.
         max_per_second: u32 = Count { min: 1, max: 100_000 };
     }
 }

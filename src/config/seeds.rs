@@ -1,4 +1,4 @@
-//! Where nodes may be found: addresses, DNS names, and services of AWS Cloud Map.
+//! Seeds for node discovery: addresses, DNS names and AWS Cloud Map services.
 
 use std::fmt;
 
@@ -6,42 +6,42 @@ use super::report::quote_part;
 use super::rule::{Count, Rule};
 use super::value::{Given, without_line_ending};
 
-/// Where a node answers.
+/// A node's gRPC address.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NodeAddress {
     /// An IP address or a DNS name.
     pub host: String,
-    /// The port of gRPC.
+    /// The gRPC port.
     pub port: u16,
 }
 
-/// Where nodes may be found.
+/// A source of node addresses.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Seed {
-    /// At an address, or at all addresses of a DNS name.
+    /// An IP address, or all addresses of a DNS name.
     At(NodeAddress),
-    /// At the addresses of all that is registered with a service of AWS Cloud Map.
+    /// All instances registered with an AWS Cloud Map service.
     CloudMap(Registered),
 }
 
 /// The instances of a service in AWS Cloud Map.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Registered {
-    /// The name of its namespace, as in `nodes.gcache.internal` the part after the first dot.
+    /// The namespace, such as `gcache.internal` in `nodes.gcache.internal`.
     pub namespace: String,
-    /// Its name.
+    /// The service name.
     pub service: String,
-    /// The port of gRPC at all its addresses.
+    /// The gRPC port of all instances.
     pub port: u16,
 }
 
-/// The port of a seed that names none.
+/// The default port of a seed.
 pub const SEED_PORT: u16 = 8001;
 
-/// What a seed in Cloud Map begins with.
+/// The prefix of a Cloud Map seed.
 const CLOUD_MAP: &str = "cloudmap:";
 
-/// The most seeds that make sense: they are asked one after the other.
+/// The maximum number of seeds, which limits the time needed to try them all.
 const MAX_SEEDS: usize = 64;
 
 /// A number of seeds.
@@ -97,10 +97,10 @@ impl Rule for Seeds {
     }
 }
 
-/// The seeds in `text`, as `cluster.seeds` has them; what would be right if there are none.
+/// Parses a non-empty value of `cluster.seeds`.
 ///
 /// # Errors
-/// What would be right.
+/// Returns a description of the accepted syntax.
 pub fn read_seeds(text: &str) -> Result<Vec<Seed>, &'static str> {
     parse_seeds(text).map_err(|_| SYNTAX)
 }
@@ -162,7 +162,7 @@ impl Seed {
         }
     }
 
-    /// The port of gRPC at each of its addresses.
+    /// The gRPC port of the seed's addresses.
     #[must_use]
     pub fn port(&self) -> u16 {
         match self {

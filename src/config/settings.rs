@@ -1,7 +1,6 @@
-//! The settings while the layers are laid over each other: for each one what was written last,
-//! and where.
+//! The untyped value and source location of each setting while the layers are merged.
 //!
-//! Knows the schema and no type of it. `layers` fills it, `Config` is read from it.
+//! `layers` fills this table, and `Config` is built from it.
 
 use super::place::Place;
 use super::report::Mistakes;
@@ -9,7 +8,7 @@ use super::rule::Rule;
 use super::schema::{Key, Schema};
 use super::value::Given;
 
-/// Every setting of the schema with its present value.
+/// Every setting of the schema with its current value.
 pub(super) struct Settings {
     schema: Schema,
     rows: Vec<Row>,
@@ -19,11 +18,11 @@ pub(super) struct Settings {
 pub(super) struct Row {
     pub(super) section: &'static str,
     pub(super) key: &'static Key,
-    /// What was written last and is right; `None` until the defaults were laid.
+    /// The last valid value; `None` until the defaults are applied.
     pub(super) given: Option<Given>,
-    /// Where that was.
+    /// The source location of that value.
     pub(super) place: Place,
-    /// A later layer had a mistake here, so that the value is not what was meant.
+    /// A later layer had an invalid value, so the current value is not the intended one.
     pub(super) doubtful: bool,
 }
 
@@ -38,7 +37,7 @@ fn may_quote(key: &str, given: &Given) -> bool {
 }
 
 impl Settings {
-    /// Every setting of `schema`, none with a value yet.
+    /// Creates an unset entry for every setting of `schema`.
     pub(super) fn new(schema: Schema) -> Self {
         let rows = schema
             .sections
@@ -67,7 +66,7 @@ impl Settings {
             .find(|row| row.section == section && row.key.name == key)
     }
 
-    /// Lays `given` over the setting, or takes note of what is wrong with it.
+    /// Overrides the setting with `given`, or reports an unknown name or an invalid value.
     pub(super) fn lay(
         &mut self,
         (section, key): (&str, &str),

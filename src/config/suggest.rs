@@ -2,11 +2,10 @@
 
 use strsim::osa_distance;
 
-/// The longest name that is compared: the cost is the product of the lengths, and no name of ours
-/// is half as long.
+/// The maximum length of a compared name, because edit distance has quadratic cost. Known names are much shorter.
 const MAX_COMPARED_CHARS: usize = 64;
 
-/// Returns what to write instead of the unknown `name`: the nearest of `known`, or all of them.
+/// Returns a suggestion for the unknown `name`: the nearest of `known`, or a list of all of them.
 pub(super) fn instead_of<'k>(name: &str, known: impl Iterator<Item = &'k str> + Clone) -> String {
     match nearest(name, known.clone()) {
         Some(near) => format!("did you mean {near}?"),
@@ -14,8 +13,7 @@ pub(super) fn instead_of<'k>(name: &str, known: impl Iterator<Item = &'k str> + 
     }
 }
 
-/// The nearest of `known`, if it is near enough to be what was meant: at most a third of its
-/// characters away, case aside.
+/// The nearest of `known` whose case-insensitive edit distance from `name` is at most a third of its length.
 pub(super) fn nearest<'k>(name: &str, known: impl Iterator<Item = &'k str>) -> Option<&'k str> {
     if name.chars().take(MAX_COMPARED_CHARS + 1).count() > MAX_COMPARED_CHARS {
         return None;

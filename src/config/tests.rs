@@ -1,4 +1,4 @@
-//! Tests of the whole: layers over each other, reports, defaults against the schema.
+//! Tests for layer precedence, error reports, and consistency between the defaults and the schema.
 
 use std::ffi::OsString;
 use std::path::PathBuf;
@@ -384,7 +384,7 @@ fn a_file_of_another_kind_is_refused_before_it_is_parsed() {
     );
 }
 
-/// A quarter of what is allowed; looking into every mistake would take minutes even so.
+/// Uses a quarter of the maximum file size. Formatting every error would take minutes even at this size.
 #[test]
 fn a_large_file_of_nonsense_is_cheap() {
     let large = |line: &str| line.repeat((1 << 16) / line.len());
@@ -442,7 +442,7 @@ fn the_example_of_groups_is_right() {
     assert_eq!(names, ["accounts", "orders", "profiles", "scores"]);
 }
 
-/// Text that comes near to being a configuration.
+/// Generates text that resembles a configuration file.
 fn nearly_toml() -> impl Strategy<Value = String> {
     let token = prop_oneof![
         Just("[node]\n".to_owned()),

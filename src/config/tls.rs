@@ -1,4 +1,4 @@
-//! How processes of a cluster speak to each other, and where they have their secrets from.
+//! The mTLS mode, and the source of the CA bundle.
 
 use std::fmt;
 use std::path::PathBuf;
@@ -10,20 +10,20 @@ use super::secret::Secret;
 /// Whether connections between processes are encrypted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TlsMode {
-    /// They are where a certificate or a bundle is given. Without one, plain text stays on the machine.
+    /// TLS if a certificate or a bundle is configured. Otherwise, plaintext is allowed only on the local machine.
     Auto,
-    /// They are not.
+    /// Plaintext only.
     Off,
-    /// They are with whoever can.
+    /// TLS with peers that support it, and plaintext with the others.
     Migrate,
-    /// They are, and nothing else is accepted.
+    /// TLS only; plaintext connections are rejected.
     Required,
 }
 
 impl TlsMode {
     const ALL: [Self; 4] = [Self::Auto, Self::Off, Self::Migrate, Self::Required];
 
-    /// Its word in settings.
+    /// The name used in settings.
     #[must_use]
     pub fn word(self) -> &'static str {
         match self {
@@ -42,25 +42,25 @@ pub(super) const TLS_MODE: Text<TlsMode> = Text {
     write: |mode| mode.word().to_owned(),
 };
 
-/// Where a text is that a process must not be told in its arguments.
+/// The source of secret text that must not appear in command-line arguments.
 #[derive(Clone, PartialEq, Eq)]
 pub enum TextSource {
-    /// In a file.
+    /// A file.
     File(PathBuf),
-    /// In a variable of the environment, as ECS passes secrets on.
+    /// An environment variable, which is how ECS injects secrets.
     Variable(String),
-    /// Here: the setting itself was the secret that ECS has passed on.
+    /// Inline PEM text, as when ECS injects the secret into the setting's own variable.
     Here(Secret),
 }
 
-/// What every text in PEM form has.
+/// The marker that identifies PEM text.
 const PEM: &str = "-----BEGIN ";
 
-/// What a variable's name stands behind.
+/// The prefix of a variable name.
 const VARIABLE: &str = "env:";
 
 impl TextSource {
-    /// Reads `env:NAME`, or the path of a file. None if it is neither.
+    /// Parses PEM text, `env:NAME` or a file path. Returns `None` if the name or path is invalid.
     #[must_use]
     pub fn read(text: &str) -> Option<Self> {
         if text.contains(PEM) {
@@ -93,7 +93,7 @@ impl fmt::Debug for TextSource {
     }
 }
 
-/// Such a place, or none.
+/// The rule for `tls.bundle`, which may be empty.
 pub(super) const OPTIONAL_SOURCE: Text<Option<TextSource>> = Text {
     expects: "a file path, \"env:NAME\" for an environment variable, the PEM text of the bundle, or \"\" for none",
     read: |text| match text {

@@ -1,4 +1,4 @@
-//! Who may ask a frontend for what.
+//! Client authentication settings: the access mode, bearer tokens and scopes.
 
 use std::fmt;
 use std::path::PathBuf;
@@ -8,16 +8,16 @@ use super::rule::{Rule, Text};
 use super::value::Given;
 use crate::topology::model::rules::{is_group_name, is_name};
 
-/// Requests that need a token.
+/// Selects the requests that require a token.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Access {
-    /// Deletes, once a token is configured.
+    /// Invalidations, if any token is configured.
     Auto,
-    /// None.
+    /// No requests.
     Open,
-    /// Whatever takes a cached value back.
+    /// Invalidations.
     Delete,
-    /// All that are about values.
+    /// Reads and invalidations.
     All,
 }
 
@@ -30,7 +30,7 @@ impl Access {
     ];
 }
 
-/// Which requests need a token, as a setting.
+/// The rule for `frontend.access`.
 pub(super) const ACCESS: Text<Access> = Text {
     expects: "\"auto\", \"open\", \"delete\" or \"all\"",
     read: |text| {
@@ -43,17 +43,17 @@ pub(super) const ACCESS: Text<Access> = Text {
     },
 };
 
-/// What a token allows.
+/// A permission that a token grants.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Scope {
-    /// To ask for values.
+    /// Read values.
     Read,
-    /// To take cached values back.
+    /// Invalidate cached values.
     Delete,
 }
 
 impl Scope {
-    /// Each with its word.
+    /// All scopes, with their names in settings.
     pub const ALL: [(Self, &'static str); 2] = [(Self::Read, "read"), (Self::Delete, "delete")];
 
     fn of(word: &str) -> Option<Self> {
@@ -62,14 +62,14 @@ impl Scope {
     }
 }
 
-/// Where a token is.
+/// The source of a token's value.
 #[derive(Clone, PartialEq, Eq)]
 pub enum TokenSource {
-    /// Its SHA-256: the token itself is known to its client alone.
+    /// A SHA-256 digest, so that only the client stores the token.
     Digest([u8; 32]),
-    /// A file with a token on each line: several while one takes the place of the other.
+    /// A file with one token per line. Multiple lines allow rotation.
     File(PathBuf),
-    /// A variable of the environment.
+    /// An environment variable.
     Variable(String),
 }
 
@@ -91,23 +91,23 @@ impl fmt::Debug for TokenSource {
     }
 }
 
-/// A token of a client.
+/// A client's bearer token.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Token {
-    /// What it is called in logs and metrics.
+    /// The name used in logs and metrics.
     pub name: String,
-    /// Where it is.
+    /// The source of the token's value.
     pub source: TokenSource,
-    /// What it allows.
+    /// The granted permissions.
     pub scopes: Vec<Scope>,
-    /// The cache groups that it is for; none: all of them.
+    /// The groups that the token can access; empty for all groups.
     pub groups: Vec<String>,
 }
 
-/// The most tokens: each is compared with what a client sends.
+/// The maximum number of tokens, because a client's token is compared with each.
 const MAX_TOKENS: usize = 64;
 
-/// What separates the words of a list in one field.
+/// The separator of list items within a field.
 const COMMA: char = ',';
 
 fn digest(hex: &str) -> Option<[u8; 32]> {
@@ -162,7 +162,7 @@ impl Token {
         })
     }
 
-    /// One of several in a text: `name=app;env=TOKEN;scopes=read`.
+    /// Parses the inline form, such as `name=app;env=TOKEN;scopes=read`.
     fn read(text: &str) -> Option<Self> {
         let field = |field: &str| {
             let (name, value) = field.split_once('=')?;
@@ -191,7 +191,7 @@ impl Token {
     }
 }
 
-/// Tokens as a setting: an array of tables, or text as the environment has it.
+/// The rule for `frontend.tokens`: an array of tables, or space-separated tokens in the inline form.
 pub(super) struct Tokens;
 
 impl Rule for Tokens {

@@ -26,7 +26,7 @@ struct Term<'a> {
     unit: &'a str,
 }
 
-/// Why a term is no whole multiple of the base unit.
+/// Why a term cannot be represented as an integer multiple of the base unit.
 enum Inexact {
     Overflow,
     /// The product rounded down, unless the number has too many decimals to compute it.
@@ -189,7 +189,7 @@ fn size_unit(term: &Term<'_>) -> Result<u64, String> {
     let factor = unit * 1_u64;
     // The units that `bytesize` accepts are ASCII.
     let (written, prefix) = (term.unit, term.unit[..1].to_ascii_uppercase());
-    // Docker and Java read `1G` as 1024³, Kubernetes as 1000³. `1Gb` is a gigabit, but `1gb` has no case to go by.
+    // Docker and Java read `1G` as 1024³, Kubernetes as 1000³. `1Gb` is a gigabit, but lowercase `1gb` means bytes.
     let problem = if factor > 1 && written.len() == 1 {
         "could be a power of 1000 or of 1024"
     } else if written.ends_with('b') && written.starts_with(&prefix) {
@@ -204,7 +204,7 @@ fn size_unit(term: &Term<'_>) -> Result<u64, String> {
 }
 
 fn unknown_unit(term: &Term<'_>, units: &str) -> String {
-    // A longer word is no unit, and could be part of a misplaced secret.
+    // A longer word is not a unit, and could be part of a misplaced secret.
     if term.unit.len() > 12 {
         format!("unknown unit: use {units}")
     } else {

@@ -1,5 +1,4 @@
-//! What an operator can write for a value, before it is known what the setting wants; and how
-//! durations and sizes are printed. Pure.
+//! Raw setting values before validation, and the formatting of durations and sizes. Pure.
 
 use std::fmt;
 use std::time::Duration;
@@ -94,9 +93,9 @@ pub(crate) fn without_line_ending(text: &str) -> &str {
         .trim_end_matches(['\n', '\r'])
 }
 
-/// What an operator wrote for a value.
+/// A raw setting value from a file, the environment or the command line.
 ///
-/// Not `Debug`: it may hold credentials; [`Given::describe`] is what messages show.
+/// Not `Debug`: it may hold credentials. Messages use [`Given::describe`].
 #[derive(Clone, PartialEq)]
 pub(super) enum Given {
     /// A TOML string.
@@ -111,14 +110,14 @@ pub(super) enum Given {
     Texts(Vec<String>),
     /// A TOML array of tables whose values are strings.
     Tables(Vec<Vec<(String, String)>>),
-    /// Any other TOML value, by what it is.
+    /// Any other TOML value, with a description of its type.
     Other(&'static str),
     /// Untyped text from the environment or the command line.
     Word(String),
 }
 
 impl Given {
-    /// The value as a file holds it.
+    /// Converts a TOML value.
     pub(super) fn of(value: &DeValue<'_>) -> Self {
         match value {
             DeValue::String(text) => Self::Text(text.to_string()),
@@ -136,7 +135,7 @@ impl Given {
                     _ => None,
                 };
                 let texts: Option<Vec<_>> = values.iter().map(text).collect();
-                // A field that is a list has its words with commas between them.
+                // An array inside a table becomes a comma-separated string.
                 let words = |value: &toml::Spanned<DeValue<'_>>| match value.get_ref() {
                     DeValue::Array(words) => {
                         let words: Option<Vec<_>> = words.iter().map(text).collect();
@@ -163,7 +162,7 @@ impl Given {
         }
     }
 
-    /// The value for a setting that is text: a word is taken as it is.
+    /// The value for a string setting. Untyped text is used verbatim.
     pub(super) fn text(&self) -> Option<&str> {
         match self {
             Self::Text(text) | Self::Word(text) => Some(text),
@@ -171,8 +170,8 @@ impl Given {
         }
     }
 
-    /// The value for a setting that is not text: a word is read as a file would read it, and as a
-    /// string without quotes if that fails, so that `10s` and `"10s"` both work.
+    /// The value for a non-string setting. Untyped text is parsed as TOML, and as an unquoted string if that fails, so
+    /// that `10s` and `"10s"` both work.
     pub(super) fn scalar(&self) -> Self {
         let Self::Word(word) = self else {
             return self.clone();
@@ -201,7 +200,7 @@ impl Given {
         }
     }
 
-    /// Returns what it is, for "… is {}".
+    /// Describes the value for an error message, as in "… is {}".
     pub(super) fn describe(&self) -> String {
         match self {
             Self::Text(text) => format!("the string {}", quote(text)),

@@ -59,7 +59,7 @@ impl Rule for Enabled {
     }
 }
 
-/// Reads a group's `follow` and its options. `source`, like the outer result, is `None` if it has a mistake.
+/// Reads a group's `follow` and its options. `source`, like the outer result, is `None` if it is invalid.
 pub(super) fn read_follow(
     fields: &mut Fields<'_, '_>,
     source: Option<&Source>,

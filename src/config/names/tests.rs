@@ -1,4 +1,4 @@
-//! What names and addresses are taken for, and what is refused.
+//! Tests for parsing names, addresses and URLs.
 
 use super::*;
 

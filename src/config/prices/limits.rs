@@ -7,7 +7,7 @@ use yaml_rust2::parser::{Event, Parser};
 /// The deepest nesting of lists and maps. Prometheus rules need six levels.
 const MAX_DEPTH: usize = 32;
 
-/// The most memory for the copies that anchors and aliases cause.
+/// The memory limit for the copies that anchors and aliases cause.
 const MAX_COPIED_BYTES: usize = 4 << 20;
 
 /// The approximate memory of a loaded value, without its text.

@@ -1,11 +1,11 @@
-//! Files in, reports and print-outs out: pairs in `tests/data/config` that anyone can add to.
+//! Golden tests: each TOML file in `tests/data/config` has an `.expected` file with its output or errors.
 
 use std::fmt::Write as _;
 use std::path::Path;
 
 use super::super::{Layers, SourceFile, load, read_groups};
 
-/// What a file in tests/data/config leads to; its name says what it is.
+/// Loads a file and returns its printed form or errors. A name that starts with `groups` denotes a groups file.
 fn outcome(path: &Path) -> String {
     let name = path.file_name().unwrap().to_str().unwrap();
     let text = std::fs::read_to_string(path).unwrap();
@@ -27,7 +27,7 @@ fn outcome(path: &Path) -> String {
     error.map_or(out, |error| error.to_string()) + "\n"
 }
 
-/// `GCACHE_BLESS=1 cargo test` writes what is into the files that say what should be.
+/// `GCACHE_BLESS=1 cargo test` regenerates the expected files.
 #[test]
 fn files_lead_to_what_is_expected_of_them() {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/data/config");

@@ -1,4 +1,4 @@
-//! Which lines are tokens, which are comments, and which cause a warning.
+//! Tests for classifying lines as tokens or comments, and for the warnings.
 
 use base64::engine::general_purpose::{STANDARD, URL_SAFE};
 use proptest::prelude::*;

@@ -1,4 +1,4 @@
-//! Which variables cause a warning, and what it suggests.
+//! Tests for warnings and suggestions about unknown environment variables.
 
 use super::*;
 
