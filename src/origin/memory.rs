@@ -1,5 +1,4 @@
-//! The embedded origin: rows in memory, with a latency and faults to order, so that a laptop without
-//! PostgreSQL has a slow database to cache.
+//! The embedded origin: in-memory rows with configurable latency and fault injection, for use without PostgreSQL.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -24,16 +23,16 @@ const MAX_INLINE_ROWS: usize = 10_000;
 const DUPLICATE_KEYS: &str =
     "several rows have the same key, which returns 502 unless their values are equal";
 
-/// How the embedded origin misbehaves. All zero: not at all.
+/// Injected latency and faults. The default injects none.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub struct Faults {
-    /// Every call takes this long.
+    /// The base latency of every call.
     pub latency: Duration,
-    /// Plus up to this long, drawn for each call.
+    /// The maximum random latency added to each call.
     pub jitter: Duration,
-    /// This share of calls fails as if the database were down, 0 to 1.
+    /// The fraction of calls that fail as if the database were down, from 0 to 1.
     pub failure_ratio: f64,
-    /// This share of calls never ends by itself, 0 to 1.
+    /// The fraction of calls that hang until they are cancelled, from 0 to 1.
     pub hang_ratio: f64,
 }
 
@@ -48,7 +47,7 @@ struct Lookup<'a> {
     projection: Projection,
 }
 
-/// Rows in memory.
+/// An origin that serves rows from memory.
 pub struct Memory {
     tables: BTreeMap<String, Arc<Table>>,
     faults: Faults,

@@ -1,7 +1,7 @@
-//! The origin: where values are loaded from. One trait, one implementation per kind of origin.
+//! The [`Origin`] trait, which loads values on a cache miss, and its PostgreSQL and in-memory implementations.
 //!
-//! Called by a node's loader and by the load generator's verification, in batches; nothing here caches,
-//! retries or coalesces.
+//! A node's loader and the load generator's verification call it with batches of keys. Caching and request coalescing
+//! are the caller's responsibility.
 
 mod keys;
 mod limit;
@@ -42,13 +42,13 @@ use crate::ownership::fences::{Need, Position};
 use crate::topology::model::group::Group;
 use crate::topology::model::rules::MAX_VALUE_BYTES;
 
-/// What became of one key: its value, none if the origin has no such key, or why it cannot be had.
+/// The result of loading one key: its value, `None` if the key does not exist, or an error.
 pub type Row = Result<Option<Bytes>, LoadError>;
 
-/// Takes the row of a key as soon as it comes: the key's place among those asked for, and the row.
+/// A callback that receives each row as it arrives, with the index of its key in the request.
 pub type Land<'a> = dyn FnMut(usize, Row) + Send + 'a;
 
-/// As [`Land`], with whether an unreachable primary affected the row.
+/// Like [`Land`], but also receives whether an unreachable primary affected the row.
 #[doc(hidden)]
 pub type LandMarked<'a> = dyn FnMut(usize, Row, Fallback) + Send + 'a;
 
@@ -60,24 +60,24 @@ pub struct FallbackLoad<'a> {
     pub(crate) keys: &'a [Bytes],
     /// In the order of `keys`.
     pub(crate) needs: &'a [Need],
-    /// How long the primary may leave a trivial query unanswered before it counts as unreachable.
+    /// The timeout for a probe query, after which the primary is considered unreachable.
     pub(crate) max_silence: Duration,
 }
 
 /// A boxed future, so that an origin can be chosen when the process starts.
 pub type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
-/// Something that an operator should know of a group before it is applied.
+/// An error or warning from validating a group before it is applied.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Finding {
-    /// The group cannot be loaded; otherwise it can.
+    /// Whether the problem prevents the group from loading.
     pub is_error: bool,
-    /// What was found, and what would be right; never a value or a credential.
+    /// The problem and its remedy. Never contains a value or a credential.
     pub text: String,
 }
 
 impl Finding {
-    /// The group cannot be loaded, for this reason.
+    /// Creates a finding that prevents the group from loading.
     #[must_use]
     pub fn error(text: impl Into<String>) -> Self {
         Self {
@@ -86,7 +86,7 @@ impl Finding {
         }
     }
 
-    /// The group can be loaded, but.
+    /// Creates a finding that does not prevent the group from loading.
     #[must_use]
     pub fn warning(text: impl Into<String>) -> Self {
         Self {
@@ -95,7 +95,7 @@ impl Finding {
         }
     }
 
-    /// Returns what a check comes to: a mistake of the group is a finding, a failure of the origin an error.
+    /// Converts a check result: an invalid group becomes a finding, and an origin failure remains an error.
     fn of(checked: Result<(), LoadError>) -> Result<Vec<Self>, LoadError> {
         match checked {
             Ok(()) => Ok(Vec::new()),
@@ -113,10 +113,10 @@ impl Finding {
     }
 }
 
-/// Loads `keys` of `group` in one call, and returns their rows in their order: for whoever needs all of them at once.
+/// Loads `keys` of `group` in one call, and collects the rows in the order of `keys`.
 ///
 /// # Errors
-/// If any of them has not landed.
+/// The load failed, or returned no result for some key.
 pub async fn load_all(
     origin: &dyn Origin,
     group: &Group,
@@ -132,21 +132,21 @@ pub async fn load_all(
     }
 }
 
-/// An origin has ended a load without a word of some keys.
+/// The error for a load that completed without a result for every key.
 pub(crate) fn unanswered(answered: usize, keys: usize) -> LoadError {
     let message = format!("the origin returned results for only {answered} of {keys} keys");
     LoadError::new(LoadErrorKind::Internal, message)
 }
 
-/// Where values come from.
+/// A source of values for the cache.
 pub trait Origin: Send + Sync + std::fmt::Debug {
-    /// Loads `keys` of `group` in one call. Each key's row lands once, in any order, before this ends.
+    /// Loads `keys` of `group` in one call. Passes each key's row to `land` once, in any order, before returning.
     ///
-    /// The caller bounds the time and the number of calls at once, and may drop the future: then the
-    /// origin should stop working for it.
+    /// The caller limits the duration and concurrency of calls. If it drops the future, the origin should cancel the
+    /// work.
     ///
     /// # Errors
-    /// Why the keys whose rows have not landed cannot be had; a single key's failure is its row's.
+    /// The error applies to all keys whose rows were not delivered. A failure of a single key is reported in its row.
     fn load<'a>(
         &'a self,
         group: &'a Group,
@@ -154,14 +154,14 @@ pub trait Origin: Send + Sync + std::fmt::Debug {
         land: &'a mut Land<'_>,
     ) -> BoxFuture<'a, Result<(), LoadError>>;
 
-    /// Whether `group` can be loaded at all, found out without touching its rows.
+    /// Checks that `group` can be loaded, without reading its rows.
     ///
     /// # Errors
-    /// What is wrong with the group, or with the origin.
+    /// The group is invalid, or the origin is unavailable.
     fn check<'a>(&'a self, group: &'a Group) -> BoxFuture<'a, Result<(), LoadError>>;
 
     /// Returns those of `groups` whose tables have changed since they were planned, each once per change, and discards
-    /// their plans. Waits for no table lock. The caller bounds the time, and may drop the future.
+    /// their plans. Does not wait for table locks. Cancel-safe; the caller applies the timeout.
     ///
     /// # Errors
     /// The origin is unavailable.
@@ -187,33 +187,32 @@ pub trait Origin: Send + Sync + std::fmt::Debug {
         Box::pin(async { keys::check_declared(&group.spec.source, key) })
     }
 
-    /// Returns what is to be said of a group before it is applied, found out without reading its rows and
-    /// leaving no trace of it. Its id may be one that no group has.
+    /// Validates a group before it is applied, without reading its rows or retaining any state. The group's ID may be a
+    /// placeholder.
     ///
-    /// An origin that knows no more than [`check`](Self::check) need not say more. The caller bounds
-    /// the time, and may drop the future.
+    /// The default reports the result of [`check`](Self::check). Cancel-safe; the caller applies the timeout.
     ///
     /// # Errors
-    /// Why it could not be found out: the origin is away or too slow. What is wrong with the group is
-    /// a finding.
+    /// The origin is unavailable or timed out. Problems with the group are returned as findings.
     fn inspect<'a>(&'a self, group: &'a Group) -> BoxFuture<'a, Result<Vec<Finding>, LoadError>> {
         Box::pin(async { Finding::of(self.check(group).await) })
     }
 
-    /// Makes ready what the first loads would have to wait for. Everything works without it, later.
+    /// Warms up the origin, for example by opening connections. Optional: loads otherwise do this on demand.
     ///
-    /// The caller bounds the time, and may drop the future.
+    /// Cancel-safe; the caller applies the timeout.
     ///
     /// # Errors
-    /// Why it is not ready: the origin is away.
+    /// The origin is unavailable.
     fn prepare(&self) -> BoxFuture<'_, Result<(), LoadError>> {
         Box::pin(async { Ok(()) })
     }
 
-    /// The same as [`load`](Self::load), from any server that meets the need of a key: `needs` are in the order of `keys`.
+    /// Like [`load`](Self::load), but reads each key from any server that meets its freshness requirement. `needs` is
+    /// in the order of `keys`.
     ///
     /// # Errors
-    /// Those of [`load`](Self::load).
+    /// See [`load`](Self::load).
     fn load_where<'a>(
         &'a self,
         group: &'a Group,
@@ -228,7 +227,7 @@ pub trait Origin: Send + Sync + std::fmt::Debug {
     /// As [`load_where`](Self::load_where), but while the primary is unreachable, a replica serves the keys that need it.
     ///
     /// # Errors
-    /// Those of [`load`](Self::load).
+    /// See [`load`](Self::load).
     #[doc(hidden)]
     fn load_with_fallback<'a>(
         &'a self,
@@ -248,34 +247,32 @@ pub trait Origin: Send + Sync + std::fmt::Debug {
         None
     }
 
-    /// Whether the origin has just come back and is given few calls, so that those are to go first that most callers wait
-    /// for.
+    /// Whether the origin is in slow start after an outage. The caller should then prioritize the keys with the most
+    /// waiters.
     fn is_scarce(&self) -> bool {
         false
     }
 
-    /// Returns how many connections to each server this process would have; 0 if the origin needs none.
+    /// Returns the number of connections per server that this process requests; 0 if the origin uses none.
     fn wanted(&self) -> u32 {
         0
     }
 
-    /// Allows so many connections to each server from now on, and no more than [`wanted`](Self::wanted): without a number
-    /// as many as that. Those beyond it are closed as soon as nothing needs them.
-    /// `all` is how many all nodes together may have; 0 if nobody says.
+    /// Sets the connection limit per server, capped at [`wanted`](Self::wanted), which is also the limit for `None`.
+    /// Excess connections are closed when they become idle. `all` is the cluster-wide limit, or 0 if none is set.
     fn allow(&self, _connections: Option<u32>, _all: u32) {}
 
-    /// Waits until there are no more connections than are allowed. Cancel-safe.
+    /// Waits until the number of open connections is within the limit. Cancel-safe.
     fn are_kept(&self) -> BoxFuture<'_, ()> {
         Box::pin(async {})
     }
 
-    /// Whether there are replicas that may be asked for a key.
+    /// Whether the origin has read replicas.
     fn has_replicas(&self) -> bool {
         false
     }
 
-    /// Returns what an operator should know of the origin, beside its replicas: each names the server and, where one is to
-    /// be changed, the setting.
+    /// Returns warnings for the operator, other than replica status. Each names the server and any setting to change.
     fn warnings(&self) -> Vec<String> {
         Vec::new()
     }
@@ -285,7 +282,7 @@ pub trait Origin: Send + Sync + std::fmt::Debug {
         Vec::new()
     }
 
-    /// Returns whether none of its servers can be asked, as far as is known.
+    /// Whether all of the origin's servers are known to be unavailable.
     fn is_away(&self) -> bool {
         false
     }
@@ -296,22 +293,22 @@ pub trait Origin: Send + Sync + std::fmt::Debug {
         Box::pin(std::future::ready(!self.is_away()))
     }
 
-    /// Ends any backoff, because this node was cut off from the network and is connected again.
+    /// Resets any backoff after this node recovers from a network partition.
     #[doc(hidden)]
     fn network_restored(&self) {}
 
-    /// Returns the replicas as an operator may see them, and why one is not read.
+    /// Returns each replica's description, without credentials, and the reason if it is not in use.
     fn replicas(&self) -> Vec<(String, Result<(), String>)> {
         Vec::new()
     }
 
-    /// Returns how far the primary's log goes, and which database it is of: whatever was committed before this call is
-    /// before it.
+    /// Returns the primary's system identifier and WAL position. The position covers every transaction that committed
+    /// before this call.
     ///
-    /// The caller bounds the time, and may drop the future.
+    /// Cancel-safe; the caller applies the timeout.
     ///
     /// # Errors
-    /// Why that is not known: there is no log, or the primary is away.
+    /// The origin has no WAL, or the primary is unavailable.
     fn position(&self) -> BoxFuture<'_, Result<(i64, Position), LoadError>> {
         Box::pin(async {
             let message = "this origin has no WAL";
@@ -319,17 +316,17 @@ pub trait Origin: Send + Sync + std::fmt::Debug {
         })
     }
 
-    /// Looks at the replicas: which of them are there, and how far they lag. Ends when it is time to look again.
+    /// Polls the availability and lag of the replicas once. Returns when the next poll is due.
     fn watch_replicas(&self) -> BoxFuture<'_, ()> {
         Box::pin(async {})
     }
 
-    /// Looks after what the origin keeps: to be called every few seconds.
+    /// Performs connection pool maintenance. Call it every few seconds.
     ///
-    /// The caller bounds the time, and may drop the future.
+    /// Cancel-safe; the caller applies the timeout.
     ///
     /// # Errors
-    /// What could not be made ready again.
+    /// A connection could not be reopened.
     fn tend(&self) -> BoxFuture<'_, Result<(), LoadError>> {
         Box::pin(async { Ok(()) })
     }
@@ -350,19 +347,18 @@ pub trait Origin: Send + Sync + std::fmt::Debug {
         None
     }
 
-    /// The origin as an operator may see it: no credentials.
+    /// Describes the origin for operators, without credentials.
     fn describe(&self) -> String;
 
-    /// Begins to count in `registry`, if the origin has something to count that its callers do not.
+    /// Registers the origin's own metrics, if it has any.
     fn register(&self, _registry: &Registry) {}
 }
 
-/// An origin at a PostgreSQL server, within the bounds of `section`, where its connections are called `name` unless the
-/// URL has another. It connects when it is first asked, for
-/// rows or to prepare: a server that is away is no error here.
+/// Opens a PostgreSQL origin with the limits in `section`. `name` is the `application_name`, unless the URL sets one.
+/// It connects lazily, so an unavailable server is not an error here.
 ///
 /// # Errors
-/// What is wrong with the URL or with the files that it and `section` name; never a credential.
+/// The URL, or a file that it or `section` names, is invalid. The error never contains a credential.
 pub fn open_postgres(
     url: &config::PostgresUrl,
     section: &config::Origin,
@@ -385,15 +381,15 @@ pub(crate) fn open_postgres_limited(
 /// Opens an embedded origin with the rows of a file.
 ///
 /// # Errors
-/// What is wrong with the file, and where.
+/// The file is unreadable or malformed.
 pub fn open_rows(path: &Path, faults: memory::Faults) -> Result<Arc<dyn Origin>, RowsError> {
     Ok(Arc::new(memory::Memory::new(rows::read(path)?, faults)))
 }
 
-/// An embedded origin with the rows of a CSV text, as table `table`.
+/// Creates an embedded origin with one table, from CSV text.
 ///
 /// # Errors
-/// What is wrong with the text, and where.
+/// The text is malformed.
 pub fn embedded(
     table: &str,
     csv: &str,

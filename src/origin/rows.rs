@@ -25,25 +25,25 @@ const MAX_FILE_BYTES: u64 = 1 << 30;
 /// Tables by name.
 pub type Tables = HashMap<String, Table>;
 
-/// The rows cannot be read. Says where.
+/// A failure to read or parse a file of rows.
 #[derive(Debug, thiserror::Error)]
 pub enum RowsError {
     /// The file cannot be opened or read.
     #[error("origin rows: {path}: {reason}")]
     File {
-        /// As it was given.
+        /// The path as configured.
         path: String,
-        /// The system's words.
+        /// The cause.
         reason: String,
     },
-    /// The file does not hold what its ending says.
+    /// The content is not valid in the format that the extension indicates.
     #[error("origin rows: {path}:{line}: {reason}")]
     Line {
-        /// As it was given.
+        /// The path as configured.
         path: String,
-        /// From 1.
+        /// The line number, counted from 1.
         line: u64,
-        /// What is wrong there.
+        /// The parse error.
         reason: String,
     },
 }

@@ -37,7 +37,7 @@ struct Inner {
     is_finalized: bool,
     /// When this process or the cluster last saw the system identifier change.
     replaced_at_unix_ms: u64,
-    /// The same by the cluster alone; none until its state is known.
+    /// When the cluster last saw it change; `None` until the replicated state is known.
     cluster_replaced_at_unix_ms: Option<u64>,
 }
 
@@ -103,7 +103,7 @@ impl Timelines {
         self.apply(&mut inner, change);
     }
 
-    /// What this process knows that `replicated` lacks.
+    /// The history that this process has observed and `replicated` lacks, if any.
     pub(crate) fn unreported(&self, replicated: &Databases) -> Option<History> {
         self.0.inner.lock().tracker.unreported(replicated)
     }
@@ -165,7 +165,7 @@ impl Timelines {
         self.apply(&mut inner, change);
     }
 
-    /// Takes a primary into use, and returns the time to compare with [`valid_since`](Self::valid_since).
+    /// Accepts a primary for loads, and returns the time to compare with [`valid_since`](Self::valid_since).
     ///
     /// # Errors
     /// A message for the operator if `server` is a former primary.

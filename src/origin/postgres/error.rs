@@ -1,7 +1,6 @@
-//! What a failure of PostgreSQL means for a load: whose fault it is, and whether asking again can help.
+//! Classifies PostgreSQL errors by cause and by whether a retry can succeed.
 //!
-//! Messages reach HTTP clients, so that they name tables and columns, which an operator wrote, but never
-//! what rows hold nor who logs in.
+//! Messages reach HTTP clients. They may name tables and columns, but never row contents or the database user.
 
 use bytes::Bytes;
 use deadpool_postgres::PoolError;
@@ -10,17 +9,17 @@ use tokio_postgres::error::{DbError, Severity, SqlState};
 
 use crate::cache::{LoadError, LoadErrorKind};
 
-/// The origin cannot be used as it is configured. Nothing was connected yet.
+/// The origin's configuration is invalid. No connection was attempted.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
 pub struct OpenError(pub(super) String);
 
-/// PostgreSQL cannot be asked now.
+/// An error for a server that is currently unavailable.
 pub(super) fn unavailable(message: impl Into<String>) -> LoadError {
     LoadError::new(LoadErrorKind::Unavailable, message)
 }
 
-/// The group's statement is wrong.
+/// An error in the group's statement.
 pub(super) fn bad_statement(message: impl Into<String>) -> LoadError {
     LoadError::new(LoadErrorKind::BadStatement, message)
 }
@@ -38,17 +37,16 @@ pub(super) fn blocked(group: &str) -> LoadError {
     LoadError::new(LoadErrorKind::Timeout, message)
 }
 
-/// Why no connection could be had.
+/// A failure to obtain a connection.
 #[derive(Clone, Debug)]
 pub(super) struct Refusal {
-    /// For callers and operators.
+    /// The error reported to callers and operators.
     pub(super) error: LoadError,
-    /// No connection more may be opened now: the server has none for us, or it is too early to ask again. Those that are
-    /// open may do.
+    /// A connection limit was reached, or the circuit breaker is open. Existing connections may still be usable.
     pub(super) is_full: bool,
     /// The user or the password is wrong.
     pub(super) is_denied: bool,
-    /// The server let us in, and is not the one that is wanted.
+    /// The login succeeded, but the server does not match `target_session_attrs`.
     pub(super) is_unwanted: bool,
     /// A server responded with an error, or there are no credentials to send. Neither is an outage.
     pub(super) is_rejected: bool,
@@ -67,7 +65,7 @@ impl From<LoadError> for Refusal {
 }
 
 impl Refusal {
-    /// Says why connecting failed.
+    /// Classifies a connection error from the driver.
     pub(super) fn of(error: &Error) -> Self {
         Self {
             error: of_connect(error),
@@ -93,7 +91,7 @@ impl Refusal {
         }
     }
 
-    /// The session is not the one that was begun.
+    /// A connection pooler was detected where a direct connection is required.
     pub(super) fn pooled() -> Self {
         Self::misconfigured(POOLED)
     }
@@ -103,7 +101,7 @@ impl Refusal {
         self.error.message == POOLED
     }
 
-    /// No more than `most` connections may be opened here, and there are as many.
+    /// The node has reached its own limit of `most` connections.
     pub(super) fn of_share(most: usize) -> Self {
         let message = match most {
             0 => "this node has not been assigned a share of the PostgreSQL connections yet (see gcache settings)"
@@ -116,7 +114,7 @@ impl Refusal {
         }
     }
 
-    /// Says why the pool gave no connection, unless the log-in has said it.
+    /// Classifies a pool error for which the login recorded no cause.
     pub(super) fn of_pool(error: &PoolError) -> Self {
         match error {
             PoolError::Backend(error) => Self::of(error),
@@ -144,14 +142,14 @@ fn is_outage(error: &Error) -> bool {
     error.is_closed() || io.is_some_and(|io| io.kind() != std::io::ErrorKind::InvalidData)
 }
 
-/// What helps where sessions are not our own.
+/// The error for an undeclared connection pooler.
 const POOLED: &str = "detected a connection pooler between gcache and PostgreSQL: set origin.pooler = \
     \"transaction\" so that gcache does not alter other clients' sessions";
 
-/// Says why connecting failed: always a matter of the server or of how it is reached.
+/// Describes a connection error. Its kind is always `Unavailable`.
 fn of_connect(error: &Error) -> LoadError {
     match error.as_db_error() {
-        // Poolers pass on few of the parameters that a connection may start with.
+        // Poolers accept only a few startup parameters.
         Some(refusal) if refusal.message().contains("startup parameter") => unavailable(POOLED),
         Some(refusal) if refusal.code().code().starts_with("28") => unavailable(format!(
             "PostgreSQL authentication failed: wrong user or password, or pg_hba.conf does not allow this host ({})",
@@ -170,35 +168,35 @@ fn of_connect(error: &Error) -> LoadError {
     }
 }
 
-/// What a failed statement speaks of.
+/// The source of a statement's failure.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Scope {
-    /// The server or the way to it: the statement may be sent again.
+    /// The server or the network. The statement can be retried.
     Server,
-    /// The statement as such, or the tables that it reads.
+    /// The statement itself, or the tables that it reads.
     Statement,
-    /// One of the keys or rows: without it the others can be had.
+    /// An unidentified key or row. The other keys can be loaded without it.
     Row,
-    /// A key that was told of: the others can be had by another statement.
+    /// A key whose error has already been delivered. Another statement can load the other keys.
     Told,
 }
 
-/// Why a statement for some keys has failed.
+/// The failure of a statement for a batch of keys.
 #[derive(Debug)]
 pub(super) struct Failure {
     pub(super) error: LoadError,
     pub(super) scope: Scope,
-    /// The connection is of no more use, or there was none.
+    /// The connection is unusable, or none was obtained.
     pub(super) is_lost: bool,
-    /// It was sent, so that sending it again may help.
+    /// The statement was sent, so a retry on another connection may succeed.
     pub(super) is_sent: bool,
-    /// What PostgreSQL reported. It can quote a row, so it is not for clients or logs.
+    /// PostgreSQL's original error. It can quote a row, so it must not reach clients or logs.
     pub(super) reported: Option<Box<DbError>>,
 }
 
 impl Failure {
-    /// Says why a statement for `keys` failed. Of a single key it is [`BadKey`](LoadErrorKind::BadKey) where
-    /// PostgreSQL cannot read the key as the group's query casts it, so that no row has it.
+    /// Classifies the error of a statement for `keys`. The kind is [`BadKey`](LoadErrorKind::BadKey) if there is a
+    /// single key and the query cannot cast it, in which case no row can match.
     pub(super) fn of(error: &Error, keys: &[Bytes]) -> Self {
         let Some(refusal) = error.as_db_error() else {
             return Self {
@@ -240,7 +238,7 @@ impl Failure {
         }
     }
 
-    /// There was no connection for it.
+    /// A failure to obtain a connection for the statement.
     pub(super) fn of_refusal(error: LoadError) -> Self {
         Self {
             error,
@@ -262,7 +260,7 @@ impl Failure {
         }
     }
 
-    /// A failure because of a key that was told of.
+    /// A failure caused by a key whose error has already been delivered.
     pub(super) fn of_told(error: LoadError) -> Self {
         Self {
             error,
@@ -284,7 +282,7 @@ impl Failure {
         }
     }
 
-    /// The same, with a connection that was left in the middle.
+    /// Marks the connection as unusable, because its response was not read to the end.
     pub(super) fn lost(self) -> Self {
         Self {
             is_lost: true,
@@ -297,16 +295,16 @@ impl Failure {
 fn ends_session(refusal: &DbError) -> bool {
     match refusal.parsed_severity() {
         Some(severity) => matches!(severity, Severity::Fatal | Severity::Panic),
-        // A pooler's own errors have no more.
+        // A pooler's own errors lack the non-localized severity field.
         None => matches!(refusal.severity(), "FATAL" | "PANIC"),
     }
 }
 
-/// What PostgreSQL's languages put around a value.
+/// The quotation marks used in PostgreSQL's localized messages.
 const QUOTES: [char; 12] = ['"', '\'', '«', '»', '„', '“', '”', '‹', '›', '‘', '’', '「'];
 
-/// Whether PostgreSQL names the key as what it could not read, or bytes of it as what its own encoding has no character
-/// for. Otherwise it speaks of the row.
+/// Whether the message quotes the key as invalid input, or lists bytes of it that the server's encoding cannot
+/// represent. Otherwise the error concerns the row.
 fn blames_key(code: &SqlState, message: &str, key: &[u8]) -> bool {
     match code.code() {
         "22P02" | "22003" | "22007" | "22008" => {
@@ -329,7 +327,7 @@ fn blames_key(code: &SqlState, message: &str, key: &[u8]) -> bool {
     }
 }
 
-/// Says why a statement failed.
+/// Converts a statement error.
 pub(super) fn of_statement(error: &Error) -> LoadError {
     let Some(refusal) = error.as_db_error() else {
         return unavailable(format!(
@@ -360,7 +358,7 @@ pub(super) fn of_statement(error: &Error) -> LoadError {
     }
 }
 
-/// Says why the catalog could not be asked: that is no mistake of the group.
+/// Converts the error of a catalog query. It is internal, because the group's definition did not cause it.
 pub(super) fn of_catalog(error: &Error) -> LoadError {
     let reason = of_statement(error).message;
     LoadError::new(
@@ -369,8 +367,8 @@ pub(super) fn of_catalog(error: &Error) -> LoadError {
     )
 }
 
-/// What kind of failure it is. An internal error that leaves the session alive is one of the row: a damaged value, or
-/// an extension that says no more.
+/// Classifies a server error. An internal error that does not end the session is attributed to the row: it indicates a
+/// corrupt value, or an extension that sets no specific SQLSTATE.
 fn kind_of(refusal: &DbError) -> LoadErrorKind {
     match refusal.code().code().starts_with("XX") && !ends_session(refusal) {
         true => LoadErrorKind::BadValue,
@@ -378,7 +376,7 @@ fn kind_of(refusal: &DbError) -> LoadErrorKind {
     }
 }
 
-/// By SQLSTATE, of which the first two characters are the class (PostgreSQL's appendix A).
+/// Classifies a SQLSTATE by its class, the first two characters (appendix A of the PostgreSQL manual).
 fn kind(code: &SqlState) -> LoadErrorKind {
     if matches!(
         *code,
@@ -388,19 +386,18 @@ fn kind(code: &SqlState) -> LoadErrorKind {
     }
     match code.code().get(..2) {
         // Connection, transaction rollback, resources, operator intervention, system, internal;
-        // log-in and database.
+        // authorization and database name.
         Some("08" | "28" | "3D" | "40" | "53" | "55" | "57" | "58" | "XX") => {
             LoadErrorKind::Unavailable
         }
-        // What is not supported, a transaction's state, names, schemas, syntax and rights.
+        // Unsupported features, transaction state, invalid names, syntax and privileges.
         Some("0A" | "25" | "26" | "34" | "3B" | "3F" | "42") => LoadErrorKind::BadStatement,
-        // A data exception, a cardinality, and whatever a function raises: it depends on the row.
+        // Data exceptions, cardinality violations and errors raised by functions depend on the row.
         _ => LoadErrorKind::BadValue,
     }
 }
 
-/// Whether the statement was prepared for a table that has changed since, or by a connection that has
-/// forgotten it: preparing it again may help.
+/// Whether the statement must be prepared again, because its table has changed or the session no longer has it.
 pub(super) fn is_outdated(error: &Error) -> bool {
     error.code().is_some_and(|code| {
         matches!(
@@ -410,13 +407,13 @@ pub(super) fn is_outdated(error: &Error) -> bool {
     })
 }
 
-/// What helps where a query compares its column with all keys at once: PostgreSQL's own hint speaks of type casts.
+/// The hint for a query that compares a column with the whole key array. PostgreSQL's own hint suggests a cast.
 const ALL_KEYS: &str = "keys are passed as one array: use = ANY($1) instead of = $1 or IN ($1)";
 
-/// What helps where the keys are of another type than the column that they are compared with.
+/// The hint for a type mismatch between the keys and the column.
 const KEY_TYPE: &str = "key_type sets the type of the keys in $1";
 
-/// What helps where a statement compares what cannot be compared, which is mostly its keys.
+/// Returns a hint for an undefined operator, which usually comes from the key comparison.
 fn hint_at_comparison(code: &SqlState, message: &str) -> Option<&'static str> {
     if *code != SqlState::UNDEFINED_FUNCTION || !message.starts_with("operator does not exist") {
         return None;
@@ -436,7 +433,7 @@ fn describe(refusal: &DbError) -> String {
     }
 }
 
-/// The cause of the causes: what the system or rustls says, without what each layer puts before it.
+/// The root cause of `error`, from the operating system or rustls, without the context of the outer errors.
 fn innermost(error: &Error) -> String {
     let mut source: &dyn std::error::Error = error;
     while let Some(inner) = source.source() {

@@ -1,4 +1,4 @@
-//! The origin PostgreSQL: one statement loads the rows of many keys, over connections that are shared.
+//! The PostgreSQL origin, which loads each batch of keys with one statement over pooled connections.
 //!
 //! `pool` manages connections, `query` plans and runs a group's statement, `validate` checks groups and keys,
 //! `replica` tracks read replicas, `changes` follows the WAL, and `error` classifies failures.
@@ -47,33 +47,32 @@ use crate::metrics::{Histogram, Registry};
 use crate::ownership::fences::{Need, Position};
 use crate::topology::model::group::Group;
 
-/// How often a group's slow statements are told.
+/// The minimum interval between slow statement warnings for one group.
 const SLOW_TOLD_EVERY: Duration = Duration::from_secs(10);
 
-/// Where keys are asked.
+/// The server that keys are routed to, and the reason. Used as a metric label.
 #[derive(Clone, Copy)]
 enum At {
     Primary,
     Replica,
-    /// At the primary, since no replica may answer them yet.
+    /// The primary, because no replica has reached the keys' fences.
     Fenced,
-    /// At the primary, since a replica could not.
+    /// The primary, because a replica failed or was slow.
     Fallback,
-    /// At a replica regardless of fences, since the primary is unreachable.
+    /// A replica regardless of fences, because the primary is unreachable.
     Unfenced,
 }
 
-/// What the origin counts.
 struct Metrics {
     registry: Registry,
-    /// Keys by where they were asked: in the order of [`At`].
+    /// Requested keys, indexed by [`At`].
     asked: [Counter; 5],
     statements: Counter,
     seconds: Histogram,
     waits: Histogram,
 }
 
-/// Rows of a PostgreSQL server.
+/// An origin backed by a PostgreSQL primary and its read replicas.
 pub(super) struct Postgres {
     shared: Arc<Shared>,
 }
@@ -81,50 +80,50 @@ pub(super) struct Postgres {
 struct Shared {
     primary: Server,
     replicas: Replicas,
-    /// Whether a waiting load has the primary probed.
+    /// Whether a probe of the primary is running on behalf of a waiting load.
     is_probing: AtomicBool,
     room: Room,
     /// The largest value that the node can send to a frontend.
     transport_bytes: u64,
     plans: Mutex<HashMap<GroupId, Arc<PlanOf>>>,
-    /// Locked by the one inspection that runs.
+    /// Serializes inspections.
     inspecting: tokio::sync::Mutex<()>,
-    /// How many connections to each server this process would have.
+    /// The number of connections per server that this process requests.
     wanted: u32,
     budget: Mutex<Budget>,
     /// The settings and the name with which `changes.url` connects.
     section: config::Origin,
     changes: config::Changes,
     application_name: String,
-    /// How many all nodes together may have; 0 if nobody says.
+    /// The cluster-wide connection limit; 0 if none is set.
     all: AtomicU32,
-    /// A pooler takes our connections, and not the server.
+    /// Whether connections go through a pooler.
     is_pooled: bool,
     /// The time limit of a load.
     timeout: Duration,
-    /// A statement that takes longer is slow.
+    /// The threshold for slow statements.
     slow: Duration,
-    /// Whether the operator knows that the role may write.
+    /// Suppresses the warning about a role with write privileges.
     is_read_only: bool,
     metrics: OnceLock<Metrics>,
 }
 
-/// The plan of one group, made by the load that needs it first, and what is known of its rows.
+/// Per-group state: the plan, which the first load builds, and row size statistics.
 #[derive(Default)]
 struct PlanOf {
     share: Share,
-    /// Locked while it is made.
+    /// Locked during planning.
     made: tokio::sync::Mutex<Option<CachedPlan>>,
-    /// That of the latest plan. Separate from `made`, which stays locked while planning waits for a table lock.
+    /// The latest plan's schema. Separate from `made`, which stays locked while planning waits for a table lock.
     schema: Mutex<Arc<Schema>>,
-    /// Replicas refuse the statement, as they do for an unlogged table. Until the plan is made anew.
+    /// Set when a replica rejects the statement, as for an unlogged table. The next successful check clears it.
     is_for_primary: AtomicBool,
     replica_pause: Mutex<ReplicaPause>,
     /// Separate from `made`, so that an invalidation does not wait while the plan is rebuilt.
     key_types: Mutex<KeyTypes>,
-    /// Those of the latest plan. Separate from `made`, so that the readiness probe does not wait.
+    /// The latest plan's warnings. Separate from `made`, so that the readiness probe does not wait.
     warnings: Mutex<Vec<String>>,
-    /// When a slow statement was told last.
+    /// When a slow statement was last logged.
     told_slow: Mutex<Option<Instant>>,
 }
 
@@ -135,10 +134,10 @@ impl std::fmt::Debug for Postgres {
 }
 
 impl Postgres {
-    /// An origin at `url` within the bounds of `section`, to which its connections are called `name`. Connects when it is first asked, for rows or to prepare.
+    /// Opens the origin at `url` with the limits in `section` and the application name `name`. Connects lazily.
     ///
     /// # Errors
-    /// What is wrong with the URL or with the files that it and `section` name.
+    /// The URL, or a file that it or `section` names, is invalid.
     pub(super) fn open(
         url: &config::PostgresUrl,
         section: &config::Origin,
@@ -187,7 +186,7 @@ impl Shared {
         self.primary.connections.places.allow(limits.total);
     }
 
-    /// A seat for one statement in `lane`, on a connection that is open.
+    /// Acquires a slot for one statement in `lane`, and records the wait.
     async fn seat_on(
         &self,
         server: &Server,
@@ -201,14 +200,14 @@ impl Shared {
         seat.map_err(|refusal| refusal.error)
     }
 
-    /// Looks once whether each server lets in as many connections as all nodes may have, and whenever that is changed.
+    /// Checks that each server allows the cluster-wide connection limit. Runs once per value of that limit.
     async fn look_for_crowds(&self) {
         let all = self.all.load(Ordering::Relaxed);
         for server in self.servers() {
             if self.is_pooled || server.crowd.lock().0 == all {
                 continue;
             }
-            // One that does not say is asked again.
+            // A failed check is repeated on the next call.
             if let Ok(found) = crowded(server, all).await {
                 if let Some(why) = &found {
                     tracing::warn!(%why, "configured connection limit exceeds what the database server allows");
@@ -218,14 +217,13 @@ impl Shared {
         }
     }
 
-    /// Counts keys by where they are asked.
     fn count_asked(&self, at: At, keys: usize) {
         if let Some(metrics) = self.metrics.get() {
             metrics.asked[at as usize].increment(keys as u64);
         }
     }
 
-    /// Counts a statement that was slow, and tells of it now and then: never of keys or values.
+    /// Counts a statement if it was slow, and logs a rate-limited warning without keys or values.
     fn count_slow(
         &self,
         group: &Group,
@@ -251,7 +249,6 @@ impl Shared {
         }
     }
 
-    /// Counts a statement that took so long.
     fn count_statement(&self, took: Duration) {
         if let Some(metrics) = self.metrics.get() {
             metrics.statements.increment(1);
@@ -260,8 +257,8 @@ impl Shared {
     }
 }
 
-/// Does `work` on the connection of `seat`. If the caller leaves before its end, the connection is given
-/// up: the next statement would wait behind this one, on a connection that fell silent for ever.
+/// Runs `work` on the connection of `seat`, and discards the connection if the future is dropped early. The next
+/// statement would otherwise queue behind one that may never complete.
 async fn to_the_end<T>(
     seat: &Seat<Connection, GroupId>,
     work: impl Future<Output = Result<T, LoadError>>,
@@ -275,7 +272,7 @@ async fn to_the_end<T>(
     done
 }
 
-/// Gives its connection up when dropped.
+/// Discards the connection when dropped.
 struct Left<'a>(Option<&'a Seat<Connection, GroupId>>);
 
 impl Drop for Left<'_> {
@@ -466,7 +463,7 @@ impl Origin for Postgres {
             shared.servers().for_each(Server::show);
             true
         });
-        // The first registration counts: an origin belongs to one process.
+        // Only the first registration takes effect: an origin belongs to one process.
         let _registered = self.shared.metrics.set(metrics);
     }
 }

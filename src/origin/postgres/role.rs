@@ -1,4 +1,4 @@
-//! Creates or updates the read-only role of the nodes, and checks what it can then do.
+//! Creates or updates the nodes' read-only role, and verifies its privileges.
 
 mod login;
 
@@ -15,7 +15,7 @@ use super::url;
 use crate::config;
 use crate::topology::model::names::quote_identifier;
 
-/// For all statements together.
+/// The total timeout for all statements.
 const STATEMENTS_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// PostgreSQL truncates longer names, which could then name another role.
@@ -24,21 +24,21 @@ const MAX_NAME_BYTES: usize = 63;
 const CONFLICT: &str = include_str!("role/conflict.sql");
 const WARNINGS: &str = include_str!("role/warnings.sql");
 
-/// A role by its name, and what it logs in with.
+/// The credentials of the read-only role.
 #[derive(Clone)]
 pub struct Reader {
-    /// At most 63 bytes.
+    /// The role name, at most 63 bytes.
     pub name: String,
-    /// It goes to the server as a digest only.
+    /// The password. Only its SCRAM digest is sent to the server.
     pub password: String,
 }
 
-/// What the role can do after the grants, according to the server.
+/// The role's effective privileges after the grants.
 #[derive(Debug)]
 pub(crate) struct ReaderAccess {
     /// The number of tables and views in the schemas.
     pub(crate) tables: usize,
-    /// Those of them that the role cannot read.
+    /// The tables and views that the role cannot read.
     pub(crate) unreadable: Vec<String>,
     pub(crate) warnings: Vec<String>,
 }
@@ -164,7 +164,7 @@ async fn apply(
     const CAN_CONNECT: &str =
         "SELECT '' WHERE has_database_privilege($1::name, current_database(), 'CONNECT')";
     let can_connect = !select(&transaction, CAN_CONNECT, role).await?.is_empty();
-    // Also without CONNECT, which can be granted only to a role that exists.
+    // Commit even without CONNECT, which can be granted only to a role that exists.
     transaction.commit().await?;
     if !can_connect {
         let role = role.to_owned();
@@ -204,7 +204,8 @@ async fn create_or_update(transaction: &Transaction<'_>, reader: &Reader) -> Res
 const TABLES: &str = "FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace \
     WHERE c.relkind IN ('r', 'p', 'v', 'm', 'f') AND n.nspname::text = ANY($1)";
 
-/// Grants what the session may. PostgreSQL only warns about a database or schema that it may not grant.
+/// Grants the privileges that the session is allowed to grant. For a database or schema, PostgreSQL only warns
+/// otherwise.
 async fn grant(
     transaction: &Transaction<'_>,
     role: &str,

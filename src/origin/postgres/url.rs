@@ -1,11 +1,10 @@
-//! Reads the URL of a PostgreSQL server: where it is, who we are, and how far TLS must be trusted.
+//! Parses a PostgreSQL connection URL into hosts, credentials and TLS options.
 //!
-//! Pure: no file is opened and no name resolved. Called once, when the origin is opened. The driver's
-//! own parser is not used: it knows neither `sslmode=verify-full` nor `sslrootcert`, takes the last of
-//! two equal parameters in silence, and looks for the password up to the first `@` of the whole text.
+//! Pure: opens no file and resolves no name. The driver's parser is unsuitable: it supports neither
+//! `sslmode=verify-full` nor `sslrootcert`, silently accepts duplicate parameters, and ends the password at the first
+//! `@` anywhere in the URL.
 //!
-//! No error shows any part of the URL but the name of a parameter, for a mistyped URL is one whose
-//! password may stand anywhere.
+//! Errors quote only parameter names, because the password can be anywhere in a mistyped URL.
 
 mod error;
 mod parts;
@@ -25,48 +24,47 @@ use self::error::PARAMETERS;
 pub(super) use self::error::UrlError;
 use self::parts::Parts;
 
-/// What PostgreSQL shows for our connections, unless the URL says otherwise.
+/// The default `application_name`.
 pub(super) const APPLICATION_NAME: &str = "gcache";
 
-/// A server that is gone without a word is noticed on an idle connection after this long and a few
-/// probes, instead of Linux' two hours, and before most firewalls forget the connection.
+/// The idle time before TCP keepalive probes start. Linux defaults to two hours, by which time most firewalls have
+/// dropped the connection.
 const KEEPALIVES_IDLE: Duration = Duration::from_secs(30);
 
-/// The pause between two of these probes, instead of Linux' 75 seconds.
+/// The interval between keepalive probes. Linux defaults to 75 seconds.
 const KEEPALIVES_INTERVAL: Duration = Duration::from_secs(5);
 
-/// The same for a connection with unacknowledged data, instead of a quarter of an hour. Shorter than the time that a
-/// statement has, so that it can be sent again on another connection.
+/// The timeout for unacknowledged data, which is otherwise about 15 minutes. It is shorter than the statement timeout,
+/// so that the statement can be retried on another connection.
 const TCP_USER_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Where a server is and how to connect to it. `Debug` and [`Address::describe`] hide credentials.
+/// A parsed connection URL. `Debug` and [`Address::describe`] hide credentials.
 #[derive(Clone)]
 pub(super) struct Address {
-    /// For the driver, without hosts. `connect_timeout` is set only if the URL has one.
+    /// The driver's configuration, without hosts. `connect_timeout` is set only if the URL has one.
     pub(super) config: Config,
-    /// Where servers may be: at least one.
+    /// The candidate hosts; never empty.
     pub(super) places: Vec<Place>,
-    /// Whether they are tried in any order.
+    /// Whether the hosts are tried in random order.
     pub(super) is_shuffled: bool,
-    /// Which of them is read.
+    /// The required server role.
     pub(super) wanted: Wanted,
-    /// What `config` cannot say about TLS.
+    /// The TLS options that `config` cannot represent.
     pub(super) tls: Tls,
 }
 
-/// Where a server may be.
+/// One host of a URL, with its port.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Place {
     /// A name, an address, or the directory of a socket.
     pub(super) host: Host,
-    /// The address, if the URL gives it beside the name.
+    /// The IP address, from `hostaddr` or from name resolution.
     pub(super) address: Option<IpAddr>,
-    /// The port.
     pub(super) port: u16,
 }
 
 impl Place {
-    /// The name that the server's certificate is to have; empty for a socket's directory.
+    /// The name to verify in the server's certificate; empty for a Unix socket.
     pub(super) fn name(&self) -> &str {
         match &self.host {
             Host::Tcp(name) => name,
@@ -75,28 +73,27 @@ impl Place {
     }
 }
 
-/// libpq's `target_session_attrs`. By default the primary: only there a value that is read after a delete is never
-/// older than the delete.
+/// libpq's `target_session_attrs`. The default is the primary, because only there is a read after an invalidation
+/// guaranteed to see the write that preceded it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum Wanted {
-    /// The server that takes writes.
+    /// A server that is not in recovery.
     #[default]
     Primary,
-    /// A server that follows another.
+    /// A server in recovery.
     Standby,
-    /// A standby, and without one any server.
+    /// A standby if one is available, and otherwise any server.
     PreferStandby,
     /// Any server.
     Any,
 }
 
-/// How far TLS must be trusted.
+/// The TLS mode and trusted CAs.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Tls {
-    /// What is demanded of the server.
     pub(super) mode: SslMode,
-    /// The authorities that vouch for the server. Always there for `VerifyCa` and `VerifyFull`, possibly for
-    /// `Require`, which then verifies as `VerifyCa` does, and never for the others.
+    /// The trusted CAs. Required for `VerifyCa` and `VerifyFull`, optional for `Require`, which then behaves like
+    /// `VerifyCa`, and `None` for the other modes.
     pub(super) root: Option<Root>,
 }
 
@@ -105,34 +102,33 @@ pub(super) struct Tls {
 pub(super) enum SslMode {
     /// Never encrypted.
     Disable,
-    /// Encrypted if the server is able to: no protection from anybody who can change what we receive.
+    /// Encrypted if the server supports it. No protection against an active attacker.
     Prefer,
-    /// Always encrypted, with any server that answers.
+    /// Always encrypted. The certificate is verified only if a root is configured.
     Require,
-    /// Always encrypted, with a server that our authorities have certified under any name.
+    /// Always encrypted, with a certificate from a trusted CA for any name.
     VerifyCa,
-    /// Always encrypted, with the server whose name or IP address the URL has.
+    /// Like `VerifyCa`, and the certificate must match the URL's host name or IP address.
     VerifyFull,
 }
 
-/// Which certificate authorities are believed.
+/// The source of the trusted CA certificates.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Root {
-    /// Those of this machine.
+    /// The system trust store.
     System,
-    /// Those in this PEM file, or in the environment variable of `env:NAME`.
+    /// A PEM file, or an environment variable given as `env:NAME`.
     File(PathBuf),
 }
 
-/// Reads `url`: `postgres://user:password@host:port,host2/database?parameter=value&…`, every part
-/// percent-encoded, every part but a host optional, as libpq reads it. A socket's directory is a host
-/// (`%2Fvar%2Frun%2Fpostgresql`).
+/// Parses `postgres://user:password@host:port,host2/database?parameter=value&…` as libpq does. All components are
+/// percent-encoded, and only a host is required. A host can be a socket directory (`%2Fvar%2Frun%2Fpostgresql`).
 ///
-/// As in libpq the database is by default the user's name, and the user that of the process.
-/// Where it departs from libpq, it refuses rather than guesses: see [`UrlError`].
+/// The database defaults to the user name, and the user to the process's user. Ambiguous input that libpq would accept
+/// is rejected: see [`UrlError`].
 ///
 /// # Errors
-/// What is wrong with the URL, without showing its credentials.
+/// The URL is invalid. The error never contains credentials.
 pub(super) fn parse(url: &str) -> Result<Address, UrlError> {
     let mut parts = parts::split(url)?;
     let tls = tls(
@@ -180,7 +176,7 @@ pub(super) fn parse(url: &str) -> Result<Address, UrlError> {
 }
 
 impl Address {
-    /// The first server and its user, as libpq's environment variables have them.
+    /// The first host, its port and the user, as libpq environment variables.
     pub(super) fn variables(&self) -> Vec<(&'static str, String)> {
         let place = self.places.first();
         let host = place.map(|place| match &place.host {
@@ -195,7 +191,7 @@ impl Address {
             .collect()
     }
 
-    /// The URL as an operator may see it: hosts, ports and database.
+    /// The URL for display, with only hosts, ports and database.
     pub(super) fn describe(&self) -> String {
         const SHOWN: &AsciiSet = &NON_ALPHANUMERIC
             .remove(b'-')
@@ -229,7 +225,7 @@ impl fmt::Debug for Address {
     }
 }
 
-/// Returns what `sslmode` and `sslrootcert` mean together.
+/// Parses `sslmode` and `sslrootcert`, and validates their combination.
 fn tls(mode: Option<&str>, root: Option<String>) -> Result<Tls, UrlError> {
     let root = match root.as_deref() {
         None => None,
@@ -270,7 +266,7 @@ fn tls(mode: Option<&str>, root: Option<String>) -> Result<Tls, UrlError> {
     Ok(Tls { mode, root })
 }
 
-/// Returns which server is read.
+/// Parses `target_session_attrs`.
 fn wanted(attributes: Option<&str>) -> Result<Wanted, UrlError> {
     match attributes {
         None | Some("primary" | "read-write") => Ok(Wanted::Primary),
@@ -325,7 +321,7 @@ fn places(parts: &mut Parts, tls: &Tls) -> Result<Vec<Place>, UrlError> {
     Ok(places)
 }
 
-/// Sets a parameter that concerns nothing but itself.
+/// Applies a parameter that does not depend on any other.
 fn set(config: &mut Config, name: &'static str, value: &str) -> Result<(), UrlError> {
     let wrong = |expects| UrlError::Value { name, expects };
     let seconds = || match value.parse::<u32>() {
@@ -333,7 +329,7 @@ fn set(config: &mut Config, name: &'static str, value: &str) -> Result<(), UrlEr
         _ => Err(wrong("a positive integer number of seconds")),
     };
     match name {
-        // Empty is absent, as in libpq.
+        // An empty value is treated as unset, as in libpq.
         "user" | "dbname" if value.is_empty() => config,
         "user" => config.user(value),
         "dbname" => config.dbname(value),

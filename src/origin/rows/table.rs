@@ -6,7 +6,7 @@
 use bytes::Bytes;
 use prost::{decode_length_delimiter, encode_length_delimiter};
 
-/// The most columns in a file. A column costs memory even if it is empty.
+/// The maximum number of columns in a file. A column costs memory even if it is empty.
 pub(super) const MAX_COLUMNS: usize = 65_536;
 
 const END_OF_ROW: usize = 0;
@@ -19,7 +19,7 @@ const MAX_CELL_OVERHEAD_BYTES: usize = 8;
 pub struct Table {
     pub(in crate::origin) columns: Vec<Column>,
     pub(in crate::origin) row_count: usize,
-    /// Where the file may not have been read as its author intended.
+    /// Warnings about input that may not have been parsed as intended.
     pub(in crate::origin) warnings: Vec<String>,
     cells: Bytes,
 }

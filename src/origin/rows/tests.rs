@@ -1,4 +1,4 @@
-//! The forms in which people save rows, and the errors for those that cannot be read.
+//! Tests for the supported file formats and their parse errors.
 
 use serde_json::{Value, json};
 

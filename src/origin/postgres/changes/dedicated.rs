@@ -12,10 +12,10 @@ use crate::origin::Timelines;
 use crate::origin::postgres::pool::dial::dedicated::STATEMENT_TIMEOUT;
 use crate::topology::model::databases::History;
 
-/// The limit for a request that the server normally answers in milliseconds.
+/// The timeout for a request that normally completes in milliseconds.
 pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// How long a closing connection may take to tell the server.
+/// The timeout for sending Terminate when the connection closes.
 const CLOSE_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// Settings of every dedicated connection, which override those of the role, the database and the URL.

@@ -15,7 +15,7 @@ pub(crate) struct ChangeError {
     pub(crate) message: String,
 }
 
-/// What the caller can do about a failure.
+/// The class of a failure, which determines how the caller recovers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ChangeErrorKind {
     /// An operator must change a setting or a privilege, which the message names.

@@ -16,10 +16,10 @@ use crate::changes::{Event, Lsn};
 use crate::clock::unix_ms;
 use crate::origin::postgres::pool::dial::replication::Transport;
 
-/// The most bytes of one read, which bounds its events.
+/// The read buffer size, which also limits the events per read.
 const READ_BYTES: usize = 64 << 10;
 
-/// After this much silence, a status update asks for a reply. An idle server sends nothing otherwise.
+/// The idle time after which a status update requests a reply. An idle server sends nothing otherwise.
 const PING_AFTER: Duration = Duration::from_secs(1);
 
 /// How long a requested reply may take. A WAL sender that skips a large transaction reads its input only every half of
@@ -84,7 +84,7 @@ impl ReplicationStream {
     /// Reads once and appends the resulting events, which may be none. Cancel-safe.
     ///
     /// # Errors
-    /// The stream has ended, or the server has not answered a status update for 30 s.
+    /// The stream has ended, or the server has not replied to a status update for 30 s.
     pub(crate) async fn next(&mut self, events: &mut Vec<Event>) -> Result<(), ChangeError> {
         if self.early_events.is_empty() {
             return self.read(events).await;
@@ -99,7 +99,7 @@ impl ReplicationStream {
     }
 
     /// Reports that everything before `confirmed` is processed, which lets the server remove its WAL. Zero confirms
-    /// nothing. `wants_keepalive` asks the server for its position. Cancel-safe.
+    /// nothing. `wants_keepalive` requests the server's position. Cancel-safe.
     pub(crate) async fn send_status(
         &mut self,
         confirmed: Lsn,

@@ -26,7 +26,7 @@ const READS_STANDBY: &str = "follow needs an origin.url that reads from the prim
 const OTHER_DATABASE: &str = "changes.url and origin.url lead to different databases; point both at the same \
     database on the same primary";
 
-/// What decides which tables a connection finds.
+/// The session properties that determine how table names resolve.
 struct Identity {
     /// The database and its running server. A restored snapshot has the same system identifier and timeline, but
     /// another start time.
@@ -121,7 +121,7 @@ impl ChangeSource {
         Ok((connection, handover))
     }
 
-    /// The changes of another database, or of namesakes in another schema, would leave the cache stale while it appears
+    /// Following another database, or same-named tables in another schema, would leave the cache stale while it appears
     /// current.
     async fn check_same_database(&self, connection: &Dedicated) -> Result<(), ChangeError> {
         const NAME: &str = "the database identity query";

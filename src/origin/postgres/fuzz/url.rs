@@ -1,4 +1,4 @@
-//! Properties of the database URL: it means what it means to libpq, and its password is never shown.
+//! Properties of the database URL: it is parsed as libpq parses it, and its password is never shown.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -152,7 +152,7 @@ fn assert_matches(address: &Address, parameters: &Parameters) {
 fn hides_password(input: &[u8]) {
     let password = password(input);
     let escaped = utf8_percent_encode(&password, NON_ALPHANUMERIC);
-    // After an unescaped & in a query, the rest of a password cannot be told from a parameter.
+    // After an unescaped & in a query, the rest of a password is indistinguishable from a parameter.
     let in_query = password.replace('&', "%26");
     let valid = [
         format!("postgres://app:{escaped}@db/shop"),

@@ -1,9 +1,8 @@
-//! When a server that refuses log-ins is tried again.
+//! A circuit breaker for logins.
 //!
-//! A server that comes back is hit by everybody who waited for it, and one that is away is asked in vain by everybody
-//! who misses. So after a few failures in a row one log-in at a time is tried, after pauses that grow and are drawn
-//! at random (full jitter, as in "Exponential Backoff And Jitter", AWS Architecture Blog, 2015). Meanwhile everybody
-//! else is told at once why the last one failed.
+//! It avoids a login attempt for every miss during an outage, and a thundering herd on recovery. After a few
+//! consecutive failures it allows one login at a time, with exponential backoff and full jitter ("Exponential Backoff
+//! And Jitter", AWS Architecture Blog, 2015). All other callers fail immediately with the last error.
 
 use std::time::Duration;
 
@@ -11,36 +10,36 @@ use tokio::time::Instant;
 
 use crate::origin::postgres::error::Refusal;
 
-/// How many log-ins in a row may fail before the others wait.
+/// The number of consecutive failures that opens the circuit.
 const FAILURES_MAX: u32 = 3;
 
-/// Every pause is at least this long.
+/// The minimum backoff.
 const PAUSE_MIN: Duration = Duration::from_millis(100);
 
-/// The most that the first pause has. Each further one may have twice as much.
+/// The upper limit of the first backoff. It doubles with each further failure.
 const PAUSE_FIRST: Duration = Duration::from_millis(500);
 
-/// The longest pause.
+/// The maximum backoff.
 const PAUSE_MAX: Duration = Duration::from_secs(5);
 
-/// What is known of a server's log-ins.
+/// The circuit breaker of one server.
 #[derive(Debug, Default)]
 pub(super) struct Circuit {
-    /// Log-ins that failed since the last one that succeeded.
+    /// Consecutive failed logins.
     failures: u32,
-    /// Why the last one failed, and when one may be tried again.
+    /// The last error, and the earliest time of the next attempt.
     open: Option<(Refusal, Instant)>,
-    /// One is being tried, although the last ones failed.
+    /// Whether a probe login is in progress (the half-open state).
     is_tried: bool,
     /// Logins that began before this time had no network.
     reset_at: Option<Instant>,
 }
 
 impl Circuit {
-    /// Whether a log-in may be tried now. Each that may be is to be followed by its outcome.
+    /// Requests permission for a login. If it is granted, the caller must report the outcome.
     ///
     /// # Errors
-    /// Why the last one failed: it is too early for the next.
+    /// Returns the last login's error while the circuit is open.
     pub(super) fn enter(&mut self, now: Instant) -> Result<(), Refusal> {
         let Some((why, next)) = &self.open else {
             return Ok(());
@@ -58,12 +57,12 @@ impl Circuit {
         Ok(())
     }
 
-    /// Why the last log-in failed, if it did.
+    /// The error of the last login, if it failed.
     pub(super) fn why(&self) -> Option<&Refusal> {
         self.open.as_ref().map(|(why, _)| why)
     }
 
-    /// A log-in has succeeded. Says whether the server has come back by that.
+    /// Records a successful login. Returns whether this closed an open circuit.
     pub(super) fn succeeded(&mut self) -> bool {
         let before = std::mem::take(self);
         self.reset_at = before.reset_at;
@@ -75,7 +74,7 @@ impl Circuit {
         self.is_tried = false;
     }
 
-    /// Ends the current pause, because the cause of the failures may be gone.
+    /// Ends the current backoff, because the cause of the failures may be gone.
     pub(super) fn retry_at(&mut self, now: Instant) {
         if let Some((_, next)) = &mut self.open {
             *next = now.min(*next);
@@ -95,7 +94,7 @@ impl Circuit {
         self.reset_at <= Some(began)
     }
 
-    /// A log-in has failed. `draw` is a random number from 0 to 1.
+    /// Records a failed login. `draw` is a random number from 0 to 1.
     pub(super) fn failed(&mut self, now: Instant, why: Refusal, draw: f64) {
         self.failures = self.failures.saturating_add(1);
         self.is_tried = false;

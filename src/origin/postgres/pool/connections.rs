@@ -1,4 +1,4 @@
-//! Connections to PostgreSQL: a pool of them, and how long each is used.
+//! The PostgreSQL connection pool, with idle timeouts and connection lifetimes.
 
 use std::cell::RefCell;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
@@ -25,11 +25,10 @@ use crate::origin::postgres::error::{OpenError, Refusal};
 use crate::origin::postgres::url::{self, Address, SslMode};
 use crate::ownership::fences::{Need, Position};
 
-/// A connection that nobody has needed for so long is closed, unless it is one of the first.
+/// The idle timeout for connections beyond `origin.initial_connections`.
 const IDLE_MAX: Duration = Duration::from_mins(5);
 
-/// By how much a connection's time may be longer or shorter, so that those that were opened together do not end
-/// together.
+/// The relative jitter of connection lifetimes, so that connections opened together do not expire together.
 const LIFETIME_JITTER: f64 = 0.2;
 
 /// Opens connections and keeps idle ones.
@@ -37,20 +36,20 @@ pub(in crate::origin::postgres) struct Connections {
     pool: Pool,
     dialer: Dialer,
     pub(in crate::origin::postgres) places: Places,
-    /// One for each connection that is in use: who waits for one waits here, and gets the first that is idle again. The
-    /// pool lets in more than it may after it has shrunk and grown.
+    /// One permit per checked-out connection. Callers wait here, because deadpool exceeds its limit after it has been
+    /// shrunk and grown again.
     in_use: Places,
-    /// Whether one connection is for questions about the server.
+    /// Whether one connection is reserved for monitoring queries.
     is_asked: bool,
-    /// How many are opened before any is needed.
+    /// The number of connections opened at startup.
     initial: usize,
     lifetime: Duration,
-    /// How long a connection may be waited for.
+    /// The timeout for acquiring a connection.
     patience: Duration,
     session: Session,
-    /// Times are counted from here.
+    /// The reference time for seeding the lifetime jitter.
     epoch: Instant,
-    /// Connections that were begun before this are not used any more: another server is the primary.
+    /// Connections opened before this time are retired, because the primary has changed.
     oldest: Arc<Mutex<Instant>>,
     shown: Arc<Mutex<Shown>>,
     inferred: Arc<Mutex<Option<Inferred>>>,
@@ -63,14 +62,14 @@ struct Inferred {
     timeline: u32,
 }
 
-/// How far a replica's log went, as it said on each connection that is there. A connection is known by what the pool keeps
-/// of it, whose address is no other's as long as it is named here.
+/// The replay position that a replica last reported on each connection. A connection is identified by the address of
+/// its statement cache, which the `Weak` keeps from being reused.
 type Shown = Vec<(Weak<StatementCache>, Position)>;
 
-/// One connection while it is used. Given back to the pool when dropped, unless it was given up.
+/// A checked-out connection. Dropping it returns it to the pool, unless it was discarded.
 pub(in crate::origin::postgres) struct Connection {
     object: Option<Object>,
-    /// Free again after the connection is back in the pool.
+    /// Released after the connection has returned to the pool.
     _place: Place,
     given_up: AtomicBool,
     /// Begins a transaction around each statement: behind a pooler, or to wait longer for a lock.
@@ -78,15 +77,15 @@ pub(in crate::origin::postgres) struct Connection {
     /// Held while requests are sent, so that those of one transaction are consecutive.
     pub(in crate::origin::postgres) sending: ReentrantMutex<()>,
     opened: Instant,
-    /// Statements that are under way.
+    /// The number of statements in flight.
     running: AtomicUsize,
-    /// When the server was last heard, or was sent a statement while it had none: milliseconds since `opened`.
+    /// The time of the last response, or of the first statement after an idle period, in milliseconds since `opened`.
     heard: AtomicU64,
-    /// When another connection is to take its place.
+    /// The end of the connection's lifetime.
     until: Instant,
-    /// The server was away, and this is the first connection since.
+    /// Whether this is the first connection after an outage.
     pub(in crate::origin::postgres) is_first: bool,
-    /// When its log-in began.
+    /// When the login began.
     began: Instant,
     /// When its server was accepted as the primary.
     accepted: Instant,
@@ -100,7 +99,7 @@ pub(in crate::origin::postgres) struct Connection {
 /// The credentials for each host of `address`, if they can change; else `address` has the password.
 ///
 /// # Errors
-/// A file that cannot be used, or a token that would be shown to just any server.
+/// The password file is unusable, or a token would be sent to an unverified server.
 fn credentials(
     address: &mut Address,
     section: &config::Origin,
@@ -137,7 +136,7 @@ fn credentials(
 }
 
 impl Connections {
-    /// A pool within the bounds of `section`, whose statements end after `statement_timeout`.
+    /// Creates a pool with the limits in `section` and the given `statement_timeout`.
     ///
     /// # Errors
     /// A certificate or password file that cannot be used.
@@ -167,7 +166,7 @@ impl Connections {
             config,
             dialer.clone(),
             ManagerConfig {
-                // A connection that the server closed is known to be closed without asking.
+                // The driver detects a closed connection without a test query.
                 recycling_method: RecyclingMethod::Fast,
             },
         );
@@ -175,9 +174,9 @@ impl Connections {
             .max_size(section.max_connections)
             .runtime(Runtime::Tokio1)
             .timeouts(Timeouts {
-                // Lanes ask for no more than there are; what waits here waits for a close to end.
+                // Lanes never exceed the pool size, so this only waits for a connection to finish closing.
                 wait: Some(section.connect_timeout),
-                // A log-in ends by itself, and says why.
+                // The dialer has its own timeout, with a more specific error.
                 create: None,
                 recycle: Some(section.connect_timeout),
             })
@@ -215,12 +214,12 @@ impl Connections {
         *self.inferred.lock() = Some(Inferred { started, timeline });
     }
 
-    /// How many connections are opened before any is needed.
+    /// The number of connections opened at startup.
     pub(in crate::origin::postgres) fn initial(&self) -> usize {
         self.initial.min(self.for_loads())
     }
 
-    /// How many connections are open and unused.
+    /// The number of idle connections.
     pub(super) fn idle(&self) -> usize {
         self.pool.status().available
     }
@@ -229,12 +228,12 @@ impl Connections {
         &self.dialer
     }
 
-    /// How many connections the pool may have. `places` also counts those that follow changes.
+    /// The pool's size limit. `places` also counts the connections that follow changes.
     pub(super) fn most(&self) -> usize {
         self.in_use.most()
     }
 
-    /// How many connections loads may use.
+    /// The number of connections available to loads.
     pub(in crate::origin::postgres) fn for_loads(&self) -> usize {
         match self.most() {
             most if self.is_asked && most > 1 => most - 1,
@@ -242,15 +241,14 @@ impl Connections {
         }
     }
 
-    /// Allows `most` connections from now on. What is idle beyond that is closed at once, what is in use when it is given
-    /// back.
+    /// Sets the size limit. Excess connections are closed at once if idle, and otherwise when they are returned.
     pub(in crate::origin::postgres) fn allow(&self, most: usize) {
         self.places.allow(most);
         self.in_use.allow(most);
         self.pool.resize(most);
     }
 
-    /// Closes what has been idle for too long or is too old. Says whether the first ones are to be opened again.
+    /// Closes idle and expired connections. Returns whether the pool must be refilled to its initial size.
     pub(in crate::origin::postgres) fn tend(&self) -> bool {
         let mut left = self.pool.status().size;
         let closed = self.pool.retain(|client, metrics| {
@@ -262,10 +260,7 @@ impl Connections {
         !closed.removed.is_empty() && left < self.initial()
     }
 
-    /// An idle connection, or a new one.
-    ///
-    /// # Errors
-    /// Why there is none.
+    /// Returns an idle connection, or opens a new one.
     pub(in crate::origin::postgres) async fn connection(&self) -> Result<Connection, Refusal> {
         loop {
             let connection = self.any().await?;
@@ -308,20 +303,17 @@ impl Connections {
         })
     }
 
-    /// Begins to count log-ins at `place`.
+    /// Registers the login counters, with `place` as the server label.
     pub(in crate::origin::postgres) fn register(&self, registry: &Registry, place: &str) {
         self.dialer.register(registry, place);
     }
 
-    /// Why the last log-in failed, or what would let the next one fail.
+    /// The error of the last login or credential refresh, if it failed.
     pub(in crate::origin::postgres) fn trouble(&self) -> Option<String> {
         self.dialer.trouble()
     }
 
-    /// Logs in once more, beside all connections that there are, and says what that has shown.
-    ///
-    /// # Errors
-    /// Why it failed.
+    /// Attempts a test login outside the pool, and returns its outcome.
     pub(in crate::origin::postgres) async fn try_again(&self) -> Result<Said, Refusal> {
         let tried = SAID.scope(RefCell::new(Said::default()), async {
             let opened = self.dialer.log_in().await;
@@ -331,7 +323,7 @@ impl Connections {
         opened.map(|opened| drop(opened.keep())).map(|()| said)
     }
 
-    /// Whether the last log-in failed.
+    /// Whether the last login failed for a reason other than a connection limit.
     pub(in crate::origin::postgres) fn is_refused(&self) -> bool {
         self.dialer.is_refused()
     }
@@ -351,12 +343,12 @@ impl Connections {
         self.dialer.probe(limit).await
     }
 
-    /// Whether the names of the hosts lead elsewhere than before.
+    /// Whether the host names now resolve to a different server.
     pub(in crate::origin::postgres) async fn has_moved(&self) -> bool {
         self.dialer.has_moved().await
     }
 
-    /// Uses no connection any more that was begun before `than`.
+    /// Retires all connections opened before `than`.
     pub(in crate::origin::postgres) fn leave_older(&self, than: Instant) {
         let mut oldest = self.oldest.lock();
         *oldest = than.max(*oldest);
@@ -365,13 +357,13 @@ impl Connections {
         drop(self.pool.retain(|_, metrics| is_newer(metrics)));
     }
 
-    /// Closes all idle connections that were last used before `since`: the server has fallen silent on another one.
+    /// Closes idle connections last used before `since`, after another connection has stopped responding.
     pub(in crate::origin::postgres) fn distrust(&self, since: Instant) {
         let ago = since.elapsed();
         drop(self.pool.retain(|_, metrics| metrics.last_used() < ago));
     }
 
-    /// When a connection's time is over: the same for each question.
+    /// A connection's expiry time. The jitter is seeded by its creation time, so the result is stable.
     fn end_of(&self, metrics: &Metrics) -> Instant {
         let created = Instant::from_std(metrics.created);
         let seed = created.duration_since(self.epoch).as_nanos() as u64;
@@ -389,7 +381,7 @@ impl Connection {
             .expect("taken only when the connection is dropped")
     }
 
-    /// Keeps the connection from going back to the pool.
+    /// Marks the connection to be closed instead of returned to the pool.
     pub(in crate::origin::postgres) fn give_up(&self) {
         self.given_up.store(true, Ordering::Relaxed);
     }
@@ -407,7 +399,7 @@ impl Connection {
         inferred.map_or(0, |known| known.timeline)
     }
 
-    /// Gives the connection up if it is closed or has been used for long enough; says whether it is.
+    /// Discards the connection if it is closed, expired, retired or superseded. Returns whether it did.
     pub(in crate::origin::postgres) fn give_up_if_over(&self) -> bool {
         let is_over = self.client().is_closed()
             || Instant::now() >= self.until
@@ -419,7 +411,7 @@ impl Connection {
         is_over
     }
 
-    /// Notes that the server has something to answer from now on, until the value is dropped.
+    /// Counts a statement as in flight until the guard is dropped.
     pub(in crate::origin::postgres) fn asked(&self) -> Asked<'_> {
         if self.running.fetch_add(1, Ordering::Relaxed) == 0 {
             self.heard();
@@ -427,13 +419,13 @@ impl Connection {
         Asked(self)
     }
 
-    /// Notes that the server was heard.
+    /// Restarts the timer that detects an unresponsive server.
     pub(in crate::origin::postgres) fn heard(&self) {
         let now = u64::try_from(self.opened.elapsed().as_millis()).unwrap_or(u64::MAX);
         self.heard.store(now, Ordering::Relaxed);
     }
 
-    /// Notes how far the replica was that this leads to. What is read here later has all of that.
+    /// Records the replica's replay position. Later reads on this connection are at least that recent.
     pub(in crate::origin::postgres) fn shows(&self, replayed: Position) {
         let own = Arc::downgrade(&self.client().statement_cache);
         let mut shown = self.shown.lock();
@@ -441,7 +433,7 @@ impl Connection {
         shown.push((own, replayed));
     }
 
-    /// Whether the replica has shown here that it meets all of `needs`.
+    /// Whether the replay position recorded for this connection satisfies all `needs`.
     pub(in crate::origin::postgres) fn meets(&self, needs: &[Need]) -> bool {
         let own = Arc::as_ptr(&self.client().statement_cache);
         let shown = self.shown.lock();
@@ -450,13 +442,13 @@ impl Connection {
         needs.iter().all(is_met)
     }
 
-    /// Returns since when the server was not heard.
+    /// The start of the current period without a response.
     pub(in crate::origin::postgres) fn silent_since(&self) -> Instant {
         self.opened + Duration::from_millis(self.heard.load(Ordering::Relaxed))
     }
 }
 
-/// A statement that is under way.
+/// A guard for a statement in flight.
 pub(in crate::origin::postgres) struct Asked<'a>(&'a Connection);
 
 impl Drop for Asked<'_> {

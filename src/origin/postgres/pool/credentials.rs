@@ -1,9 +1,8 @@
-//! Who logs in, where that may change while the process runs: a file, a secret in AWS Secrets Manager, or a command
-//! that prints a password.
+//! Rotating database credentials, from a file, a secret in AWS Secrets Manager or a command.
 //!
-//! A file holds the password, or the JSON that AWS Secrets Manager keeps of a database's user, with `username` and
-//! `password`: so that rotation by two users in turn works, too. A command prints what a file would hold; its answer is
-//! kept for [`KEPT_FOR`], as a token of IAM is good for 15 minutes.
+//! Each source provides either a password or Secrets Manager's JSON with `username` and `password`, which supports
+//! alternating-user rotation. A command's output is cached for [`KEPT_FOR`], because an IAM token is valid for 15
+//! minutes.
 
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
@@ -19,41 +18,40 @@ use super::secrets_manager::Secret;
 use crate::config::secret_region;
 use crate::file;
 
-/// What is given is not longer; a wrong path may be anything. A token of IAM has some 1,500 bytes.
+/// The size limit for a password file or a command's output. An IAM token has about 1,500 bytes.
 const MAX_BYTES: u64 = 16 << 10;
 
-/// How long a command may take.
+/// The timeout for `origin.password_command`.
 const COMMAND_PATIENCE: Duration = Duration::from_secs(10);
 
 /// How long a secret or a command's output is used before it is read again.
 const KEPT_FOR: Duration = Duration::from_mins(10);
 
-/// A password, and perhaps whose.
+/// A password, with an optional user name.
 #[derive(Clone, PartialEq, Eq)]
 pub(in crate::origin::postgres) struct Credential {
     pub(in crate::origin::postgres) user: Option<String>,
     pub(in crate::origin::postgres) password: Vec<u8>,
 }
 
-/// Where credentials come from.
 enum Source {
     File(PathBuf),
     Secret(Secret),
-    /// With the variables that it finds.
+    /// A shell command and its environment variables.
     Command(String, Vec<(&'static str, String)>),
 }
 
-/// Credentials that may change. Clones are the same.
+/// A provider of rotating credentials. Clones share state.
 #[derive(Clone)]
 pub(in crate::origin::postgres) struct Credentials(Arc<Shared>);
 
 struct Shared {
     source: Source,
-    /// The last ones that could be had, and when.
+    /// The last credential that was read successfully, and the time of the read.
     last: parking_lot::Mutex<Option<(Credential, Instant)>>,
     /// Held while the source is read. Has the end time and cause of the last failed read.
     reading: Mutex<Option<(Instant, String)>>,
-    /// Why they could not be had again, if so: the last ones are used.
+    /// The error of the last refresh, if it failed and the cached credential is in use.
     trouble: parking_lot::Mutex<Option<String>>,
 }
 
@@ -70,7 +68,7 @@ impl Credentials {
     /// Credentials of a file, which is read at once, or of the secret whose ARN `path` is, which the first login reads.
     ///
     /// # Errors
-    /// Why it cannot be used.
+    /// The file or the ARN is invalid.
     pub(in crate::origin::postgres) fn of_file(path: PathBuf) -> Result<Self, String> {
         let text = path.to_string_lossy();
         if let Some(region) = secret_region(&text) {
@@ -91,8 +89,8 @@ impl Credentials {
         Ok(Self::new(Source::File(path), Some(first)))
     }
 
-    /// Credentials of a command of the shell, which first runs when somebody logs in. It finds `variables` in its
-    /// environment: a token may be good for one server only.
+    /// Credentials from a shell command, which first runs at the first login. `variables` are added to its environment,
+    /// because a token may be valid for only one server.
     pub(in crate::origin::postgres) fn of_command(
         command: String,
         variables: Vec<(&'static str, String)>,
@@ -100,17 +98,19 @@ impl Credentials {
         Self::new(Source::Command(command, variables), None)
     }
 
-    /// Why the last ones are used, if they could not be had again.
+    /// The error of the last refresh, if the cached credential is in use.
     pub(in crate::origin::postgres) fn trouble(&self) -> Option<String> {
         self.0.trouble.lock().clone()
     }
 
-    /// Returns what is good now. A file is read each time; one that is away for a moment, because it is replaced, was as
-    /// it was last. `refused`: what was refused just now, so that a command or secret is read again, unless it has been since.
-    /// Cancel-safe: what was begun goes on, and is there for the next.
+    /// Returns the current credential. A file is read on every call; if that fails, for example while the file is being
+    /// replaced, the cached credential is used.
+    ///
+    /// `refused` is a credential that the server has just rejected. It forces a refresh unless the cache already has a
+    /// different one. Cancel-safe: a refresh continues in the background and updates the cache.
     ///
     /// # Errors
-    /// Why there are none.
+    /// The source failed, and no credential is cached.
     pub(in crate::origin::postgres) async fn now(
         &self,
         refused: Option<&Credential>,
@@ -141,7 +141,7 @@ impl Shared {
         let got = match (&self.source, &last) {
             (Source::File(path), _) => {
                 let path = path.clone();
-                // A file may be on a network.
+                // The file may be on a network file system.
                 let got = tokio::task::spawn_blocking(move || read(&path)).await;
                 got.unwrap_or_else(|_| Err("the process is shutting down".into()))
             }
@@ -182,7 +182,7 @@ async fn fetch(secret: &Secret, refused: Option<&Credential>) -> Result<Credenti
     Ok(current)
 }
 
-/// Runs a command of the shell. Its stderr is discarded, because it may quote the command or the password.
+/// Runs a shell command. Its stderr is discarded, because it may quote the command or the password.
 async fn run(command: &str, variables: &[(&'static str, String)]) -> Result<Credential, String> {
     let about = |why: String| format!("origin.password_command: {why}");
     let mut child = Command::new("sh")
@@ -345,7 +345,7 @@ mod tests {
         let credentials = Credentials::of_command(command, Vec::new());
         let first = credentials.now(None).await.unwrap();
         let mut passwords = Vec::new();
-        // The third was refused after the command had run again.
+        // The second rejection of `first` arrives after the refresh, so it causes no further run.
         for refused in [None, Some(&first), Some(&first), None] {
             let now = credentials.now(refused).await.unwrap();
             passwords.push(String::from_utf8(now.password).unwrap());

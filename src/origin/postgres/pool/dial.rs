@@ -1,7 +1,6 @@
-//! Logs in: finds the server that is wanted among those that the URL names, and makes its session ready.
+//! Opens connections: finds the host in the URL that matches `target_session_attrs`, and initializes the session.
 //!
-//! All addresses of all hosts are tried one after the other, each for its part of the time that there is: behind one
-//! that does not answer there may be one that does.
+//! Addresses are tried in order, each with a part of the timeout, so that an unresponsive one does not block the rest.
 
 pub(in crate::origin::postgres) mod dedicated;
 pub(in crate::origin::postgres) mod history;
@@ -43,20 +42,20 @@ use crate::metrics::Registry;
 use crate::origin::postgres::error::{Refusal, unavailable};
 use crate::origin::postgres::url::{Address, Place, Wanted};
 
-/// Each address has at least this long, as long as there is time: a log-in with TLS takes several round trips.
+/// The minimum timeout per address, if that much time remains. A TLS login takes several round trips.
 const PART_MIN: Duration = Duration::from_millis(500);
 
-/// Log-ins to one origin. Clones are the same.
+/// Opens connections to the hosts of one URL. Clones share state.
 #[derive(Clone)]
 pub(in crate::origin::postgres) struct Dialer(Arc<Shared>);
 
 struct Shared {
     address: Address,
     tls: MakeRustlsConnect,
-    /// One for each host of the URL, or none. Read here, because only here it is known that a connection is new.
+    /// One per host of the URL, or none. The dialer reads them, because they are needed only for new connections.
     credentials: Vec<Credentials>,
     session: Session,
-    /// How long one log-in may take, whatever is tried for it.
+    /// The overall timeout of a login, across all addresses.
     patience: Duration,
     circuit: Mutex<Circuit>,
     places: Places,
@@ -70,35 +69,34 @@ struct Shared {
     /// The timelines' `valid_since` at the last login.
     valid_since: Mutex<Instant>,
     addresses: Mutex<Addresses>,
-    /// Log-ins that succeeded, and those that failed.
+    /// The counters of successful and failed logins.
     counted: OnceLock<[Counter; 2]>,
 }
 
-/// What the pool does not carry from a log-in to whoever asked for it: it knows errors of the driver only.
+/// The outcome of a login. It is passed to the caller in a task-local, because deadpool carries only driver errors.
 #[derive(Default)]
 pub(in crate::origin::postgres) struct Said {
-    /// Why it failed.
     pub(in crate::origin::postgres) refusal: Option<Refusal>,
-    /// The server was away, and is back.
+    /// Whether the login ended an outage.
     pub(in crate::origin::postgres) is_back: bool,
-    /// When the log-in began; none if there was none.
+    /// When the login began; `None` if an idle connection was reused.
     pub(in crate::origin::postgres) began: Option<Instant>,
     /// When the server was accepted as the primary.
     pub(in crate::origin::postgres) accepted: Option<Instant>,
 }
 
-/// Tells whoever waits for this log-in.
+/// Updates the current task's login outcome.
 fn say(change: impl FnOnce(&mut Said)) {
-    // Outside of a question to the pool nobody listens.
+    // The task-local is unset for logins outside the pool.
     let _told = SAID.try_with(|said| change(&mut said.borrow_mut()));
 }
 
 tokio::task_local! {
-    /// What the log-in has said that this task waits for.
+    /// The outcome of the login that this task is waiting for.
     pub(in crate::origin::postgres) static SAID: RefCell<Said>;
 
     /// Set while initial connections are opened. The node cancels these logins for its own reasons, such as a new
-    /// connection share, so a cancellation says nothing about the server.
+    /// connection share, so a cancellation does not indicate a server failure.
     pub(in crate::origin::postgres) static WARMING_UP: ();
 }
 
@@ -152,7 +150,7 @@ fn silent(patience: Duration) -> Refusal {
 }
 
 impl Dialer {
-    /// Log-ins at `address`, each within `patience`.
+    /// Creates a dialer for `address`.
     pub(in crate::origin::postgres) fn new(
         address: Address,
         tls: MakeRustlsConnect,
@@ -184,7 +182,7 @@ impl Dialer {
         &self.0.role
     }
 
-    /// Begins to count log-ins at `place`.
+    /// Registers the login counters, with `place` as the server label.
     pub(in crate::origin::postgres) fn register(&self, registry: &Registry, place: &str) {
         let counted = ["ok", "failed"].map(|outcome| {
             let labels = [("server", place), ("outcome", outcome)];
@@ -193,7 +191,7 @@ impl Dialer {
         let _registered = self.0.counted.set(counted);
     }
 
-    /// Why the last log-in failed, or what would let the next one fail.
+    /// The error of the last login or credential refresh, if it failed.
     pub(in crate::origin::postgres) fn trouble(&self) -> Option<String> {
         let failed = self
             .0
@@ -204,7 +202,7 @@ impl Dialer {
         failed.or_else(|| self.0.credentials.iter().find_map(Credentials::trouble))
     }
 
-    /// Whether the last log-in failed, and not since the server has no connection more for us.
+    /// Whether the last login failed for a reason other than a connection limit.
     pub(in crate::origin::postgres) fn is_refused(&self) -> bool {
         let circuit = self.0.circuit.lock();
         circuit.why().is_some_and(|why| !why.is_full)
@@ -220,7 +218,7 @@ impl Dialer {
         self.0.circuit.lock().reset(Instant::now());
     }
 
-    /// Whether the hosts' names lead elsewhere than before. Asks the resolver.
+    /// Resolves the host names, and returns whether they now point to a different server.
     pub(in crate::origin::postgres) async fn has_moved(&self) -> bool {
         let places = resolved(&self.0.address.places).await.unwrap_or_default();
         let addresses = places
@@ -230,10 +228,10 @@ impl Dialer {
         self.0.addresses.lock().are(addresses, Instant::now())
     }
 
-    /// Logs in, unless the last log-ins failed and it is too early for another.
+    /// Logs in, unless the circuit breaker is open.
     pub(in crate::origin::postgres) async fn log_in(&self) -> Result<Opened, Refusal> {
         self.0.await_timelines().await?;
-        // One more than there may be is not even tried.
+        // Login attempts count against the connection limit.
         let place = timeout(self.0.patience, self.0.places.take()).await;
         let place = Arc::new(place.map_err(|_| Refusal::of_share(self.0.places.most()))?);
         self.0.circuit.lock().enter(Instant::now())?;
@@ -304,7 +302,7 @@ impl Shared {
         let places = self.candidates().await?;
         let mut time_left = self.patience.saturating_sub(began.elapsed());
         let (mut refused, mut former): (Option<Refusal>, Option<Refusal>) = (None, None);
-        // A standby is wanted, and this server is only second best.
+        // A primary to fall back on under `prefer-standby`.
         let mut spare = None;
         let mut is_rejected = false;
         for (at, (host, place)) in places.iter().enumerate() {
@@ -326,8 +324,7 @@ impl Shared {
                     }
                 }
                 Ok(opened) => refused = Some(unwanted(place, opened.is_standby)),
-                // The first reason is that of the host that was tried first. What can be done about the others is not
-                // forgotten.
+                // Report the first host's error, but keep the flags of the others, which determine recovery.
                 Err(refusal) => {
                     let first = refused.get_or_insert_with(|| refusal.clone());
                     first.is_denied |= refusal.is_denied;
@@ -392,7 +389,7 @@ impl Shared {
         let credential = self.credential(host, None).await?;
         let mut tried = timeout(limit, self.try_one(credential.as_ref(), place, held)).await;
         if credential.is_some() && matches!(&tried, Ok(Err(refusal)) if refusal.is_denied) {
-            // It may have been changed between the reading and the log-in, or a token is too old.
+            // The password may have been rotated since it was read, or the token may have expired.
             let newer = self.credential(host, credential.as_ref()).await?;
             if newer != credential {
                 tried = timeout(limit, self.try_one(newer.as_ref(), place, held)).await;
@@ -485,7 +482,7 @@ impl Connect for Dialer {
     }
 }
 
-/// An error of the driver, which the pool wants for one of ours: nobody sees it.
+/// A dummy driver error, as deadpool requires. The caller reports the real error from the task-local instead.
 fn placeholder() -> Error {
     let refused = "postgres://localhost?gcache=1".parse::<Config>();
     refused.expect_err("there is no such parameter")

@@ -1,7 +1,7 @@
-//! Whether a name leads elsewhere than before, as after a fail-over by DNS.
+//! Detects a DNS failover, in which a host name starts to resolve to a different server.
 //!
-//! The old server may live on and answer, so that its connections are not to be used any more. A name that leads to
-//! several servers by turns is no sign of that: it is known by addresses that come back.
+//! The old server may still respond, so its connections must be retired. Round-robin DNS is not a failover, and is
+//! recognized by addresses that reappear.
 
 use std::collections::HashMap;
 use std::net::IpAddr;
@@ -9,23 +9,23 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// How long an address is remembered, and a name counts as one that leads to several by turns.
+/// How long an address is remembered, and how long a name is treated as round-robin.
 const MEMORY: Duration = Duration::from_mins(10);
 
-/// The addresses that the hosts of a URL have had.
+/// The resolution history of a URL's hosts.
 #[derive(Debug, Default)]
 pub(super) struct Addresses {
-    /// Where connections may lead.
+    /// The addresses that existing connections may use.
     home: Vec<IpAddr>,
     last: Vec<IpAddr>,
-    /// When each was there last.
+    /// When each address was last resolved.
     seen: HashMap<IpAddr, Instant>,
-    /// When one came back last.
+    /// When an earlier address last reappeared.
     returned: Option<Instant>,
 }
 
 impl Addresses {
-    /// The hosts have these addresses now. Says whether they lead elsewhere than before.
+    /// Records the current addresses. Returns whether they indicate a failover.
     pub(super) fn are(&mut self, addresses: Vec<IpAddr>, now: Instant) -> bool {
         if addresses.is_empty() {
             return false;

@@ -20,7 +20,7 @@ use crate::origin::postgres::error::{Failure, is_lock_timeout};
 const BACKOFF_MIN: Duration = Duration::from_millis(25);
 const BACKOFF_MAX: Duration = Duration::from_millis(200);
 
-/// The least time between the starts of two unsuccessful paced retries on a server.
+/// The minimum time between the starts of two unsuccessful paced retries on a server.
 const PACE: Duration = Duration::from_millis(50);
 
 /// A retry that fails is followed by a pause of this many times its duration, which includes any planning.
@@ -33,10 +33,10 @@ const TURN_MAX: Duration = Duration::from_millis(200);
 /// exclusive locks that follow each other without a gap.
 const QUEUED_MAX: Duration = Duration::from_secs(1);
 
-/// The same where no connection can be spared. An unsuccessful wait is then followed by a rest.
+/// The limit when connections are scarce. An unsuccessful wait is then followed by a pause.
 const QUEUED_MAX_SCARCE: Duration = Duration::from_millis(250);
 
-/// The number of lanes from which one can be spared.
+/// The minimum lane limit at which one lane can be dedicated to lock waits.
 const QUEUED_MIN_LANES: usize = 4;
 
 /// The blocked statements of one server.
@@ -78,10 +78,10 @@ impl Server {
         blocked.get(&group).is_some_and(|end| Instant::now() < *end)
     }
 
-    /// Runs `attempt`, which takes a seat in the given lane, until it does not hit a lock. Cancel-safe if `attempt` is.
+    /// Repeats `attempt`, which takes a slot in the given lane, until it hits no lock. Cancel-safe if `attempt` is.
     ///
     /// # Errors
-    /// That of the last attempt. No retry starts shortly before `deadline`, and none is interrupted.
+    /// Returns the last attempt's error. No retry starts shortly before `deadline`, and none is interrupted.
     pub(in crate::origin::postgres) async fn retry_locked<T, E: AttemptError, F>(
         &self,
         group: GroupId,

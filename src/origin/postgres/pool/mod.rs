@@ -8,11 +8,11 @@
 //! | `connections` | Usable connections, busy or idle (deadpool). It keeps and reuses them | The same, less those that follow changes (`reservation`) |
 //! | `lanes` | Connections in use by statements | The same, less one for WAL position queries if there are replicas. Lower while the server refuses more, or has just recovered |
 //! | A group's lanes | The connections of one group | Three quarters of the lanes |
-//! | A lane's seats | Statements in flight on one connection | `origin.pipeline_depth`; 1 behind a pooler |
+//! | A lane's slots | Statements in flight on one connection | `origin.pipeline_depth`; 1 behind a pooler |
 //! | `lock_retry` | Statements blocked by locks | One lane in PostgreSQL's lock queue, and paced retries for the others |
 //!
 //! `server_limit` only warns if the server allows fewer connections than the cluster may open. The node's loader limits
-//! how many loads of a group ask for a seat (`origin.max_concurrent_loads`).
+//! how many loads of a group request a slot (`origin.max_concurrent_loads`).
 
 mod circuit;
 pub(super) mod connections;

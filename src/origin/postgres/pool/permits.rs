@@ -1,13 +1,13 @@
-//! How many connections there are to one server, and how many there may be.
+//! A resizable semaphore that limits the connections to one server.
 //!
-//! A connection counts from before its log-in until the server has closed its end, too: only then the server has room
-//! for another one of ours. The pool counts those that can be used; here all are counted that the server knows.
+//! A connection holds its permit from before the login until the server has closed its end, because only then is the
+//! server's connection slot free. The pool, by contrast, counts only usable connections.
 
 use std::sync::Arc;
 
 use tokio::sync::watch;
 
-/// The places for connections to one server. Clones are the same.
+/// The connection permits for one server. Clones share state.
 #[derive(Clone)]
 pub(in crate::origin::postgres) struct Places(Arc<watch::Sender<Known>>);
 
@@ -18,27 +18,25 @@ struct Known {
 }
 
 impl Places {
-    /// Places for `most` connections.
     pub(in crate::origin::postgres) fn new(most: usize) -> Self {
         Self(Arc::new(watch::Sender::new(Known { most, taken: 0 })))
     }
 
-    /// Allows `most` connections from now on. If there are more, none is opened until enough are closed.
+    /// Sets the limit. If it is already exceeded, no permit is issued until enough are released.
     pub(in crate::origin::postgres) fn allow(&self, most: usize) {
         self.0.send_modify(|known| known.most = most);
     }
 
-    /// Returns how many there may be.
     pub(in crate::origin::postgres) fn most(&self) -> usize {
         self.0.borrow().most
     }
 
-    /// Returns how many there are.
+    /// The number of permits in use.
     pub(in crate::origin::postgres) fn taken(&self) -> usize {
         self.0.borrow().taken
     }
 
-    /// Waits for a place. Cancel-safe.
+    /// Waits for a permit. Cancel-safe.
     pub(in crate::origin::postgres) async fn take(&self) -> Place {
         let mut known = self.0.subscribe();
         loop {
@@ -50,19 +48,19 @@ impl Places {
             if has_taken {
                 return Place(Arc::clone(&self.0));
             }
-            // The sender is ours, so that it is there.
+            // Cannot fail: the sender lives as long as `self`.
             let _free = known.wait_for(|known| known.taken < known.most).await;
         }
     }
 
-    /// Waits until there are no more than there may be. Cancel-safe.
+    /// Waits until the permits in use are within the limit. Cancel-safe.
     pub(in crate::origin::postgres) async fn are_kept(&self) {
         let mut known = self.0.subscribe();
         let _kept = known.wait_for(|known| known.taken <= known.most).await;
     }
 }
 
-/// A place, which is free again when this is dropped.
+/// A connection permit, released when dropped.
 pub(in crate::origin::postgres) struct Place(Arc<watch::Sender<Known>>);
 
 impl Drop for Place {

@@ -1,4 +1,4 @@
-//! One server: its connections, and the lanes on them.
+//! One PostgreSQL server, with its connection pool, lanes and health checks.
 
 use std::future::Future;
 use std::path::PathBuf;
@@ -26,26 +26,26 @@ use crate::origin::postgres::to_the_end;
 use crate::origin::postgres::url::{self, Wanted};
 use crate::topology::model::databases::History;
 
-/// The database gives up on a statement this much before the caller does, so that it is the database
-/// that says so, on a connection that stays usable; at most a tenth of the caller's patience.
+/// `statement_timeout` is this much shorter than the caller's timeout (at most 10%), so that the server cancels the
+/// statement first and the connection stays usable.
 const STATEMENT_MARGIN: Duration = Duration::from_millis(100);
 
-/// How often, and between which pauses, a statement looks whether another one was let in by a server that is full.
+/// The number and interval of retries while the server is at its connection limit and other logins are in progress.
 const TRIES_MAX: u32 = 10;
 const TRY_EVERY: Duration = Duration::from_millis(50);
 
 /// How long the server behind a pooler may take to report its timeline.
 const POOLER_CHECK_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// A server, and who holds which of its connections.
+/// A server and the assignment of its connections to groups.
 pub(in crate::origin::postgres) struct Server {
-    /// As an operator may see it.
+    /// The URL without credentials.
     pub(in crate::origin::postgres) name: String,
     pub(in crate::origin::postgres) connections: Connections,
     pub(in crate::origin::postgres) lanes: Lanes<Connection, GroupId>,
-    /// How long a statement may take, the wait for others on its connection included.
+    /// The timeout for a statement, including the wait behind others on its connection.
     pub(super) patience: Duration,
-    /// Whether the server is asked about itself.
+    /// Whether the server's WAL position is monitored, which is the case if the origin has replicas.
     is_asked: bool,
     pub(super) is_pooled: bool,
     pub(super) locks: LockRetries,
@@ -53,21 +53,21 @@ pub(in crate::origin::postgres) struct Server {
     used_at_limit: Mutex<Option<Instant>>,
     /// The timelines' `valid_since` when superseded connections were last closed.
     valid_since: Mutex<Instant>,
-    /// A connection for that, which waits behind no load. Where there may be only one, loads and questions share it.
+    /// The monitoring connection, which never waits behind a load. Unused if only one connection is allowed.
     aside: tokio::sync::Mutex<Option<Connection>>,
-    /// For how many connections of all nodes it was asked whether it lets them in, and what is wrong with that.
+    /// The cluster-wide connection limit that was last checked against the server's limits, and the resulting warning.
     pub(in crate::origin::postgres) crowd: Mutex<(u32, Option<String>)>,
-    /// Connections that are open, those that loads use, and how many they may.
+    /// The gauges for open, busy and allowed connections.
     gauges: OnceLock<[Gauge; 3]>,
 }
 
-/// Questions about the server itself: no group has this id.
+/// The reserved group ID for monitoring queries.
 const ITSELF: GroupId = GroupId(0);
 
 /// The holder of [`Lane::LockQueue`]: no group has this id.
 const LOCK_QUEUE: GroupId = GroupId(u32::MAX - 2);
 
-/// Which connections a statement may use.
+/// Selects the connections that a statement may use.
 #[derive(Clone, Copy)]
 pub(in crate::origin::postgres) enum Lane {
     Group(GroupId),
@@ -86,9 +86,9 @@ fn statement_timeout(timeout: Duration) -> Duration {
     timeout.saturating_sub(STATEMENT_MARGIN.min(timeout / 10))
 }
 
-/// Who logs in, where that is not as the section has it.
+/// Per-server overrides of the login settings in `[origin]`.
 pub(in crate::origin::postgres) struct Login {
-    /// What the server shows for the connections, unless the URL says otherwise.
+    /// The `application_name`, unless the URL sets one.
     pub(in crate::origin::postgres) name: String,
     pub(in crate::origin::postgres) user: Option<String>,
     pub(in crate::origin::postgres) password_file: Option<PathBuf>,
@@ -97,7 +97,7 @@ pub(in crate::origin::postgres) struct Login {
 }
 
 impl Login {
-    /// Connections that are called `name`.
+    /// A login with the application name `name` and no overrides.
     pub(in crate::origin::postgres) fn called(name: &str) -> Self {
         Self {
             name: name.to_owned(),
@@ -109,11 +109,10 @@ impl Login {
 }
 
 impl Server {
-    /// The server at `url`, within the bounds of `section`. Where the URL does not say which server is wanted, it is
-    /// `wanted`.
+    /// Creates the pool for `url` with the limits in `section`. `wanted` replaces the default `target_session_attrs`.
     ///
     /// # Errors
-    /// What is wrong with the URL or with the files that it and the log-in name.
+    /// The URL, or a file that it or `login` names, is invalid.
     pub(in crate::origin::postgres) fn open(
         url: &config::PostgresUrl,
         section: &config::Origin,
@@ -132,7 +131,7 @@ impl Server {
             connections: connections.for_loads().max(1),
             depth: match section.pooler {
                 Pooler::None => section.pipeline_depth,
-                // It gives a session away as soon as a transaction is over, whatever comes next.
+                // A pooler reassigns the session at the end of a transaction, even if more statements are pipelined.
                 Pooler::Transaction => 1,
             },
         };
@@ -152,14 +151,14 @@ impl Server {
         })
     }
 
-    /// Allows `most` connections from now on. What is beyond them is closed as soon as nothing needs it.
+    /// Sets the connection limit. Excess connections are closed when they become idle.
     pub(in crate::origin::postgres) fn allow(&self, most: usize) {
         self.connections.allow(most);
         self.lanes.allow(self.connections.for_loads().max(1));
         self.give_up_aside();
     }
 
-    /// Gives the connection for questions up where there is none for them. Whoever asks just now does not keep it either.
+    /// Closes the monitoring connection if the limit no longer allows one. A running query closes it on completion.
     fn give_up_aside(&self) {
         if self.connections.most() <= 1
             && let Ok(mut aside) = self.aside.try_lock()
@@ -168,7 +167,7 @@ impl Server {
         }
     }
 
-    /// Begins to show its connections.
+    /// Registers the connection metrics.
     pub(in crate::origin::postgres) fn register(&self, registry: &Registry) {
         let labels = [("server", self.place())];
         let names = [
@@ -189,7 +188,7 @@ impl Server {
         &self.connections.role().timelines
     }
 
-    /// Shows its connections as they are now.
+    /// Updates the connection gauges.
     pub(in crate::origin::postgres) fn show(&self) {
         let Some([open, busy, max]) = self.gauges.get() else {
             return;
@@ -200,13 +199,13 @@ impl Server {
         max.set(self.lanes.allowed().min(places.most()) as f64);
     }
 
-    /// Where it is: host and port.
+    /// The server's host and port.
     pub(in crate::origin::postgres) fn place(&self) -> &str {
         let place = self.name.trim_start_matches("postgres://");
         place.split('/').next().unwrap_or(place)
     }
 
-    /// An idle connection, or a new one. What a new one shows of the server is taken in.
+    /// Returns an idle or new connection, and begins slow start if it is the first after an outage.
     async fn connection(&self) -> Result<Connection, Refusal> {
         let connection = self.connections.connection().await?;
         self.take_in(connection.is_first);
@@ -222,18 +221,18 @@ impl Server {
         }
     }
 
-    /// Whether log-ins fail, and no statement runs on a connection from before.
+    /// Whether logins are failing and no statement is running on an earlier connection.
     pub(in crate::origin::postgres) fn is_away(&self) -> bool {
         self.connections.is_refused() && self.lanes.counts().open == 0
     }
 
-    /// Opens the first connections, all at once, and keeps them idle. Those that are opened stay open if the
-    /// call is dropped, or if another one fails.
+    /// Opens the initial connections concurrently, and leaves them idle in the pool. They stay open even if the future
+    /// is dropped or another login fails.
     ///
     /// # Errors
-    /// That of one that was not opened.
+    /// Returns the first login error.
     pub(in crate::origin::postgres) async fn prepare(&self) -> Result<(), LoadError> {
-        // Each is held until all are there: an idle one would be given out twice.
+        // Hold each connection until all are open, because the pool would reuse an idle one.
         let first = 0..self.connections.initial();
         let logins = join_all(first.map(|_| self.connection()));
         let opened = WARMING_UP.scope((), logins).await;
@@ -248,10 +247,7 @@ impl Server {
         Instant::now() + statement_timeout(self.patience)
     }
 
-    /// A seat for one statement in `lane`, on a connection that is open.
-    ///
-    /// # Errors
-    /// Why there is no connection.
+    /// Acquires a slot for one statement in `lane`, and opens a connection if necessary.
     pub(in crate::origin::postgres) async fn seat(
         &self,
         lane: impl Into<Lane>,
@@ -271,7 +267,7 @@ impl Server {
                 Ok::<_, Refusal>(connection)
             };
             match self.lanes.seat(group, open).await {
-                // The server has no more for us: the statement waits for a seat on what is open.
+                // A connection limit was reached, so wait for a slot on the open connections.
                 Err(refusal) if refusal.is_full && self.lanes.refused(self.connections.idle()) => {
                     if refusal.is_server_limit() {
                         *self.used_at_limit.lock() = Some(Instant::now());
@@ -288,7 +284,7 @@ impl Server {
                     tokio::time::sleep(TRY_EVERY).await;
                     self.connections.reset_circuit();
                 }
-                // Others that are being opened may be let in.
+                // Another login in progress may still succeed.
                 Err(refusal)
                     if refusal.is_full && self.lanes.counts().opening > 0 && tries < TRIES_MAX =>
                 {
@@ -316,11 +312,11 @@ impl Server {
         used.is_some_and(|used| used.elapsed() < self.patience)
     }
 
-    /// Asks the server something about itself, on a connection of its own if there is one for that. If the caller leaves before the end, the
-    /// connection is closed.
+    /// Runs a monitoring query, on the monitoring connection if there is one. Dropping the future closes the
+    /// connection.
     ///
     /// # Errors
-    /// Those of `ask`, or why there is no connection.
+    /// The query failed, or no connection is available.
     pub(in crate::origin::postgres) async fn ask_aside<T>(
         &self,
         ask: impl AsyncFnOnce(&Connection) -> Result<T, LoadError>,
@@ -340,22 +336,22 @@ impl Server {
                 opened.map_err(|refusal| refusal.error)?
             }
         };
-        // Nobody else is to find it with a question under way.
+        // Keep the connection out of the pool, since cancellation would leave a query in flight.
         connection.give_up();
         let answer = ask(&connection).await;
-        // Kept after a question that the server refuses, too: another log-in would change nothing.
+        // Keep it after a query error too, because a new login would not help.
         let may_stay = self.connections.most() > 1;
         *aside = Some(connection).filter(|kept| may_stay && !kept.client().is_closed());
         answer
     }
 
-    /// Whether questions about the server share connections with loads.
+    /// Whether monitoring queries share connections with loads.
     pub(in crate::origin::postgres) fn shares_connection(&self) -> bool {
         !self.is_asked || self.connections.most() <= 1
     }
 
-    /// How long to wait for a question that the server should answer within `limit`. Time spent behind this node's own
-    /// statements is not silence, and those end within `origin.timeout`.
+    /// The timeout for a monitoring query that should complete within `limit`. On a shared connection it also covers
+    /// the wait behind this node's own statements, which end within `origin.timeout`.
     pub(in crate::origin::postgres) fn answer_timeout(&self, limit: Duration) -> Duration {
         if self.shares_connection() && self.lanes.counts().in_flight > 0 {
             limit + self.patience
@@ -376,10 +372,10 @@ impl Server {
         })
     }
 
-    /// Waits for a statement that nobody waits for any more, until the server has had its time for it.
+    /// Waits for an abandoned statement to complete or time out.
     ///
-    /// A server that has said nothing for longer than it may take for a statement is gone, or the way to it is. Then
-    /// its other connections of that time are not to be used either: each would cost a batch of keys its time.
+    /// No response for longer than the statement timeout indicates a server or network failure. All connections that
+    /// have been inactive for as long are then discarded too, because each would make another batch time out.
     pub(in crate::origin::postgres) async fn outlive(
         &self,
         connection: &Connection,
@@ -389,7 +385,7 @@ impl Server {
         let until = Instant::now() + self.patience;
         loop {
             let since = connection.silent_since();
-            // The server ends a statement by itself before this.
+            // `statement_timeout` expires before this deadline.
             let next = (since + self.patience).min(until);
             if timeout_at(next, &mut running).await.is_ok() || Instant::now() >= until {
                 return;
@@ -400,7 +396,7 @@ impl Server {
         }
     }
 
-    /// Gives up all connections on which the server was not heard after `since`.
+    /// Discards all connections that have had no response after `since`.
     pub(in crate::origin::postgres) fn distrust(&self, since: Instant) {
         let server = &self.name;
         tracing::warn!(%server, "database server is not responding, closing the unresponsive connections");
@@ -414,11 +410,11 @@ impl Server {
         });
     }
 
-    /// Looks after idle connections, and gives all up if the server's name leads elsewhere by now: the old one may live
-    /// on.
+    /// Performs pool maintenance. After a DNS failover it retires all connections, because the old server may still be
+    /// running.
     ///
     /// # Errors
-    /// Why a connection that should be there could not be opened.
+    /// A required connection could not be opened.
     pub(in crate::origin::postgres) async fn tend(&self) -> Result<(), LoadError> {
         if !self.connections.role().is_primary {
             return self.tend_pool().await;
@@ -464,7 +460,7 @@ impl Server {
             self.leave_older(Instant::now());
         }
         if self.connections.is_refused() {
-            // Only another log-in shows whether the server is back, and there may be nobody who needs one.
+            // Only a login can detect recovery, and there may be no load to trigger one.
             let said = self.connections.try_again().await;
             let said = said.map_err(|refusal| refusal.error)?;
             self.take_in(said.is_back);
@@ -475,7 +471,7 @@ impl Server {
         }
     }
 
-    /// Uses no connection any more that was begun before `than`: statements on them end, and no other follows.
+    /// Retires all connections opened before `than`. Their running statements complete first.
     pub(in crate::origin::postgres) fn leave_older(&self, than: Instant) {
         self.connections.leave_older(than);
         self.lanes.condemn_all(Connection::give_up_if_over);

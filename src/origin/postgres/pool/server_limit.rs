@@ -1,4 +1,4 @@
-//! Whether a server lets in as many connections as all nodes together may have.
+//! Checks the cluster-wide connection limit against the limits of a server.
 
 use tokio_postgres::Row;
 
@@ -8,8 +8,7 @@ use crate::cache::LoadError;
 use crate::origin::postgres::error::of_statement;
 use crate::topology::model::connections::NAME;
 
-/// How many connections the server has for us at most: by its own bound without what it reserves, and by those of the
-/// role and of the database.
+/// The lowest of `max_connections` minus the reserved slots, the role's limit and the database's limit.
 const ROOM: &str = "SELECT least( \
        pg_catalog.current_setting('max_connections')::int8 \
          - pg_catalog.current_setting('superuser_reserved_connections')::int8 \
@@ -18,10 +17,10 @@ const ROOM: &str = "SELECT least( \
        (SELECT nullif(datconnlimit, -1) FROM pg_catalog.pg_database WHERE datname = pg_catalog.current_database()) \
      )::int8";
 
-/// Returns what is wrong if all nodes together may have `all` connections.
+/// Returns a warning if the server allows fewer than `all` connections.
 ///
 /// # Errors
-/// The server does not say.
+/// The query failed.
 pub(in crate::origin::postgres) async fn crowded(
     server: &Server,
     all: u32,

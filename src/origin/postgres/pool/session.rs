@@ -1,8 +1,7 @@
-//! What a session at PostgreSQL begins with, so that values print the same whatever the server's defaults are, a
-//! statement ends by itself, and nothing can be written.
+//! Session settings: output formats that do not depend on the server's defaults, timeouts, and read-only mode.
 //!
-//! A session of our own gets this with the connection's start. Behind a pooler a session is everybody's: there each
-//! transaction sets all of it for itself, and nothing outlives it.
+//! A direct connection sets them at startup. Behind a pooler, sessions are shared with other clients, so each
+//! transaction sets them with `SET LOCAL`.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,7 +12,7 @@ use tokio_postgres::{Client, Error, SimpleQueryMessage};
 
 use crate::config::Pooler;
 
-/// How values are printed.
+/// The settings that determine the text output of values.
 const PRINTED: [(&str, &str); 7] = [
     ("TimeZone", "UTC"),
     ("DateStyle", "ISO"),
@@ -37,11 +36,10 @@ const ROLE_OVERRIDES: &str = "(SELECT split_part(c, '=', 1), coalesce((array_agg
        AND s.setdatabase IN (0, (SELECT oid FROM pg_catalog.pg_database WHERE datname = current_database())) \
      GROUP BY 1 HAVING bool_or(s.setrole <> 0)) AS o (name, value)";
 
-/// A setting of no meaning to PostgreSQL, by which a session is known again as the one that was begun.
+/// A custom setting with a random value. A session that does not report it back is behind a pooler.
 const MARK: &str = "gcache.session";
 
-/// After so many seconds PostgreSQL asks whether a silent client is there, how often it asks, and how often in vain: one
-/// whose machine is gone holds its connection for three quarters of a minute, and not for two hours.
+/// Server-side TCP keepalives, so that a dead client holds its connection for 45 seconds instead of two hours.
 const KEEPALIVES: [(&str, u32); 3] = [
     ("tcp_keepalives_idle", 30),
     ("tcp_keepalives_interval", 5),
@@ -65,11 +63,10 @@ pub(in crate::origin::postgres) fn with_lock_timeout(
     format!("{begin}; SET LOCAL lock_timeout = {limit}")
 }
 
-/// How sessions begin.
+/// The settings for new sessions.
 #[derive(Clone, Debug)]
 pub(in crate::origin::postgres) struct Session {
     pooler: Pooler,
-    /// A statement that takes longer is ended by PostgreSQL.
     statement_timeout: Duration,
     /// A server in recovery is a read replica, whose loads can fall back to the primary.
     has_replicas: bool,
@@ -77,17 +74,16 @@ pub(in crate::origin::postgres) struct Session {
     transaction: Arc<Mutex<Option<Arc<str>>>>,
 }
 
-/// Why a session cannot be used.
+/// A failure to initialize a session.
 #[derive(Debug)]
 pub(in crate::origin::postgres) enum Unfit {
-    /// PostgreSQL, or the way to it, has failed.
+    /// A server or network error.
     Failed(Error),
-    /// The session is not the one that was begun: others share it.
+    /// The session lacks the startup marker, so it is shared through a pooler.
     Shared,
 }
 
 impl Session {
-    /// Sessions through `pooler` whose statements end after `statement_timeout`.
     pub(in crate::origin::postgres) fn new(pooler: Pooler, statement_timeout: Duration) -> Self {
         let session = Self {
             pooler,
@@ -109,12 +105,12 @@ impl Session {
         session
     }
 
-    /// Returns the options of a connection's start, after those that the operator gives, and the session's mark.
+    /// Returns the `options` startup parameter: the operator's `given` options, gcache's settings and the marker.
     pub(in crate::origin::postgres) fn options(&self, given: &str, mark: u64) -> String {
         if self.pooler == Pooler::Transaction {
             return given.to_owned();
         }
-        // Of two the later counts: the operator's for these, ours for what values depend on.
+        // The last value wins, so the operator can override the keepalives but not the output formats.
         let mut options = String::new();
         for (name, value) in KEEPALIVES {
             options += &format!(" -c {name}={value}");
@@ -126,7 +122,7 @@ impl Session {
         options.trim_start().to_owned()
     }
 
-    /// What begins a transaction of ours, where sessions are everybody's: all that it needs is set in it.
+    /// The SQL that begins a transaction and applies all settings behind a pooler. `None` for direct connections.
     pub(in crate::origin::postgres) fn transaction(&self) -> Option<Arc<str>> {
         self.transaction.lock().clone()
     }
@@ -149,7 +145,7 @@ impl Session {
         *self.transaction.lock() = Some(format!("{begin}; SELECT {}", self.timeouts(true)).into());
     }
 
-    /// Makes a new session ready, in one round trip. Says whether the server is a standby.
+    /// Initializes a new session in one round trip. Returns whether the server is a standby.
     ///
     /// # Errors
     /// [`Unfit`].

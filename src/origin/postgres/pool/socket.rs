@@ -1,4 +1,4 @@
-//! The socket of a connection, which keeps its place until the server has closed its end.
+//! A socket that holds its connection permit until the server has closed its end.
 
 use std::io;
 use std::path::Path;
@@ -18,28 +18,25 @@ use tokio_postgres::config::Host;
 use super::permits::Place;
 use crate::origin::postgres::url;
 
-/// How long a server may take to close its end. One that has gone without a word counts no longer.
+/// The time to wait for the server to close its end, after which the permit is released anyway.
 const CLOSED_WITHIN: Duration = Duration::from_secs(1);
 
-/// A server that has more to say than this is not heard out: it notices that nobody listens.
+/// The maximum data drained during a close. A server that sends more gets a connection reset.
 const REST_MAX: u64 = 64 << 10;
 
 trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
 
 impl<S: AsyncRead + AsyncWrite + Send + Unpin> Stream for S {}
 
-/// A socket to a server. All sockets of one log-in have the same place.
+/// A socket to a server. All attempts of one login share a permit.
 pub(super) struct Socket {
-    /// Empty only while it is dropped.
+    /// `None` only during drop.
     stream: Option<Box<dyn Stream>>,
     place: Arc<Place>,
 }
 
 impl Socket {
-    /// Connects to the server at `to`, which has an address if it is not a path, as `config` has it.
-    ///
-    /// # Errors
-    /// Why that failed.
+    /// Connects to `to` with the timeout and TCP options in `config`.
     pub(super) async fn connect(
         to: &url::Place,
         config: &Config,
@@ -81,7 +78,7 @@ async fn unix(folder: &Path, port: u16) -> io::Result<UnixStream> {
     UnixStream::connect(folder.join(format!(".s.PGSQL.{port}"))).await
 }
 
-/// Sets what notices a server that has gone.
+/// Sets `TCP_NODELAY`, and the keepalives and user timeout that detect a dead server.
 fn set(stream: &TcpStream, config: &Config) -> io::Result<()> {
     stream.set_nodelay(true)?;
     let socket = SockRef::from(stream);

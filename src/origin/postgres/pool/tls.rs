@@ -1,8 +1,6 @@
-//! How a connection to PostgreSQL is encrypted, and which server it trusts.
+//! Builds the TLS connector for PostgreSQL from `sslmode` and `sslrootcert`.
 //!
-//! Called once, when the origin is opened, with what the URL says; reads the certificates then and
-//! never again. Channel binding, which ties a SCRAM login to this encryption, is done by
-//! `tokio-postgres-rustls`.
+//! CA certificates are read once, when the origin is opened. `tokio-postgres-rustls` implements SCRAM channel binding.
 
 #[cfg(test)]
 mod tests;
@@ -21,7 +19,7 @@ use crate::file;
 use crate::origin::postgres::url::{Root, SslMode, Tls};
 use crate::security::{ServerVerifier, TrustedCa, pem_error, pem_text};
 
-/// The authorities that should vouch for the server cannot be had. The operator's to correct.
+/// A configuration error: the CA certificates cannot be loaded.
 #[derive(Debug, thiserror::Error)]
 pub(in crate::origin::postgres) enum TlsError {
     /// `sslrootcert` cannot be read.
@@ -29,45 +27,43 @@ pub(in crate::origin::postgres) enum TlsError {
     Unreadable {
         /// The file.
         path: PathBuf,
-        /// Why.
+        /// The I/O error.
         source: io::Error,
     },
-    /// `sslrootcert` has other things in it, or is in another format.
+    /// `sslrootcert` contains no PEM certificate.
     #[error("sslrootcert {} contains no PEM certificate", path.display())]
     NoCertificate {
         /// The file.
         path: PathBuf,
     },
-    /// `sslrootcert` is damaged. Not skipped: what is missing would show only as a server that is
-    /// not believed.
+    /// `sslrootcert` contains a malformed certificate. Skipping it would cause an obscure verification failure later.
     #[error("certificate {number} of sslrootcert {} is malformed: {reason}", path.display())]
     Malformed {
         /// The file.
         path: PathBuf,
-        /// Which of its certificates, counted from 1.
+        /// The certificate's position in the file, counted from 1.
         number: usize,
-        /// What is wrong with it.
+        /// The parse error.
         reason: String,
     },
     /// The machine has no certificate authorities, as is common in a small container image.
     #[error("no system CA certificates found, set sslrootcert to a CA file: {reason}")]
     NoSystemRoots {
-        /// Where was looked, as far as that failed.
+        /// The errors from reading the system trust store.
         reason: String,
     },
 }
 
-/// Returns what makes connections encrypted as `tls` demands, with TLS 1.2 or later.
+/// Builds a connector for TLS 1.2 or later.
 ///
-/// `Disable`, `Prefer` and `Require` without a root believe every server. `VerifyCa`, and `Require`
-/// with a root, demand a chain of valid certificates up to an authority of the root. `VerifyFull`
-/// also demands the URL's host among the subject's alternative names, be it a DNS name or an IP
-/// address; the common name does not count. It is the driver that insists on or forgoes encryption.
+/// `Disable`, `Prefer` and `Require` without a root accept any certificate. `VerifyCa`, and `Require` with a root,
+/// require a valid chain to a trusted CA. `VerifyFull` also requires the URL's DNS name or IP address among the subject
+/// alternative names; the common name is ignored. The driver decides whether TLS is used at all.
 ///
-/// Reads files: not to be called on a thread that others wait for.
+/// Performs blocking file I/O.
 ///
 /// # Errors
-/// [`TlsError`], if the root cannot be had.
+/// [`TlsError`], if the CA certificates cannot be loaded.
 pub(in crate::origin::postgres) fn connector(tls: &Tls) -> Result<MakeRustlsConnect, TlsError> {
     let roots = || match &tls.root {
         Some(Root::File(path)) => read_roots(path),
@@ -81,7 +77,7 @@ pub(in crate::origin::postgres) fn connector(tls: &Tls) -> Result<MakeRustlsConn
         // Anyone can get a certificate from a system CA, so only the name identifies the server.
         _ => ServerVerifier::ChainAndName(roots()?),
     };
-    // Named, for the process's default panics where two crates enable different ones.
+    // Select the provider explicitly: the process default panics if crates enable more than one.
     let provider = Arc::new(crypto::ring::default_provider());
     let config = ClientConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()
@@ -124,7 +120,7 @@ fn read_roots(path: &Path) -> Result<Vec<TrustedCa>, TlsError> {
     Ok(roots)
 }
 
-/// Here a certificate that cannot be used is passed over: nobody chose this set one by one.
+/// Skips unusable certificates, because the operator does not curate the system trust store.
 fn system_roots(found: CertificateResult) -> Result<Vec<TrustedCa>, TlsError> {
     let roots: Vec<_> = found.certs.iter().flat_map(TrustedCa::new).collect();
     if roots.is_empty() {

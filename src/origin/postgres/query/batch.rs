@@ -1,4 +1,4 @@
-//! The keys of a load: which of them can be asked for, once each, and which row is whose. Pure.
+//! Validates and deduplicates the keys of a load, and delivers one row for each. Pure.
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -12,7 +12,7 @@ use crate::origin::{Land, Row};
 use crate::ownership::fences::Need;
 use crate::topology::model::keys::{KeyFormat, check_formats};
 
-/// The keys of one load, and where their rows go. Statements on different servers share it.
+/// Delivers at most one row per key to the load's callback. Statements on different servers share it.
 pub(in crate::origin::postgres) struct Landing<'a, 'b> {
     keys: &'a [Bytes],
     has_row: Vec<AtomicBool>,
@@ -40,7 +40,7 @@ impl<'a, 'b> Landing<'a, 'b> {
         self.has_row[place].load(Ordering::Relaxed)
     }
 
-    /// Hands the row of the key at `place` on, unless it had one.
+    /// Delivers the row of the key at `place`, unless one was already delivered.
     fn land(&self, place: usize, row: Row) {
         if !self.has_row[place].swap(true, Ordering::Relaxed) {
             (self.land.lock())(place, row);
@@ -48,18 +48,17 @@ impl<'a, 'b> Landing<'a, 'b> {
     }
 }
 
-/// The keys of a load that a statement can ask for, by numbers.
+/// The valid, distinct keys of a load. A key's *number* is its position in this set.
 pub(in crate::origin::postgres) struct Asked {
     keys: Vec<Bytes>,
-    /// The place in the load of each.
+    /// Each key's first index in the load.
     places: Vec<usize>,
-    /// Further places of keys that stand twice.
+    /// The key number and load index of each duplicate.
     twins: Vec<(usize, usize)>,
 }
 
 impl Asked {
-    /// Sorts out the keys that have no row yet: what is no key of this type gets its error now, and a key that
-    /// stands twice is asked for once.
+    /// Collects the distinct keys that have no row yet. Keys that are invalid for `key_types` fail immediately.
     pub(in crate::origin::postgres) fn of(
         key_types: &[KeyFormat],
         landing: &Landing<'_, '_>,
@@ -93,17 +92,17 @@ impl Asked {
         (0..self.keys.len()).collect()
     }
 
-    /// Returns what a server must meet to answer the key with this number. `needs` are in the order of the load.
+    /// Returns the freshness requirement of the key with this number. `needs` is in the order of the load.
     ///
-    /// One row answers every flight of the key, and they can differ in generation, tenure and role. So the key takes
-    /// the strictest of their needs.
+    /// One row serves every flight of the key, and flights can differ in generation, tenure and role, so the strictest
+    /// requirement applies.
     pub(in crate::origin::postgres) fn need(&self, number: usize, needs: &[Need]) -> Need {
         let at = |place: usize| needs.get(place).copied().unwrap_or(Need::Primary);
         let first = at(self.places[number]);
         self.twins_of(number).map(at).fold(first, strictest)
     }
 
-    /// The further places of the key with this number.
+    /// The load indexes of the duplicates of the key with this number.
     fn twins_of(&self, number: usize) -> impl Iterator<Item = usize> {
         let twins = self.twins.iter();
         twins.filter_map(move |(first, place)| (*first == number).then_some(*place))
@@ -127,7 +126,7 @@ impl Asked {
         numbers.iter().copied().filter(is_left).collect()
     }
 
-    /// Hands the row of a key on.
+    /// Delivers the row to the key and its duplicates.
     pub(in crate::origin::postgres) fn land(
         &self,
         landing: &Landing<'_, '_>,
@@ -193,9 +192,9 @@ mod tests {
         let seven = Bytes::from("seven");
         asked.land(&landing, 0, Ok(Some(seven.clone())));
         assert_eq!(asked.left(&landing, &asked.all()), [1]);
-        // A second row of a key comes too late.
+        // A second row for a key is ignored.
         asked.land(&landing, 0, Ok(None));
-        // With a new plan, only what is left is asked for.
+        // A new plan queries only the remaining keys.
         let asked = Asked::of(&[KeyType::Text.into()], &landing);
         assert_eq!(asked.keys(&asked.all()), ["8"]);
         asked.land(&landing, 0, Ok(None));

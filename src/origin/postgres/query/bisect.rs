@@ -13,18 +13,18 @@ const SINGLES_MAX: usize = 4;
 /// Keys of a load that go in one statement, by their numbers.
 pub(super) struct Batch {
     pub(super) keys: Vec<usize>,
-    /// How long the rows may be that it returns.
+    /// The maximum size of a value that the statement returns.
     pub(super) max_row: u64,
 }
 
-/// What is left to do of a load on one server.
+/// The remaining work of a load on one server.
 pub(super) struct Work<'a> {
     pub(super) asked: &'a Asked,
     pub(super) batches: Vec<Batch>,
     pub(super) max_value: ValueLimit,
-    /// The statement by itself is not to blame.
+    /// The statement has just been validated, so its failures are attributed to rows.
     pub(super) is_right: bool,
-    /// The keys were spread over several statements, so the last ones may not get their turn.
+    /// The keys were split across several statements, so the deadline may expire before the last ones run.
     pub(super) is_split: bool,
     /// Keys that failed alone with an error that may come from a cast of the key.
     pub(super) suspects: Vec<FailedKey>,
@@ -54,7 +54,7 @@ impl Work<'_> {
         );
     }
 
-    /// A statement has ended well: keys without a row have none, unless it is too long.
+    /// Handles a successful statement. Keys without a row are absent; oversize rows fail or are queued again.
     pub(super) fn answered(
         &mut self,
         answered: Answered,
@@ -81,11 +81,11 @@ impl Work<'_> {
         });
     }
 
-    /// A statement for `sent` keys has failed: those that are `left` are asked for again, in such parts that a bad key
-    /// fails alone.
+    /// Handles a failed statement for `sent` keys. Retries the keys in `left` in smaller batches to isolate the bad
+    /// key.
     ///
     /// # Errors
-    /// That which concerns all keys.
+    /// The failure affects all keys.
     pub(super) fn failed(
         &mut self,
         failure: Failure,
@@ -115,7 +115,7 @@ impl Work<'_> {
             _ if scope == Scope::Told && left.keys.len() < sent => self.batches.push(left),
             [number] if sent == 1 => {
                 if error.kind == LoadErrorKind::BadKey {
-                    // What cannot be read is the key of no row.
+                    // A key that PostgreSQL cannot parse matches no row.
                     self.asked.land(landing, number, Ok(None));
                 } else if let Some(reported) = reported.filter(|it| is_conversion_error(it.code()))
                 {

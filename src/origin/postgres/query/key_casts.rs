@@ -5,13 +5,13 @@
 
 use crate::sql_lexer::tokenize;
 
-/// The most conversions of one query that are returned.
+/// The maximum number of conversions returned per query.
 const CASTS_MAX: usize = 16;
 
-/// The most conversions that are followed around one use of the keys.
+/// The maximum number of nested conversions around one use of the keys.
 const NESTING_MAX: usize = 8;
 
-/// The most tokens of a type name, or of the arguments on one side of a key.
+/// The maximum number of tokens in a type name, or in the arguments on one side of a key.
 const RUN_MAX: usize = 16;
 
 /// Words before a parenthesis that end a conversion.

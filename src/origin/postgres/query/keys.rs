@@ -1,4 +1,4 @@
-//! Keys as PostgreSQL takes them. Pure.
+//! Encodes keys as PostgreSQL array parameters. Pure.
 
 use std::error::Error;
 
@@ -9,7 +9,7 @@ use uuid::Uuid;
 use crate::topology::model::keys::full_date::day_number;
 use crate::topology::model::keys::{KeyFormat, KeyType, parts};
 
-/// A parameter of a statement that owns its value.
+/// An owned statement parameter.
 pub(in crate::origin::postgres) type Value = Box<dyn ToSql + Sync + Send>;
 
 /// A date as its [`day_number`]. `time::Date` has no infinities, and fewer years than PostgreSQL.
@@ -49,8 +49,7 @@ fn array_type(format: KeyFormat) -> Type {
     }
 }
 
-/// The types of the arrays that keys are sent in: one for each part, and for keys of several parts one of the keys as
-/// they are, by which rows are known again.
+/// The parameter types: one array per key part. Composite keys add a text array of whole keys to identify the rows.
 pub(in crate::origin::postgres) fn array_types(key_types: &[KeyFormat]) -> Vec<Type> {
     let mut types: Vec<Type> = key_types.iter().copied().map(array_type).collect();
     if types.len() > 1 {
@@ -59,7 +58,7 @@ pub(in crate::origin::postgres) fn array_types(key_types: &[KeyFormat]) -> Vec<T
     types
 }
 
-/// The arrays themselves, of keys that were checked.
+/// Encodes validated keys as the arrays that [`array_types`] describes.
 pub(in crate::origin::postgres) fn arrays(key_types: &[KeyFormat], keys: &[Bytes]) -> Vec<Value> {
     let texts: Vec<&str> = keys
         .iter()

@@ -1,7 +1,7 @@
-//! One load: which statements are sent for its keys, and what becomes of those that fail.
+//! Executes one load: routes its keys to servers, sends the statements and handles failures.
 //!
-//! Each row is handed on as it comes. A statement is sent for the keys that have no row yet, and again where that
-//! may help: on another connection, by a new plan, for half of the keys, or with room for longer rows.
+//! Rows are delivered as they arrive. Keys that have no row yet are retried where that can help: on another connection,
+//! with a new plan, in a smaller batch, or with a higher row size limit.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -36,7 +36,7 @@ pub(in crate::origin::postgres) struct Routing<'a> {
     pub(in crate::origin::postgres) max_silence: Option<Duration>,
 }
 
-/// What the statements of one load share.
+/// The state shared by the statements of one load.
 struct Load<'a, 'keys, 'land> {
     shared: &'a Arc<Shared>,
     group: &'a Group,
@@ -47,7 +47,7 @@ struct Load<'a, 'keys, 'land> {
     /// The row length limit of the first statement on each server.
     max_row: u64,
     max_value: ValueLimit,
-    /// The statement by itself is not to blame.
+    /// The statement has just been validated, so its failures are attributed to rows.
     is_right: bool,
     /// When the load stops retrying.
     deadline: Instant,
@@ -76,7 +76,7 @@ impl Shared {
             .await
     }
 
-    /// Loads by the plan that there is, and once more by a new one if the database refuses that.
+    /// Loads with the cached plan, and retries once with a new plan if the database rejects the statement.
     pub(in crate::origin::postgres) async fn load_into(
         self: &Arc<Self>,
         group: &Group,
@@ -104,7 +104,7 @@ impl Shared {
         self.forget(group.id).await;
         let newer = self.plan(group, make).await.map_err(name_group)?;
         let mut load = Load::new(self, group, &newer, landing, deadline);
-        // The statement has just been planned: if it fails again, then on a row.
+        // The statement has just been planned, so another failure must be caused by a row.
         load.is_right = true;
         let routing = Routing {
             needs: &[],
@@ -157,9 +157,9 @@ impl<'a, 'keys, 'land> Load<'a, 'keys, 'land> {
         }
     }
 
-    /// Asks until every key has its row, or its server has failed.
+    /// Runs until every key has a row or its server has failed.
     async fn all(&self, routing: Routing<'_>) -> Result<(), LoadError> {
-        // Concurrently and each to its end, so that a server delays and fails only its own keys.
+        // The parts run concurrently to completion, so that a server delays and fails only its own keys.
         let parts = self.spread(routing.needs).into_iter();
         let parts = parts.map(|(keys, on)| self.part(keys, on, routing.max_silence));
         // A rejected statement comes first: it is retried with a new plan.
@@ -206,8 +206,8 @@ impl<'a, 'keys, 'land> Load<'a, 'keys, 'land> {
 
     /// Loads the keys that were assigned to one server.
     ///
-    /// The primary takes over from a replica that fails. If the replica is merely slow, both are asked and the first
-    /// response counts: the query may be just as slow on the primary, so cancelling it could fail the load.
+    /// Falls back to the primary if a replica fails. A slow replica is hedged instead, and the first response wins: the
+    /// query may be just as slow on the primary, so cancelling it could fail the load.
     async fn part(
         &self,
         keys: Vec<usize>,
@@ -256,7 +256,7 @@ impl<'a, 'keys, 'land> Load<'a, 'keys, 'land> {
         self.shared.unless_primary_down(max_silence, run).await
     }
 
-    /// Asks one server until each of `keys` has its row.
+    /// Queries one server until each of `keys` has its row.
     ///
     /// If one row makes the primary's query fail, the batch is bisected so that the other keys are served. This takes
     /// at most twice as many statements as keys. A replica's first failure is final, unless it stands in for the primary.
@@ -293,7 +293,7 @@ impl<'a, 'keys, 'land> Load<'a, 'keys, 'land> {
     async fn send_all(&self, work: &mut Work<'_>, on: &On) -> Result<(), LoadError> {
         let mut is_first = true;
         while let Some(Batch { keys, max_row }) = work.batches.pop() {
-            // During a hedged load, the other server may have answered.
+            // During a hedged load, the other server may have delivered rows.
             let keys = self.asked.left(self.landing, &keys);
             if keys.is_empty() {
                 continue;

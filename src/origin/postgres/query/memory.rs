@@ -1,32 +1,31 @@
-//! Memory for rows that are being read.
+//! The memory budget for rows that are being read.
 //!
-//! A statement says how long the rows may be that it returns; of longer ones PostgreSQL sends only their length. So it
-//! is known what a statement may take before it is sent, and one with long rows waits for room. The many with small
-//! ones wait for none: the number of connections bounds them.
+//! Each statement has a row size limit, above which PostgreSQL returns only the length. Its memory use is therefore
+//! known in advance, and a statement with large rows waits for a reservation. Statements with small rows need none,
+//! because the connection limit bounds their total.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-/// Rows up to this many bytes are read without asking for room. A group begins with it.
+/// Rows up to this size need no reservation. It is also each group's initial row size limit.
 pub(in crate::origin::postgres) const SMALL_ROW: u64 = 64 << 10;
 
-/// How many times a row may be in memory while it is read: in the buffer of its connection, which may be twice its
-/// length, among what that has read ahead, and as the values that are handed on.
+/// The peak memory use per row, as a multiple of its size: the connection's buffer (up to twice the row), the driver's
+/// read-ahead, and the delivered values.
 const COPIES: u64 = 8;
 
-/// What room is counted in.
+/// Bytes per semaphore permit.
 const UNIT: u64 = 4 << 10;
 
-/// The room of one origin.
+/// The row memory budget of one origin.
 pub(in crate::origin::postgres) struct Room {
     all: Arc<Semaphore>,
     units: u32,
 }
 
 impl Room {
-    /// Room for so many bytes.
     pub(in crate::origin::postgres) fn new(bytes: u64) -> Self {
         let units = u32::try_from(bytes / UNIT).unwrap_or(u32::MAX).max(1);
         Self {
@@ -35,33 +34,33 @@ impl Room {
         }
     }
 
-    /// Waits for the room that one statement with rows of this length takes; a group has `share`, half of all at
-    /// most, so that others find some. Cancel-safe.
+    /// Reserves memory for one statement with rows of up to `row_bytes`. `share` limits a group to half of the budget,
+    /// so that it cannot starve other groups. Cancel-safe.
     pub(in crate::origin::postgres) async fn take(&self, row_bytes: u64, share: &Share) -> Taken {
         if row_bytes <= SMALL_ROW {
             return Taken(None);
         }
         let units = (row_bytes * COPIES).div_ceil(UNIT);
         let half = (self.units / 2).max(1);
-        // One that needs more than there is waits until it is alone.
+        // A statement that exceeds the whole budget runs alone.
         let units = u32::try_from(units).unwrap_or(u32::MAX).min(self.units);
         let free = share
             .free
             .get_or_init(|| Arc::new(Semaphore::new(half as usize)));
         let own = Arc::clone(free).acquire_many_owned(units.min(half)).await;
         let of_all = Arc::clone(&self.all).acquire_many_owned(units).await;
-        // Never closed, so that both are there.
+        // The semaphores are never closed, so both acquisitions succeed.
         Taken(own.ok().zip(of_all.ok()))
     }
 }
 
-/// The room that a statement takes until this is dropped.
+/// A memory reservation, released when dropped.
 pub(in crate::origin::postgres) struct Taken(
     #[expect(dead_code, reason = "it is held, and nothing is asked of it")]
     Option<(OwnedSemaphorePermit, OwnedSemaphorePermit)>,
 );
 
-/// The part of a group, and how long its rows are expected to be.
+/// A group's share of the budget, and its expected row size.
 #[derive(Default)]
 pub(in crate::origin::postgres) struct Share {
     free: std::sync::OnceLock<Arc<Semaphore>>,
@@ -69,23 +68,23 @@ pub(in crate::origin::postgres) struct Share {
     expected: AtomicU64,
 }
 
-/// What a statement has shown of the lengths of rows.
+/// The row size statistics of one statement.
 #[derive(Clone, Copy, Debug, Default)]
 pub(in crate::origin::postgres) struct Lengths {
-    /// Rows that were read, and the longest of them.
+    /// The count and maximum size of the rows that were read.
     pub(in crate::origin::postgres) read: (usize, u64),
-    /// Rows that were too long for the statement, and the longest of them.
+    /// The count and maximum size of the rows that exceeded the statement's limit.
     pub(in crate::origin::postgres) too_long: (usize, u64),
 }
 
 impl Share {
-    /// Returns how long the rows may be that the next statement reads.
+    /// The row size limit for the next statement.
     pub(in crate::origin::postgres) fn expected(&self) -> u64 {
         self.expected.load(Ordering::Relaxed).max(SMALL_ROW)
     }
 
-    /// Learns from a statement. Where at least half of the rows were too long, the next one has room for them; where
-    /// all are far shorter, it has less. A long row now and then is read by a statement of its own.
+    /// Adapts the limit: raises it if at least half of the rows exceeded it, and halves it if all rows were much
+    /// smaller. An occasional large row is read by a separate statement.
     pub(in crate::origin::postgres) fn learn(&self, lengths: Lengths) {
         let expected = self.expected();
         let ((read, longest_read), (too_long, longest)) = (lengths.read, lengths.too_long);

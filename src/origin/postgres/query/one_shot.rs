@@ -1,7 +1,7 @@
-//! Runs statements that are prepared for one run: whatever they leave at the server ends with them.
+//! Runs unnamed statements, which leave no state on the server.
 //!
-//! PostgreSQL plans such a statement for the parameters that it has. Where a session is everybody's, the statement is
-//! sent in one go with the beginning and the end of a transaction: that costs no further round trip.
+//! PostgreSQL plans such a statement for its actual parameters. Behind a pooler, it is pipelined with `BEGIN` and
+//! `COMMIT`, so the transaction costs no extra round trip.
 
 use std::future::{Future, poll_fn};
 use std::pin::{Pin, pin};
@@ -14,11 +14,11 @@ use tokio_postgres::{Error, Row, RowStream};
 
 use crate::origin::postgres::pool::connections::Connection;
 
-/// A parameter with its type. Types of results must be PostgreSQL's own, too: the driver looks up any other by a
-/// statement that stays.
+/// A parameter with its type. Result types must be built-in too, because the driver looks up any other type with a
+/// named prepared statement.
 pub(in crate::origin::postgres) type Parameter<'a> = (&'a (dyn ToSql + Sync), Type);
 
-/// A column as it came, whatever its type.
+/// The raw bytes of a column of any type.
 pub(in crate::origin::postgres) struct Raw<'a>(pub(in crate::origin::postgres) &'a [u8]);
 
 impl<'a> FromSql<'a> for Raw<'a> {
@@ -31,8 +31,8 @@ impl<'a> FromSql<'a> for Raw<'a> {
     }
 }
 
-/// The end of the transaction that a statement has for itself: to be awaited after its rows, and before anything else
-/// is sent. There is none in a session of our own.
+/// The pending `COMMIT` of a statement's transaction, if it has one. Await it after the rows, and before sending
+/// anything else.
 pub(in crate::origin::postgres) type End<'a> =
     Option<Pin<Box<dyn Future<Output = ()> + Send + 'a>>>;
 
@@ -44,7 +44,7 @@ pub(in crate::origin::postgres) async fn over(end: End<'_>) {
 }
 
 impl Connection {
-    /// Runs `work` so that what it sends does not land inside the transaction of another task on this connection.
+    /// Runs `work` so that its requests are not interleaved with another task's transaction on this connection.
     pub(super) async fn between_transactions<F: Future>(&self, mut work: Pin<&mut F>) -> F::Output {
         poll_fn(|context| {
             let _sending = self.sending.lock();
@@ -56,7 +56,7 @@ impl Connection {
     /// Runs a statement.
     ///
     /// # Errors
-    /// What the driver says. Further errors may follow the first rows.
+    /// Returns the driver's error. The row stream can also fail later.
     pub(in crate::origin::postgres) async fn ask<'a>(
         &'a self,
         text: &'a str,
@@ -76,7 +76,7 @@ impl Connection {
     /// Runs a statement in a transaction that begins with `begin`.
     ///
     /// # Errors
-    /// Those of [`Self::ask`].
+    /// See [`Self::ask`].
     pub(super) async fn ask_after<'a>(
         &'a self,
         begin: &str,
@@ -88,7 +88,7 @@ impl Connection {
         let parameters = parameters.iter().cloned();
         let mut asked = pin!(maybe_done(client.query_typed_raw(text, parameters)));
         let mut end = Box::pin(maybe_done(client.batch_execute("COMMIT")));
-        // Each is sent when it is first polled: all three before anything is awaited.
+        // A request is sent on its first poll, so poll all three before awaiting any.
         poll_fn(|context| {
             let _sending = self.sending.lock();
             let _sent = begun.as_mut().poll(context);
@@ -110,10 +110,10 @@ impl Connection {
         }
     }
 
-    /// Runs a statement, and returns all its rows: for those that have few.
+    /// Runs a statement and collects its rows. Intended for small results.
     ///
     /// # Errors
-    /// Those of [`Self::ask`].
+    /// See [`Self::ask`].
     pub(in crate::origin::postgres) async fn rows(
         &self,
         text: &str,
@@ -122,10 +122,10 @@ impl Connection {
         collected(self.ask(text, parameters).await?).await
     }
 
-    /// The same in a transaction that begins with `begin`.
+    /// Like [`Self::rows`], in a transaction that begins with `begin`.
     ///
     /// # Errors
-    /// Those of [`Self::ask`].
+    /// See [`Self::ask`].
     pub(in crate::origin::postgres) async fn rows_after(
         &self,
         begin: &str,
@@ -136,10 +136,7 @@ impl Connection {
     }
 }
 
-/// Returns all rows of a statement.
-///
-/// # Errors
-/// What the driver says.
+/// Collects a statement's rows, and waits for the end of its transaction.
 async fn collected((rows, end): (RowStream, End<'_>)) -> Result<Vec<Row>, Error> {
     let rows = rows.try_collect().await;
     over(end).await;

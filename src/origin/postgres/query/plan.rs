@@ -1,7 +1,7 @@
-//! From a group's source to the statement that loads it, checked against the database's catalog.
+//! Builds a group's load statement from its source, and validates it against the catalog.
 //!
-//! What runs is the source's statement as a subquery: PostgreSQL then writes the value as text, and refuses a statement
-//! that is not a SELECT. Nothing that is asked for a plan leaves a trace at the server.
+//! The source's statement is wrapped as a subquery, so that PostgreSQL converts the value to text and rejects anything
+//! but a SELECT. Planning leaves no state on the server.
 
 use postgres_types::{ToSql, Type};
 
@@ -18,26 +18,25 @@ use crate::topology::model::group::{GroupSpec, Source};
 use crate::topology::model::keys::{KeyFormat, KeyType};
 use crate::topology::model::names::TableName;
 
-/// How a group is loaded.
+/// A group's load statement and its properties.
 #[derive(Debug, PartialEq, Eq)]
 pub(in crate::origin::postgres) struct Plan {
-    /// The statement. Its parameters are the arrays of keys and the most bytes of a value; its columns are the key as text;
-    /// the value, which is NULL if it is longer; the number of the value's own type, for a cast would hide that it has
-    /// changed, and bytes would be served as their text; and the value's length.
+    /// The SQL text. Its parameters are the key arrays and the value size limit. It returns the key as text, the value
+    /// (NULL if over the limit), the OID of the value's type, and the value's length. The OID reveals a type change
+    /// that the cast would hide, after which `bytea` could be served in its text form.
     pub(in crate::origin::postgres) text: String,
-    /// What keys are: the type of each part.
+    /// The format of each key part.
     pub(in crate::origin::postgres) key_types: Vec<KeyFormat>,
-    /// The number of the value's own type.
+    /// The OID of the value's type.
     pub(in crate::origin::postgres) value_type: u32,
     /// The table has no index that begins with the key column.
     pub(in crate::origin::postgres) lacks_index: bool,
-    /// There is at most one row for each key. Where that is not known, the rows of one key follow each other.
+    /// Each key is known to have at most one row. Otherwise the result is sorted by key.
     pub(in crate::origin::postgres) is_unique: bool,
     /// A table's key columns treat only identical strings as equal; otherwise only the stored spelling is served. True
     /// for a query.
     pub(in crate::origin::postgres) is_exact: bool,
-    /// PostgreSQL is to plan the statement for the keys of each load: only then it leaves out the partitions that
-    /// have none of them.
+    /// The statement needs a custom plan for each load, so that PostgreSQL can prune partitions by the keys.
     pub(in crate::origin::postgres) is_planned_anew: bool,
     /// A key's result can depend on the other keys, so each statement must have one key.
     pub(in crate::origin::postgres) is_batch_dependent: bool,
@@ -51,7 +50,7 @@ impl Plan {
     /// Makes the plan of a group on `connection`.
     ///
     /// # Errors
-    /// What is wrong with the table, the columns, the query or the role's rights; or that PostgreSQL cannot be asked.
+    /// The table, columns or query are invalid, the role lacks a privilege, or PostgreSQL is unavailable.
     pub(in crate::origin::postgres) async fn of_spec(
         connection: &Connection,
         spec: &GroupSpec,
@@ -78,13 +77,13 @@ impl Plan {
             } => Self::of_query(connection, statement, *key_type).await?,
         };
         let cast = made.value.value_cast()?;
-        // By bytes, so that no two keys count as the same.
+        // Sort bytewise, so that distinct keys never compare as equal.
         let order = match made.facts.is_unique {
             true => "",
             false => " ORDER BY q.k COLLATE \"C\"",
         };
-        // A comment at the end of the query ends with its line. With OFFSET 0 a value is made text once, and not
-        // once for each time that it is named outside.
+        // The newline ends a trailing comment in the query. OFFSET 0 makes PostgreSQL convert each value to text once,
+        // instead of once per outer reference.
         let bytes = array_types(&made.key_types).len() + 1;
         let text = format!(
             "SELECT q.k, CASE WHEN octet_length(q.t) <= ${bytes} THEN q.t END, q.y, octet_length(q.t) \
@@ -148,7 +147,7 @@ impl Plan {
         })
     }
 
-    /// Returns the statement's parameters: the arrays of keys, and the most bytes of a value.
+    /// Returns the statement's parameters: the key arrays and the value size limit.
     pub(in crate::origin::postgres) fn parameters<'a>(
         &self,
         arrays: &'a [Value],
@@ -160,7 +159,7 @@ impl Plan {
     }
 }
 
-/// What a plan is made of.
+/// A source's statement and its properties, before it is wrapped.
 struct Made {
     statement: String,
     key_types: Vec<KeyFormat>,
@@ -176,7 +175,7 @@ fn with_types<'a>(arrays: &'a [Value], key_types: &[KeyFormat]) -> Vec<Parameter
     arrays.zip(array_types(key_types)).collect()
 }
 
-/// The operator's statement stands alone, but not in another.
+/// Adds context to the error of a query that is valid by itself but not as a subquery.
 fn whole(error: LoadError) -> LoadError {
     match error.kind {
         LoadErrorKind::BadStatement if error.message.starts_with("PostgreSQL") => {
@@ -190,7 +189,7 @@ fn whole(error: LoadError) -> LoadError {
 }
 
 fn check_key(key: &Column, key_type: KeyType) -> Result<(), LoadError> {
-    // Integers are equal whatever their width is.
+    // Integer types of any width are compatible.
     let matches = |own: KeyType| own == key_type || (own.is_integer() && key_type.is_integer());
     if key.key_type().is_some_and(matches) {
         return Ok(());

@@ -1,4 +1,4 @@
-//! Keeps each group's plan, and makes a new one when it is missing or outdated.
+//! Caches each group's plan, and rebuilds it when it is missing or outdated.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -16,7 +16,7 @@ use crate::topology::model::group::{Group, Source};
 /// The lane of the schema watch, which waits behind no group's statements. No group has this id.
 const SCHEMA_WATCH: GroupId = GroupId(u32::MAX - 1);
 
-/// A plan, and what it was made from.
+/// A plan, with the inputs that determine whether it is still valid.
 pub(in crate::origin::postgres) struct CachedPlan {
     plan: Arc<Plan>,
     source: Source,
@@ -107,12 +107,12 @@ impl Shared {
         Ok(watched.into_iter().map(|(group, _)| group).collect())
     }
 
-    /// Forgets a plan that the database no longer accepts: a table was changed or replaced.
+    /// Invalidates a plan that the database no longer accepts, because a table was changed or replaced.
     pub(in crate::origin::postgres) async fn forget(&self, group: GroupId) {
         *self.plan_of(group).made.lock().await = None;
     }
 
-    /// Makes the plan anew, for which the role needs its rights.
+    /// Rebuilds the plan, which also checks the role's privileges.
     pub(in crate::origin::postgres) async fn check(&self, group: &Group) -> Result<(), LoadError> {
         let plan = self
             .make(&self.primary, group, self.primary.deadline())
@@ -121,7 +121,7 @@ impl Shared {
         let plan = match plan {
             Ok(plan) => plan,
             Err(error) => {
-                // A database that is away has not changed its tables.
+                // An outage does not invalidate the plan.
                 if error.kind == LoadErrorKind::BadStatement {
                     *slot.made.lock().await = None;
                     slot.warnings.lock().clear();
@@ -135,7 +135,7 @@ impl Shared {
     }
 }
 
-/// Keeps a plan that was made, and logs once what an operator should know of it.
+/// Stores a new plan, and logs each of its warnings once.
 fn keep(slot: &PlanOf, made: &mut Option<CachedPlan>, group: &Group, cached: CachedPlan) {
     let plan = &cached.plan;
     slot.key_types.lock().learn(&group.spec.source, plan);

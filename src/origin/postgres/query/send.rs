@@ -1,4 +1,4 @@
-//! One statement of a load: on which server and connection it runs, and what becomes of its rows.
+//! Sends one statement of a load: acquires memory and a connection, retries failures, and delivers the rows.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,14 +20,13 @@ use crate::origin::postgres::replica::Replica;
 use crate::ownership::fences::Need;
 use crate::topology::model::group::Group;
 
-/// How many bytes of values are handed on before other tasks have a turn: they are copied.
+/// The value bytes delivered between yields to the runtime, because delivery copies them.
 const LANDED_AT_ONCE: usize = 256 << 10;
 
-/// A connection keeps the buffer of its longest row, which may be twice its length. It is closed after a row above
-/// this.
+/// A connection is closed after a row above this size, because it retains a buffer of up to twice its largest row.
 const BUFFER_KEPT: u64 = 4 << 20;
 
-/// Where a statement runs.
+/// The server on which a statement runs.
 #[derive(Clone)]
 pub(in crate::origin::postgres) enum On {
     Primary,
@@ -52,9 +51,9 @@ pub(in crate::origin::postgres) struct Request<'a, 'keys, 'land> {
     pub(super) deadline: Instant,
 }
 
-/// What a statement has answered, beside the rows that were handed on.
+/// The result of a statement, apart from the rows already delivered.
 pub(in crate::origin::postgres) struct Answered {
-    /// Keys whose rows were too long for it, and their lengths.
+    /// The numbers and sizes of the keys whose rows exceeded the statement's limit.
     pub(in crate::origin::postgres) too_long: Vec<(usize, u64)>,
     pub(in crate::origin::postgres) lengths: Lengths,
 }
@@ -74,7 +73,7 @@ impl On {
         }
     }
 
-    /// Waits until the server may not be asked any more.
+    /// Waits until the server is excluded from reads.
     async fn is_out(&self) {
         match self {
             Self::Primary => std::future::pending().await,
@@ -85,15 +84,15 @@ impl On {
 }
 
 impl Shared {
-    /// Sends one statement. On the primary it is retried while a lock blocks it, and once more, on another connection,
-    /// if it fails because of the one that it was sent on: it only reads, and an idle connection may be dead unnoticed.
+    /// Sends one statement. On the primary, it is retried while a lock blocks it, and once on another connection after
+    /// a connection failure: the statement is read-only, and an idle connection may have died undetected.
     pub(in crate::origin::postgres) async fn ask(
         self: &Arc<Self>,
         request: &Request<'_, '_, '_>,
     ) -> Result<Answered, Failure> {
         let group = request.group.id;
         if !matches!(request.on, On::Primary) {
-            // What a replica cannot do is asked of the primary.
+            // No retries on a replica: the caller falls back to the primary.
             return self.send(request, Lane::Group(group)).await;
         }
         let attempt = |lane| async move {
@@ -112,8 +111,8 @@ impl Shared {
             .await
     }
 
-    /// One statement, in a task of its own: if the caller leaves, its seat stays taken until the
-    /// database is done with the statement, and nothing more is sent on that connection.
+    /// Runs one statement in a separate task. If the caller is cancelled, the task holds the slot until the server has
+    /// finished, and the connection accepts no further statements.
     async fn send(
         self: &Arc<Self>,
         request: &Request<'_, '_, '_>,
@@ -130,7 +129,7 @@ impl Shared {
         } = request;
         // An earlier attempt may have returned some rows.
         let keys = &asked.left(landing, request.keys)[..];
-        // In this order everywhere: whoever has a seat waits for no room.
+        // Always reserve memory first, so that no statement holds a slot while it waits for memory.
         let slot = self.plan_of(group.id);
         let seated = async {
             let room = self.room.take(max_row, &slot.share).await;
@@ -160,7 +159,7 @@ impl Shared {
                     }
                 }
             };
-            // A server that ends a session says so a moment before it closes the connection.
+            // A fatal error arrives shortly before the server closes the connection.
             let is_ended = match &ended {
                 Some(Ok(longest)) => *longest > BUFFER_KEPT,
                 Some(Err(failure)) => failure.is_lost,
@@ -172,7 +171,7 @@ impl Shared {
             if seat.give_up_if_over() || is_ended {
                 seat.condemn();
             }
-            // Before the caller hears of it, so that its next statement finds the seat free.
+            // Release the slot before the caller resumes, so that its next statement can use it.
             drop(seat);
             ended
         });
@@ -204,7 +203,7 @@ fn out() -> LoadError {
     LoadError::new(LoadErrorKind::Unavailable, message)
 }
 
-/// Hands on what a statement says of its keys, until it has no more to say.
+/// Delivers a statement's rows until the channel closes, and collects their sizes.
 async fn hear(
     mut rows: mpsc::Receiver<(usize, Told)>,
     (asked, landing): (&Asked, &Landing<'_, '_>),
@@ -228,7 +227,7 @@ async fn hear(
                 }
             }
             Told::TooLong(bytes) => {
-                // What is never read needs no room.
+                // A value above the maximum is never read, so it must not raise the expected row size.
                 if bytes <= max_value {
                     lengths.too_long = longer(lengths.too_long, bytes);
                 }
@@ -239,7 +238,7 @@ async fn hear(
     Answered { too_long, lengths }
 }
 
-/// One row more, of this length.
+/// Adds a row to a count and a maximum size.
 fn longer((rows, longest): (usize, u64), bytes: u64) -> (usize, u64) {
     (rows + 1, longest.max(bytes))
 }

@@ -1,4 +1,4 @@
-//! Running a group's statement: an array of keys goes out, rows of key and value come back, one by one.
+//! Executes a group's statement for an array of keys, and streams the resulting rows.
 
 use std::collections::HashMap;
 use std::pin::pin;
@@ -21,21 +21,20 @@ use crate::origin::postgres::pool::session::with_lock_timeout;
 use crate::origin::postgres::replica::replayed;
 use crate::ownership::fences::Need;
 
-/// How many rows beyond the first one of its key are read. A statement that has more is given up with its connection:
-/// there may be millions.
+/// The maximum number of duplicate or unrequested rows. Beyond it, the statement is abandoned and its connection
+/// closed, because there may be millions more.
 const SURPLUS_MAX: usize = 1_000;
 
-/// What a statement says of one key.
+/// A statement's result for one key.
 #[derive(Debug)]
 pub(in crate::origin::postgres) enum Told {
-    /// Its row.
     Row(Row),
-    /// Its value is longer than was asked for: it has so many bytes.
+    /// The size of a value that exceeds the statement's limit.
     TooLong(u64),
 }
 
 impl Told {
-    /// How many bytes of the value came.
+    /// The number of value bytes received.
     fn bytes(&self) -> u64 {
         match self {
             Self::Row(Ok(Some(value))) => value.len() as u64,
@@ -44,12 +43,12 @@ impl Told {
     }
 }
 
-/// Tells `rows` of each of `keys`, which differ and were checked, by its place: of all whose rows there are, as soon
-/// as they come. On a replica, only if it meets `needs`. Values of more than `max_bytes` stay where they are. Goes on if nobody listens any more. Returns the
-/// length of the longest value that came.
+/// Runs the statement for `keys`, which must be distinct and valid, and sends each result to `rows` with its key's
+/// index. A replica must satisfy `needs`. Values above `max_bytes` are not transferred. Continues if the receiver is
+/// dropped. Returns the size of the largest value received.
 ///
 /// # Errors
-/// What PostgreSQL says of the statement, or what is wrong with the rows that it returns.
+/// The statement failed, or returned invalid rows.
 pub(in crate::origin::postgres) async fn run(
     connection: &Connection,
     plan: &Plan,
@@ -97,8 +96,8 @@ async fn check_fence(connection: &Connection, needs: &[Need]) -> Result<(), Fail
     Err(Failure::of_server(error))
 }
 
-/// Sends the statement: prepared once for each connection, unless it is to be planned for its keys or the session is
-/// everybody's.
+/// Sends the statement. It is prepared once per connection, unless it needs a custom plan or its own transaction, as it
+/// does behind a pooler.
 async fn begin<'a>(
     connection: &'a Connection,
     plan: &'a Plan,
@@ -125,14 +124,14 @@ async fn begin<'a>(
     unreachable!("the second round returns")
 }
 
-/// Sorts the rows of one statement out.
+/// Matches the rows of one statement to its keys.
 struct Reading<'a> {
     plan: &'a Plan,
     keys: &'a [Bytes],
     places: HashMap<&'a [u8], usize>,
     /// The keys that have a row.
     has_row: Vec<bool>,
-    /// The key of the last row, and the row unless it is told.
+    /// The key index of the previous row, and its result if that has not been sent yet.
     last: Option<(usize, Option<Told>)>,
     surplus: usize,
     longest: u64,
@@ -152,11 +151,10 @@ impl<'a> Reading<'a> {
         }
     }
 
-    /// Tells of the rows as they come. Where there may be several of one key they follow each other: then one is told
-    /// once the next has come.
+    /// Sends the rows as they arrive. If keys may be duplicated, the result is sorted, and each row is held back until
+    /// the next one arrives.
     ///
-    /// Reads to the end, unless there are far too many: what is left on a connection is in the way of the next
-    /// statement.
+    /// Reads to the end unless there are too many surplus rows, because unread rows block the next statement.
     async fn all(
         &mut self,
         connection: &Connection,
@@ -172,10 +170,10 @@ impl<'a> Reading<'a> {
             };
             connection.heard();
             match self.take(&tuple) {
-                // Whoever asked may have left: then nobody hears it.
+                // The receiver may have been dropped.
                 Ok(Some(told)) => drop(rows.send(told).await),
                 Ok(None) => {}
-                // One that speaks of the statement goes before one that speaks of a row.
+                // A statement failure takes precedence over a row failure.
                 Err(failure) if failure.scope == Scope::Statement => wrong = Some(failure),
                 Err(failure) => wrong = wrong.or(Some(failure)),
             }
@@ -190,7 +188,7 @@ impl<'a> Reading<'a> {
         wrong.map_or(Ok(self.longest), Err)
     }
 
-    /// Takes a row in. Returns what is known for sure after it.
+    /// Processes one row, and returns any result that is now final.
     fn take(&mut self, tuple: &Tuple) -> Result<Option<(usize, Told)>, Failure> {
         if cell::<u32>(tuple, 2)? != Some(self.plan.value_type) {
             let message = "the type of the value column has changed";
@@ -208,7 +206,7 @@ impl<'a> Reading<'a> {
         let is_first = !std::mem::replace(&mut self.has_row[place], true);
         if !is_first {
             self.surplus += 1;
-            // Of a table that has one row for each key, a second one is a mistake: the table has changed.
+            // A duplicate of a unique key means that the table has changed since planning.
             if self.plan.is_unique {
                 let message = "the table returned two rows for one key";
                 return Err(Failure::of_statement(bad_statement(message)));
@@ -234,7 +232,7 @@ fn several() -> LoadError {
     LoadError::new(LoadErrorKind::BadValue, message)
 }
 
-/// What a row says of its key: the value may be NULL by itself, or because it is too long.
+/// Decodes a row. The length column distinguishes a NULL value from one that exceeds the limit.
 fn told_of(tuple: &Tuple) -> Result<Told, Failure> {
     let value = cell::<Raw<'_>>(tuple, 1)?.map(|Raw(bytes)| Bytes::copy_from_slice(bytes));
     let bytes = cell::<i32>(tuple, 3)?;

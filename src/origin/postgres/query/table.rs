@@ -30,14 +30,14 @@ pub(super) struct TableStatement {
     pub(super) facts: Facts,
 }
 
-/// What the catalog says of a group's table and its key columns.
+/// Catalog properties of a group's table and its key columns.
 #[derive(Clone, Copy, Default)]
 pub(super) struct Facts {
     /// No index starts with a key column, so each load would read the whole table.
     pub(super) lacks_index: bool,
     /// There is at most one row for each key.
     pub(super) is_unique: bool,
-    /// The rows are in partitions, of which a load needs few.
+    /// The table is partitioned.
     pub(super) is_partitioned: bool,
     /// The key columns treat only identical strings as equal.
     pub(super) is_exact: bool,
@@ -47,7 +47,7 @@ impl Table<'_> {
     /// Checks the group against the catalog, and builds its statement.
     ///
     /// # Errors
-    /// What is wrong with the table, its columns or the role's privileges, or a lost connection.
+    /// The table or a column is invalid, the role lacks a privilege, or the connection was lost.
     pub(super) async fn statement(
         &self,
         connection: &Connection,
@@ -64,8 +64,8 @@ impl Table<'_> {
             let found = self.key_column(connection, index, column).await?;
             key_columns.push(self.as_declared(index, found, column)?);
         }
-        // A join prunes partitions at run time and returns the key as it was asked. Where neither is needed, the
-        // first form is a tenth faster.
+        // A join prunes partitions at run time and returns the key as it was requested. If neither is needed, the first
+        // form is about 10% faster.
         let text = match (&keys[..], &key_columns[..]) {
             ([key], [KeyColumn::BuiltIn(KeyFormat::Plain(_) | KeyFormat::Date)])
                 if !facts.is_partitioned && facts.is_exact =>
@@ -175,8 +175,8 @@ impl Table<'_> {
 
     /// Reads the table's indexes and collations, and checks that the names in a column list exist.
     async fn facts(&self, connection: &Connection) -> Result<Facts, LoadError> {
-        // Views and foreign tables have no indexes of their own, and those of a table say nothing of the tables that
-        // inherit from it. Servers before version 12 have no collisdeterministic.
+        // Views and foreign tables have no indexes, and a table's indexes do not cover its inheritance children.
+        // Servers before version 12 have no collisdeterministic.
         const TEXT: &str = "SELECT c.relkind IN ('r', 'p', 'm') \
                AND NOT coalesce(bool_or(i.indkey[0] = ANY (k.numbers)), false), \
              coalesce(bool_or(i.indisunique AND i.indimmediate AND (i.indkey::int2[])[0:i.indnkeyatts - 1] <@ k.numbers), false) \

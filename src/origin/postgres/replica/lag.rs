@@ -1,4 +1,4 @@
-//! How far a replica lags, by the primary's log and not by a clock: an idle primary writes nothing to replay.
+//! Measures replica lag against the primary's WAL positions. Replay timestamps would show lag on an idle primary.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -7,10 +7,10 @@ use tokio::time::Instant;
 
 use crate::ownership::fences::Position;
 
-/// Looks at the primary that are remembered: one a second, so that an hour is.
+/// The maximum number of samples, which covers at least an hour.
 const SAMPLES_MAX: usize = 3_600;
 
-/// Looks in between are not remembered.
+/// The minimum interval between stored samples.
 const SAMPLED_EVERY: Duration = Duration::from_secs(1);
 
 /// The primary's flush positions, and when they were read.
@@ -21,13 +21,14 @@ pub(super) struct Ends {
 }
 
 impl Ends {
-    /// The log ended at `end` a moment after `at`. Another timeline may begin before the end of the last one.
+    /// Records the flush position `end`, read just after `at`. A timeline change clears the history, because the new
+    /// timeline can start at a lower LSN.
     pub(super) fn seen(&mut self, at: Instant, end: Position) {
         if std::mem::replace(&mut self.timeline, end.timeline) != end.timeline {
             self.ends.clear();
         }
         let lsn = end.lsn;
-        // Where nothing is written, the first moment is remembered.
+        // If the position has not advanced, keep its earliest sample.
         let is_new =
             |(last_at, last): &(Instant, u64)| *last < lsn && at - *last_at >= SAMPLED_EVERY;
         if self.ends.back().is_none_or(is_new) {
@@ -38,7 +39,7 @@ impl Ends {
         }
     }
 
-    /// Returns how long ago the log was longer than a replica's, which ends at `replayed`; zero if it never was.
+    /// Returns the time since the primary's WAL first exceeded `replayed`, or zero if it has not.
     pub(super) fn lag(&self, replayed: u64, now: Instant) -> Duration {
         let first_missed = self.ends.partition_point(|(_, lsn)| *lsn <= replayed);
         let missed = self.ends.get(first_missed);

@@ -74,7 +74,7 @@ impl PrimaryWal {
     }
 }
 
-/// What successive samples have shown about one replica.
+/// One replica's divergence state, derived from successive samples.
 #[derive(Debug, Default)]
 pub(super) struct Lineage {
     /// The end of the replica's WAL when it was ahead of the primary.

@@ -1,7 +1,7 @@
-//! The replicas of a database: which of them may be read, and how far they are.
+//! Monitors the health and replay position of read replicas, and selects one for each load.
 //!
-//! Each is looked at once a second. One that does not answer, lacks the primary's data, or lags for too long is not read
-//! until it is well again; its statements under way are asked of the primary instead.
+//! Each replica is polled once a second. One that is unresponsive, lacks the primary's data or lags too far is excluded
+//! until it recovers, and its in-flight statements are retried on the primary.
 
 mod fallback;
 mod lag;
@@ -35,28 +35,28 @@ use crate::metrics::Registry;
 use crate::ownership::fences::{Need, Position};
 use crate::topology::model::databases::History;
 
-/// How long a replica may take to say how far it is.
+/// The timeout for a replica's WAL position query.
 const PATIENCE: Duration = Duration::from_millis(500);
 
-/// The same for the primary, and for a replica when the question may need a login.
+/// The timeout for the primary's query, and for a replica's if it may need a login.
 const LOGIN_PATIENCE: Duration = Duration::from_secs(2);
 
-/// The longest and the shortest pause between two looks: the latter while keys wait for a replica to go on.
+/// The maximum and minimum poll intervals. The minimum applies while a replica is behind the fences of requested keys.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 const LOOK_AGAIN: Duration = Duration::from_millis(100);
 
-/// How many statements in a row may fail on a replica before it is left out until the next look.
+/// The number of connection failures after which a replica is excluded until the next poll.
 const FAILURES_MAX: u32 = 3;
 
-/// A replica.
+/// A read replica and its monitored state.
 pub(super) struct Replica {
     pub(super) server: Server,
     seen: Mutex<Seen>,
-    /// Whether it may be read. Statements under way are given up when it no longer may.
+    /// Whether the replica may be read. In-flight statements are abandoned when this becomes false.
     is_in: watch::Sender<bool>,
     /// The same for unfenced reads while the primary is unreachable.
     is_fallback: watch::Sender<bool>,
-    /// Whether it is read, and its lag.
+    /// The gauges for readability and lag.
     gauges: OnceLock<[Gauge; 2]>,
 }
 
@@ -66,11 +66,11 @@ struct Seen {
     sample: Option<(ReplicaWal, Instant)>,
     lineage: Lineage,
     eligibility: Eligibility,
-    /// When it was last found fit for unfenced reads.
+    /// When the replica was last eligible for unfenced reads.
     fallback_at: Option<Instant>,
-    /// Statements that failed since the last look.
+    /// Connection failures since the last poll.
     failures: u32,
-    /// Why it is not read, if that was told.
+    /// The logged reason for excluding the replica.
     why: Option<String>,
 }
 
@@ -79,18 +79,18 @@ pub(super) struct Replicas {
     all: Vec<Arc<Replica>>,
     max_lag: Duration,
     ends: Mutex<Ends>,
-    /// A key was asked of the primary that a replica may answer once it has gone on.
+    /// Triggers an early poll when a key goes to the primary because the replicas are behind its fence.
     behind: Notify,
-    /// The primary, as it was last seen.
+    /// The last sample of the primary.
     primary: Mutex<Option<PrimaryWal>>,
     reachability: Mutex<Reachability>,
 }
 
 impl Replicas {
-    /// Those of `section`. None is read before it was looked at.
+    /// Creates the replicas in `section`. Each is excluded until its first successful poll.
     ///
     /// # Errors
-    /// What is wrong with a URL or a file.
+    /// A URL or a file is invalid.
     pub(super) fn open(
         section: &config::Origin,
         name: &str,
@@ -128,7 +128,6 @@ impl Replicas {
         })
     }
 
-    /// The servers of all of them.
     pub(super) fn servers(&self) -> impl Iterator<Item = &Server> {
         self.all.iter().map(|replica| &replica.server)
     }
@@ -137,7 +136,7 @@ impl Replicas {
         self.all.is_empty()
     }
 
-    /// Begins to show them.
+    /// Registers the replicas' metrics.
     pub(super) fn register(&self, registry: &Registry) {
         for replica in &self.all {
             replica.server.register(registry);
@@ -152,7 +151,7 @@ impl Replicas {
         }
     }
 
-    /// Returns each with the reason why it is not read, if it is not.
+    /// Returns each replica's name, with the reason if it is excluded.
     pub(super) fn states(&self) -> Vec<(String, Result<(), String>)> {
         let state = |replica: &Arc<Replica>| {
             let why = replica.seen.lock().why.clone();
@@ -163,8 +162,8 @@ impl Replicas {
         self.all.iter().map(state).collect()
     }
 
-    /// Chooses a replica that was seen to meet at least one of `needs`: of two at random the one with fewer statements
-    /// in flight ("The Power of Two Choices in Randomized Load Balancing", Mitzenmacher, 2001).
+    /// Chooses a replica that satisfies at least one of `needs`: the less loaded of two random candidates ("The Power
+    /// of Two Choices in Randomized Load Balancing", Mitzenmacher, 2001).
     pub(super) fn choose(&self, needs: &[Need]) -> Option<Arc<Replica>> {
         let is_meant = |replica: &&Arc<Replica>| {
             let replayed = replica.replayed();
@@ -177,41 +176,41 @@ impl Replicas {
         chosen.cloned()
     }
 
-    /// Allows `most` connections to each from now on.
+    /// Sets the connection limit of each replica.
     pub(super) fn allow(&self, most: usize) {
         for replica in &self.all {
             replica.server.allow(most);
         }
     }
 
-    /// Waits until there are no more connections to any than there may be. Cancel-safe.
+    /// Waits until every replica's connections are within the limit. Cancel-safe.
     pub(super) async fn are_kept(&self) {
         for replica in &self.all {
             replica.server.connections.places.are_kept().await;
         }
     }
 
-    /// Looks after idle connections to replicas.
+    /// Performs pool maintenance for each replica.
     pub(super) async fn tend(&self) {
         for replica in &self.all {
-            // Whether one is there the next look says.
+            // The next poll reports an unavailable replica.
             let _tended = replica.server.tend().await;
         }
     }
 
-    /// Notes that keys wait for a replica to go on, if they wait for that and not for the primary's word.
+    /// Triggers an early poll if a replica could satisfy any of `needs` by replaying more WAL.
     pub(super) fn wait_for(&self, mut needs: impl Iterator<Item = Need>) {
         if needs.any(|need| need != Need::Primary) {
             self.look_soon();
         }
     }
 
-    /// Shortens the pause before the next look.
+    /// Shortens the delay before the next poll.
     pub(super) fn look_soon(&self) {
         self.behind.notify_one();
     }
 
-    /// Looks at the primary and at all replicas, each for a moment at most, and waits until it is time for the next look.
+    /// Polls the primary and all replicas, each with a timeout, and then waits until the next poll is due.
     pub(super) async fn watch(&self, primary: &Server) {
         self.look(primary).await;
         sleep(LOOK_AGAIN).await;
@@ -261,7 +260,7 @@ impl Replicas {
     /// position without having the primary's data.
     ///
     /// # Errors
-    /// The primary does not answer, or is a former primary.
+    /// The primary does not respond, or is a former primary.
     pub(super) async fn position(&self, primary: &Server) -> Result<(i64, Position), LoadError> {
         let at = Instant::now();
         let previous = self.primary.lock().clone();
@@ -337,11 +336,11 @@ fn misconfiguration(replica: &Replica, is_duplicate: bool) -> Option<&'static st
     is_duplicate.then_some("another replica URL points to the same server")
 }
 
-/// Why an address of several replicas is not read.
+/// The reason for excluding a load-balanced address.
 const ANYWHERE: &str = "the address is a reader endpoint, so each connection may reach a different replica: \
     list each replica by its own address";
 
-/// Whether this is a reader endpoint, as AWS names those of its clusters.
+/// Whether the host name has the form of an AWS cluster's reader endpoint.
 fn leads_anywhere(place: &str) -> bool {
     place.contains(".cluster-ro-")
 }
@@ -389,7 +388,7 @@ impl Replica {
         })
     }
 
-    /// Excludes the replica for the reason `why`, or takes it into use if there is none.
+    /// Excludes the replica for the reason `why`, or enables it if there is none.
     fn note(&self, seen: &mut Seen, why: Option<String>) {
         let server = &self.server.name;
         seen.failures = 0;
@@ -412,7 +411,7 @@ impl Replica {
             .send_if_modified(|known| std::mem::replace(known, is_in) != is_in);
     }
 
-    /// Notes that a connection was lost or refused here. After a few it is left out until it was looked at.
+    /// Records a lost or refused connection. Repeated failures exclude the replica until the next poll.
     pub(super) fn failed(&self) {
         let mut seen = self.seen.lock();
         seen.failures += 1;
@@ -421,14 +420,14 @@ impl Replica {
         }
     }
 
-    /// Waits until it may not be read any more.
+    /// Waits until the replica is excluded.
     pub(super) async fn is_out(&self) {
         let mut is_in = self.is_in.subscribe();
-        // The sender is ours, so that it is there.
+        // Cannot fail: the sender lives as long as `self`.
         let _out = is_in.wait_for(|is_in| !*is_in).await;
     }
 
-    /// Returns how far it was when it was last looked at.
+    /// The replay position at the last poll.
     pub(super) fn replayed(&self) -> Position {
         let seen = self.seen.lock();
         let sample = seen.sample.as_ref();
@@ -436,7 +435,7 @@ impl Replica {
     }
 }
 
-/// Returns how far a replica has replayed. Whatever `connection` reads later is at least that recent.
+/// Queries a replica's replay position. Later reads on `connection` are at least that recent.
 pub(super) async fn replayed(connection: &Connection) -> Result<Position, LoadError> {
     Ok(wal::replica(connection).await?.replayed)
 }

@@ -18,7 +18,7 @@ impl Replicas {
     /// Reads the primary's WAL position, and records what the attempt shows about its reachability.
     ///
     /// # Errors
-    /// The primary does not answer, or is a former primary.
+    /// The primary does not respond, or is a former primary.
     pub(super) async fn sample_primary(&self, primary: &Server) -> Result<PrimaryWal, LoadError> {
         let (started, limit) = (Instant::now(), primary.answer_timeout(LOGIN_PATIENCE));
         // A starting node delays its own logins, and a shared connection delays the query behind loads.

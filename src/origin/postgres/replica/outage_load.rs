@@ -17,10 +17,10 @@ use crate::origin::postgres::query::load::Routing;
 use crate::origin::{FallbackLoad, LandMarked, Row};
 use crate::topology::model::group::Group;
 
-/// How often a load that waits for the primary has it probed, unless its silence limit calls for less.
+/// The maximum interval between probes of the primary while a load waits for it.
 const PROBE_INTERVAL: Duration = Duration::from_millis(100);
 
-/// How often a failed load looks for the result of a probe.
+/// The interval at which a failed load polls for the result of a probe.
 const RESULT_INTERVAL: Duration = Duration::from_millis(10);
 
 /// The silence after which old connections are closed. All groups share them, so a short deadline must not lower it.
@@ -29,7 +29,7 @@ const CLOSE_AFTER_SILENCE: Duration = Duration::from_secs(2);
 /// How long loads wait for a server after the last usable replica was lost. It may have been promoted.
 const RETRY_WINDOW: Duration = Duration::from_millis(2_500);
 
-/// The pause between their attempts.
+/// The interval between attempts within that window.
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Whether an unreachable server can cause this error.
@@ -133,7 +133,7 @@ impl Shared {
         }
     }
 
-    /// After a failed load, waits until the primary answers or proves unreachable. Returns when the outage began.
+    /// After a failed load, waits until the primary responds or proves unreachable. Returns when the outage began.
     async fn confirm_outage(self: &Arc<Self>, max_silence: Duration) -> Option<Instant> {
         let failed_at = Instant::now();
         loop {

@@ -22,7 +22,7 @@ impl ReplicaPause {
         self.next_probe = Some(now + PROBE_INTERVAL);
     }
 
-    /// Records that a replica answered a load.
+    /// Records that a replica served a load.
     pub(in crate::origin::postgres) fn end(&mut self) {
         self.next_probe = None;
     }

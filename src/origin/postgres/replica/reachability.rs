@@ -1,29 +1,29 @@
 //! Decides from WAL position queries whether the primary is unreachable. No I/O.
 //!
-//! These queries have a connection of their own and read no table, so a primary that is slow or locked still answers them.
+//! These queries use a dedicated connection and read no table, so a primary that is slow or locked still responds.
 
 use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// What one query has shown.
+/// The outcome of one query.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::origin::postgres) enum Contact {
     /// The primary responded, if only by rejecting the login.
     Answered,
     /// The query timed out, or no current primary could be connected to.
     Unreachable,
-    /// The query failed for another reason, such as a closed connection. The next one will tell.
+    /// The query failed for another reason, such as a closed connection.
     Inconclusive,
 }
 
-/// What the queries so far have shown.
+/// The primary's reachability, derived from the queries so far.
 #[derive(Clone, Copy, Debug, Default)]
 pub(in crate::origin::postgres) struct Reachability {
     /// The start of the oldest query since the last response.
     silent_since: Option<Instant>,
     is_unreachable: bool,
-    /// The start of the latest query that was answered.
+    /// The start of the latest query that received a response.
     answered: Option<Instant>,
 }
 
@@ -46,7 +46,7 @@ impl Reachability {
         }
     }
 
-    /// When the outage began, if a query has failed or has been unanswered for `max_silence`.
+    /// When the outage began, if a query has failed or has had no response for `max_silence`.
     pub(in crate::origin::postgres) fn outage(
         &self,
         now: Instant,
@@ -57,7 +57,7 @@ impl Reachability {
             .filter(|since| self.is_unreachable || is_over_limit(since))
     }
 
-    /// Whether a query that began at or after `since` was answered.
+    /// Whether a query that began at or after `since` received a response.
     pub(in crate::origin::postgres) fn has_answered(&self, since: Instant) -> bool {
         self.answered >= Some(since)
     }

@@ -11,7 +11,7 @@ use tokio_util::task::AbortOnDropHandle;
 use crate::origin::postgres::pool::dial::login_error::password_advice;
 use crate::origin::postgres::url::Place;
 
-/// For each host of the URL.
+/// The login timeout per host.
 const LOGIN_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A connection that closes when dropped.

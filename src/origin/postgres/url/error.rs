@@ -1,14 +1,14 @@
-//! What can be wrong with a URL. No error shows any part of it but the name of a parameter.
+//! URL parse errors. They never quote any part of the URL except a parameter name.
 
 pub(super) use crate::config::URL_PARAMETERS as PARAMETERS;
 
-/// A URL cannot be used as it is. Always the operator's to correct.
+/// An invalid or unsupported URL.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(in crate::origin::postgres) enum UrlError {
     /// Another scheme, or none.
     #[error("the URL must start with postgres:// or postgresql://")]
     Scheme,
-    /// An `@` that does not end the user's part, so a character before it was not escaped.
+    /// An `@` outside the userinfo, which indicates an unescaped character before it.
     #[error(
         "the URL may contain @ only before the host: in the user, password and parameters, use %40 for @, %2F \
          for /, %3F for ? and %3A for :"
@@ -17,7 +17,7 @@ pub(in crate::origin::postgres) enum UrlError {
     /// `%` without two hexadecimal digits, a zero byte, or text that is not UTF-8.
     #[error("{part} is not valid percent-encoded text: use %25 for %")]
     Encoding {
-        /// Which part of the URL.
+        /// The affected URL component.
         part: &'static str,
     },
     /// No host, or an empty one in the list.
@@ -26,23 +26,23 @@ pub(in crate::origin::postgres) enum UrlError {
     /// Brackets that do not enclose an address.
     #[error("host {number} in the URL is not a host name, an IP address or an [IPv6 address]")]
     BadHost {
-        /// Which one, counted from 1.
+        /// The host's position, counted from 1.
         number: usize,
     },
-    /// Not a port.
+    /// An invalid port number.
     #[error("the port of host {number} is not a number from 1 to 65535")]
     BadPort {
-        /// Which one, counted from 1.
+        /// The host's position, counted from 1.
         number: usize,
     },
-    /// Lists that do not fit together.
+    /// A list whose length differs from the number of hosts.
     #[error("{name} has {given} entries for {hosts} hosts")]
     Count {
         /// The parameter with the wrong number of entries.
         name: &'static str,
-        /// How many it has.
+        /// The number of entries.
         given: usize,
-        /// How many it should have.
+        /// The number of hosts.
         hosts: usize,
     },
     /// `password=` inside another part, which logs and the server's errors would show.
@@ -50,30 +50,30 @@ pub(in crate::origin::postgres) enum UrlError {
         "{part} in the URL contains password=: put ? before the first parameter and & between parameters"
     )]
     MisplacedPassword {
-        /// Which part of the URL.
+        /// The affected URL component.
         part: &'static str,
     },
     /// A parameter without a value.
     #[error("a URL parameter is missing its =")]
     NotPair,
-    /// A parameter that we do not know or cannot honour.
+    /// An unknown or unsupported parameter.
     #[error("unsupported URL parameter {name:?}; supported parameters: {}", PARAMETERS.join(", "))]
     Unknown {
         /// Its name, or `***` if it may be a part of the password.
         name: String,
     },
-    /// A parameter that is there twice, or as a part of the URL and as a parameter.
+    /// A parameter that is repeated, or that duplicates a URL component.
     #[error("the URL specifies {name} twice")]
     Twice {
         /// Its name.
         name: &'static str,
     },
-    /// A value that a parameter cannot have.
+    /// An invalid parameter value.
     #[error("{name} must be {expects}")]
     Value {
         /// The parameter.
         name: &'static str,
-        /// What it takes.
+        /// A description of the valid values.
         expects: &'static str,
     },
     /// `sslmode=allow`.
@@ -82,7 +82,7 @@ pub(in crate::origin::postgres) enum UrlError {
          encrypt when possible, or require, verify-ca or verify-full to always encrypt"
     )]
     Allow,
-    /// `sslrootcert` with a mode that believes everybody.
+    /// `sslrootcert` with a mode that does not verify certificates.
     #[error(
         "sslrootcert requires sslmode=require, verify-ca or verify-full: other modes do not verify the certificate"
     )]
@@ -93,10 +93,10 @@ pub(in crate::origin::postgres) enum UrlError {
          system's CAs"
     )]
     RootMissing,
-    /// The system's authorities certify anybody's server, so only its name distinguishes it.
+    /// The system CAs without host name verification. Anyone can obtain a certificate from a public CA.
     #[error("sslrootcert=system requires sslmode=verify-full")]
     SystemNeedsName,
-    /// A mode that demands TLS on a Unix socket, where PostgreSQL has none.
+    /// A mode that requires TLS on a Unix socket, where PostgreSQL does not support it.
     #[error("TLS is not available on a Unix socket: use sslmode=prefer or disable")]
     TlsOnSocket,
 }

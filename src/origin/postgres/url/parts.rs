@@ -1,22 +1,22 @@
-//! Takes a URL apart into decoded values by name. What the values mean is `url`'s business.
+//! Splits a URL into percent-decoded parameters, which `url` then interprets.
 
 use std::collections::BTreeMap;
 
 use super::error::{PARAMETERS, UrlError};
 
-/// PostgreSQL's port.
+/// PostgreSQL's default port.
 pub(super) const PORT: u16 = 5432;
 
-/// The values of a URL, whether they stood in front, in the middle or in its query.
+/// The parameters from a URL's userinfo, host list, path and query string.
 #[derive(Default)]
 pub(super) struct Parts {
     values: BTreeMap<&'static str, Vec<u8>>,
     hosts: Vec<String>,
-    /// One for each of `hosts`, or none if the URL has none in that place.
+    /// One per host, or empty if the host list specifies no port.
     ports: Vec<u16>,
 }
 
-/// Takes `url` apart. Every name is one of [`PARAMETERS`] and there once.
+/// Splits `url`. Each parameter must be in [`PARAMETERS`] and occur only once.
 pub(super) fn split(url: &str) -> Result<Parts, UrlError> {
     let rest = ["postgres://", "postgresql://"]
         .iter()
@@ -27,8 +27,8 @@ pub(super) fn split(url: &str) -> Result<Parts, UrlError> {
         Some((credentials, hosts)) => (Some(credentials), hosts),
         None => (None, authority),
     };
-    // Otherwise the rest of a password with an unescaped character would pass for hosts, a database
-    // or parameters, and be shown as such.
+    // Otherwise the rest of a password with an unescaped character would be parsed, and displayed, as a host, a
+    // database or a parameter.
     if hosts.contains('@') || tail.contains('@') {
         return Err(UrlError::StrayAt);
     }
@@ -57,19 +57,19 @@ pub(super) fn split(url: &str) -> Result<Parts, UrlError> {
 }
 
 impl Parts {
-    /// The value of `name` as text, once.
+    /// Removes and returns the value of `name` as text.
     pub(super) fn take(&mut self, name: &'static str) -> Result<Option<String>, UrlError> {
         self.take_bytes(name)
             .map(|value| text(value, name))
             .transpose()
     }
 
-    /// The value of `name` as it is, once.
+    /// Removes and returns the value of `name` as bytes.
     pub(super) fn take_bytes(&mut self, name: &str) -> Option<Vec<u8>> {
         self.values.remove(name)
     }
 
-    /// At least one host, and as many ports.
+    /// Removes and returns the hosts, of which there must be at least one, and a port for each.
     pub(super) fn take_hosts(&mut self) -> Result<(Vec<String>, Vec<u16>), UrlError> {
         let mut hosts = std::mem::take(&mut self.hosts);
         if let Some(list) = self.take("host")? {
@@ -167,7 +167,7 @@ impl Parts {
             self.ports
                 .push(port.map_or(Ok(PORT), |port| read_port(port, number))?);
         }
-        // Then `port=` may give them.
+        // Allow the `port` parameter to supply the ports.
         if !any_port {
             self.ports.clear();
         }
@@ -182,8 +182,8 @@ fn read_port(text: &str, number: usize) -> Result<u16, UrlError> {
     }
 }
 
-/// Decodes as strictly as libpq does: a `%` that begins no code is a mistake, not itself. A zero byte
-/// would end the text early in the server's eyes.
+/// Percent-decodes as strictly as libpq: an incomplete escape is an error. So is NUL, at which the server would
+/// truncate the value.
 fn decode(encoded: &str, part: &'static str) -> Result<Vec<u8>, UrlError> {
     let mut codes = encoded.split('%');
     codes.next();

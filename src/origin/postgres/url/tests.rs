@@ -1,4 +1,4 @@
-//! What a URL means, parameter by parameter, and what none may say of its password.
+//! Tests for URL parameters, and for keeping credentials out of errors.
 
 use super::*;
 

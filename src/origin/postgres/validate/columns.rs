@@ -1,4 +1,4 @@
-//! The types of the key and the value that a statement returns, found out without running it.
+//! Determines the key and value types of a statement without executing it.
 
 use postgres_types::{Kind, Type};
 use tokio_postgres::Row;
@@ -13,16 +13,16 @@ use crate::topology::model::keys::KeyType;
 /// The type of a column.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(in crate::origin::postgres) struct Column {
-    /// The type's own number in its database: a type that is made anew has another.
+    /// The type's OID, which changes if the type is recreated.
     pub(in crate::origin::postgres) oid: u32,
-    /// Its name as people write it; that of the type that it restricts, if it is a domain.
+    /// The type name for messages. For a domain, the name of its base type.
     pub(in crate::origin::postgres) name: String,
-    /// The same as one of PostgreSQL's own types, unless somebody has made it.
+    /// The base type, if it is built in.
     own: Option<Type>,
     is_enum: bool,
 }
 
-/// The types of one column that somebody has made: what a domain restricts, and an array's element.
+/// Resolves user-defined types: the base type of a domain, and the element type of an array.
 const MADE: &str = "WITH RECURSIVE up (place, oid, depth) AS ( \
        SELECT t.place, t.oid, 0 FROM unnest($1) WITH ORDINALITY AS t (oid, place) \
        UNION ALL SELECT up.place, t.typbasetype, up.depth + 1 \
@@ -32,11 +32,10 @@ const MADE: &str = "WITH RECURSIVE up (place, oid, depth) AS ( \
          WHERE e.oid = t.typelem AND t.typcategory = 'A'), t.typname::text) \
      FROM up JOIN pg_catalog.pg_type t ON t.oid = up.oid ORDER BY up.place, up.depth DESC";
 
-/// Returns the types of the `count` columns that `statement` returns for `keys`: those of the key, and the value's.
+/// Returns the types of the `count` columns of `statement`: the key columns, then the value.
 ///
 /// # Errors
-/// What is wrong with the statement, unless it is one SELECT of so many columns that can stand in another; or that
-/// PostgreSQL cannot be asked.
+/// The statement is not a valid subquery with `count` columns, or PostgreSQL is unavailable.
 pub(in crate::origin::postgres) async fn columns(
     connection: &Connection,
     statement: &str,
@@ -47,7 +46,7 @@ pub(in crate::origin::postgres) async fn columns(
     let types = names
         .iter()
         .map(|name| format!("pg_catalog.pg_typeof(q.{name})::oid"));
-    // A row of NULLs has the types, and PostgreSQL need not run what is joined by what is never true.
+    // `LEFT JOIN … ON false` yields a row of typed NULLs without executing the statement.
     let text = format!(
         "SELECT ARRAY[{}], \
          (SELECT count(*) FROM pg_catalog.jsonb_object_keys(pg_catalog.to_jsonb(ROW(q.*)))) \
@@ -109,10 +108,10 @@ impl Column {
         key_column::key_type(self.own.as_ref()?)
     }
 
-    /// Returns what makes a value's bytes of a column of this type: nothing for those that are bytes.
+    /// Returns the SQL cast that converts this type to a cached value; empty for `bytea`.
     ///
     /// # Errors
-    /// That values of this type cannot be served.
+    /// The type is not supported as a value.
     pub(in crate::origin::postgres) fn value_cast(&self) -> Result<&'static str, LoadError> {
         const TEXT_FORM: [Type; 22] = [
             Type::TEXT,

@@ -43,7 +43,7 @@ pub(super) fn is_rejection(error: &LoadError) -> bool {
 /// statement is planned again with the placeholders in subqueries, which the planner never evaluates.
 ///
 /// # Errors
-/// What PostgreSQL reports about the statement, or a lost connection.
+/// PostgreSQL rejected the statement, or the connection was lost.
 pub(super) async fn explain(
     connection: &Connection,
     settings: &[&str],
@@ -83,7 +83,7 @@ fn without_parameters(statement: &str, types: &[Type], is_hidden: bool) -> Strin
 /// Plans a statement that has no parameters.
 ///
 /// # Errors
-/// What PostgreSQL reports about the statement, or a lost connection.
+/// PostgreSQL rejected the statement, or the connection was lost.
 pub(super) async fn explain_as_written(
     connection: &Connection,
     settings: &[&str],

@@ -1,4 +1,4 @@
-//! Takes apart the expressions that `EXPLAIN (VERBOSE)` prints. Pure.
+//! Parses the expressions that `EXPLAIN (VERBOSE)` prints. Pure.
 //!
 //! PostgreSQL puts parentheses around every operation and qualifies every column, so no precedence rules are needed.
 

@@ -18,7 +18,7 @@ use crate::origin::postgres::query::one_shot::Parameter;
 /// The levels of function calls that are followed.
 const MAX_CALL_DEPTH: usize = 3;
 
-/// The most relations that get a warning of their own.
+/// The maximum number of relations that are reported individually.
 const MAX_WARNINGS: usize = 8;
 
 /// The parameters of `hidden_rows.sql`.

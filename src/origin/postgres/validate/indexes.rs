@@ -1,4 +1,4 @@
-//! Warns about scans that the key does not narrow, and says which index or cast would help.
+//! Warns about scans that the key does not narrow, and suggests an index or a cast.
 
 use std::collections::BTreeMap;
 

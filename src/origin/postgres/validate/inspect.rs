@@ -21,7 +21,7 @@ use crate::topology::model::follow::FollowAction;
 use crate::topology::model::group::{Group, GroupSpec, Source};
 use crate::topology::model::names::TableName;
 
-/// The group whose lane inspections are on. No group is ever given this id, so that no load waits for them.
+/// The reserved group ID for the lane of inspections, so that no load waits behind them.
 pub(in crate::origin::postgres) const INSPECTIONS: GroupId = GroupId(0);
 
 impl Shared {
@@ -94,7 +94,7 @@ async fn warnings(
     Ok(warnings)
 }
 
-/// Returns the warning for a query in which several keys match one row. Fails if changes are to name the keys.
+/// Returns the warning for a query in which several keys match one row. Fails if `follow` derives keys from columns.
 fn several_spellings(spec: &GroupSpec, cause: &str) -> Result<String, LoadError> {
     let problem = format!("{cause}, so different spellings of a key can match the same row, but");
     let mut tables = spec.follow().into_iter().flat_map(|follow| follow.tables);

@@ -1,8 +1,8 @@
 //! Validates the key of an invalidation against the key types that loads use.
 //!
-//! Unless a group declares its key type, the types come from its latest plan. A node without a plan can still hold moved
-//! or copied entries, so it asks the database, but an invalidation must not depend on the response. It also asks
-//! before it rejects a key, because the key column's type may have changed, and after a known schema change.
+//! Unless a group declares its key type, the types come from its latest plan. A node without a plan can still hold
+//! moved or copied entries, so it queries the database, but an invalidation must not depend on the response. It also
+//! queries before it rejects a key, because the key column's type may have changed, and after a known schema change.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,7 +18,7 @@ use crate::origin::postgres::query::plan::Plan;
 use crate::topology::model::group::{Group, Source};
 use crate::topology::model::keys::{KeyFormat, KeyType, check_formats, looks_misspelled};
 
-/// For how long after the start of a lookup keys wait for its result.
+/// How long keys wait for the result of a lookup, measured from its start.
 const LOOKUP_WAIT: Duration = Duration::from_millis(500);
 
 /// The same for a key that looks misspelled while the types are unknown, which fails without a result.
@@ -31,7 +31,7 @@ const LOOKUP_INTERVAL: Duration = Duration::from_secs(5);
 const UNVERIFIED: &str = "the key looks like a non-canonical number, UUID, date or char(n), and the group's key type \
     could not be read from the database; use the canonical form, retry later, or set key_type";
 
-/// What a node knows about the key types of one group.
+/// The cached key types of one group.
 #[derive(Default)]
 pub(in crate::origin::postgres) struct KeyTypes {
     /// From the latest plan, even if that has been discarded.

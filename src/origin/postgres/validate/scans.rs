@@ -23,7 +23,7 @@ pub(super) const SETTINGS: &[&str] = &[
 /// than one in this many of the table's rows. The key is then not a leading column of the index.
 const POOR_LOOKUP_RATIO: f64 = 10.0;
 
-/// A scan this cheap says nothing: the planner assumes ten keys, so an index lookup costs up to twenty rows.
+/// Scans up to this cost are ignored: the planner assumes ten keys, so an index lookup costs up to twenty rows.
 const TRIVIAL_ROWS: f64 = 25.0;
 
 /// The schema and name of each table that the plan reads.
@@ -38,8 +38,8 @@ pub(super) fn relation<'a>(node: &Node<'a>) -> Option<(&'a str, &'a str)> {
     (!table.is_empty()).then(|| (node.text("Schema"), table))
 }
 
-/// Estimates how many of `table_rows` a scan examines in vain: zero if the key narrows it. The plan must have been made
-/// with [`SETTINGS`].
+/// Estimates how many of `table_rows` a scan examines needlessly: zero if the key narrows it. The plan must have been
+/// made with [`SETTINGS`].
 pub(super) fn wasted_rows<'a>(plan: &PlanTree<'a>, scan: &Node<'a>, table_rows: f64) -> f64 {
     let limits = plan.path(scan).filter(|node| node.kind() == "Limit");
     let cost = scan.total_cost() - scan.subplan_cost();
@@ -63,10 +63,10 @@ fn varies(tokens: &[Token<'_>], alias: &str) -> bool {
     tokens.iter().any(is_input) || columns(tokens).iter().any(|it| it.alias != alias)
 }
 
-/// What a scan would need an index on.
+/// A column or expression that a scan would need an index on.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Operand {
-    /// As `CREATE INDEX` takes it.
+    /// In `CREATE INDEX` syntax.
     pub(super) sql: String,
     /// Set if the operand is a column, with or without a cast.
     pub(super) column: Option<String>,

@@ -65,7 +65,7 @@ async fn text_cause(
     Ok(is_inexact.then(|| "the query compares the key with a nondeterministic collation".into()))
 }
 
-/// What a plan does with the keys before it compares them.
+/// The conversions and comparisons that a plan applies to the keys.
 #[derive(Default)]
 pub(super) struct KeyUsage {
     /// Target types, as scalars or arrays.

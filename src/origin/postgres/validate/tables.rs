@@ -9,7 +9,7 @@ use crate::origin::postgres::error::of_catalog;
 use crate::origin::postgres::pool::connections::Connection;
 use crate::origin::postgres::query::one_shot::Parameter;
 
-/// The most tables that one warning names.
+/// The maximum number of tables that one warning names.
 pub(super) const MAX_NAMED_TABLES: usize = 3;
 
 pub(super) struct Table {

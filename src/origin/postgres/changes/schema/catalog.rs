@@ -176,7 +176,7 @@ impl Relation {
         memberships.any(|membership| membership.publication == publication)
     }
 
-    /// What it is, if it has rows whose changes PostgreSQL cannot publish.
+    /// Describes the kind of relation if PostgreSQL cannot publish changes to its rows.
     pub(super) fn unpublishable_kind(&self) -> Option<&'static str> {
         match self.kind {
             Kind::MaterializedView => Some("a materialized view"),
@@ -235,7 +235,7 @@ impl Relations {
         found.into_iter().filter_map(|oid| self.get(oid)).collect()
     }
 
-    /// Those in a [`tree`](Self::tree) that have rows of their own.
+    /// The relations in a [`tree`](Self::tree) that store rows.
     pub(super) fn leaves(&self, root: u32) -> Vec<&Relation> {
         let mut tree = self.tree(root);
         tree.retain(|it| !matches!(it.kind, Kind::Partitioned | Kind::View));

@@ -1,4 +1,4 @@
-//! Separates a group that cannot be followed from a database that cannot be asked. Pure.
+//! Distinguishes unsupported group definitions from transient database failures. Pure.
 
 use crate::cache::{LoadError, LoadErrorKind};
 
@@ -30,7 +30,7 @@ impl From<LoadError> for FollowError {
 
 /// Why a group's analysis did not succeed.
 pub(super) enum Rejection {
-    /// What is wrong with its definition.
+    /// The errors in the group's definition.
     Invalid(Vec<String>),
     /// The database is unavailable, or a table is locked.
     Failed(LoadError),

@@ -16,10 +16,10 @@ use crate::origin::postgres::validate::sql_text::{has_locking_clause, replace_pa
 use crate::topology::model::keys::{KeyFormat, KeyType, joined};
 use crate::topology::model::names::{quote_identifier, spelling};
 
-/// The most keys of one run. Beyond that, resetting the group is cheaper.
+/// The maximum number of keys per run. Beyond that, resetting the group is cheaper.
 const MAX_MAPPED_KEYS: usize = 100_000;
 
-/// The most key bytes of one run.
+/// The maximum total key size per run.
 const MAX_MAPPED_BYTES: usize = 16 << 20;
 
 /// The time limit of one run.

@@ -12,10 +12,10 @@ use super::quote::identifier;
 use super::server::Server;
 use crate::topology::model::names::spelling;
 
-/// The most statements that one message quotes.
+/// The maximum number of statements that one message quotes.
 const MAX_QUOTED_STATEMENTS: usize = 8;
 
-/// The most problems of one group that are reported.
+/// The maximum number of problems reported per group.
 const MAX_PROBLEMS: usize = 8;
 
 const OTHER_PUBLICATION: &str = "set changes.publication to a new name";
@@ -43,9 +43,9 @@ pub(super) struct Missing {
 #[derive(Debug)]
 pub(super) struct Step {
     pub(super) table: QualifiedName,
-    /// What is wrong, for messages.
+    /// A description of the problem, for messages.
     pub(super) problem: String,
-    /// Of the table or its partitions.
+    /// The replica identity changes for the table or its partitions.
     pub(super) identities: Vec<IdentityChange>,
     /// The statement that adds the table to the publication, unless it is in it.
     pub(super) publish: Option<String>,

@@ -29,7 +29,7 @@ pub(super) struct Rules {
 
 impl Definition<'_> {
     /// # Errors
-    /// What is wrong with each entry that cannot be followed.
+    /// One message for each entry that cannot be followed.
     pub(super) fn rules(&self) -> Result<Rules, Vec<String>> {
         let key = self.key_formats().map_err(|error| vec![error])?;
         let mut rules = Rules::default();

@@ -15,11 +15,11 @@ use crate::origin::postgres::query::one_shot::Parameter;
 /// A connection on which each statement gets a read-only transaction of its own.
 #[derive(Clone, Copy)]
 pub(super) enum Session<'a> {
-    /// The reader's. No other task may send statements meanwhile.
+    /// The reader's connection. No other task may send statements meanwhile.
     Dedicated(&'a Client),
-    /// One that a node shares with loads, and whose lock timeout therefore stays as it is.
+    /// A connection shared with loads, whose lock timeout must therefore stay unchanged.
     Load(&'a Connection),
-    /// That of a command.
+    /// The connection of a CLI command.
     Command(&'a Connection),
 }
 

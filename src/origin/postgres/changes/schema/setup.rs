@@ -1,4 +1,4 @@
-//! What a database needs before groups can follow it, found without a cluster: for `changes sql` and `group init`.
+//! Determines the database setup that followed groups need, without a cluster. Used by `changes sql` and `group init`.
 
 use std::collections::BTreeSet;
 
@@ -16,7 +16,7 @@ use crate::origin::postgres::catalog::Catalog;
 use crate::topology::model::group::GroupSpec;
 use crate::topology::model::names::TableName;
 
-/// How to prepare a database.
+/// Options for the setup script.
 #[derive(Clone, Debug)]
 pub(crate) struct SetupOptions {
     pub(crate) publication: String,
@@ -46,7 +46,7 @@ pub(crate) enum Readiness {
     Unsupported(String),
 }
 
-/// What a database lacks.
+/// The missing prerequisites of a database, and the script that adds them.
 #[derive(Debug, Default)]
 pub(crate) struct Setup {
     /// Settings that prevent following and that the script cannot change, each with its remedy.

@@ -9,13 +9,13 @@ use super::record::{Record, RecordedIdentity};
 use super::script::{Script, ignoring};
 use super::server::Server;
 
-/// What to reverse.
+/// The inputs of the undo script.
 pub(super) struct Undo<'a> {
     pub(super) server: &'a Server,
     pub(super) record: &'a Record,
     /// The recorded tables that still exist.
     pub(super) relations: &'a Relations,
-    /// Restricts it to these tables. The publication and the role go with the last table.
+    /// Restricts the script to these tables. The publication and the role's grant are removed with the last table.
     pub(super) only: Option<&'a BTreeSet<QualifiedName>>,
 }
 
@@ -57,7 +57,7 @@ impl Undo<'_> {
             ));
         }
         script.limit_lock_waits();
-        // Ancestors first: a partition is published until they are not.
+        // Ancestors first: a partition stays published as long as an ancestor is.
         let mut tables: Vec<_> = existing.values().filter(|it| !is_kept(&it.table)).collect();
         tables.sort_by_key(|table| table.ancestors.len());
         for table in tables {

@@ -35,7 +35,7 @@ impl Writers {
         self.virtual_ids.is_empty()
     }
 
-    /// Their backends. A prepared transaction has none.
+    /// The backend PIDs. A prepared transaction has none.
     pub(crate) fn pids(&self) -> &[i32] {
         &self.pids
     }

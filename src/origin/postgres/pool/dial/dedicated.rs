@@ -20,7 +20,7 @@ use crate::topology::model::databases::History;
 /// The `statement_timeout` of a dedicated connection.
 pub(in crate::origin::postgres) const STATEMENT_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// What a dialer's connections are for.
+/// The purpose of a dialer's connections.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::origin::postgres) enum Purpose {
     /// Loads, through the pool.

@@ -21,7 +21,7 @@ const FIRST_CHECK_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a background check waits for them.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The part that a URL has in its origin.
+/// The role of a URL in its origin: primary or replica.
 #[derive(Clone)]
 pub(in crate::origin::postgres) struct Role {
     pub(in crate::origin::postgres) timelines: Timelines,
@@ -99,10 +99,10 @@ impl Shared {
         join_all(checks).await;
     }
 
-    /// Logs in, which records the timeline, and disconnects. A host that fails is no evidence.
+    /// Logs in, which records the timeline, and disconnects. Failures are ignored.
     async fn check_host(&self, host: usize, limit: Duration) {
         let places = resolved(&self.address.places[host..=host]).await;
-        // The node's share applies to each server, so this connection takes no place of the primary's.
+        // The node's share applies per server, so this connection uses none of the primary's permits.
         let held = Arc::new(Places::new(1).take().await);
         for (_, place) in places.unwrap_or_default() {
             match self.log_in_at(host, &place, &held, limit).await {

@@ -1,4 +1,4 @@
-//! How a failed login is worded, and whether it is logged.
+//! Error messages for failed logins, and suppression of their logging.
 
 use std::error::Error as _;
 
@@ -25,7 +25,7 @@ pub(super) fn is_logged() -> bool {
     UNLOGGED.try_with(|()| ()).is_err()
 }
 
-/// How to supply a password, if `error` is that the server asked for one and there is none.
+/// Returns advice on supplying a password, if the server required one and none is configured.
 pub(in crate::origin::postgres) fn password_advice(error: &Error) -> Option<&'static str> {
     // The driver has no error kind for this.
     (error.source()?.to_string() == "password missing").then_some(NO_PASSWORD)

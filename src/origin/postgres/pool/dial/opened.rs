@@ -11,10 +11,10 @@ use tokio_postgres::{Client, Connection};
 use super::replication::Handover;
 use crate::topology::model::databases::History;
 
-/// How long a connection that is not kept may take to tell the server that it ends.
+/// The timeout for sending Terminate when the connection closes.
 const CLOSE_TIMEOUT: Duration = Duration::from_millis(100);
 
-/// A new connection, and what its server has reported.
+/// A new connection, with its server's role and timeline.
 pub(in crate::origin::postgres) struct Opened {
     pub(super) client: Client,
     pub(super) driver: Driver,
@@ -41,7 +41,7 @@ impl Opened {
     }
 }
 
-/// The task that carries a connection. It ends if the connection is not kept.
+/// The task that performs a connection's I/O. Dropping this aborts it.
 pub(super) struct Driver(Option<JoinHandle<()>>);
 
 impl Driver {

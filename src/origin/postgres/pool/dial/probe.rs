@@ -1,4 +1,4 @@
-//! Tests whether the network reaches a server, without a login or a place in the pool.
+//! Tests TCP reachability of a server, without a login or a connection permit.
 
 use std::time::Duration;
 

@@ -76,7 +76,7 @@ pub(super) async fn connect(
         handover: handover.clone(),
         startup: None,
     };
-    // With these options the driver sends nothing before the startup message, and asks the shim for channel binding.
+    // With these options the driver sends nothing before the startup message, and gets channel binding from the shim.
     config.ssl_mode(SslMode::Require);
     config.ssl_negotiation(SslNegotiation::Direct);
     let connected = config.connect_raw(shim, Negotiated).await;

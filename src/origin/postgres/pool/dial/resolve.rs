@@ -7,7 +7,7 @@ use tokio_postgres::config::Host;
 use crate::origin::postgres::error::{Refusal, unavailable};
 use crate::origin::postgres::url::Place;
 
-/// Returns the places with their addresses, each with its index in `places`. A name may have several addresses.
+/// Resolves `places` to one entry per IP address, each with the index of its host.
 pub(super) async fn resolved(places: &[Place]) -> Result<Vec<(usize, Place)>, Refusal> {
     let mut found = Vec::with_capacity(places.len());
     let mut unknown = None;
@@ -48,7 +48,7 @@ pub(super) fn describe(place: &Place) -> String {
     format!("{host} port {}", place.port)
 }
 
-/// The server at `place` is not one of those that are wanted.
+/// The error for a server that does not match `target_session_attrs`.
 pub(super) fn unwanted(place: &Place, is_standby: bool) -> Refusal {
     let server = describe(place);
     let message = if is_standby {

@@ -1,44 +1,42 @@
-//! How many lanes there may be: as many as are configured, or fewer where the server has no more for us, or has just
-//! come back.
+//! The adaptive lane limit: the configured value, or less while the server refuses connections or is in slow start.
 //!
-//! A server that comes back has cold caches, and everybody has waited for it. So it begins with one lane, and twice as
-//! many follow each half second, as long as statements do not take far longer than they did before.
+//! A recovered server has cold caches and a backlog of requests. Slow start therefore begins with one lane and doubles
+//! the limit every 500 ms, as long as statement latency stays close to its earlier level.
 
 use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// How often one lane more is tried than the server was known to allow.
+/// The interval at which the limit grows by one after the server has refused a connection.
 const MORE_EVERY: Duration = Duration::from_secs(2);
 
-/// How often the lanes of a server that has come back are doubled.
+/// The interval at which the limit doubles during slow start.
 const DOUBLED_EVERY: Duration = Duration::from_millis(500);
 
-/// How many times as long as before statements may take on average while lanes are doubled.
+/// Doubling pauses while the mean latency exceeds this multiple of its baseline.
 const SLOWER_MAX: u32 = 2;
 
-/// After this long a server is not new any more, however slow it is: that may be because of the few lanes.
+/// The maximum duration of slow start. It ends despite high latency, which the low limit itself may cause.
 const RAMP_MAX: Duration = Duration::from_secs(10);
 
-/// What a mean has of its newest value: one part of so many.
+/// The inverse weight of a new sample in the exponential moving average of latency.
 const MEMORY: u32 = 16;
 
-/// The bound of all lanes together.
+/// The limit on the total number of lanes.
 #[derive(Debug)]
 pub(super) struct Bound {
     configured: usize,
     allowed: usize,
-    /// When more are tried.
+    /// The time of the next increase.
     more_at: Option<Instant>,
-    /// Until when the server has just come back.
+    /// The end of slow start.
     ramp: Option<Instant>,
-    /// How long statements take on average: in ordinary times, and since the server has come back.
+    /// The mean statement latency in normal operation, and during slow start.
     usual: Duration,
     lately: Duration,
 }
 
 impl Bound {
-    /// At most `configured`, until the server says otherwise.
     pub(super) fn new(configured: usize) -> Self {
         Self {
             configured,
@@ -50,13 +48,12 @@ impl Bound {
         }
     }
 
-    /// Returns how many lanes there may ever be.
     #[cfg(test)]
     pub(super) fn configured(&self) -> usize {
         self.configured
     }
 
-    /// Allows `most` from now on, as far as the server does.
+    /// Sets the configured limit. A lower limit imposed by the server stays in effect.
     pub(super) fn configure(&mut self, most: usize, now: Instant) {
         let is_limited = self.is_limited();
         self.configured = most.max(1);
@@ -71,22 +68,22 @@ impl Bound {
         }
     }
 
-    /// Whether the server allows fewer than are configured.
+    /// Whether the current limit is below the configured one.
     fn is_limited(&self) -> bool {
         self.allowed < self.configured
     }
 
-    /// Returns how many lanes there may be now: at least 1.
+    /// The current limit, which is at least 1.
     pub(super) fn get(&self) -> usize {
         self.allowed
     }
 
-    /// Returns how many of them one group may hold.
+    /// The maximum number of lanes per group.
     pub(super) fn share(&self) -> usize {
         (self.allowed * 3 / 4).max(1)
     }
 
-    /// Notes that the server refuses more than `used`. Says whether those are any.
+    /// Lowers the limit to `used` after the server refused a connection. Returns whether `used` is nonzero.
     pub(super) fn refused(&mut self, used: usize, now: Instant) -> bool {
         if used > 0 {
             self.allowed = self.allowed.min(used);
@@ -96,7 +93,7 @@ impl Bound {
         used > 0
     }
 
-    /// Begins anew: the server has just come back, and `used` lanes are in use.
+    /// Begins slow start, with `used` lanes in use.
     pub(super) fn begin_anew(&mut self, used: usize, now: Instant) {
         self.allowed = used.clamp(1, self.configured);
         self.more_at = (self.allowed < self.configured).then_some(now + DOUBLED_EVERY);
@@ -104,12 +101,12 @@ impl Bound {
         self.lately = Duration::ZERO;
     }
 
-    /// Whether the server has just come back, so that not everybody can be served.
+    /// Whether slow start is in progress.
     pub(super) fn is_ramp(&self, now: Instant) -> bool {
         self.ramp.is_some_and(|until| now < until)
     }
 
-    /// Notes how long a statement took.
+    /// Records a statement's latency.
     pub(super) fn took(&mut self, took: Duration) {
         let mean = match self.ramp {
             Some(_) => &mut self.lately,
@@ -121,7 +118,7 @@ impl Bound {
         };
     }
 
-    /// Allows more, if it is time to try that. Says whether it is.
+    /// Raises the limit if an increase is due. Returns whether it did.
     pub(super) fn grows(&mut self, now: Instant) -> bool {
         if self.more_at.is_none_or(|at| now < at) {
             return false;

@@ -1,12 +1,11 @@
-//! Which connection a statement goes on.
+//! Assigns statements to connections, with fair sharing between groups.
 //!
-//! PostgreSQL runs the statements of a connection one after the other, so a slow statement delays
-//! those pipelined behind it. Therefore a connection in use, a *lane*, belongs to one group of keys,
-//! and no group may hold them all: one slow table delays its own group only. A statement that is blocked by
-//! a lock gives its lane back: see `lock_retry`.
+//! PostgreSQL runs a connection's statements in order, so a slow statement delays those pipelined behind it. To confine
+//! this head-of-line blocking, each connection in use, called a *lane*, belongs to one group, and no group may hold all
+//! lanes. A statement that is blocked by a lock releases its lane: see `lock_retry`.
 //!
-//! The PostgreSQL origin takes a seat for every statement. This module opens nothing itself and knows
-//! no database: the connection is any `C`, and how to get one is the caller's `open`.
+//! Each statement holds one pipeline *slot* on a lane. The module is generic over the connection type `C`, and the
+//! caller supplies the function that opens a connection.
 
 mod bound;
 mod table;
@@ -28,7 +27,7 @@ use tokio::time::Instant;
 pub(in crate::origin::postgres) use self::table::{Counts, Limits};
 use self::table::{Grant, Served, Table};
 
-/// The lanes of one origin, for groups identified by `K`. Clones are the same lanes.
+/// The lanes of one server, for groups identified by `K`. Clones share state.
 pub(in crate::origin::postgres) struct Lanes<C, K: Copy + Eq + Hash> {
     shared: Arc<Shared<C, K>>,
 }
@@ -48,7 +47,7 @@ impl<C, K: Copy + Eq + Hash> fmt::Debug for Lanes<C, K> {
 }
 
 impl<C, K: Copy + Eq + Hash> Lanes<C, K> {
-    /// No lanes yet. Panics if a limit is zero, which the configuration's checks exclude.
+    /// Panics if a limit is zero, which configuration validation prevents.
     pub(in crate::origin::postgres) fn new(limits: Limits) -> Self {
         let shared = Shared {
             table: Mutex::new(Table::new(limits)),
@@ -58,18 +57,17 @@ impl<C, K: Copy + Eq + Hash> Lanes<C, K> {
         }
     }
 
-    /// A seat on a connection for one statement of `group`.
+    /// Acquires a slot for one statement of `group`.
     ///
-    /// In this order: a new lane from `open`, while the group is under its share and there is a
-    /// connection left; else the group's lane with the fewest statements in flight; else it waits,
-    /// after those of its group who came earlier. A group that waits and holds nothing, or clearly
-    /// less than another, gets a lane of the group that holds the most, as soon as the statements on
-    /// that lane are done; it is the caller that bounds the time of a statement, and of this wait.
+    /// Opens a new lane with `open` if the group is below its share and the limit allows it. Otherwise uses the group's
+    /// least loaded lane, or waits in the group's FIFO queue. A waiting group that has no lanes, or at least two fewer
+    /// than the largest group, takes over one of that group's lanes once it has drained. The caller applies the
+    /// timeouts for the statement and for this wait.
     ///
-    /// Cancel-safe: a dropped call leaves nothing behind and passes on what it was given.
+    /// Cancel-safe: the grant of a dropped call passes to the next waiter.
     ///
     /// # Errors
-    /// Those of `open`, which concern this call alone: the next waiter opens anew.
+    /// Returns the error of `open`. It affects only this call; the next waiter makes its own attempt.
     pub(in crate::origin::postgres) async fn seat<F, Fut, E>(
         &self,
         group: K,
@@ -103,18 +101,18 @@ impl<C, K: Copy + Eq + Hash> Lanes<C, K> {
         }
     }
 
-    /// Notes that the server has no connection more than those in use and `idle` others: statements share these from
-    /// now on, and every few seconds one more is tried. Says whether there are any.
+    /// Lowers the limit to the open lanes plus `idle` after the server refused a connection. The limit then grows by
+    /// one every few seconds. Returns whether any connection is open.
     pub(in crate::origin::postgres) fn refused(&self, idle: usize) -> bool {
         self.shared.table.lock().refused(idle, Instant::now())
     }
 
-    /// Notes that the server has just come back: it is given few statements at first.
+    /// Begins slow start after the server has recovered.
     pub(in crate::origin::postgres) fn begin_anew(&self) {
         self.shared.table.lock().begin_anew(Instant::now());
     }
 
-    /// Allows `most` lanes from now on, at least one.
+    /// Sets the lane limit, with a minimum of one.
     pub(in crate::origin::postgres) fn allow(&self, most: usize) {
         let mut table = self.shared.table.lock();
         table.configure(most, Instant::now());
@@ -123,45 +121,44 @@ impl<C, K: Copy + Eq + Hash> Lanes<C, K> {
         self.shared.deliver(served);
     }
 
-    /// Whether the server has just come back, so that not everybody can be served.
+    /// Whether slow start is in progress.
     pub(in crate::origin::postgres) fn is_ramp(&self) -> bool {
         self.shared.table.lock().is_ramp(Instant::now())
     }
 
-    /// Notes how long a statement took.
+    /// Records a statement's latency.
     pub(in crate::origin::postgres) fn took(&self, took: Duration) {
         self.shared.table.lock().took(took);
     }
 
-    /// Lets no more statements onto any connection that is `meant`; each goes with the last that is on it.
+    /// Drains every lane whose connection matches. Each is released when its last statement completes.
     pub(in crate::origin::postgres) fn condemn_all(&self, is_meant: impl Fn(&C) -> bool) {
         self.shared.table.lock().condemn_all(is_meant);
     }
 
-    /// Returns how many lanes there may be now.
+    /// The current lane limit.
     pub(in crate::origin::postgres) fn allowed(&self) -> usize {
         self.shared.table.lock().allowed()
     }
 
-    /// Returns what is in use now, for metrics.
+    /// The current usage, for metrics.
     pub(in crate::origin::postgres) fn counts(&self) -> Counts {
         self.shared.table.lock().counts()
     }
 }
 
-/// The place of one statement on a connection, which it derefs to. Dropping it gives the place back;
-/// drop it when the statement is done, not before.
+/// One statement's pipeline slot, which dereferences to the connection. Dropping it releases the slot, so it must be
+/// held until the statement completes.
 pub(in crate::origin::postgres) struct Seat<C, K: Copy + Eq + Hash> {
     shared: Arc<Shared<C, K>>,
     group: K,
     lane: u64,
-    /// Empty only while it is dropped.
+    /// `None` only during drop.
     connection: Option<Arc<C>>,
 }
 
 impl<C, K: Copy + Eq + Hash> Seat<C, K> {
-    /// Lets no further statement onto this connection. Those that are on it keep their seats, and the
-    /// connection goes with the last of them.
+    /// Stops assigning statements to this lane. The connection is released when its last statement completes.
     pub(in crate::origin::postgres) fn condemn(&self) {
         let served = {
             let mut table = self.shared.table.lock();
@@ -205,7 +202,7 @@ struct Shared<C, K> {
 }
 
 impl<C, K: Copy + Eq + Hash> Shared<C, K> {
-    /// Lets a statement try one connection more than the server allowed, if it is time for that.
+    /// Raises a reduced limit if an increase is due, and serves waiters.
     fn try_more(&self, group: K) {
         let mut table = self.table.lock();
         if table.grows(Instant::now()) {
@@ -231,17 +228,17 @@ impl<C, K: Copy + Eq + Hash> Shared<C, K> {
         })
     }
 
-    /// Takes back what was granted and hands it on.
+    /// Releases a grant and serves the next waiters.
     fn give_back(&self, group: K, grant: Grant<C>) {
         let served = self.take_back(group, grant);
         self.deliver(served);
     }
 
-    /// Takes back what was granted; returns who is served by it.
+    /// Releases a grant, and returns the waiters that can now be served.
     fn take_back(&self, group: K, grant: Grant<C>) -> Vec<Served<C, K>> {
         if let Grant::Join { lane, connection } = grant {
-            // Every seat lets go of the connection before it leaves the lane, so the last one to
-            // leave holds it alone, and drops it outside the lock.
+            // Each slot drops its reference before it leaves the lane, so the last one is the sole owner and drops the
+            // connection outside the lock.
             drop(connection);
             let mut table = self.table.lock();
             let Some(last) = table.leave(group, lane) else {
@@ -255,8 +252,8 @@ impl<C, K: Copy + Eq + Hash> Shared<C, K> {
         table.settle(group)
     }
 
-    /// Sends out grants, outside the lock since it wakes their receivers. What a waiter is no longer
-    /// there to receive goes to the next; in a loop, for many may leave at once.
+    /// Sends grants outside the lock, because sending wakes the receivers. A cancelled waiter's grant passes to the
+    /// next waiter. This is iterative, because many may be cancelled at once.
     fn deliver(&self, served: Vec<Served<C, K>>) {
         let mut served = VecDeque::from(served);
         while let Some(next) = served.pop_front() {
@@ -267,7 +264,7 @@ impl<C, K: Copy + Eq + Hash> Shared<C, K> {
     }
 }
 
-/// A place in the queue, given up when dropped.
+/// An entry in the wait queue, removed when dropped.
 struct Ticket<C, K: Copy + Eq + Hash> {
     shared: Arc<Shared<C, K>>,
     group: K,
@@ -291,8 +288,8 @@ impl<C, K: Copy + Eq + Hash> Drop for Ticket<C, K> {
         if self.served || self.shared.table.lock().forget(self.group, self.id) {
             return;
         }
-        // Taken off the queue meanwhile: either the grant is here already, or its sender now fails
-        // and keeps it.
+        // The waiter was already dequeued. Either the grant has arrived, or closing the channel makes the sender
+        // release it.
         self.answer.close();
         if let Ok(grant) = self.answer.try_recv() {
             self.shared.give_back(self.group, grant);
@@ -300,7 +297,7 @@ impl<C, K: Copy + Eq + Hash> Drop for Ticket<C, K> {
     }
 }
 
-/// A place for a lane that is being opened, given back when dropped.
+/// A reservation for a lane that is being opened, released when dropped.
 struct Place<C, K: Copy + Eq + Hash> {
     shared: Arc<Shared<C, K>>,
     group: K,

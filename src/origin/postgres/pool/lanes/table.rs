@@ -1,9 +1,7 @@
-//! Which group holds which lane, which statements wait, and which is next: the state behind
-//! [`Lanes`](super::Lanes).
+//! The scheduling state of [`Lanes`](super::Lanes): each group's lanes (connections in use) and wait queue.
 //!
-//! It neither waits nor opens nor drops connections. `lanes` calls it under its lock and does
-//! those things outside of it. After every change the caller asks [`Table::settle`] which waiters to
-//! serve, so between two calls none waits for which there is room.
+//! The table never waits, and never opens or drops a connection: `lanes` does that outside the lock. The caller runs
+//! [`Table::settle`] after every change, so no statement waits while there is capacity for it.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, HashMap};
@@ -16,38 +14,38 @@ use tokio::time::Instant;
 
 use super::bound::Bound;
 
-/// How much may be in use at once.
+/// The concurrency limits.
 #[derive(Clone, Copy, Debug)]
 pub(in crate::origin::postgres) struct Limits {
-    /// Lanes of all groups together, at least 1. One group holds at most three quarters of them.
+    /// The total number of lanes, at least 1. One group holds at most three quarters of them.
     pub(in crate::origin::postgres) connections: usize,
     /// Statements in flight on one lane, at least 1.
     pub(in crate::origin::postgres) depth: usize,
 }
 
-/// What is in use now.
+/// The current usage.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(in crate::origin::postgres) struct Counts {
     /// Open lanes.
     pub(in crate::origin::postgres) open: usize,
     /// Lanes that are being opened, and for a moment those that are being closed.
     pub(in crate::origin::postgres) opening: usize,
-    /// Statements that have a seat.
+    /// Statements that hold a slot.
     pub(in crate::origin::postgres) in_flight: usize,
-    /// Statements that wait for one.
+    /// Statements waiting for a slot.
     pub(in crate::origin::postgres) waiting: usize,
 }
 
-/// What a statement was given.
+/// The capacity granted to a statement.
 #[derive(Debug)]
 pub(super) enum Grant<C> {
-    /// The right, and the duty, to open a lane.
+    /// A reservation for a new lane, which the receiver must open or release.
     Open,
-    /// A seat on an open lane.
+    /// A slot on an open lane.
     Join { lane: u64, connection: Arc<C> },
 }
 
-/// A waiter that was served: the grant is counted as its own, and has yet to be sent.
+/// A dequeued waiter whose grant is accounted for but not yet sent.
 pub(super) struct Served<C, K> {
     pub(super) group: K,
     pub(super) waiter: oneshot::Sender<Grant<C>>,
@@ -58,16 +56,16 @@ struct OpenLane<C> {
     id: u64,
     connection: Arc<C>,
     in_flight: usize,
-    /// Takes no more statements: condemned, or promised to another group.
+    /// Accepts no more statements: the connection is being discarded, or reassigned to another group.
     leaving: bool,
 }
 
 struct Group<C> {
     lanes: Vec<OpenLane<C>>,
     opening: usize,
-    /// By ticket: first come first served, and leaving the queue early is cheap.
+    /// Keyed by ticket, which gives FIFO order and cheap cancellation.
     waiting: BTreeMap<u64, oneshot::Sender<Grant<C>>>,
-    /// When it was last given a place to open a lane in.
+    /// The logical time at which the group was last granted a new lane.
     last_turn: u64,
 }
 
@@ -83,12 +81,12 @@ impl<C> Default for Group<C> {
 }
 
 impl<C> Group<C> {
-    /// Its part of the connections, leaving lanes included.
+    /// The number of the group's lanes, including draining ones.
     fn held(&self) -> usize {
         self.lanes.len() + self.opening
     }
 
-    /// Its part of the connections once the leaving lanes have gone.
+    /// The number of the group's lanes, excluding draining ones.
     fn staying(&self) -> usize {
         self.lanes.iter().filter(|lane| !lane.leaving).count() + self.opening
     }
@@ -100,7 +98,7 @@ impl<C> Group<C> {
             .expect("a lane stays in the table while it has seats")
     }
 
-    /// The lane with the fewest statements in flight among those that take one more.
+    /// The least loaded lane that can accept another statement.
     fn joinable(&mut self, depth: usize) -> Option<&mut OpenLane<C>> {
         self.lanes
             .iter_mut()
@@ -116,7 +114,7 @@ pub(super) struct Table<C, K> {
     depth: usize,
     groups: HashMap<K, Group<C>>,
     counts: Counts,
-    /// Gives lanes, tickets and turns their numbers, and thereby their order.
+    /// A logical clock that numbers and orders lanes, tickets and turns.
     clock: u64,
 }
 
@@ -139,9 +137,9 @@ impl<C, K: Copy + Eq + Hash> Table<C, K> {
         self.counts
     }
 
-    /// A place for one statement of `group`, if there is one: a new lane rather than a shared one.
+    /// Grants capacity for one statement of `group`, if available. A new lane is preferred to a shared one.
     ///
-    /// A newcomer cannot overtake the waiters of its group: they wait because there is none.
+    /// A new statement cannot overtake its group's waiters, because they wait only while there is no capacity.
     pub(super) fn admit(&mut self, group: K) -> Option<Grant<C>> {
         let room = self.has_room();
         let state = self.groups.entry(group).or_default();
@@ -167,13 +165,13 @@ impl<C, K: Copy + Eq + Hash> Table<C, K> {
         let state = self.groups.entry(group).or_default();
         state.waiting.insert(self.clock, waiter);
         self.counts.waiting += 1;
-        // One more waiter serves nobody, but somebody may have to make room for it.
+        // A new waiter frees no capacity, but may require draining another group's lane.
         let ticket = self.clock;
         self.retire_for_starving();
         ticket
     }
 
-    /// Takes a waiter out of the queue. False if it was served before.
+    /// Removes a waiter from the queue. Returns false if it was already served.
     pub(super) fn forget(&mut self, group: K, ticket: u64) -> bool {
         let Some(state) = self.groups.get_mut(&group) else {
             return false;
@@ -186,7 +184,7 @@ impl<C, K: Copy + Eq + Hash> Table<C, K> {
         waited
     }
 
-    /// Turns a place of `group` into a lane on `connection`, with the opener's statement on it.
+    /// Turns a reservation of `group` into a lane on `connection`, with one slot taken by the opener.
     pub(super) fn opened(&mut self, group: K, connection: Arc<C>) -> u64 {
         self.clock += 1;
         let id = self.clock;
@@ -204,16 +202,15 @@ impl<C, K: Copy + Eq + Hash> Table<C, K> {
         id
     }
 
-    /// Gives up a place of `group` in which no lane was opened, or from which one is gone.
+    /// Releases a reservation of `group` whose lane was never opened or has been closed.
     pub(super) fn give_up(&mut self, group: K) {
         self.state(group).opening -= 1;
         self.counts.opening -= 1;
         self.remove_if_idle(group);
     }
 
-    /// Takes a statement off its lane. The lane goes with the last one: then its connection is
-    /// returned, and the place stays taken until the caller has dropped it and calls
-    /// [`Table::give_up`], so that there is never one connection more than allowed.
+    /// Releases a slot. If it was the lane's last, returns the connection. The lane stays reserved until the caller has
+    /// dropped the connection and called [`Table::give_up`], so the limit is never exceeded.
     #[must_use]
     pub(super) fn leave(&mut self, group: K, lane: u64) -> Option<Arc<C>> {
         self.counts.in_flight -= 1;
@@ -231,12 +228,12 @@ impl<C, K: Copy + Eq + Hash> Table<C, K> {
         Some(gone.connection)
     }
 
-    /// Lets no more statements onto a lane.
+    /// Stops assigning statements to a lane.
     pub(super) fn condemn(&mut self, group: K, lane: u64) {
         self.state(group).lane(lane).leaving = true;
     }
 
-    /// Lets no more statements onto any lane whose connection is `meant`.
+    /// Stops assigning statements to every lane whose connection matches.
     pub(super) fn condemn_all(&mut self, is_meant: impl Fn(&C) -> bool) {
         let lanes = self.groups.values_mut().flat_map(|state| &mut state.lanes);
         for lane in lanes.filter(|lane| is_meant(&lane.connection)) {
@@ -244,20 +241,19 @@ impl<C, K: Copy + Eq + Hash> Table<C, K> {
         }
     }
 
-    /// Notes that the server has no connection more than those in use and `idle` others. Says whether there are any.
+    /// Lowers the limit to the open lanes plus `idle`. Returns whether any connection is open.
     pub(super) fn refused(&mut self, idle: usize, now: Instant) -> bool {
-        // Not those that are being opened: they may be refused, too.
+        // Lanes that are being opened do not count, because the server may refuse them too.
         self.bound.refused(self.counts.open + idle, now)
     }
 
-    /// Notes that the server has just come back.
+    /// Begins slow start after the server has recovered.
     pub(super) fn begin_anew(&mut self, now: Instant) {
         let used = self.counts.open + self.counts.opening;
         self.bound.begin_anew(used, now);
     }
 
-    /// Allows `most` lanes from now on. Where there are more, those go first that can best be done without, each with the
-    /// last statement on it.
+    /// Sets the lane limit, and drains excess lanes, starting with the largest group.
     pub(super) fn configure(&mut self, most: usize, now: Instant) {
         self.bound.configure(most, now);
         let lanes = self.groups.values().flat_map(|state| &state.lanes);
@@ -271,33 +267,33 @@ impl<C, K: Copy + Eq + Hash> Table<C, K> {
         }
     }
 
-    /// Whether the server has just come back.
+    /// Whether slow start is in progress.
     pub(super) fn is_ramp(&self, now: Instant) -> bool {
         self.bound.is_ramp(now)
     }
 
-    /// Notes how long a statement took.
+    /// Records a statement's latency.
     pub(super) fn took(&mut self, took: Duration) {
         self.bound.took(took);
     }
 
-    /// Allows one lane more than the server did, if it is time to try that. Says whether it is.
+    /// Raises a reduced limit if an increase is due. Returns whether it did.
     pub(super) fn grows(&mut self, now: Instant) -> bool {
         self.bound.grows(now)
     }
 
-    /// Returns how many lanes there may be now.
+    /// The current lane limit.
     pub(super) fn allowed(&self) -> usize {
         self.bound.get()
     }
 
-    /// Serves the waiters for which the last change, one of `group`, made room.
+    /// Serves the waiters that can proceed after a change in `group`.
     pub(super) fn settle(&mut self, group: K) -> Vec<Served<C, K>> {
         let mut served = Vec::new();
         if self.counts.waiting == 0 {
             return served;
         }
-        // A free place concerns every group, a seat on a lane only the lane's.
+        // Any group can use a new lane, but only `group` can use a free slot on its own lanes.
         while self.has_room()
             && let Some(one) = self.neediest().and_then(|neediest| self.serve(neediest))
         {
@@ -310,7 +306,7 @@ impl<C, K: Copy + Eq + Hash> Table<C, K> {
         served
     }
 
-    /// Serves the waiters of all groups for which there is room.
+    /// Serves the waiters that can proceed after a change of the limit.
     pub(super) fn settle_all(&mut self) -> Vec<Served<C, K>> {
         let any = self.groups.keys().next().copied();
         any.map_or_else(Vec::new, |any| self.settle(any))
@@ -328,9 +324,8 @@ impl<C, K: Copy + Eq + Hash> Table<C, K> {
         })
     }
 
-    /// Chooses which group gets a free place: the one that holds the least, among equals the one whose turn was
-    /// longest ago. Not the longest waiter: a slow group's backlog is all older than the first
-    /// statement of a group that comes later.
+    /// Chooses the group that gets the next lane: the one with the fewest lanes, then the least recently served.
+    /// Choosing the oldest waiter would put a slow group's entire backlog ahead of every later group.
     fn neediest(&self) -> Option<K> {
         self.groups
             .iter()
@@ -343,9 +338,8 @@ impl<C, K: Copy + Eq + Hash> Table<C, K> {
             .map(|(_, group)| group)
     }
 
-    /// Marks lanes as leaving until one is under way for every group that waits and holds too little:
-    /// nothing, or two less than the group that holds the most. Leaving lanes still count as held by
-    /// their group, or it would starve at once and take the next group's lane in its turn.
+    /// Drains one lane for each starved group: one that has waiters and either no lanes or at least two fewer than the
+    /// largest group. Draining lanes still count for their group, which would otherwise be starved in turn.
     fn retire_for_starving(&mut self) {
         let mut leaving = self
             .groups
@@ -368,9 +362,8 @@ impl<C, K: Copy + Eq + Hash> Table<C, K> {
         }
     }
 
-    /// Returns how much the group holds that holds the most, and which of its lanes it can best do without:
-    /// the one that will be free first. Among equals the group with the oldest lane, which makes the
-    /// lanes go round where there are more groups than connections.
+    /// Returns the largest group's lane count and its least loaded lane. Ties go to the group with the oldest lane,
+    /// which rotates the lanes when there are more groups than connections.
     fn richest(&self) -> Option<(usize, (K, u64))> {
         let (group, state, _) = self
             .groups
@@ -394,7 +387,7 @@ impl<C, K: Copy + Eq + Hash> Table<C, K> {
             .expect("a group stays in the table while it holds or awaits anything")
     }
 
-    /// Groups come and go with the configuration; the table remembers only those at work.
+    /// Removes an idle group, so that deleted groups do not accumulate.
     fn remove_if_idle(&mut self, group: K) {
         let state = self.state(group);
         if state.held() == 0 && state.waiting.is_empty() {
@@ -413,12 +406,12 @@ impl<C, K: Copy + Eq + Hash> Table<C, K> {
         self.groups.is_empty()
     }
 
-    /// The lanes that `group` holds and may keep.
+    /// The number of lanes of `group` that are not draining.
     pub(super) fn staying(&self, group: K) -> usize {
         self.groups.get(&group).map_or(0, Group::staying)
     }
 
-    /// Checks everything that must hold between two calls.
+    /// Asserts the table's invariants.
     pub(super) fn audit(&self) {
         let mut found = Counts::default();
         for state in self.groups.values() {

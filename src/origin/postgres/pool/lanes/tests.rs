@@ -1,5 +1,5 @@
-//! Futures are polled by hand, and only when woken, so that every interleaving is one of ours and a
-//! lost wake-up shows.
+//! Tests for lane scheduling. Futures are polled manually and only when woken, which makes interleavings deterministic
+//! and exposes lost wakeups.
 
 mod schedules;
 
@@ -16,7 +16,7 @@ use tokio::time::timeout;
 
 use super::*;
 
-/// A connection that knows its number, and counts those that live.
+/// A fake connection that maintains a count of live connections.
 struct Fake {
     id: usize,
     live: Rc<Cell<usize>>,
@@ -26,7 +26,7 @@ struct Fake {
 impl Drop for Fake {
     fn drop(&mut self) {
         if let Some(lanes) = self.lanes.upgrade() {
-            // Asking takes the lock, so it must not be held here.
+            // This deadlocks if the connection is dropped under the lock.
             let Counts { open, opening, .. } = lanes.table.lock().counts();
             assert!(
                 open + opening >= self.live.get(),
@@ -49,18 +49,18 @@ impl Wake for Woken {
 type FakeSeat = Seat<Fake, u8>;
 type Seated = Result<FakeSeat, &'static str>;
 
-/// A call of `seat` and what it is given to open, if it comes to that.
+/// A pending `seat` call, with the channel that completes its `open`.
 struct Call {
     group: u8,
     future: Pin<Box<dyn Future<Output = Seated>>>,
     woken: Arc<Woken>,
-    /// Whether it is to open a lane.
+    /// Whether the call has invoked `open`.
     opens: Rc<Cell<bool>>,
     answer: Option<oneshot::Sender<Result<Fake, &'static str>>>,
 }
 
 impl Call {
-    /// Its outcome, if it was woken and has one.
+    /// Polls the call if it was woken, and returns its result if it is ready.
     fn poll(&mut self) -> Option<Seated> {
         if !self.woken.0.swap(false, Ordering::Relaxed) {
             return None;
@@ -73,7 +73,7 @@ impl Call {
     }
 }
 
-/// Lanes with a database made of numbers.
+/// A test fixture: lanes with fake connections.
 struct Bench {
     lanes: Lanes<Fake, u8>,
     live: Rc<Cell<usize>>,
@@ -132,7 +132,7 @@ impl Bench {
         assert!(answer.send(Ok(fake)).is_ok());
     }
 
-    /// Lets a call that is to open succeed.
+    /// Completes the call's `open` successfully.
     fn open(&mut self, mut call: Call) -> FakeSeat {
         let _ = call.poll();
         self.answer(&mut call);
@@ -141,7 +141,7 @@ impl Bench {
         seat
     }
 
-    /// Seats a statement that needs no patience, on a new lane or a shared one.
+    /// Acquires a slot that is available without queueing, on a new or shared lane.
     fn seat(&mut self, group: u8) -> FakeSeat {
         let mut call = self.call(group);
         let seat = match call.poll() {
@@ -286,7 +286,7 @@ fn busy_groups_end_up_with_equal_parts() {
                     None => calls[group].push_back(call),
                 }
             }
-            // Only now are all seats taken, and the first group had all that it may have.
+            // Release a slot only after the group has taken all that it can.
             drop(seats[group].pop_front());
             bench.audit();
         }
@@ -302,7 +302,7 @@ fn lanes_go_round_among_more_groups_than_lanes() {
     let mut calls: Vec<Call> = Vec::new();
     let mut seats: VecDeque<FakeSeat> = VecDeque::new();
     for _ in 0..1000 {
-        // Every group always has more to do than it can.
+        // Every group always has a backlog.
         for group in 0..turns.len() {
             let waiting = calls.iter().filter(|call| usize::from(call.group) == group);
             for _ in waiting.count()..5 {
@@ -441,7 +441,7 @@ fn a_failed_open_fails_its_caller_and_lets_the_next_one_try() {
 #[test]
 fn a_call_that_is_dropped_passes_its_place_on_wherever_it_was() {
     let mut bench = Bench::new(1, 2);
-    // Before it was ever polled, while it opens, and when it is to open but not yet polled again.
+    // Cancel before the first poll, during `open`, and between the grant of a new lane and the next poll.
     drop(bench.call(0));
     let opener = bench.pending(0);
     let next_opener = bench.pending(0);
@@ -454,7 +454,7 @@ fn a_call_that_is_dropped_passes_its_place_on_wherever_it_was() {
     drop(next_opener);
     bench.audit();
     assert!(last.poll().is_none() && last.opens.get());
-    // When given a seat on a lane but not yet polled again.
+    // Cancel between the grant of a slot and the next poll.
     let (one, two) = (bench.open(last), bench.seat(0));
     let (given, mut next) = (bench.pending(0), bench.pending(0));
     bench.drop_seat(two);
@@ -462,7 +462,7 @@ fn a_call_that_is_dropped_passes_its_place_on_wherever_it_was() {
     drop(given);
     bench.audit();
     let seat = seated(&mut next);
-    // When its lane was opened but not yet polled again.
+    // Cancel between the completion of `open` and the next poll.
     drop((one, seat));
     let mut opened = bench.pending(0);
     bench.answer(&mut opened);

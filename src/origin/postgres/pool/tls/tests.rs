@@ -1,4 +1,4 @@
-//! Which certificates each mode accepts, end to end against a fake server.
+//! Tests certificate verification in each `sslmode` against a fake server.
 
 use std::error::Error as _;
 use std::io::{self, Read, Write};
@@ -20,13 +20,13 @@ use super::super::socket::Socket;
 use super::*;
 use crate::origin::postgres::url;
 
-/// The code that stands for a protocol version in libpq's request for TLS.
+/// The `SSLRequest` code, which is sent in the protocol version field.
 const SSL_REQUEST: [u8; 4] = 80_877_103_u32.to_be_bytes();
 
-/// "You are who you say", and "I am ready".
+/// The `AuthenticationOk` and `ReadyForQuery` messages.
 const WELCOME: &[u8] = b"R\0\0\0\x08\0\0\0\0Z\0\0\0\x05I";
 
-/// Parameters that do not speak of TLS.
+/// A query string without TLS parameters.
 const SILENT: &str = "connect_timeout=10";
 
 struct Authority {
@@ -52,7 +52,7 @@ impl Authority {
         }
     }
 
-    /// An authority that this one vouches for.
+    /// Creates an intermediate CA signed by this one.
     fn below(&self, name: &str) -> Self {
         let (params, key) = (authority_params(name), KeyPair::generate().unwrap());
         Self {
@@ -86,14 +86,14 @@ fn file(text: &str) -> NamedTempFile {
     file
 }
 
-/// What a server shows, and the key it has, which should be that of the first certificate.
+/// A server's certificate chain and private key.
 #[derive(Debug)]
 struct Identity {
     chain: Vec<CertificateDer<'static>>,
     key: PrivateKeyDer<'static>,
 }
 
-/// Shows a certificate without asking whether the key fits it, which rustls itself would refuse.
+/// Presents a certificate without rustls's check that the key matches it.
 #[derive(Debug)]
 struct Show(Arc<CertifiedKey>);
 
@@ -120,7 +120,7 @@ impl Identity {
     }
 }
 
-/// A PostgreSQL server for one connection, which it welcomes without a password. `None` has no TLS.
+/// Serves one connection without authentication. `None` disables TLS.
 fn serve(listener: &TcpListener, tls: Option<Arc<ServerConfig>>) -> io::Result<()> {
     let (mut stream, _) = listener.accept()?;
     stream.set_read_timeout(Some(Duration::from_secs(10)))?;
@@ -153,7 +153,7 @@ fn read_packet(stream: &mut impl Read) -> io::Result<Vec<u8>> {
     Ok(packet)
 }
 
-/// Connects to a server with this TLS as `host`, with these parameters. The error has its causes.
+/// Starts a fake server and connects to it as `host`, with the URL parameters `query`. An error includes its cause.
 async fn connect(tls: Option<Arc<ServerConfig>>, host: &str, query: &str) -> Result<(), String> {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let port = listener.local_addr().unwrap().port();
@@ -172,7 +172,7 @@ async fn connect(tls: Option<Arc<ServerConfig>>, host: &str, query: &str) -> Res
             Err(format!("{error}: {}", cause.unwrap_or_default()))
         }
     };
-    // What a refused server makes of it is of no interest.
+    // Ignore the server's error after a rejected handshake.
     let joined = tokio::task::spawn_blocking(move || server.join());
     let _served = joined.await.unwrap().unwrap();
     outcome

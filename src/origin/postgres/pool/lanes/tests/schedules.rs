@@ -1,8 +1,8 @@
-//! Random schedules, by hand and on threads: no limit is broken and nothing is left behind.
+//! Randomized tests, polled manually and on threads, that check for exceeded limits and leaks.
 
 use super::*;
 
-/// One random schedule: calls come and go, opens succeed and fail, statements end.
+/// Runs a random sequence of calls, cancellations, successful and failed opens, and completions.
 fn run_schedule(seed: u64) {
     let mut random = fastrand::Rng::with_seed(seed);
     let connections = random.usize(1..8);
@@ -10,7 +10,7 @@ fn run_schedule(seed: u64) {
     let groups = random.u8(1..6);
     let (mut calls, mut seats): (Vec<Call>, Vec<FakeSeat>) = (Vec::new(), Vec::new());
     for step in 0..600 {
-        // Towards the end nothing new comes, and all must drain.
+        // The last steps start no new calls.
         let action = random.u8(if step < 400 { 0..10 } else { 4..10 });
         let call = (!calls.is_empty()).then(|| random.usize(..calls.len()));
         let seat = (!seats.is_empty()).then(|| random.usize(..seats.len()));
@@ -27,7 +27,7 @@ fn run_schedule(seed: u64) {
             (8, Some(call), _) if calls[call].opens.get() && calls[call].answer.is_some() => {
                 bench.answer(&mut calls[call]);
             }
-            // One call notices that it was woken, or not yet.
+            // Poll one call, if it was woken.
             (_, Some(call), _) => {
                 if let Some(outcome) = calls[call].poll() {
                     calls.swap_remove(call);
@@ -42,7 +42,7 @@ fn run_schedule(seed: u64) {
     drain(&mut bench, calls, seats);
 }
 
-/// Lets everything that is left succeed, which must take no more than polling those who are woken.
+/// Completes all remaining calls. Polling only woken futures must be sufficient.
 fn drain(bench: &mut Bench, mut calls: Vec<Call>, mut seats: Vec<FakeSeat>) {
     while !calls.is_empty() {
         let before = (calls.len(), seats.len(), bench.opened);
@@ -99,7 +99,7 @@ async fn threads_that_come_and_leave_at_will_leave_nothing_behind() {
                         assert!(live.fetch_add(1, Ordering::SeqCst) < CONNECTIONS);
                         Ok::<_, ()>(Live(Arc::clone(&live)))
                     };
-                    // Some give up at once, some soon, most never.
+                    // Calls time out immediately, quickly, or effectively never.
                     let patience = [0, 100, 10_000_000, 10_000_000][random.usize(..4)];
                     let call = lanes.seat(random.u64(..5), open);
                     let seat = timeout(Duration::from_micros(patience), call).await;
