@@ -3,17 +3,62 @@
 import argparse
 import json
 import shutil
+import subprocess
 import sys
 import tarfile
 import tempfile
+import time
 from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
 
 from rust_api import rust_api
-from surface import GROUPS, start_dev, surface
+from surface import GROUPS, TIMEOUT, Dev, start_dev, surface
 
 ROOT = Path(__file__).resolve().parent.parent
 RELEASES = ROOT / "tests/data/releases"
+
+# The Rust API is frozen at this release.
+SHAPES = RELEASES / "8e120a28/shapes.txt"
+
+SCHEMA = """
+CREATE TABLE dev (name text PRIMARY KEY, score int);
+CREATE TABLE teams (id int PRIMARY KEY, captain text);
+CREATE PUBLICATION gcache FOR TABLE dev, teams;
+"""
+
+FIRST_GROUPS = """
+[groups.followed]
+table = "dev"
+key_column = "name"
+columns = ["score", "name"]
+ttl = "1h"
+follow = true
+max_staleness = "3s"
+on_change = "refresh"
+near_cache = true
+"""
+
+LAST_GROUPS = f"""{GROUPS}copies = 2
+on_isolated = "refuse"
+max_value_bytes = "4KiB"
+max_age = "7s"
+admission = "lru"
+on_oversize = "refuse"
+on_primary_down = "replica"
+near_cache = true
+
+[groups.joined]
+query = "SELECT id, score FROM teams JOIN dev ON name = captain WHERE id = ANY($1)"
+key_type = "integer"
+ttl = "1h"
+on_behind = "origin"
+consistency = "strict"
+follow = [
+  {{ table = "teams", columns = ["id"] }},
+  {{ table = "dev", columns = ["name"], keys = "SELECT id FROM teams WHERE captain = ANY($1)" }},
+]
+"""
 
 
 def missing(current: set[str], listing: str) -> Iterator[str]:
@@ -24,26 +69,51 @@ def missing(current: set[str], listing: str) -> Iterator[str]:
                 yield f"missing, but offered by {release.name}: {item}"
 
 
+def differences(released: set[str], current: set[str]) -> list[str]:
+    """The lines that only one of two API listings has, marked as in a diff."""
+    return [f"{'-' if line in released else '+'} {line}" for line in sorted(released ^ current)]
+
+
+@contextmanager
+def database(tree: Path) -> Iterator[str]:
+    """Runs a temporary PostgreSQL with `SCHEMA`, and yields its URL."""
+    command = [str(tree / "tests/postgres"), "--port", "0", "--until-eof"]
+    with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as server:
+        assert server.stdout
+        url = server.stdout.readline().strip()
+        subprocess.run(["psql", "--quiet", url, "--command", SCHEMA], check=True, timeout=TIMEOUT)
+        yield url
+
+
+def wait_until_following(dev: Dev) -> None:
+    """Waits until the stream covers every followed group, after which the replicated state stops changing."""
+    deadline = time.monotonic() + TIMEOUT
+    while True:
+        status = dev.run("changes status --json", check=False).stdout
+        if {group["state"] for group in json.loads(status)["groups"]} == {"following"}:
+            return
+        if time.monotonic() > deadline:
+            raise RuntimeError(f"the groups are not following:\n{status}")
+        time.sleep(0.1)
+
+
 def record_data(executable: Path, tree: Path, scratch: Path, out: Path) -> None:
     """Has a release write a data directory and a snapshot, and saves them with what it reports about them."""
     shutil.copy(tree / "config/groups.example.toml", scratch / "example.toml")
-    extra = 'copies = 2\non_isolated = "refuse"\nmax_value_bytes = "4KiB"\n'
-    options = (scratch / "example.toml").read_text()
-    for option in ('max_age = "7s"', 'admission = "lru"', 'on_oversize = "refuse"'):
-        extra += f"{option}\n" if f"\n{option.split()[0]} =" in options else ""
-    (scratch / "groups.toml").write_text(GROUPS + extra)
-    flags = ["--data-dir=data", "--set=raft.snapshot_entries=30", "--set=raft.kept_entries=5"]
-    with start_dev(executable, scratch, *flags) as dev:
+    (scratch / "first.toml").write_text(FIRST_GROUPS)
+    (scratch / "groups.toml").write_text(LAST_GROUPS)
+    flags = ["--data-dir=data", "--groups=first.toml", "--set=raft.snapshot_entries=30", "--set=raft.kept_entries=5"]
+    with database(tree) as url, start_dev(executable, scratch, f"--origin={url}", *flags) as dev:
+        wait_until_following(dev)
         dev.run("group apply example.toml --unchecked --note example")
         # Enough entries for a Raft snapshot. The changes after them are only in the log.
         for _ in range(20):
             dev.run("group reset accounts")
         dev.run("group apply groups.toml --note last")
+        wait_until_following(dev)
         dev.run("group reset documents")
-        queries = ["group list", "cluster status"]
-        # a1f2860 has none of these commands.
-        if dev.run("settings set origin.connections=60", check=False).returncode == 0:
-            queries += ["group history", "settings show", "cluster audit"]
+        dev.run("settings set origin.connections=60")
+        queries = ["group list", "cluster status", "group history", "settings show", "cluster audit"]
         queries += [f"group show {row['name']}" for row in json.loads(dev.run("group list --json").stdout)["groups"]]
         expected = {query: json.loads(dev.run(f"{query} --json").stdout) for query in queries}
         dev.run("cluster snapshot cluster.snapshot")
@@ -59,7 +129,8 @@ def record(name: str, executable: Path, tree: Path, scratch: Path) -> None:
     out = RELEASES / name
     out.mkdir(parents=True)
     record_data(executable, tree, scratch, out)
-    for listing, items in (("surface.txt", surface(executable, tree, scratch)), ("rust.txt", rust_api(tree, scratch))):
+    listings = {"surface.txt": surface(executable, tree, scratch), "rust.txt": rust_api(tree, scratch).paths()}
+    for listing, items in listings.items():
         (out / listing).write_text("".join(f"{item}\n" for item in sorted(items)))
 
 
@@ -67,7 +138,7 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     commands = parser.add_subparsers(dest="command", required=True)
     commands.add_parser("check", help="check all but the Rust API").add_argument("executable", type=Path)
-    commands.add_parser("check-rust", help="check the public Rust paths")
+    commands.add_parser("check-rust", help="check the public Rust API")
     recording = commands.add_parser("record", help="record this checkout as a release")
     recording.add_argument("name")
     recording.add_argument("executable", type=Path)
@@ -79,7 +150,11 @@ def main() -> None:
         if args.command == "check":
             listing, current = "surface.txt", surface(args.executable.resolve(), ROOT, Path(folder))
         else:
-            listing, current = "rust.txt", rust_api(ROOT, Path(folder))
+            api = rust_api(ROOT, Path(folder))
+            if changed := differences(set(SHAPES.read_text().splitlines()), api.shapes()):
+                advice = "the public Rust API is frozen: keep new items private (docs/testing.md#compatibility)"
+                sys.exit("\n".join([*changed, advice]))
+            listing, current = "rust.txt", api.paths()
     if lost := list(missing(current, listing)):
         sys.exit("\n".join(lost))
     print(f"compatibility: every item of tests/data/releases/*/{listing} still exists")

@@ -29,7 +29,7 @@ JSON_COMMANDS = [
     "cluster status", "cluster members", "cluster audit", "cluster finalize --dry-run", "cluster snapshot snapshot",
     "cluster recover --from snapshot --data-dir recovered --id node-1 --dry-run",
     "settings show", "settings set origin.connections=60", "top --every 1s", "hotkeys", "sizing --prices",
-    "group reset scores", "group show missing", "metrics --list",
+    "group reset scores", "group show missing", "metrics --list", "changes status",
 ]  # fmt: skip
 
 REQUESTS = [
