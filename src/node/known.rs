@@ -1,4 +1,4 @@
-//! What the data plane goes by: which member this node is, its view, and whether it may act.
+//! Control-plane state used by the data plane: member ID, view and lease.
 
 use std::sync::Arc;
 
@@ -10,18 +10,18 @@ use super::member::Renewer;
 use crate::net::{Caller, Gate};
 use crate::topology::view::View;
 
-/// What the data plane of a node takes from its control plane.
+/// The data plane's handles to control-plane state.
 pub(super) struct Known {
     /// The node's id.
     pub(super) me: Me,
     /// The view: which member owns which partition.
     pub(super) view: watch::Receiver<Arc<View>>,
-    /// The lease: whether the node may act for what it owns.
+    /// The lease, which permits the node to act as an owner.
     pub(super) held: Held,
-    /// Receives which epoch the data plane has applied. None with a given view.
+    /// Reports the epoch that the data plane has applied. `None` with a fixed view.
     pub(super) renewer: Option<Arc<Renewer>>,
-    /// This process, as the caller of others.
+    /// This process's identity for outgoing connections.
     pub(super) from: Caller,
-    /// Refuses callers of another cluster's name.
+    /// Rejects callers with a different cluster name.
     pub(super) gate: Gate,
 }

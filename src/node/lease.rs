@@ -1,7 +1,7 @@
-//! The lease of this node, as its calls see it: the read path looks at it for every call.
+//! Lock-free access to this node's lease, which the read path checks on every call.
 //!
-//! The control plane renews the lease ([`crate::topology::lease`]) and writes it here; readers take no lock.
-//! What the node may do by it is decided in [`crate::ownership`].
+//! The control plane renews the lease ([`crate::topology::lease`]) and stores it here. [`crate::ownership`] defines the
+//! operations that it permits.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -15,13 +15,13 @@ use crate::ids::{Epoch, Millis};
 use crate::ownership::{Duty, LeaseState};
 use crate::topology::view::Route;
 
-/// The lease of this node, as of now. Clones share it.
+/// This node's current lease. Clones share it.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Held(Arc<Inner>);
 
 #[derive(Debug, Default)]
 struct Inner {
-    /// Until when the lease runs, by the process's clock.
+    /// Expiry time on the process clock.
     until: AtomicU64,
     /// The epoch that all members with a lease have applied.
     settled: AtomicU64,
@@ -29,7 +29,7 @@ struct Inner {
 }
 
 impl Held {
-    /// The lease of a node whose view is given, and which needs none.
+    /// Returns a lease that never expires, for a node with a fixed view.
     #[must_use]
     pub(super) fn always() -> Self {
         let held = Self::default();
@@ -37,14 +37,14 @@ impl Held {
         held
     }
 
-    /// Sets the end of the lease and the epoch that is settled.
+    /// Sets the expiry time and the settled epoch.
     pub(super) fn set(&self, until: Millis, settled: Epoch) {
         self.0.until.store(until.0, Ordering::Release);
         self.0.settled.store(settled.0, Ordering::Release);
         self.0.changed.notify_waiters();
     }
 
-    /// The lease as it is now.
+    /// Returns a snapshot of the lease.
     #[must_use]
     #[inline]
     pub(super) fn state(&self) -> LeaseState {
@@ -54,13 +54,13 @@ impl Held {
         }
     }
 
-    /// Whether the lease runs. A node without one is isolated.
+    /// Whether the lease is unexpired. A node without a valid lease is isolated.
     #[must_use]
     pub(super) fn is_valid(&self, now: Millis) -> bool {
         self.state().is_valid(now)
     }
 
-    /// Whether there has been a lease.
+    /// Whether a lease has been granted, even if it has since expired.
     pub(super) fn has_been(&self) -> bool {
         self.state().until > Millis(0)
     }
@@ -76,8 +76,8 @@ impl Held {
         }
     }
 
-    /// Waits until this node acts for a partition that it owns by `route`, but not longer than `until`. Returns
-    /// the duty that it has then. Cancel-safe.
+    /// Waits until this node may act as the owner of `route`, or until the deadline. Returns its duty at that time.
+    /// Cancel-safe.
     pub(super) async fn acts(&self, route: &Route, clock: Clock, until: Instant) -> Duty {
         let duty = || self.state().duty(Role::Owner, route, clock.now());
         loop {

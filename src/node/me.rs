@@ -1,4 +1,4 @@
-//! The id of the member that this node is.
+//! Shared access to this node's member ID.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};

@@ -1,4 +1,4 @@
-//! The node: owns partitions, keeps their values in memory, and loads what it lacks from the origin.
+//! The node role: owns partitions, caches their values in memory, and loads misses from the origin.
 
 mod changes;
 pub mod control;
@@ -49,17 +49,17 @@ use crate::shutdown::Shutdown;
 use crate::topology::view::View;
 use crate::trace::Tracer;
 
-/// Time that a unary call has beyond `node.max_deadline`, so that its answer can say what took so long.
+/// Extra time for a unary call beyond `node.max_deadline`, so that its response can report the cause of a timeout.
 const CALL_MARGIN: Duration = Duration::from_secs(1);
 
-/// The parts of a node beside its configuration. The caller binds the listener.
+/// The resources that a node needs in addition to its configuration. The caller binds the listener.
 pub struct Parts {
-    /// Which member this is, and its view.
+    /// The source of the member ID and the view.
     pub place: Place,
     /// The bound listener of the gRPC server.
     pub listener: TcpListener,
-    /// What serves its connections. All else runs where the node is started, also what a connection begins and what outlives
-    /// it: loads and moves.
+    /// The runtimes that serve connections. Everything else, including loads and moves, runs on the runtime that starts
+    /// the node.
     pub cores: Cores,
     /// The origin that values are loaded from.
     pub origin: Arc<dyn Origin>,
@@ -71,20 +71,20 @@ pub struct Parts {
     pub shutdown: Shutdown,
 }
 
-/// What a node that has been started is asked.
+/// Handles to a running node.
 pub struct Node {
-    /// Whether it can serve.
+    /// The readiness probe.
     pub ready: Probe,
-    /// Makes it leave before it is stopped.
+    /// Triggers a graceful leave before shutdown.
     pub leaver: member::Leaver,
-    /// Where the processes of its cluster are; none if its view is given.
+    /// Lists the cluster's processes for Prometheus; `None` with a fixed view.
     pub targets: Option<Targets>,
 }
 
 /// Starts a node's tasks.
 ///
-/// The node is ready from when it has been up in its cluster until shutdown begins. A group or an origin that
-/// fails is reported in the probe, but does not make the node unready: the other groups are still served.
+/// The node is ready from the time it first becomes `up` until shutdown begins. A failing group or origin is reported
+/// by the probe, but does not make the node unready, because other groups are still served.
 #[must_use]
 pub fn start(config: &Config, parts: Parts) -> Node {
     start_with(config, &NearCache::default(), None, parts)
@@ -140,7 +140,7 @@ pub(crate) fn start_with(
     }
 }
 
-/// What all parts of the data plane use.
+/// Dependencies shared by the data plane's components.
 #[derive(Clone, Copy)]
 struct Shared<'a> {
     config: &'a Config,
@@ -242,7 +242,7 @@ fn lease_service(
     )
 }
 
-/// Starts the tasks that invalidate followed groups. A node whose view is given is never the reader.
+/// Starts the tasks that invalidate followed groups. A node with a fixed view is never the reader.
 fn follow_changes(
     known: &Known,
     control: Option<&control::Service>,
@@ -281,7 +281,7 @@ fn follow_changes(
     changes::link::start(parts, shared.config, shared.registry, shared.shutdown)
 }
 
-/// The moves of a node that has a control plane; none if its view is given.
+/// Creates the state for partition moves; `None` with a fixed view.
 fn moves(
     known: &Known,
     (cache, fencing, cores): (&Cache, &fencing::Fencing, &Cores),
@@ -307,7 +307,7 @@ fn moves(
     Some(moves::Moves::new(parts, registry))
 }
 
-/// Sweeps the cache from now on, and looks after its memory.
+/// Starts the expiry and compaction tasks.
 fn sweep(
     known: &Known,
     (cache, clock): (&Cache, Clock),
@@ -323,7 +323,7 @@ fn sweep(
     shutdown.spawn_critical("sweeper", sweeping);
 }
 
-/// Follows the views from now on. The reclaiming of memory gives way to look-ups.
+/// Starts the task that applies new views.
 fn follow(
     known: Known,
     moves: Option<moves::Moves>,
@@ -335,7 +335,7 @@ fn follow(
     shutdown.spawn_critical("topology view watcher", follow);
 }
 
-/// Looks after the origin, and checks the groups of the view, from now on. Returns those that the origin cannot load.
+/// Starts pool maintenance and the group checker. Returns the shared map of groups that cannot be loaded.
 fn check_groups(
     me: me::Me,
     origin: &Arc<dyn Origin>,
@@ -352,7 +352,7 @@ fn check_groups(
     unusable
 }
 
-/// The bound of answers that wait for frontends, which are shown whenever somebody scrapes.
+/// Creates the budget for unsent responses and registers its gauge.
 fn unsent(config: &Config, registry: &Registry) -> Unsent {
     let unsent = settings::unsent(config);
     let (gauge, shown) = (
@@ -393,7 +393,7 @@ fn serve(
         call_timeout: config.node.max_deadline + CALL_MARGIN,
     };
     let shutdown = shutdown.clone();
-    // A node with a given view serves from the start.
+    // A node with a fixed view serves immediately.
     let fixed = watch::Sender::new(true);
     let serving = control.as_ref().map(control::Service::has_been_up);
     let serving = serving.unwrap_or_else(|| fixed.subscribe());
@@ -409,19 +409,19 @@ fn serve(
     }
 }
 
-/// How long connections may take to end once no call runs on them. Some would stay for ever: those of a
-/// client that watches the health service, and idle ones.
+/// Time for connections to close after the last call. Idle connections and health watches would otherwise stay open
+/// indefinitely.
 const SERVER_PATIENCE: Duration = Duration::from_millis(500);
 
 /// How long the collector may take to accept the last traces.
 const TRACES_PATIENCE: Duration = Duration::from_secs(1);
 
-/// Parts of the node that end one after the other: calls before loads, because a call may wait for a load.
+/// Shutdown stages. Calls finish before loads, because a call may wait for a load.
 struct Stages {
     /// Pipelines and unary calls.
     pipelines: Shutdown,
     loads: Shutdown,
-    /// Calls and loads are in traces.
+    /// Flushed last, because calls and loads emit spans.
     tracer: Tracer,
 }
 
@@ -429,7 +429,7 @@ impl Stages {
     /// The stages of a node that ends with `shutdown`.
     fn of(config: &Config, registry: &Registry, shutdown: &Shutdown) -> Self {
         Self {
-            // On the core that has the connection.
+            // Tasks are spawned on the connection's core.
             pipelines: shutdown.child(),
             loads: shutdown.on(&Handle::current()).apart(),
             tracer: Tracer::start(config, "gcache-node", registry),

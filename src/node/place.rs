@@ -20,14 +20,14 @@ use crate::topology::view::View;
 
 /// How a node gets its id and its view.
 pub enum Place {
-    /// Both are given, and the node needs no lease: for tests and benchmarks of the data plane alone.
+    /// A fixed ID and an external view, without a lease. For tests and benchmarks of the data plane.
     Fixed {
-        /// Which member this is.
+        /// The member ID.
         me: NodeId,
         /// The view: which member owns which partition.
         view: watch::Receiver<Arc<View>>,
     },
-    /// The node's control plane agrees on both with other nodes.
+    /// The control plane obtains the ID and the view through Raft.
     Agreed(Box<control::Parts>),
 }
 
@@ -57,7 +57,7 @@ pub(super) fn cover_fixed_view(coverage: &Coverage, view: &View, now: Millis) {
 }
 
 impl Place {
-    /// Starts the control plane, if there is one; returns it and what the node knows through it.
+    /// Starts the control plane, if any. Returns its service and the state that the data plane needs.
     pub(super) fn take(
         self,
         initial_members: Option<Vec<NodeAddress>>,

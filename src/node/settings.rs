@@ -7,7 +7,7 @@ use crate::machine::cache_bytes;
 use crate::rpc::outbox::BatchLimits;
 use crate::rpc::unsent::Unsent;
 
-/// Room in a message for everything except its values.
+/// Bytes reserved in a message for everything except values.
 const MESSAGE_OVERHEAD_BYTES: usize = 64 << 10;
 
 pub(super) fn max_message(config: &Config) -> usize {
@@ -19,7 +19,7 @@ pub(crate) fn transport_limit(config: &Config) -> usize {
     max_message(config) - MESSAGE_OVERHEAD_BYTES.min(max_message(config) / 2)
 }
 
-/// What counts the answers that wait for frontends.
+/// Creates the budget for unsent responses.
 pub(super) fn unsent(config: &Config) -> Unsent {
     Unsent::new(usize::try_from(config.node.max_unsent.0).unwrap_or(usize::MAX))
 }

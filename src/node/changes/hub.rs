@@ -20,10 +20,10 @@ use crate::changes::Position;
 use crate::ids::NodeId;
 use crate::rpc::changes::{NodeMessage, ReaderMessage, Session, wire};
 
-/// The most messages that wait for one node.
+/// Maximum messages queued for one node.
 const MAX_QUEUED_MESSAGES: usize = 1_024;
 
-/// The most connections that wait for the reader: one for each member.
+/// Maximum connections queued for the reader: one per member.
 const MAX_QUEUED_CONNECTIONS: usize = 256;
 
 /// How long a connection waits for the session of its term. The caller can apply a view before this node does.
@@ -97,7 +97,7 @@ impl Hub {
         }
     }
 
-    /// Changes what `gcache changes status` shows for this reader.
+    /// Updates this reader's status for `gcache changes status`.
     pub(in crate::node) fn update_status(&self, update: impl FnOnce(&mut ReaderStatus)) {
         update(self.0.status.lock().get_or_insert_default());
     }

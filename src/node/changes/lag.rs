@@ -1,4 +1,4 @@
-//! How far behind the database each followed group may be on this node, for metrics, readiness and the status.
+//! Invalidation lag of each followed group on this node, for metrics, readiness and the status command.
 
 use std::collections::HashMap;
 use std::convert::Infallible;

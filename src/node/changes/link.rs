@@ -22,7 +22,7 @@ use crate::origin::Origin;
 use crate::shutdown::Shutdown;
 use crate::topology::view::View;
 
-/// What the link needs from its node.
+/// The link's dependencies.
 pub(in crate::node) struct Parts {
     pub(in crate::node) me: Me,
     pub(in crate::node) view: watch::Receiver<Arc<View>>,

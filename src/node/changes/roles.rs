@@ -25,7 +25,7 @@ use crate::topology::view::View;
 /// Identifies gcache's slots in `pg_replication_slots`.
 const SLOT_PREFIX: &str = "gcache";
 
-/// What the reader and the spare need from their node.
+/// Dependencies of the reader and the spare.
 pub(in crate::node) struct Parts {
     pub(in crate::node) proposer: Proposer,
     pub(in crate::node) views: watch::Receiver<Arc<View>>,
@@ -37,11 +37,11 @@ pub(in crate::node) struct Parts {
 
 type RegisterMetrics = Box<dyn FnOnce() -> ReaderMetrics + Send>;
 
-/// What outlives the terms.
+/// State that persists across terms.
 pub(super) struct Context {
     pub(super) proposer: Proposer,
     views: watch::Receiver<Arc<View>>,
-    /// The error says why this node's origin cannot be followed.
+    /// The change source, or the reason why this node's origin cannot be followed.
     pub(super) source: Result<ChangeSource, String>,
     pub(super) tracker: ChangeTracker,
     pub(super) hub: Hub,
@@ -171,7 +171,7 @@ impl Context {
 }
 
 impl Assignment {
-    /// A name that no slot has had before, so that a spare never copies a namesake from another stream.
+    /// Generates a unique slot name, so that a spare never copies a same-named slot of another stream.
     pub(super) fn new_slot_name(&self) -> String {
         let cluster: String = self.ident.cluster.to_string().chars().take(8).collect();
         let (term, nonce) = (self.term, fastrand::u64(..));

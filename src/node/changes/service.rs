@@ -1,4 +1,4 @@
-//! The `Changes` gRPC service: admits the nodes' streams to the reader, reports this node's status, and verifies groups.
+//! The `Changes` gRPC service: connects the nodes' streams to the reader, reports status, and verifies groups.
 
 use std::sync::Arc;
 use std::time::Duration;

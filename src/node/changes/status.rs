@@ -28,7 +28,7 @@ pub(in crate::node) struct ReaderStatus {
     pub(in crate::node) groups: BTreeMap<GroupId, GroupStatus>,
 }
 
-/// What the reader is doing.
+/// The reader's lifecycle phase.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(in crate::node) enum Phase {
     #[default]

@@ -41,16 +41,16 @@ const SILENCE_TIMEOUT: Duration = Duration::from_secs(3);
 const MIN_BACKOFF: Duration = Duration::from_millis(20);
 const MAX_BACKOFF: Duration = Duration::from_secs(1);
 
-/// The most messages that wait for the reader.
+/// Maximum messages queued for the reader.
 const MAX_QUEUED_MESSAGES: usize = 256;
 
-/// With this many requests unanswered, waiting reads share the next one instead of causing more.
+/// With this many requests outstanding, waiting reads share the next one instead of causing more.
 const MAX_UNANSWERED_REQUESTS: u64 = 8;
 
 /// The task yields after this many keys. Buffered messages are always ready, and Raft shares the runtime.
 const KEYS_PER_YIELD: usize = 512;
 
-/// The most barriers that wait for their epoch. The oldest is discarded, which only delays reads.
+/// Maximum barriers buffered until their epoch is applied. The oldest is discarded, which only delays reads.
 const MAX_EARLY_BARRIERS: usize = 64;
 
 /// Keeps a stream open to the reader that the view names.

@@ -1,4 +1,4 @@
-//! What a node knows from its stream to the reader. Reads, the checker and the spare share it with the subscriber.
+//! A node's change-stream state, shared by the subscriber, reads, the checker and the spare.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -13,10 +13,10 @@ use crate::changes::{Coverage, KeyScope};
 use crate::clock::Clock;
 use crate::rpc::changes::{ChangedKey, Session, SpareStatus};
 
-/// The most changed keys that are kept for the checker.
+/// Maximum changed keys retained for the checker.
 const MAX_RECENT_KEYS: usize = 256;
 
-/// The most keys of one batch among them, so that a large transaction is cheap and does not displace all others.
+/// Maximum keys sampled per batch, so that a large transaction is cheap and does not displace all other keys.
 const SAMPLES_PER_BATCH: usize = 8;
 
 /// A node's coverage, and its requests to the reader. Cheap to clone. Without a subscriber, nothing is covered.

@@ -1,4 +1,4 @@
-//! Says who orders a change, and what it is, for the record that the members keep.
+//! Builds audit records for operator commands.
 
 use tonic::Extensions;
 
@@ -9,7 +9,7 @@ use crate::topology::model::audit::{AUDIT_VERSION, MAX_WHAT_BYTES, MAX_WHO_BYTES
 use crate::topology::model::timing::shown;
 use crate::topology::state::State;
 
-/// Who is at the other end of a connection: the role and name of its certificate, or its address.
+/// Identifies the peer of a connection by its certificate's role and name, or else by its address.
 pub(super) fn who(connection: &Extensions) -> String {
     let peer = connection.get::<Peer>();
     let identity = peer.and_then(|peer| peer.identity.as_deref());
@@ -20,7 +20,7 @@ pub(super) fn who(connection: &Extensions) -> String {
     }
 }
 
-/// The command with who orders it, if the version in use has that.
+/// Wraps the command in an audit record, if the cluster version supports auditing.
 pub(super) fn audited(state: &State, command: &Command, who: &str) -> Command {
     match state.version() >= AUDIT_VERSION {
         true => note(who, &what(state, command), Some(command)),
@@ -28,7 +28,7 @@ pub(super) fn audited(state: &State, command: &Command, who: &str) -> Command {
     }
 }
 
-/// A record of `what` was ordered, with the command if it is one.
+/// Builds an audit record, optionally wrapping a command.
 pub(super) fn note(who: &str, what: &str, command: Option<&Command>) -> Command {
     Command::Audited(Audited {
         who: shortened(who, MAX_WHO_BYTES).into(),
@@ -38,7 +38,7 @@ pub(super) fn note(who: &str, what: &str, command: Option<&Command>) -> Command 
     })
 }
 
-/// What a command of operators changes, in words.
+/// Describes an operator command for the audit log.
 fn what(state: &State, command: &Command) -> String {
     match command {
         Command::SetGroups(set) => {
@@ -67,7 +67,7 @@ fn what(state: &State, command: &Command) -> String {
         Command::Database(DatabaseCommand::AcceptRestore) => {
             "database restore accepted: all groups reset".to_owned()
         }
-        // Those are not of operators.
+        // Not an operator command.
         _ => "a change".to_owned(),
     }
 }

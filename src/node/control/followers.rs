@@ -1,4 +1,4 @@
-//! The watchers of the topology at this node: what each is sent, and which epoch each has applied.
+//! Topology watches: streams updates to each watcher and tracks the epoch that it has applied.
 
 use std::collections::BTreeMap;
 use std::pin::Pin;
@@ -25,20 +25,20 @@ use crate::topology::state::State;
 /// The stream of topologies that a watcher gets.
 pub(super) type Topologies = Pin<Box<dyn Stream<Item = Result<Topology, Status>> + Send>>;
 
-/// How often a watcher is sent a message, at least: so it notices a node that is gone or cut off.
+/// Maximum interval between messages, so that a watcher detects a failed or partitioned node.
 const WATCH_EVERY: Duration = Duration::from_secs(1);
 
-/// What a follower says of itself is forgotten if it is longer. There are no more of them than connections.
+/// Larger process descriptions are ignored. The connection limit bounds their number.
 const PROCESS_MAX_BYTES: usize = 1 << 10;
 
-/// How long followers may take to apply a topology that they were sent.
+/// Timeout for watchers to apply a topology that they were sent.
 const REACH_PATIENCE: Duration = Duration::from_secs(1);
 
-/// The watchers that follow the topology through this node, with the epoch that each has applied.
+/// The topology watchers of this node ("followers" in the protocol), with the epoch that each has applied.
 #[derive(Debug, Default)]
 pub(super) struct Followers {
     known: Mutex<Known>,
-    /// The latest state that one was sent, in its encoding: all are sent the same.
+    /// Cached encoding of the latest state, shared by all watchers.
     encoded: Mutex<Option<(Arc<State>, Bytes)>>,
     changed: Notify,
 }
@@ -47,14 +47,13 @@ pub(super) struct Followers {
 struct Known {
     next: u64,
     epochs: BTreeMap<u64, Epoch>,
-    /// Those that have said what they are.
+    /// The watchers that have identified themselves.
     processes: BTreeMap<u64, Process>,
     departures: Departures,
 }
 
 impl Followers {
-    /// Waits until all followers have applied `epoch`, for a second at most; counts those that have and those
-    /// that have not. Cancel-safe.
+    /// Waits up to a second for all watchers to apply `epoch`, and counts those that have and have not. Cancel-safe.
     pub(super) async fn reach(&self, epoch: Epoch) -> ReachReply {
         let until = Instant::now() + REACH_PATIENCE;
         loop {
@@ -75,7 +74,7 @@ impl Followers {
         }
     }
 
-    /// Returns the encoding of a state, which is made once for all followers.
+    /// Encodes a state once for all watchers.
     fn encode(&self, state: &Arc<State>) -> Bytes {
         let mut encoded = self.encoded.lock();
         match &*encoded {
@@ -88,7 +87,7 @@ impl Followers {
         }
     }
 
-    /// Lists the followers that have identified themselves, and those that recently departed.
+    /// Lists the watchers that have identified themselves, and those that recently departed.
     pub(super) fn list(&self) -> FollowerList {
         let (known, now) = (self.known.lock(), Instant::now());
         FollowerList {
@@ -98,7 +97,7 @@ impl Followers {
         }
     }
 
-    /// Records that `process` is shutting down gracefully, whether or not it follows this node.
+    /// Records that `process` is shutting down gracefully, whether or not it watches this node.
     pub(super) fn record_stop(&self, process: Process) {
         if process.encoded_len() > PROCESS_MAX_BYTES {
             return;
@@ -108,7 +107,7 @@ impl Followers {
         known.departures.record(process, Departure::Stopped, now);
     }
 
-    /// Adds a follower, which is counted from its first report until the returned value is dropped.
+    /// Registers a watcher, which is counted from its first report until the returned guard is dropped.
     fn add(self: &Arc<Self>, process: Option<Process>, announces_stop: bool) -> Follower {
         let mut known = self.known.lock();
         let id = known.next;
@@ -126,7 +125,7 @@ impl Followers {
     }
 }
 
-/// One follower.
+/// Unregisters a watcher when dropped.
 struct Follower {
     id: u64,
     /// Whether a disconnect without notice may be a crash. Older releases never give notice.
@@ -135,7 +134,7 @@ struct Follower {
 }
 
 impl Follower {
-    /// Notes that this follower has applied `epoch`.
+    /// Records that this watcher has applied `epoch`.
     fn goes_by(&self, epoch: Epoch) {
         self.all.known.lock().epochs.insert(self.id, epoch);
         self.all.changed.notify_waiters();
@@ -159,7 +158,7 @@ impl Drop for Follower {
     }
 }
 
-/// A stream of one answer, which sends a watcher to another node.
+/// Returns a stream whose only message redirects the watcher to another node.
 pub(super) fn redirected(redirect: Redirect) -> Topologies {
     let only = Topology {
         redirect: Some(redirect),
@@ -181,7 +180,7 @@ pub(super) async fn probed(shared: &Shared) -> Topologies {
     Box::pin(futures_util::stream::once(async { Ok(only) }))
 }
 
-/// Streams every topology after the one that `first` names, as this node applies it, until the watcher leaves or the node stops.
+/// Streams each applied topology newer than the epoch in `first`, until the watcher disconnects or the node stops.
 pub(super) fn topologies(
     followers: &Arc<Followers>,
     shared: &Arc<Shared>,
@@ -203,7 +202,7 @@ pub(super) fn topologies(
         let next = watcher.next().await?;
         Some((Ok(next), watcher))
     });
-    // The reports are polled with the answers and dropped with them: a watcher that is gone is no follower.
+    // Reports are polled and dropped with the response stream, so a disconnected watcher is unregistered.
     let follower = followers.add(first.follower, announces_stop);
     let heard =
         futures_util::stream::unfold((requests, follower), async |(mut requests, follower)| {
@@ -231,7 +230,7 @@ enum Item {
     End,
 }
 
-/// What a watcher knows, from which follows what it is sent next.
+/// Per-watcher state that determines the next message.
 struct Watcher {
     shared: Arc<Shared>,
     followers: Arc<Followers>,
@@ -243,7 +242,7 @@ struct Watcher {
 }
 
 impl Watcher {
-    /// Whether the node is still the member that the watch began with. If not, the watcher has to begin anew.
+    /// Whether the node has the same membership as when the watch began. If not, the watcher must reconnect.
     fn is_current(&self) -> bool {
         let running = self.shared.running();
         running.is_some_and(|running| {
@@ -251,8 +250,8 @@ impl Watcher {
         })
     }
 
-    /// The next message: a newer topology, or after [`WATCH_EVERY`] the news that there is none. None, which
-    /// ends the stream, if this node is another member by now.
+    /// Returns a newer topology, or a heartbeat after [`WATCH_EVERY`]. Returns `None`, which ends the stream, if this
+    /// node's membership has changed.
     async fn next(&mut self) -> Option<Topology> {
         let mut states = self.raft.state();
         let known = self.known;
@@ -267,7 +266,7 @@ impl Watcher {
         let newer = match newer {
             Ok(Ok(state)) => Some(state),
             Ok(Err(_)) => {
-                // The Raft thread has ended, and nothing will be newer.
+                // The Raft thread has exited, so there are no further updates.
                 tokio::time::sleep(patience).await;
                 if !self.is_current() {
                     return None;

@@ -1,4 +1,4 @@
-//! Renewals of members, and operators' waits for a settled epoch: from the wire to the leader and back.
+//! Leader-side handlers for lease renewals and for waits on a settled epoch.
 
 use crate::ids::{Epoch, Incarnation, Millis, NodeId, Tenure};
 use crate::node::member::Running;
@@ -54,7 +54,7 @@ pub(super) async fn renew(running: &Running, request: RenewRequest) -> RenewRepl
     }
 }
 
-/// The standbys that a member reports as unheard.
+/// Decodes the standbys that a member reports as unresponsive.
 fn unheard(reported: &[control_proto::Unheard]) -> [Option<Unheard>; UNHEARD_MAX] {
     std::array::from_fn(|place| {
         reported.get(place).map(|unheard| Unheard {
@@ -64,8 +64,8 @@ fn unheard(reported: &[control_proto::Unheard]) -> [Option<Unheard>; UNHEARD_MAX
     })
 }
 
-/// Waits until `epoch` is settled and every member acts for what it owns, if this node leads. If that takes
-/// longer than [`PATIENCE`], the reply names the members that are behind. Cancel-safe.
+/// On the leader, waits until `epoch` is settled and every member serves its partitions. After [`PATIENCE`], the reply
+/// lists the lagging members. Cancel-safe.
 pub(super) async fn settle(running: &Running, epoch: Epoch) -> SettleReply {
     let role = running.raft.standing().borrow().role;
     let mut reply = SettleReply::default();
@@ -81,7 +81,7 @@ pub(super) async fn settle(running: &Running, epoch: Epoch) -> SettleReply {
         Err(_) => running.leader.settled().borrow().clone(),
     };
     match last.epoch {
-        // This node leads no more, or its leader has not begun its term yet.
+        // This node has lost leadership, or its leader task has not started the term yet.
         None => reply.redirect = Some(running.redirect(None)),
         Some(_) => reply.is_settled = last.covers(epoch),
     }

@@ -1,8 +1,7 @@
-//! A node's part in the control plane, as other nodes see it: how it is started, and what it answers.
+//! Startup and gRPC interface of a node's control plane.
 //!
-//! `service` answers other nodes and operators; `followers` sends the topology to the nodes that follow it;
-//! `grant`, `operate` and `remove` serve members and operators while this node leads. The work of a member is
-//! in `member`, that of a leader in `leader`.
+//! `service` handles requests from nodes and operators, and `followers` streams the topology to watchers. `grant`,
+//! `operate` and `remove` are the leader-only handlers. Background tasks are in `member` and `leader`.
 
 mod audited;
 mod departures;
@@ -38,32 +37,32 @@ use crate::topology::commands::Joiner;
 pub(super) use self::service::Service;
 pub use super::member::Leaver;
 
-/// The parts of a node's control plane.
+/// Settings and resources for starting a node's control plane.
 pub struct Parts {
     /// This node's description of itself. Its incarnation and nonce come from its directory.
     pub own: Joiner,
     /// The data directory, which several nodes may share.
     pub root: PathBuf,
-    /// Hints where nodes may be found. If this node may found a cluster, its own address is among them, or
-    /// among the addresses of a name.
+    /// Seeds for node discovery. To bootstrap a cluster, this node's address must be listed or resolve from a listed
+    /// name.
     pub seeds: Vec<Seed>,
-    /// Whether this node may found a cluster even though the seeds do not share its data directory.
+    /// Whether this node may bootstrap a cluster even if the seeds do not share its data directory.
     pub is_founder: bool,
-    /// This process, as the caller of others.
+    /// This process's identity for outgoing connections.
     pub from: Caller,
-    /// When to take snapshots of the log.
+    /// Raft driver settings, including snapshot thresholds.
     pub settings: Settings,
-    /// How many voters the cluster should have.
+    /// Target number of voters.
     pub voters: usize,
-    /// Whether partitions are handed over warm.
+    /// Whether partition moves transfer cached entries.
     pub is_warm: bool,
     /// The Raft port, bound by the caller.
     pub listener: TcpListener,
-    /// Whether other nodes go on when this one stops: then it hands its leadership over.
+    /// Whether to transfer leadership on shutdown. False if all nodes stop together.
     pub hands_over: bool,
-    /// Whether the origin is this node's alone, so that it keeps to its share of the cluster's connections.
+    /// Whether this node has its own origin pool, which is then limited to its share of the cluster's connections.
     pub has_own_origin: bool,
-    /// Who protects the ECS task that the node runs in; none elsewhere.
+    /// The ECS agent for task protection; `None` outside ECS.
     pub agent: Option<Agent>,
 }
 
@@ -76,8 +75,7 @@ fn seed_family(bound: IpAddr) -> IpAddr {
     }
 }
 
-/// Starts the node's part in the control plane. The service answers at once; at first it answers that the
-/// node belongs to no cluster yet.
+/// Starts the control plane. The service is available immediately, and reports no cluster until the node has joined.
 pub(super) fn start(
     parts: Parts,
     initial_members: Option<Vec<NodeAddress>>,

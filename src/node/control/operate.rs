@@ -1,4 +1,4 @@
-//! Requests of operators to the node that leads: commit a command, and hand the leadership over.
+//! Leader-side handlers for operator requests: committing a command and transferring leadership.
 
 use super::audited::audited;
 use crate::ids::NodeId;
@@ -9,7 +9,7 @@ use crate::rpc::control_proto::commit_reply::Outcome as CommitOutcome;
 use crate::rpc::control_proto::{Committed, TransferReply};
 use crate::topology::commands::{Command, DatabaseCommand};
 
-/// Whether operators may commit this command. The leader alone decides what members do and own.
+/// Whether operators may commit this command. Only the leader changes member status and ownership.
 pub(super) fn is_for_operators(command: &Command) -> bool {
     matches!(
         command,
@@ -23,8 +23,7 @@ pub(super) fn is_for_operators(command: &Command) -> bool {
     )
 }
 
-/// Commits an operator's command with `who` orders it, if this node leads. Dropping the future leaves it unknown whether the
-/// command is committed.
+/// On the leader, commits an operator's command with an audit record. If cancelled, the outcome is unknown.
 pub(super) async fn commit(running: &Running, command: &Command, who: &str) -> CommitOutcome {
     let state = running.raft.state().borrow().clone();
     let leads = running.raft.standing().borrow().role.is_leader;
@@ -47,7 +46,7 @@ pub(super) async fn commit(running: &Running, command: &Command, who: &str) -> C
             Err(refusal) => CommitOutcome::Refused(refusal.to_string()),
         },
         Outcome::NotLeader(leader) => CommitOutcome::Redirect(running.redirect(leader)),
-        // This node has proposed nothing: another node may, or this one in a moment.
+        // Nothing was proposed, so the client can safely retry on any node.
         Outcome::Refused(_) => CommitOutcome::Redirect(redirect(None)),
         Outcome::Unknown | Outcome::Done | Outcome::Readable(_) => {
             CommitOutcome::Unknown(format!("the change was not committed within {PATIENCE:?}"))
@@ -55,7 +54,7 @@ pub(super) async fn commit(running: &Running, command: &Command, who: &str) -> C
     }
 }
 
-/// Hands the leadership to `to`, and waits until `to` leads. Dropping the future does not stop the hand-over.
+/// Transfers leadership to `to` and waits for it to take over. Cancellation does not stop the transfer.
 pub(super) async fn transfer(running: &Running, to: NodeId) -> TransferReply {
     let mut reply = TransferReply::default();
     match running.raft.transfer(to, PATIENCE).await {

@@ -1,5 +1,4 @@
-//! Removes a member for ever when an operator asks: the leader takes the steps, this module asks it and
-//! answers in the wire's words.
+//! Handles member removal requests: delegates to the leader task and encodes the result.
 
 use super::audited::note;
 use crate::ids::NodeId;
@@ -10,10 +9,10 @@ use crate::rpc::control_proto::remove_reply::Outcome as Reply;
 use crate::topology::leader::event::Removal;
 use crate::topology::model::audit::AUDIT_VERSION;
 
-/// Removes member `id`, if this node leads. It takes as long as
-/// [`REMOVAL_MAX_MS`](crate::topology::leader::REMOVAL_MAX_MS), and the end of a step that is under way then.
+/// On the leader, removes member `id`. Takes up to [`REMOVAL_MAX_MS`](crate::topology::leader::REMOVAL_MAX_MS), plus
+/// the time to finish a step in progress.
 ///
-/// Dropping the future ends the removal and undoes no step: a second request goes on from there.
+/// Cancellation stops the removal without undoing any step; a second request resumes it.
 pub(super) async fn remove(running: &Running, id: NodeId, who: &str) -> Reply {
     let role = running.raft.standing().borrow().role;
     if !role.is_leader {
@@ -24,7 +23,7 @@ pub(super) async fn remove(running: &Running, id: NodeId, who: &str) -> Reply {
         .member(id)
         .filter(|_| state.version() >= AUDIT_VERSION)
     {
-        // Before its first step: an order that is carried out half-way is one, too.
+        // Recorded before the first step, so that a partial removal is audited too.
         let order = note(who, &format!("member {} to be removed", member.name), None);
         let _noted = running.raft.propose(&order, PATIENCE).await;
     }

@@ -1,4 +1,4 @@
-//! Answers the requests of other nodes and operators to this node's control plane.
+//! The `Control` gRPC service, used by other nodes, frontends and operators.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -42,10 +42,10 @@ use crate::security::Peer;
 use crate::topology::commands::Command;
 use crate::topology::model::member::MemberStatus;
 
-/// Members that are asked who follows them.
+/// Maximum members queried for their topology watchers.
 const ASKED_MAX: usize = 64;
 
-/// How long each may take.
+/// Timeout for querying one member's watchers.
 const FOLLOWERS_PATIENCE: Duration = Duration::from_secs(1);
 
 /// The gRPC service of one node's control plane. Cheap to clone.
@@ -53,7 +53,7 @@ const FOLLOWERS_PATIENCE: Duration = Duration::from_secs(1);
 pub(in crate::node) struct Service {
     shared: Arc<Shared>,
     inspector: Inspector,
-    /// The watchers that follow the topology through this node.
+    /// The topology watchers connected to this node.
     followers: Arc<Followers>,
 }
 
@@ -66,7 +66,7 @@ impl Service {
         }
     }
 
-    /// What the data plane goes by: this node's id, the topology as it has applied it, and its lease.
+    /// Returns the state that the data plane needs: this node's ID, its applied topology and its lease.
     pub(in crate::node) fn known(&self) -> Known {
         Known {
             me: self.shared.me.clone(),
@@ -92,7 +92,7 @@ impl Service {
     pub(in crate::node) fn report(&self, readiness: &mut Readiness) {
         let stage = *self.shared.stage.borrow();
         let is_isolated = self.shared.renewer.is_isolated();
-        // A hint that is missing keeps nobody from serving.
+        // A discovery failure does not prevent serving, so it is only a warning.
         match self.shared.discovery.heard() {
             None => {}
             Some(Ok(heard)) => readiness.check("seeds", Ok(Some(heard))),
@@ -113,7 +113,7 @@ impl Service {
         }
     }
 
-    /// Whether the node has been up, as it changes.
+    /// Subscribes to whether the node has reached the `up` status.
     pub(in crate::node) fn has_been_up(&self) -> watch::Receiver<bool> {
         self.shared.has_been_up.subscribe()
     }
@@ -245,7 +245,7 @@ impl Service {
     }
 }
 
-/// Refuses whoever speaks for the member `name` and has proved to be another.
+/// Rejects a caller that claims to be member `name` but is authenticated as another process.
 fn check_name(name: Option<&str>, connection: &Extensions) -> Result<(), Status> {
     match name {
         Some(name) if !speaks_for(connection, name) => Err(Status::permission_denied(format!(
@@ -262,8 +262,8 @@ impl Running {
     }
 }
 
-/// Each method lets in only callers of this node's cluster, and `status` and `enter` also those that name none: an
-/// older executable is to learn from the leader that it is too old.
+/// Each method accepts only callers from this node's cluster. `status` and `enter` also accept callers that send no
+/// cluster name, so that the leader can reject an older release with a specific error.
 #[tonic::async_trait]
 impl Control for Service {
     type WatchStream = Topologies;

@@ -1,4 +1,4 @@
-//! Shows what callers ask this node for, as its cache estimates it: to operators who ask, and as metrics.
+//! Reports the cache's workload estimates (hot keys and hit ratios by cache size) to operators and as metrics.
 
 use metrics::Gauge;
 
@@ -9,11 +9,11 @@ use crate::metrics::{ByGroup, Registry};
 use crate::rpc::proto::{DemandReply, DemandRequest, GroupDemand, HotKey, SizeEstimate};
 use crate::topology::view::View;
 
-/// The most keys that one answer names.
+/// Maximum keys per response.
 const KEYS_MAX: usize = 1_000;
 
 impl Explainer {
-    /// Says what callers ask for. Look-ups that are counted wait for a moment meanwhile.
+    /// Returns the workload estimates. Briefly blocks sampled lookups.
     pub(in crate::node) fn demand(&self, request: &DemandRequest) -> DemandReply {
         let now = self.clock.now();
         let only = request.group.map(GroupId);
@@ -51,14 +51,14 @@ fn group(id: GroupId, found: &Estimate) -> GroupDemand {
     }
 }
 
-/// The same as metrics, without the keys.
+/// Workload estimates as metrics, without the keys.
 pub(in crate::node) struct DemandMetrics {
     registry: Registry,
     hot: [Gauge; HOTTEST.len()],
     groups: ByGroup<[OfSize; SIZES.len()]>,
 }
 
-/// Those of one group with one amount of memory.
+/// The gauges for one group at one cache size.
 struct OfSize {
     hits: Gauge,
     loads: Gauge,
@@ -77,7 +77,7 @@ impl DemandMetrics {
         }
     }
 
-    /// Publishes what `cache` estimates now, of each group in `view`.
+    /// Publishes the current estimates for each group in `view`.
     pub(in crate::node) fn show(&self, cache: &Cache, now: Millis, view: &View) {
         for (gauge, share) in self.hot.iter().zip(cache.hot_shares(now)) {
             gauge.set(share);

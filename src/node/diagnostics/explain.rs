@@ -1,8 +1,7 @@
-//! Explains to operators what this node knows of one key. It is read-only, and off the path of all other
-//! calls.
+//! The `Explain` call: reports the state of one key on this node.
 //!
-//! The gRPC service calls it. It never loads, counts neither as a use nor anywhere else, and judges by the
-//! node's own view, as the read path does.
+//! It is read-only: it triggers no load and updates no access statistics or metrics. Like the read path, it uses the
+//! node's own view.
 
 use std::sync::Arc;
 
@@ -31,7 +30,7 @@ pub(in crate::node) struct Explainer {
 }
 
 impl Explainer {
-    /// An explainer of what `cache` holds and of what is lent, for member `me` by `view`.
+    /// Creates an explainer for the cache and near-cache state of member `me`.
     pub(in crate::node) fn new(
         me: Me,
         (cache, lending): (Cache, Lending),
@@ -47,7 +46,7 @@ impl Explainer {
         }
     }
 
-    /// Explains what this node knows of a key. It never blocks for longer than a look-up does.
+    /// Reports the state of a key on this node. Blocks no longer than a lookup.
     ///
     /// # Errors
     /// The bytes are not a valid key: empty or too long.

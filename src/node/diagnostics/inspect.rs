@@ -22,7 +22,7 @@ use crate::topology::commands::Command;
 use crate::topology::model::group::{Group, GroupSpec, OnPrimaryDown};
 use crate::topology::model::rules::{MAX_GROUPS, is_group_name, wrong_field};
 
-/// The most requests that wait for the running one; further ones are refused.
+/// Maximum queued requests; further ones are rejected.
 const MAX_QUEUED: usize = 8;
 
 /// The id of a group while it is inspected. No group of a cluster ever gets it.
@@ -32,11 +32,11 @@ const NO_GROUP: GroupId = GroupId(0);
 #[derive(Clone)]
 pub(in crate::node) struct Inspector {
     origin: Arc<dyn Origin>,
-    /// Where loads are run: they use the connections that an inspection opens.
+    /// The runtime for loads, which reuse the connections that an inspection opens.
     runtime: Handle,
-    /// How long one group may take.
+    /// Timeout per group.
     patience: Duration,
-    /// How long all groups of a request may take together.
+    /// Timeout for all groups of a request.
     deadline: Duration,
     /// The largest value that this node can send to a frontend.
     transport_bytes: u64,
@@ -44,8 +44,7 @@ pub(in crate::node) struct Inspector {
     turn: Arc<Mutex<()>>,
 }
 
-/// The longest time for all groups of a request. The command line (`cli/group/findings`) waits half a minute for
-/// the reply, and the findings must reach it by then.
+/// Upper limit on the timeout of a request. The CLI waits 30 s for the reply, so the findings must arrive before that.
 const DEADLINE_MAX: Duration = Duration::from_secs(20);
 
 impl Inspector {
@@ -63,16 +62,14 @@ impl Inspector {
         }
     }
 
-    /// The origin that it inspects groups at.
     pub(in crate::node) fn origin(&self) -> &Arc<dyn Origin> {
         &self.origin
     }
 
-    /// Inspects the groups that an encoded `SetGroups` would set. A group that there is no time for is
-    /// reported as unchecked. Cancel-safe.
+    /// Inspects the groups in an encoded `SetGroups`. Groups that time out are reported as unchecked. Cancel-safe.
     ///
     /// # Errors
-    /// The bytes are no `SetGroups`, its groups break the rules, or too many requests are made at once.
+    /// The command is not a `SetGroups`, a group is invalid, or there are too many concurrent requests.
     pub(in crate::node) async fn check(&self, command: &[u8]) -> Result<CheckGroupsReply, Status> {
         let groups = groups_of(command)?;
         let busy = || Status::resource_exhausted("too many concurrent group checks, try again");
@@ -92,7 +89,7 @@ impl Inspector {
         })
     }
 
-    /// What is wrong with the servers of the origin.
+    /// Returns warnings about the primary and the read replicas.
     fn warnings(&self) -> Vec<String> {
         let replicas = self.origin.replicas().into_iter();
         let unread = replicas.filter_map(|(name, state)| {
@@ -144,10 +141,10 @@ impl Inspector {
         checked
     }
 
-    /// Asks the origin. Cancel-safe.
+    /// Runs the origin's inspection on the load runtime. Cancel-safe.
     async fn inspect(&self, group: Group) -> Result<Vec<Finding>, LoadError> {
         let origin = Arc::clone(&self.origin);
-        // It ends what runs in it when it is dropped.
+        // Dropping the set aborts the task.
         let mut inspecting = JoinSet::new();
         inspecting.spawn_on(async move { origin.inspect(&group).await }, &self.runtime);
         match inspecting.join_next().await {
@@ -167,8 +164,8 @@ fn to_wire(finding: Finding) -> control_proto::Finding {
     }
 }
 
-/// The groups that a command would set. Their fields become parts of SQL statements, so a group that the log
-/// would refuse is refused here too.
+/// Decodes and validates a command's groups. Their fields end up in SQL statements, so this applies the same validation
+/// as the replicated state.
 fn groups_of(command: &[u8]) -> Result<Vec<Group>, Status> {
     let command =
         Command::decode(command).map_err(|error| Status::invalid_argument(error.to_string()))?;

@@ -15,11 +15,11 @@ use crate::topology::view::{MemberIndex, Moving, Route, View};
 /// The outcome of a call of a known group: every such call counts as exactly one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::node) enum CallOutcome {
-    /// A value from the cache, fresh.
+    /// A fresh cached value.
     Hit,
-    /// "No such key" from the cache.
+    /// A cached absence.
     NegativeHit,
-    /// A remembered failure from the cache.
+    /// A cached error.
     ErrorHit,
     /// A stale value, while one refresh runs.
     Stale,
@@ -33,9 +33,9 @@ pub(in crate::node) enum CallOutcome {
     Deleted,
     /// Expired on request.
     Expired,
-    /// Not this node's key.
+    /// This node does not serve the key.
     NotOwner,
-    /// A bound was reached, or the key is not valid.
+    /// A limit was reached, or the key is invalid.
     Refused,
 }
 
@@ -54,7 +54,7 @@ impl CallOutcome {
         (Self::Refused, "refused"),
     ];
 
-    /// The kind of hit that a fresh entry is.
+    /// The outcome for a fresh entry of this kind.
     #[must_use]
     pub(in crate::node) fn of_fresh(kind: Kind) -> Self {
         match kind {
@@ -64,7 +64,7 @@ impl CallOutcome {
         }
     }
 
-    /// The kind of stale answer, of two.
+    /// The outcome for a stale response.
     #[must_use]
     pub(in crate::node) fn of_stale(via: Via) -> Self {
         if via == Via::StaleIfError {
@@ -93,7 +93,7 @@ impl FollowedOutcome {
     const LABELS: [&str; 4] = ["behind", "covered", "waited", "primary"];
 }
 
-/// The settings that may keep a call from waiting.
+/// The settings that limit waiting calls, as label values.
 const LIMITS: [&str; 6] = [
     "max_waiters",
     "max_waiters_per_key",
@@ -103,7 +103,7 @@ const LIMITS: [&str; 6] = [
     "max_unsent",
 ];
 
-/// What is counted of the calls of one group.
+/// The call counters of one group.
 struct OfGroup {
     by_outcome: [Counter; CallOutcome::ALL.len()],
     refused: [Counter; LIMITS.len()],
@@ -119,7 +119,7 @@ pub(in crate::node) struct ReadMetrics {
 }
 
 impl ReadMetrics {
-    /// Registers what has no group: a group's counters appear with it.
+    /// Registers the node-wide metrics. Per-group counters are registered on first use.
     #[must_use]
     pub(in crate::node) fn register(registry: &Registry) -> Self {
         Self {
@@ -130,7 +130,7 @@ impl ReadMetrics {
         }
     }
 
-    /// Begins to count the calls of a group, from 0.
+    /// Registers a group's counters with the value 0.
     pub(in crate::node) fn begin(&self, group: &Group) {
         self.of(group, |_| ());
         if group.spec.is_followed() {
@@ -172,7 +172,7 @@ impl ReadMetrics {
         self.groups.with(group, make, act);
     }
 
-    /// Counts a call of `group` that may not wait because of a bound; `limit` is the setting's name.
+    /// Counts a call of `group` that was rejected by the setting named `limit`.
     pub(in crate::node) fn limited(&self, group: &Group, limit: &'static str) {
         self.of(group, |counters| {
             let own = LIMITS.iter().position(|known| *known == limit);
@@ -195,7 +195,7 @@ impl ReadMetrics {
         });
     }
 
-    /// Notes how long a caller waited that joined a load.
+    /// Records the wait time of a caller that joined a load.
     pub(in crate::node) fn waited(&self, took: Duration) {
         self.waiters.record(took);
     }
@@ -230,7 +230,7 @@ pub(in crate::node) struct CacheMetrics {
     groups: ByGroup<Share>,
 }
 
-/// Why entries go.
+/// Label values for the cause of an entry's removal.
 const CAUSES: [&str; 5] = ["evicted", "expired", "displaced", "voided", "deleted"];
 
 impl CacheMetrics {
@@ -258,7 +258,7 @@ impl CacheMetrics {
         }
     }
 
-    /// Publishes `stats`, those of each group under its name in `view`.
+    /// Publishes `stats`, labeling each group with its name in `view`.
     pub(in crate::node) fn show(&self, stats: &Stats, budget_bytes: u64, view: &View) {
         self.memory.set(stats.bytes as f64);
         self.budget.set(budget_bytes as f64);
@@ -312,14 +312,14 @@ impl CacheMetrics {
     }
 }
 
-/// What a node has of the ring.
+/// Gauges for this node's partitions and weight.
 pub(in crate::node) struct RingMetrics {
     epoch: Gauge,
     owned: Gauge,
     standby: Gauge,
     moving: [Gauge; 2],
     weight: Gauge,
-    /// The view and the member that are shown.
+    /// The epoch and member ID last published.
     shown: (Epoch, NodeId),
 }
 
@@ -339,7 +339,7 @@ impl RingMetrics {
         }
     }
 
-    /// Shows what member `me` has in `view`.
+    /// Publishes the assignments of member `me` in `view`.
     pub(in crate::node) fn show(&mut self, view: &View, me: NodeId) {
         let shown = (view.epoch(), me);
         if std::mem::replace(&mut self.shown, shown) == shown {
@@ -387,22 +387,21 @@ pub(in crate::node) fn collected(registry: &Registry) -> Counter {
     registry.counter("gcache_node_collected_directories_total", &[])
 }
 
-/// What is recorded of the messages of pipelines.
+/// Per-message pipeline metrics.
 #[derive(Clone)]
 pub(in crate::node) struct Batches {
-    /// The replies that go out together.
+    /// Sizes of response batches.
     pub(in crate::node) sent: Sent,
-    /// What the calls of a message took that needed no load.
+    /// Time to process one message, excluding loads.
     pub(in crate::node) served: Histogram,
 }
 
 impl Batches {
-    /// Registers them.
     pub(in crate::node) fn register(registry: &Registry) -> Self {
         Self {
             sent: Sent {
                 items: registry.histogram("gcache_node_sent_batch_calls", &[]),
-                // The frontends count them, by zone.
+                // Frontends count the bytes, by zone.
                 bytes: Counter::noop(),
             },
             served: registry.histogram("gcache_node_batch_seconds", &[]),

@@ -1,4 +1,4 @@
-//! What a node reports to operators: metrics, readiness and the answers to diagnostic commands.
+//! Node diagnostics: metrics, readiness and the handlers of diagnostic commands.
 
 pub(super) mod demand;
 pub(super) mod explain;

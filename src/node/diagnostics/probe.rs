@@ -11,7 +11,7 @@ use crate::origin::Origin;
 use crate::shutdown::Shutdown;
 use crate::topology::view::View;
 
-/// The probe of a node, which is ready from when it has been up until shutdown begins.
+/// Builds the readiness probe. A node is ready from the time it first becomes `up` until shutdown begins.
 pub(in crate::node) fn probe(
     origin: Arc<dyn Origin>,
     view: watch::Receiver<Arc<View>>,

@@ -1,4 +1,4 @@
-//! Where the processes of a cluster are, as Prometheus' HTTP discovery takes it.
+//! Lists the cluster's processes for Prometheus HTTP service discovery.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -11,7 +11,7 @@ use crate::net::ClusterName;
 use crate::node::control::Service;
 use crate::rpc::control_proto::Process;
 
-/// What a node lists at `/targets`, if it has a control plane.
+/// Builds the `/targets` handler; `None` without a control plane.
 pub(in crate::node) fn targets(control: Option<&Service>, config: &Config) -> Option<Targets> {
     let control = control?.clone();
     let cluster: ClusterName = config.cluster.name.as_str().into();

@@ -1,5 +1,4 @@
-//! The handle by which the rest of the node reaches its leader: renewals and removals go in; answers, and what
-//! is settled, come out.
+//! Handle to the leader task: submits lease renewals and member removals, and exposes the settled epoch.
 
 use tokio::sync::{mpsc, oneshot, watch};
 
@@ -8,16 +7,16 @@ use crate::topology::leader::event::{Answer, Removal, Settled};
 use crate::topology::lease::Renewal;
 use crate::topology::model::member::MAX_MEMBERS;
 
-/// The most requests that wait in the inbox.
+/// Maximum queued requests.
 const INBOX_MAX: usize = 4 * MAX_MEMBERS;
 
-/// A request, and the channel for its answer.
+/// A request with its response channel.
 pub(super) enum Asked {
     Renew(Renewal, oneshot::Sender<Answer>),
     Remove(NodeId, oneshot::Sender<Removal>),
 }
 
-/// Reaches the leader of this node. Cheap to clone.
+/// A handle to this node's leader task. Cheap to clone.
 #[derive(Clone)]
 pub(in crate::node) struct LeaderHandle {
     asks: mpsc::Sender<Asked>,
@@ -25,7 +24,7 @@ pub(in crate::node) struct LeaderHandle {
 }
 
 impl LeaderHandle {
-    /// A handle, and the leader's ends of it: the inbox, and the sender of what is settled.
+    /// Creates a handle, and the task's request receiver and settled-epoch sender.
     pub(super) fn new() -> (Self, mpsc::Receiver<Asked>, watch::Sender<Settled>) {
         let (sender, asks) = mpsc::channel(INBOX_MAX);
         let (settled, seen) = watch::channel(Settled::default());
@@ -36,7 +35,7 @@ impl LeaderHandle {
         (handle, asks, settled)
     }
 
-    /// Asks the leader to renew a lease. Cancel-safe: if it is dropped, the answer is dropped too.
+    /// Requests a lease renewal. Cancel-safe: the response is discarded.
     pub(in crate::node) async fn renew(&self, renewal: Renewal) -> Answer {
         let (answer, answered) = oneshot::channel();
         if self.asks.try_send(Asked::Renew(renewal, answer)).is_err() {
@@ -45,8 +44,8 @@ impl LeaderHandle {
         answered.await.unwrap_or(Answer::NotLeader)
     }
 
-    /// Asks the leader to remove a member for ever. Dropping the future ends the removal, but for a step under
-    /// way, and undoes nothing: a second request goes on from there.
+    /// Requests the permanent removal of a member. Cancellation stops the removal after the current step and undoes
+    /// nothing; a second request resumes it.
     pub(in crate::node) async fn remove(&self, member: NodeId) -> Removal {
         let (answer, answered) = oneshot::channel();
         if self.asks.try_send(Asked::Remove(member, answer)).is_err() {
@@ -62,7 +61,7 @@ impl LeaderHandle {
         answered.await.unwrap_or_else(|_| stops())
     }
 
-    /// What is settled, as it changes.
+    /// Subscribes to the settled epoch.
     pub(in crate::node) fn settled(&self) -> watch::Receiver<Settled> {
         self.settled.clone()
     }

@@ -1,5 +1,4 @@
-//! The shell of a node's leader: it waits, asks Raft, and answers. What is decided is in
-//! [`crate::topology::leader`], which this module connects to the clock, the network and Raft.
+//! The leader task: connects the state machine in [`crate::topology::leader`] to the clock, the network and Raft.
 
 pub(super) mod handle;
 pub(super) mod step_down;
@@ -27,19 +26,19 @@ use crate::topology::leader::{Around, Caller, Effect, Event, Leader as Core, Set
 use crate::topology::model::member::{MemberRecord, MemberStatus};
 use crate::topology::state::State;
 
-/// How often a leader looks for a step to take.
+/// Interval at which the leader checks for pending work.
 const LOOK_EVERY: Duration = Duration::from_millis(100);
 
-/// How long a quorum may take to confirm that this node leads.
+/// Timeout for a quorum to confirm this node's leadership.
 const QUESTION_PATIENCE: Duration = Duration::from_secs(2);
 
 /// How long one step may take to be committed before its outcome is unknown.
 const STEP_PATIENCE: Duration = Duration::from_secs(3);
 
-/// A question or a step under way, which ends with an event.
+/// A leadership check or a step in progress, which resolves to an event.
 type UnderWay = Pin<Box<dyn Future<Output = Event> + Send>>;
 
-/// The leader of one node. It works while the node leads.
+/// The leader task of one node, active only while the node is the Raft leader.
 pub(in crate::node) struct Leader {
     core: Core,
     raft: Handle,
@@ -49,16 +48,16 @@ pub(in crate::node) struct Leader {
     discovery: Discovery,
     /// The term that this node leads, if it leads.
     leads: Option<u64>,
-    /// The number of the next caller.
+    /// The next request ID.
     next: u64,
     renewing: BTreeMap<Caller, oneshot::Sender<Answer>>,
     removing: BTreeMap<Caller, oneshot::Sender<Removal>>,
-    /// A term has at most one round, one step, and a question for each removal.
+    /// At most one renewal round, one step, and one leadership check per removal.
     under_way: FuturesUnordered<UnderWay>,
 }
 
 impl Leader {
-    /// The leader of member `me`, and how to reach it.
+    /// Creates the leader task of member `me` and its handle.
     pub(in crate::node) fn new(
         me: NodeId,
         raft: Handle,
@@ -83,7 +82,7 @@ impl Leader {
         (leader, handle)
     }
 
-    /// Works whenever this node leads, until shutdown or the end of its Raft.
+    /// Runs until shutdown, and stops processing events if the Raft thread exits.
     pub(in crate::node) async fn run(mut self, shutdown: Shutdown) {
         let mut ticks = tokio::time::interval(LOOK_EVERY);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -95,14 +94,14 @@ impl Leader {
                 Some(event) = self.under_way.next() => event,
                 changed = standings.changed() => match changed {
                     Ok(()) => Event::Changed,
-                    // The Raft thread is gone: this node leads no more.
+                    // The Raft thread has exited, so this node is no longer the leader.
                     Err(_) => return shutdown.begun().await,
                 },
                 () = shutdown.begun() => return,
             };
             let standing = standings.borrow_and_update().leading();
             if standing.leads != self.leads {
-                // What was asked or begun in another term is of no use.
+                // Operations from a previous term are obsolete.
                 self.under_way.clear();
                 self.leads = standing.leads;
             }
@@ -124,7 +123,7 @@ impl Leader {
         }
     }
 
-    /// The callers that wait for the end of their removal no more.
+    /// Returns an event for each removal request that its caller has cancelled.
     fn left(&mut self) -> Vec<Event> {
         let closed = self
             .removing
@@ -132,7 +131,7 @@ impl Leader {
         closed.map(|(caller, _)| Event::Left(caller)).collect()
     }
 
-    /// Keeps the channel for the answer of a request under a number.
+    /// Assigns an ID to a request and stores its response channel.
     fn number(&mut self, asked: Asked) -> Event {
         let caller = Caller(self.next);
         self.next += 1;
@@ -152,7 +151,7 @@ impl Leader {
         match effect {
             Effect::Answer(caller, answer) => {
                 if let Some(channel) = self.renewing.remove(&caller) {
-                    // The caller may have left.
+                    // The caller may have cancelled.
                     let _left = channel.send(answer);
                 }
             }
@@ -174,7 +173,7 @@ impl Leader {
         }
     }
 
-    /// The members that are down and that discovery lists no more.
+    /// The members that are down and no longer listed by discovery.
     fn unlisted(&self) -> BTreeSet<NodeId> {
         if !self.raft.standing().borrow().role.is_leader {
             return BTreeSet::new();
@@ -189,7 +188,7 @@ impl Leader {
     }
 }
 
-/// Asks the quorum whether this node leads.
+/// Confirms this node's leadership with a quorum (Raft read index).
 fn ask(raft: Handle, question: Question) -> UnderWay {
     Box::pin(async move {
         let outcome = raft.read(QUESTION_PATIENCE).await.of_question();
@@ -197,14 +196,14 @@ fn ask(raft: Handle, question: Question) -> UnderWay {
     })
 }
 
-/// Takes a step.
+/// Executes a step through Raft.
 fn take(raft: Handle, term: u64, step: Step) -> UnderWay {
     Box::pin(async move {
         let outcome = match step {
             Step::Propose(command) => raft.propose(&command, STEP_PATIENCE).await.into(),
             Step::ChangeQuorum(change) => raft.change_quorum(change, STEP_PATIENCE).await.into(),
             Step::HandOver(heir) => {
-                // If it succeeds, the term is over, and with it this step.
+                // A successful transfer ends the term, which cancels this step.
                 hand_over(&raft, heir).await;
                 Outcome::Unknown
             }
@@ -213,7 +212,7 @@ fn take(raft: Handle, term: u64, step: Step) -> UnderWay {
     })
 }
 
-/// Logs what operators should know.
+/// Logs a report of the state machine.
 fn log(report: &Report, state: &State) {
     match report {
         Report::Down(member) => {

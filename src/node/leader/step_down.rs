@@ -1,4 +1,4 @@
-//! Hands the leadership over, for a leader that is about to stop or that votes last.
+//! Leadership transfer, for a leader that is shutting down or has the lowest voting priority.
 
 use std::time::Duration;
 
@@ -6,11 +6,11 @@ use crate::ids::NodeId;
 use crate::raft::thread::Handle;
 use crate::topology::leader::heir;
 
-/// How long the hand-over may take: less than an election takes.
+/// Timeout for the transfer, shorter than an election.
 const HAND_OVER_PATIENCE: Duration = Duration::from_secs(1);
 
-/// Hands the leadership to the best [`heir`], if this node leads. If that fails, nothing is lost: the other
-/// voters elect a leader. Dropping the future does not stop a hand-over that has begun.
+/// If this node is the leader, transfers leadership to the successor chosen by [`heir`]. On failure, the other voters
+/// hold an election. Cancellation does not stop a transfer in progress.
 pub(in crate::node) async fn step_down(me: NodeId, raft: &Handle) {
     let seen = raft.standing().borrow().leading();
     let state = raft.state().borrow().clone();
@@ -20,7 +20,7 @@ pub(in crate::node) async fn step_down(me: NodeId, raft: &Handle) {
     hand_over(raft, heir).await;
 }
 
-/// Hands the leadership to the voter `heir`, and waits until this node has lost it, for [`HAND_OVER_PATIENCE`] at most.
+/// Transfers leadership to a voter, and waits up to [`HAND_OVER_PATIENCE`] for this node to step down.
 pub(super) async fn hand_over(raft: &Handle, heir: NodeId) {
     let handed_over = async {
         raft.transfer(heir, HAND_OVER_PATIENCE).await;

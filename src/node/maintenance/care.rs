@@ -1,4 +1,4 @@
-//! Lets the origin look after its connections, every few seconds.
+//! Periodic maintenance of the origin's connection pools.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -8,13 +8,13 @@ use tokio::time::{sleep, timeout};
 use crate::origin::Origin;
 use crate::shutdown::Shutdown;
 
-/// The pause between two times: a name that leads elsewhere is noticed within it.
+/// Interval between runs, which bounds the time to detect a DNS change.
 const EVERY: Duration = Duration::from_secs(3);
 
-/// How long one time may take.
+/// Timeout for one run.
 const PATIENCE: Duration = Duration::from_secs(5);
 
-/// Goes on until shutdown. What the origin cannot do now the next load is told, too.
+/// Runs until shutdown. Failures are logged at debug level, because the next load reports them too.
 pub(in crate::node) async fn care(origin: Arc<dyn Origin>, shutdown: Shutdown) {
     let caring = async {
         loop {

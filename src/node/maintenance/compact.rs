@@ -1,7 +1,7 @@
-//! Moves entries closer together when the allocator has far more memory than is in use.
+//! Heap defragmentation: reallocates entries when the allocator holds much more memory than is in use.
 //!
-//! That is so after the sizes of values have changed: a node was seen to take twice its budget, which is more than its
-//! container has.
+//! This happens after the distribution of value sizes changes. Without compaction, a node can use twice its budget and
+//! exceed its container's limit.
 
 use std::cell::Cell;
 use std::sync::Arc;
@@ -17,43 +17,43 @@ use crate::machine::heap::Heap;
 use crate::metrics::Registry;
 use crate::shutdown::Shutdown;
 
-/// How often it looks, and how long it rests after a walk.
+/// Interval between fragmentation checks, and the minimum pause after a pass.
 const LOOK_EVERY: Duration = Duration::from_secs(5);
 
-/// The longest pause between walks that are of little use: what else the process has cannot be moved.
+/// Maximum backoff after ineffective passes. Allocations other than entries cannot be moved.
 const PAUSE_MAX: Duration = Duration::from_mins(10);
 
-/// Less waste than this is none.
+/// Fragmentation up to this many bytes is ignored.
 const WASTED_MIN: u64 = 32 << 20;
 
-/// Nor is less than one part in so many of what is in use.
+/// Fragmentation up to the allocated bytes divided by this is also ignored.
 const WASTED_PART: u64 = 10;
 
-/// Entries that have left their places are dropped together, and each time so many, or so many bytes: the allocator has
-/// a few hundred free places for each thread, which it gives out again at once.
+/// Old allocations are freed in batches of this size. The allocator caches a few hundred free slots per thread, and
+/// would immediately reuse slots that are freed one at a time.
 const LEFT_MAX: usize = 16_384;
 
-/// See [`LEFT_MAX`].
+/// Byte limit of such a batch; see [`LEFT_MAX`].
 const LEFT_BYTES_MAX: u64 = 8 << 20;
 
-/// How long it works before it looks whether look-ups are to be given way to.
+/// Time slice after which compaction yields to lookups.
 const WORKED_MAX: Duration = Duration::from_millis(2);
 
-/// For so many times as long it then rests in any case: a fifth of a core is enough.
+/// Minimum ratio of sleep to work, which limits compaction to a fifth of a core.
 const REST_FACTOR: u32 = 4;
 
-/// The longest rest, also of a process that was stopped for a while.
+/// Maximum sleep, even if the process was suspended during a time slice.
 const REST_MAX: Duration = Duration::from_millis(100);
 
-/// For one walk of the process at a time: several nodes may be in it, and one heap.
+/// Allows one pass per process at a time, since several nodes can share a heap.
 static TURN: Semaphore = Semaphore::const_new(1);
 
-/// Whether a walk is worth its time.
+/// Whether fragmentation is high enough to justify a pass.
 fn is_sparse(heap: &Heap) -> bool {
     heap.wasted() > WASTED_MIN.max(heap.allocated / WASTED_PART)
 }
 
-/// The pause after a walk, by the one before.
+/// Returns the pause after a pass, backing off if the pass was ineffective.
 fn next_pause(pause: Duration, before: &Heap, after: &Heap) -> Duration {
     let has_helped = after.wasted() < before.wasted() / 4 * 3;
     if has_helped || !is_sparse(after) {
@@ -62,7 +62,7 @@ fn next_pause(pause: Duration, before: &Heap, after: &Heap) -> Duration {
     (pause * 2).min(PAUSE_MAX)
 }
 
-/// Looks after the memory that `heap` tells of, until shutdown.
+/// Compacts the cache whenever `heap` reports fragmentation, until shutdown.
 pub(in crate::node) async fn run(
     cache: Cache,
     heap: impl Fn() -> Option<Heap> + Send,
@@ -88,7 +88,7 @@ pub(in crate::node) async fn run(
         let (cache, moved) = (cache.clone(), moved.clone());
         let (lateness, stop) = (yielding.watched(&felt), shutdown.clone());
         let walk = move || walk(&cache, &moved, &lateness, &stop);
-        // A stop does not wait for a walk.
+        // Shutdown does not wait for the pass.
         tokio::select! {
             ended = tokio::task::spawn_blocking(walk) => ended.expect("a walk does not panic"),
             () = shutdown.begun() => return,
@@ -104,7 +104,7 @@ pub(in crate::node) async fn run(
     }
 }
 
-/// Moves all entries once.
+/// Reallocates every entry once.
 fn walk(cache: &Cache, moved: &Counter, lateness: &Lateness, stop: &Shutdown) {
     let (mut round, mut left) = (Round::default(), Vec::<Entry>::new());
     let (mut left_bytes, began) = (0, Cell::new(Instant::now()));
@@ -181,7 +181,7 @@ mod tests {
         };
         let looks = Arc::new(AtomicU64::new(0));
         let seen = Arc::clone(&looks);
-        // It is sparse at the third look, and not after the walk that follows.
+        // Only the third check reports fragmentation.
         let look = move || match seen.fetch_add(1, Ordering::Relaxed) {
             2 => Some(heap(100, 90)),
             _ => Some(heap(100, 1)),
@@ -195,7 +195,7 @@ mod tests {
         while looks.load(Ordering::Relaxed) < 6 {
             sleep(LOOK_EVERY / 2).await;
         }
-        // Each has a key of eight bytes and a value of five.
+        // Each entry has an 8-byte key and a 5-byte value.
         assert!(shown(ENTRIES * 13), "each moves once");
         assert_eq!(cache.stats().entries, ENTRIES);
         assert!(shutdown.finish(Duration::from_secs(5)).await);

@@ -18,7 +18,7 @@ use crate::shutdown::Shutdown;
 use crate::topology::model::group::{Admission, Group};
 use crate::topology::view::View;
 
-/// How long memory is reclaimed before look-ups are given way to.
+/// Time slice after which memory reclamation yields to lookups.
 const WORKED_MAX: Duration = Duration::from_millis(2);
 
 #[expect(
@@ -29,7 +29,7 @@ fn pause(rest: Duration) {
     std::thread::sleep(rest);
 }
 
-/// Tells the cache whose entries go in the order of their last use.
+/// Registers the groups that use LRU eviction with the cache.
 fn list_groups(cache: &Cache, view: &View) {
     let listed = view
         .groups()
@@ -42,11 +42,12 @@ fn oldest_kept(view: &View, group: &Group) -> Generation {
     Retention::of(view, group.id).from.min(group.generation)
 }
 
-/// Follows the views. First it closes the flights of partitions that a new view takes from this node, and recalls what
-/// frontends have borrowed by an earlier one. Only then may the node report the view as applied: from then on no call joins a
-/// flight that the view ends, and no frontend answers with a value that it voids. (No
-/// call joins a flight of a group that the view resets either: the stamp of the flight prevents it.) Memory
-/// of void entries is reclaimed after that. When the cluster changes, the whole cache is dropped.
+/// Applies each new view until shutdown.
+///
+/// Before a view is reported as applied, this closes the flights of lost partitions and recalls near-cache entries from
+/// earlier views. From then on, no call joins an obsolete flight and no frontend serves a value that the view
+/// invalidates. (A flight's stamp already prevents joining it after a group reset.) The memory of invalidated entries
+/// is reclaimed afterward. A change of cluster clears the whole cache.
 pub(in crate::node) async fn follow(
     known: Known,
     moves: Option<moves::Moves>,
@@ -82,7 +83,7 @@ pub(in crate::node) async fn follow(
     loop {
         tokio::select! {
             changed = views.changed() => if changed.is_err() {
-                // No other view will come.
+                // The view channel is closed.
                 return shutdown.begun().await;
             },
             () = shutdown.begun() => return,
@@ -90,7 +91,7 @@ pub(in crate::node) async fn follow(
         let view = Arc::clone(&views.borrow_and_update());
         let me = me.get();
         if view.cluster() != before.cluster() {
-            // A recovered cluster may reach stamps that the cluster before it has already given out.
+            // A recovered cluster may reuse stamps issued by its predecessor.
             let cache = cache.clone();
             let cleared = tokio::task::spawn_blocking(move || cache.clear()).await;
             let entries = cleared.map_or(0, |cleared| cleared.entries);

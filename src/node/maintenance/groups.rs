@@ -1,9 +1,9 @@
 //! Checks whether the origin can load each group, before a caller needs it. Failures are reported in the log,
 //! a metric and `/readyz?verbose`.
 //!
-//! Each node checks a group once, by which it learns how to load it. After that one node looks at all groups every few
-//! seconds, and the others at those that they know to be unusable: a cluster at rest asks little of its database.
-//! Every node also polls for schema changes, with one statement for all groups, and checks the affected groups again.
+//! Each node checks a new group once, which also plans its query. After that, one node checks all groups every few
+//! seconds while the others recheck only unusable ones, so an idle cluster puts little load on the database. Every node
+//! also polls for schema changes, with one statement for all groups, and rechecks the affected groups.
 
 use std::collections::{BTreeMap, HashSet, VecDeque};
 use std::sync::Arc;
@@ -31,17 +31,17 @@ const CHECK_EVERY: Duration = Duration::from_secs(10);
 /// How often a node polls for schema changes. One poll can time out and a change still arrives within 15 s.
 const SCHEMA_POLL_INTERVAL: Duration = Duration::from_secs(4);
 
-/// In which rounds all nodes check all groups: every five minutes.
+/// Every node checks all groups once in this many rounds (five minutes).
 const ALL_CHECK_EVERY: u64 = 30;
 
-/// How many groups are checked at once, if they take long.
+/// Maximum concurrent checks. Only slow checks overlap.
 const AT_ONCE: usize = 4;
 
-/// A check that takes longer no longer keeps the next one waiting.
+/// Time after which a running check no longer delays the next one.
 const LONG: Duration = Duration::from_millis(100);
 
-/// How many times as long as a check took a node rests after it, and one that others check for: hundreds of groups that
-/// change at once are not to fill the database's processors. A load that comes before finds out for itself.
+/// Pause after a check as a multiple of its duration, for the designated checker and for other nodes. This keeps a
+/// change to hundreds of groups from saturating the database's CPUs. An earlier load plans its query on demand.
 const RESTS: [u32; 2] = [1, 9];
 
 /// The origin's reason for each group that it cannot load, by the group's name.
@@ -52,7 +52,7 @@ pub(in crate::node) struct Checker {
     me: Me,
     origin: Arc<dyn Origin>,
     view: watch::Receiver<Arc<View>>,
-    /// How long the check of one group may take.
+    /// Timeout for checking one group.
     patience: Duration,
     pub(in crate::node) unusable: Unusable,
     count: Gauge,
@@ -68,7 +68,7 @@ fn is_new(checked: &View, group: &Group) -> bool {
 }
 
 impl Checker {
-    /// A checker that has found no group unusable yet. It waits `patience` for the origin's word on one group.
+    /// Creates a checker with the given per-group timeout.
     pub(in crate::node) fn new(
         me: Me,
         origin: Arc<dyn Origin>,
@@ -88,8 +88,8 @@ impl Checker {
         }
     }
 
-    /// Checks groups every few seconds, and new ones at once, until shutdown. By this check the origin
-    /// also learns how to load a group: a node that joins has done so before a caller asks it for a key.
+    /// Checks groups periodically, and new ones immediately, until shutdown. A check also plans the group's query, so a
+    /// joining node is prepared before its first request.
     pub(in crate::node) async fn run(self, shutdown: Shutdown) {
         let rounds = async {
             let mut before = None;
@@ -141,14 +141,14 @@ impl Checker {
         }
     }
 
-    /// Whether this node checks all groups on behalf of the others: the first of those that are up does.
+    /// Whether this node is the designated checker of all groups: the `up` member with the lowest ID.
     fn checks_for_others(&self, view: &View) -> bool {
         let up = view.members().iter();
         let up = up.filter(|member| member.status == MemberStatus::Up);
         up.map(|member| member.id).min() == Some(self.me.get())
     }
 
-    /// Waits for a view with a group that was not checked or whose tables have changed; none once it is time to check all of them.
+    /// Waits for a view with a new group, or for a schema change. Returns `None` when the next round is due.
     async fn newer(&self, checked: &View, next: Instant) -> Option<Arc<View>> {
         let mut views = self.view.clone();
         let has_new = |view: &Arc<View>| view.groups().any(|group| is_new(checked, group));
@@ -156,7 +156,7 @@ impl Checker {
             if let Ok(view) = views.wait_for(has_new).await {
                 return Arc::clone(&view);
             }
-            // No further view will come.
+            // The view channel is closed.
             std::future::pending().await
         };
         let found_or_changed = async {
@@ -171,9 +171,8 @@ impl Checker {
     /// Checks those groups of a view that are `due`, some at once. A group that appears meanwhile takes the next free
     /// slot. Returns the newest view whose groups were considered.
     ///
-    /// An origin that leaves as many checks unanswered as there are at once is away: that says nothing about a group,
-    /// and the others keep what is known of them until the next round.
-    /// Those that are known to be unusable come last: some may hang while the origin is well.
+    /// After [`AT_ONCE`] consecutive timeouts, the origin is considered unavailable, and the remaining groups keep
+    /// their status until the next round. Unusable groups are checked last, because they may hang on a healthy origin.
     async fn round(&self, mut view: Arc<View>, due: impl Fn(&Group) -> bool) -> Arc<View> {
         let changed = std::mem::take(&mut *self.changed.lock());
         let is_due = |group: &&Arc<Group>| due(group) || changed.contains(&group.id);

@@ -1,7 +1,7 @@
-//! Gives back the memory of groups that were reset.
+//! Reclaims the memory of groups that were reset.
 //!
-//! One walk over the cache at a time, for all groups that were reset since the last one began: a walk takes the lock of each
-//! shard in turn, and walks side by side would take the same ones. Void entries are harmless until then.
+//! One cache scan runs at a time and covers all resets since the previous scan began, because concurrent scans would
+//! contend for the same shard locks. Invalidated entries are never served in the meantime.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -12,10 +12,10 @@ use tokio::sync::Notify;
 use crate::ids::{Generation, GroupId};
 use crate::shutdown::Shutdown;
 
-/// The groups to reclaim memory of, each with the generation that it has now.
+/// The groups to reclaim, each with the oldest generation to keep.
 type Resets = BTreeMap<GroupId, Generation>;
 
-/// Reclaims memory. Clones are the same.
+/// Queues and runs reclamation scans. Clones share their state.
 #[derive(Clone, Default)]
 pub(in crate::node) struct Reclaimer(Arc<Shared>);
 
@@ -26,13 +26,13 @@ struct Shared {
 }
 
 impl Reclaimer {
-    /// Has the next walk reclaim what `group` had before this generation.
+    /// Schedules the removal of `group`'s entries older than `generation`.
     pub(in crate::node) fn add(&self, group: GroupId, generation: Generation) {
         self.0.due.lock().insert(group, generation);
         self.0.is_due.notify_one();
     }
 
-    /// Runs `walk` for what is due, again and again until shutdown. It may take seconds: it has a thread of its own.
+    /// Runs `walk` for the pending resets until shutdown. It can take seconds, so it runs on a blocking thread.
     pub(in crate::node) async fn run(
         self,
         walk: impl Fn(&Resets) + Send + Sync + 'static,
@@ -46,7 +46,7 @@ impl Reclaimer {
             }
             let due = std::mem::take(&mut *self.0.due.lock());
             let walk = Arc::clone(&walk);
-            // A walk that panics leaves memory behind, and nothing else. A stop does not wait for one.
+            // A panic only leaves memory unreclaimed. Shutdown does not wait for the scan.
             tokio::select! {
                 _ended = tokio::task::spawn_blocking(move || walk(&due)) => {}
                 () = stop.begun() => return,

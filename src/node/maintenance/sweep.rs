@@ -21,10 +21,10 @@ use crate::node::request::loader::Loader;
 use crate::shutdown::Shutdown;
 use crate::topology::view::View;
 
-/// How many entries are dropped, or shards looked at, before other tasks have a turn: that takes about half a millisecond.
+/// Entries removed before yielding to other tasks: about half a millisecond of work.
 const SWEPT_AT_ONCE: usize = 1_000;
 
-/// See [`SWEPT_AT_ONCE`].
+/// Shards scanned before yielding to other tasks.
 const SHARDS_AT_ONCE: usize = 16;
 
 /// Drops expired entries, and publishes metrics of the cache and of the lease.
@@ -44,7 +44,7 @@ pub(in crate::node) struct Sweeper {
 }
 
 impl Sweeper {
-    /// The sweeper of a node with this id, view and lease. `counted` are those that count by group.
+    /// Creates a sweeper. It also registers each group's series in the given read and loader metrics.
     pub(in crate::node) fn new(
         known: &Known,
         cache: &Cache,
@@ -77,7 +77,7 @@ impl Sweeper {
                 _ = ticks.tick() => {}
                 () = shutdown.begun() => return,
             }
-            // All that has ended by now, even if a million entries did so together.
+            // Remove all expired entries, even if a million expired together.
             let now = self.clock.now();
             self.cache.sweep_sample(now);
             self.sweep(now).await;
@@ -97,7 +97,7 @@ impl Sweeper {
         }
     }
 
-    /// Drops all that has ended by `now`.
+    /// Removes all entries that have expired by `now`.
     async fn sweep(&self, now: Millis) {
         let (mut round, mut dropped, mut steps) = (Round::default(), 0, 0);
         while !round.is_over() {
@@ -110,7 +110,7 @@ impl Sweeper {
         }
     }
 
-    /// Follows the limit of the process where the cache's memory is a part of it.
+    /// Resizes the cache if its budget derives from the process memory limit and that limit has changed.
     async fn resize(&self) {
         let Some(bytes) = changed_cache_bytes(self.memory) else {
             return;

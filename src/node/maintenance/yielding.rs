@@ -1,8 +1,8 @@
-//! How work in bulk gives way to look-ups where the processor is short: streams between nodes, and the reclaiming of memory.
+//! Throttles bulk work (transfers and memory reclamation) in favor of lookups when CPU is scarce.
 //!
-//! A walk over millions of entries, and their reception, can fill every core. So they behave as LEDBAT's transfers do
-//! (RFC 6817): they watch what everybody else feels, which here is how late timers fire, and rest while that is more
-//! than usual. On a machine with time to spare they go at their full pace.
+//! Scanning or importing millions of entries can saturate every core. Like LEDBAT (RFC 6817), bulk work measures
+//! queueing delay, here the lateness of timers, and backs off while it is elevated. With idle CPU it runs at full
+//! speed.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
@@ -13,29 +13,29 @@ use tokio::time::{Instant, sleep_until};
 
 use crate::shutdown::Shutdown;
 
-/// How often a timer is set while any stream is at work.
+/// Interval between timer probes while bulk work is running.
 const LOOK_EVERY: Duration = Duration::from_millis(2);
 
-/// A timer that is as late as this says nothing: its own step is 1 ms.
+/// Lateness up to this is normal, since the timer resolution is 1 ms.
 const USUAL: Duration = Duration::from_micros(1_100);
 
-/// How many times as long as timers are late beyond that a stream rests.
+/// Ratio of the backoff to the excess lateness.
 const REST_FACTOR: u32 = 10;
 
-/// The longest rest. Between two of them a giver passes on 128 entries, so that 50,000 a second go in eight streams
-/// even where others never leave a core free.
+/// Maximum backoff. A sender transfers 128 entries between pauses, so eight streams reach 50,000 entries per second
+/// even on a saturated machine.
 const REST_MAX: Duration = Duration::from_millis(20);
 
-/// How late timers fire in this process, watched while somebody wants to know.
+/// Measures timer lateness in this process on demand.
 #[derive(Default)]
 pub(in crate::node) struct Yielding(Mutex<Weak<Lateness>>);
 
-/// The lateness of late. It is watched until the last of its holders drops it.
+/// Recent timer lateness in microseconds. Measurement stops when the last reference is dropped.
 #[derive(Debug, Default)]
 pub(in crate::node) struct Lateness(AtomicU64);
 
 impl Yielding {
-    /// Begins to watch on these runtimes, unless another stream has.
+    /// Starts measuring on these runtimes, or shares the measurement in progress.
     pub(in crate::node) fn watched(&self, runtimes: &[Shutdown]) -> Arc<Lateness> {
         let mut known = self.0.lock();
         if let Some(lateness) = known.upgrade() {
@@ -62,14 +62,14 @@ async fn watch(lateness: Weak<Lateness>) {
 }
 
 impl Lateness {
-    /// Notes how late a timer was. A single one that is in time does not end a busy stretch.
+    /// Records a timer's lateness. The value decays gradually, so one punctual timer does not end the backoff.
     fn note(&self, late: Duration) {
         let late = u64::try_from(late.as_micros()).unwrap_or(u64::MAX);
         let before = self.0.load(Ordering::Relaxed);
         self.0.store(late.max(before / 4 * 3), Ordering::Relaxed);
     }
 
-    /// Returns how long to rest before the next piece of work; nothing while timers fire in time.
+    /// Returns the pause before the next unit of work; zero while timers are punctual.
     pub(in crate::node) fn rest(&self) -> Duration {
         let late = Duration::from_micros(self.0.load(Ordering::Relaxed));
         (late.saturating_sub(USUAL) * REST_FACTOR).min(REST_MAX)

@@ -1,10 +1,10 @@
-//! Opens the log of a member from a data directory. An existing log is resumed if it belongs to this member
-//! and its cluster still exists. With an empty one, the node founds a cluster or joins one.
+//! Opens a member's Raft log. An existing log is resumed if it belongs to this member and its cluster still exists.
+//! With an empty log, the node bootstraps or joins a cluster.
 //!
-//! The rules are in [`crate::membership`]: `opening`, `founding` and `joining`; this module carries them out
-//! on the disk and the network. Founding needs most of the seeds to share this node's data directory, because
-//! the latch in that directory keeps two founders apart. The cluster is founded completely in the node's own
-//! directory, and then published with one link(2).
+//! This module performs the I/O for the rules in [`crate::membership`] (`opening`, `founding` and `joining`).
+//! Bootstrapping requires a majority of the seeds to share this node's data directory, whose `CLUSTER` file prevents
+//! two nodes from both succeeding. The cluster is created in the node's own directory, then published atomically with
+//! link(2).
 
 use super::bootstrap::Outcome;
 use super::enter::enter;
@@ -30,7 +30,7 @@ use crate::rpc::pipeline::Target;
 use crate::topology::commands::{Command, Joiner};
 use crate::topology::state::{Founding, State};
 
-/// The parts that a node needs to open its log.
+/// Opens or creates a node's Raft log.
 pub(super) struct Admission<'a> {
     pub(super) shared: &'a Shared,
     pub(super) root: &'a Root,
@@ -39,8 +39,7 @@ pub(super) struct Admission<'a> {
 }
 
 impl Admission<'_> {
-    /// Opens the driver of this node's log, and first creates the log if there is none. None if shutdown
-    /// began.
+    /// Opens the Raft driver, creating the log if there is none. Returns `None` on shutdown.
     ///
     /// # Errors
     /// The reason why the directory or its log cannot be used.
@@ -87,8 +86,8 @@ impl Admission<'_> {
         }
     }
 
-    /// Opens whatever lies in the directory. Publishes the cluster of a log there, since a founder may have
-    /// crashed before it could. None if shutdown began.
+    /// Inspects the directory. If it has a Raft log, publishes that log's cluster, since the bootstrap node may have
+    /// crashed before doing so. Returns `None` on shutdown.
     async fn look(&self) -> Result<Option<Found<Driver<RocksDisk>>>, Reason> {
         let disk = match RocksDisk::open(&self.directory.log(), &self.shared.shutdown).await {
             Ok(disk) => disk,
@@ -115,7 +114,7 @@ impl Admission<'_> {
         })))
     }
 
-    /// Founds a cluster or joins one on an empty disk. Returns whether the node keeps the log that it made.
+    /// Bootstraps or joins a cluster on an empty disk. Returns whether to keep the new Raft log.
     async fn begin(&self, mut disk: RocksDisk) -> Result<bool, Reason> {
         let nonce = self.directory.nonce().map_err(reason_of)?;
         let own = Joiner {
@@ -149,7 +148,7 @@ impl Admission<'_> {
             let asked: Vec<_> = others.iter().map(ToString::to_string).collect();
             let obstacle = match joining::begin(latched, &seeds, &candidate(self.shared, self.root))
             {
-                // Seeds of another name show that something is wrong with one of them: no time for another cluster.
+                // A seed with a different cluster name indicates a misconfiguration, so do not bootstrap.
                 Beginning::Found if other_name.is_some() => Obstacle::before_founding(
                     "cluster not bootstrapped".into(),
                     &asked,
@@ -165,8 +164,8 @@ impl Admission<'_> {
                             return Ok(true);
                         }
                         Ok(None) => Obstacle::before_entering(cluster, &asked, seeds.len()),
-                        // The obstacle may go away: for example a seed that belongs to another cluster now,
-                        // or a member of this name that is not down yet.
+                        // The rejection may be temporary: a seed now belongs to another cluster, for example, or a
+                        // member with this name is not marked down yet.
                         Err(obstacle) => obstacle,
                     }
                 }
@@ -176,8 +175,8 @@ impl Admission<'_> {
         }
     }
 
-    /// The seeds, and where the only voter was, which may be in nobody's seeds: a task that has recovered the
-    /// cluster is in no service.
+    /// Returns the seeds and the recorded address of the sole voter. That voter may not be a seed: an ECS task that
+    /// recovered the cluster belongs to no service.
     fn targets(&self) -> Vec<Target> {
         let mut targets = self.shared.others();
         let founder = self.root.founder().ok().flatten();
@@ -186,7 +185,7 @@ impl Admission<'_> {
         targets
     }
 
-    /// Notes in the data directory where this node is, if nobody else votes: others must ask it to join.
+    /// If this node is the sole voter, records its address in the data directory so that others can join.
     fn name_founder(&self, log: &OwnLog) {
         if !log.is_alone {
             return;
@@ -195,14 +194,14 @@ impl Admission<'_> {
             host: self.shared.own.host.to_string(),
             port: self.shared.own.grpc_port,
         };
-        // Only a hint: nodes that have it among their seeds need none.
+        // Best effort: nodes that list this one as a seed do not need the record.
         if let Err(error) = self.root.name_founder(&own.to_string()) {
             tracing::warn!(%error, "failed to record the address of the only voter");
         }
     }
 }
 
-/// Founds a cluster on `disk` and publishes it. False if another founder was faster.
+/// Bootstraps a cluster on `disk` and publishes it. Returns false if another node won the race.
 fn found(root: &Root, disk: &mut RocksDisk, own: Joiner) -> Result<bool, Reason> {
     let cluster = ClusterId(uuid::Uuid::new_v4().as_u128());
     let founding = Founding {
@@ -224,7 +223,7 @@ fn found(root: &Root, disk: &mut RocksDisk, own: Joiner) -> Result<bool, Reason>
     Ok(keeps)
 }
 
-/// Begins the log of a node that was let into a cluster.
+/// Initializes the Raft log after a successful join request.
 fn begin_log(root: &Root, disk: &mut RocksDisk, entered: &Entered) -> Result<(), Reason> {
     let cluster = from_wire(&entered.cluster).map(ClusterId);
     let cluster = cluster.ok_or("the leader's response contains no cluster id")?;
@@ -232,8 +231,7 @@ fn begin_log(root: &Root, disk: &mut RocksDisk, entered: &Entered) -> Result<(),
     Driver::join(disk, cluster, NodeId(entered.node)).map_err(reason_of)
 }
 
-/// Makes the data directory belong to `cluster`, unless it belongs to one. Returns the cluster that it
-/// belongs to then.
+/// Assigns the data directory to `cluster` unless it is already assigned. Returns the directory's cluster.
 fn publish(root: &Root, cluster: ClusterId) -> Result<ClusterId, Reason> {
     let published = root.publish(cluster).map_err(reason_of)?;
     Ok(match published {

@@ -45,7 +45,7 @@ impl Bootstrapper {
         }
     }
 
-    /// Returns what this node tells the nodes that poll it.
+    /// Returns this node's response to bootstrap polls.
     pub(in crate::node) fn report(&self) -> Report {
         self.state.lock().report()
     }

@@ -1,4 +1,4 @@
-//! Deletes what removed members have left in this node's data directory, while this node leads.
+//! Garbage-collects the directories of removed members while this node is the leader.
 //!
 //! The rule is in [`crate::membership::collecting`]. Called by `life`, once for each membership.
 
@@ -15,10 +15,10 @@ use crate::raft::log::Ident;
 use crate::shutdown::Shutdown;
 use crate::topology::state::State;
 
-/// The longest pause between two looks; the shortest is half of it.
+/// Maximum interval between scans; jitter shortens it by up to half.
 const LOOK_EVERY: Duration = Duration::from_mins(10);
 
-/// Looks again and again until `shutdown` begins.
+/// Scans periodically until shutdown.
 pub(super) async fn collect(shared: Arc<Shared>, running: Arc<Running>, shutdown: Shutdown) {
     loop {
         tokio::select! {
@@ -45,7 +45,7 @@ pub(super) async fn collect(shared: Arc<Shared>, running: Arc<Running>, shutdown
     }
 }
 
-/// One look. Blocks. Returns how many directories were deleted.
+/// Runs one blocking scan. Returns the number of deleted directories.
 fn sweep(graveyard: &Graveyard, state: &State) -> io::Result<u64> {
     let mut collected = 0;
     for step in look(state, &graveyard.look()?) {

@@ -1,4 +1,4 @@
-//! Asks the leader, through any node that knows it, to commit a command of this node about itself.
+//! Submits this node's membership commands to the leader, following redirects.
 
 use std::time::Duration;
 
@@ -12,12 +12,11 @@ use crate::rpc::leader::Search;
 use crate::rpc::pipeline::Target;
 use crate::topology::commands::{Command, UNFINALIZED_VERSION};
 
-/// How long another node may take to answer a question.
+/// Timeout for one request.
 const ASK_PATIENCE: Duration = Duration::from_secs(4);
 
-/// Asks the leader to commit `command`: asks the `targets` in turn until one leads or knows the leader. None
-/// if no node committed it: the caller may ask again. Cancel-safe, but the command may be committed
-/// nevertheless.
+/// Submits `command` to the leader, trying the `targets` in random order. Returns `None` if no node confirmed a commit;
+/// the caller may retry. Cancel-safe, but the command may still be committed.
 ///
 /// # Errors
 /// The last refusal, if no node committed the command.
@@ -30,7 +29,7 @@ pub(super) async fn enter(
     let mut refused = None;
     let request = EnterRequest {
         cluster: to_wire(cluster.0),
-        // Only the leader knows whether its cluster can apply more.
+        // Only the leader knows whether the cluster supports a newer command version.
         command: command.clone().for_version(UNFINALIZED_VERSION).encode(),
         cluster_name: shared
             .own
@@ -41,7 +40,7 @@ pub(super) async fn enter(
         votes_last: shared.own.votes_last,
     };
     fastrand::shuffle(&mut targets);
-    // Each may redirect to the leader once.
+    // Allow one redirect per target.
     let most = 2 * targets.len();
     let mut search = Search::new(targets, most, shared.from.clone());
     while let Some(target) = search.next() {

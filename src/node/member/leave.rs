@@ -1,4 +1,4 @@
-//! Lets a node that is about to stop give away what it owns first, so that no standby has to take over.
+//! Graceful leave: moves a node's partitions to other members before it stops, which avoids a failover.
 //!
 //! The rules are in [`crate::membership::leaving`]; this module connects them to the clock, the network and
 //! Raft.
@@ -34,14 +34,14 @@ impl Leaver {
         Self { shared }
     }
 
-    /// The leaver of a node that belongs to no cluster: it does nothing.
+    /// Returns a no-op handle, for a node without a control plane.
     pub(in crate::node) fn of_no_cluster() -> Self {
         Self::new(None)
     }
 
-    /// Leaves. Returns once other members own what this node owned, or after `patience`. Of that time, all
-    /// but a few seconds may go to the sending of entries. From the call on the node is not ready.
-    /// Cancel-safe: leaving goes on.
+    /// Leaves the ring. Returns once other members own this node's partitions, or after `patience`. All but a few
+    /// seconds of that time may be spent transferring entries. The node becomes unready immediately. Cancel-safe: the
+    /// leave continues.
     pub async fn leave(&self, patience: Duration) {
         let Some(shared) = &self.shared else {
             return;
@@ -89,7 +89,7 @@ impl Leaver {
     }
 }
 
-/// Leaves when the node is asked to. Never returns: the asker decides how the node stops.
+/// Leaves the ring on request. Never returns, because the requester controls the shutdown.
 pub(super) async fn leave_when_asked(shared: &Shared, running: &Running) {
     let stage = &shared.stage;
     let asked = stage
@@ -103,7 +103,7 @@ pub(super) async fn leave_when_asked(shared: &Shared, running: &Running) {
     std::future::pending().await
 }
 
-/// Gives away what this node owns. Returns the stage that the node is in then.
+/// Hands this node's partitions to other members. Returns the final stage.
 async fn leave(shared: &Shared, running: &Running) -> Stage {
     let ident = &running.ident;
     let clock = Clock::start();

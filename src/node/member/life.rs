@@ -1,5 +1,5 @@
-//! The life of a node in the control plane: one membership after another, each with its Raft, until the
-//! process stops or the log fails. What a node decides meanwhile is in [`crate::membership`].
+//! Membership lifecycle: runs successive memberships, each with its own Raft instance, until the process stops or the
+//! Raft log fails. The decisions are in [`crate::membership`].
 
 use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
@@ -47,7 +47,7 @@ use crate::topology::leader::Settings;
 /// How long the Raft thread may take to stop.
 const STOP_PATIENCE: Duration = Duration::from_secs(5);
 
-/// How long a member may take to be up before that is called an obstacle: an election and a commit are over by then.
+/// Time after which a member that is not `up` reports a problem. It covers an election and a commit.
 const UP_PATIENCE: Duration = Duration::from_secs(5);
 
 pub(in crate::node) struct Life {
@@ -59,7 +59,7 @@ pub(in crate::node) struct Life {
     pub(in crate::node) is_warm: bool,
     /// Whether the node hands its leadership over before it stops.
     pub(in crate::node) hands_over: bool,
-    /// Who protects the ECS task that the node runs in; none elsewhere.
+    /// The ECS agent for task protection; `None` outside ECS.
     pub(in crate::node) agent: Option<Agent>,
     pub(in crate::node) registry: Registry,
     pub(in crate::node) shutdown: Shutdown,
@@ -82,7 +82,7 @@ impl Life {
             *self.shared.ended.lock() = Some(reason);
             let outlived = match after(self.shared.running()) {
                 After::ServesOn(running) => {
-                    // Its own directory: others that share the root look at the same moment.
+                    // Probe the node's own directory, since nodes that share the root may probe concurrently.
                     let own = Directory::new(&self.path, &self.shared.own.name);
                     let path = own.map_or_else(|_| self.path.clone(), |own| own.path());
                     outlive(&self.shared, &running, &path).await
@@ -96,7 +96,7 @@ impl Life {
                 break;
             }
         }
-        // A node that has left the ring lives until it is stopped.
+        // A node that has left the ring keeps running until shutdown.
         self.shutdown.begun().await;
     }
 
@@ -114,7 +114,7 @@ impl Life {
             let Some(driver) = admission.open().await? else {
                 return Ok(());
             };
-            // After a failed log the old membership was shown until here.
+            // After a Raft log failure, the old membership stays visible until this point.
             if self.shared.running().is_some() {
                 self.shared.forget();
                 *self.shared.ended.lock() = None;
@@ -139,7 +139,7 @@ impl Life {
         listener: TcpListener,
     ) -> Result<Ended, Reason> {
         let shared = &self.shared;
-        // If other nodes go on, the network ends after the Raft thread, which sends messages until its end.
+        // If other nodes keep running, the transport must stop after the Raft thread, which sends until it exits.
         let network = match self.hands_over {
             true => self.shutdown.apart(),
             false => self.shutdown.child(),
@@ -258,8 +258,7 @@ impl Life {
         Ok((running, leader, transport))
     }
 
-    /// Announces that this node has started again and its addresses. Ends only if this node learns that the
-    /// other members went on without it.
+    /// Announces this node's restart and addresses. Returns only if its membership turns out to be obsolete.
     async fn announce(&self, running: &Running, transport: &Transport) -> Fate {
         let ident = &running.ident;
         let own = Joiner {
@@ -269,7 +268,7 @@ impl Life {
         // The nonce of `own` is not used: the member keeps its directory's.
         let mut announcing = Announcing::new(ident.node, own);
         let began = Instant::now();
-        // A reason from before the admission must not hide why the member is not up.
+        // A reason from before the join must not hide why the member is not up.
         let mut outdated = self.shared.obstacles.latest();
         loop {
             let state = running.raft.state().borrow().clone();

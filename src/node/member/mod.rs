@@ -1,13 +1,18 @@
-//! A node as a member: from a data directory into a cluster, and out of it again.
+//! A node's cluster membership, from opening its data directory to leaving the ring.
 //!
-//! What a node decides about its membership is pure, in [`crate::membership`]; this module sees, waits, sends
-//! and logs. `life` runs one membership after another, each with its Raft. `admission` opens the member's log,
-//! for which it founds or joins a cluster; `seeds` asks the seeds before that; `enter` asks the leader to let
-//! the node in; `superseded` asks what became of the cluster while the node was away. `proposals` commits what
-//! members ask of this node while it leads. `raft_link` connects the Raft thread with the transport. `renew`
-//! keeps the lease running, and `share` the origin to this node's share of its connections. `observe` shows the node's Raft. `obstacles` has what keeps the node from being up. `collect` deletes what removed
-//! members have left. `leave` gives away what the node owns before it stops, and `outlive` serves on
-//! without a log. `timelines` reports database timelines. `proposer` commits the commands of background tasks. The data plane goes on, whatever happens here.
+//! This module performs the I/O for the pure decisions in [`crate::membership`]. The data plane keeps running
+//! regardless of failures here.
+//!
+//! - `life` runs successive memberships, each with its own Raft instance.
+//! - `admission` opens the Raft log, and bootstraps or joins a cluster with `seeds`, `bootstrap` and `enter`.
+//! - `superseded` detects an obsolete Raft log, and `split` detects seeds from different clusters.
+//! - `proposals` commits members' commands on the leader; `proposer` submits those of background tasks.
+//! - `raft_link` connects the Raft thread to the transport and publishes views.
+//! - `renew` renews the lease, and `share` enforces this node's share of the origin connections.
+//! - `timelines` reports database timelines.
+//! - `observe` exports Raft metrics, and `obstacles` reports why the node is not `up`.
+//! - `collect` deletes the directories of removed members.
+//! - `leave` moves partitions away before shutdown, and `outlive` keeps serving after a Raft log failure.
 
 mod admission;
 mod bootstrap;
@@ -72,18 +77,18 @@ pub(in crate::node) struct Shared {
     /// This node as it announces itself, with its advertised host and ports.
     pub(in crate::node) own: Joiner,
     pub(in crate::node) own_address: OwnAddress,
-    /// Finds the addresses of nodes. A leader uses `lists` to judge whether a silent member may come back.
+    /// Node discovery. The leader uses `lists` to decide whether an unresponsive member may return.
     pub(in crate::node) discovery: Discovery,
     /// The cluster of each seed.
     pub(in crate::node) seed_monitor: SeedMonitor,
     pub(in crate::node) is_founder: bool,
     /// None without `cluster.bootstrap_expect`.
     pub(in crate::node) bootstrap: Option<Bootstrapper>,
-    /// This process, as the caller of others.
+    /// This process's identity for outgoing connections.
     pub(in crate::node) from: Caller,
-    /// Refuses callers of another cluster's name.
+    /// Rejects callers with a different cluster name.
     pub(in crate::node) gate: Gate,
-    /// Where values come from, if that is this node's alone.
+    /// The origin, unless it is shared with other nodes in this process.
     pub(in crate::node) origin: Option<Arc<dyn Origin>>,
     /// The timelines of the origin, if it has any.
     pub(in crate::node) timelines: Option<Timelines>,
@@ -92,33 +97,32 @@ pub(in crate::node) struct Shared {
     /// The topology as this node has applied it.
     pub(in crate::node) views: watch::Sender<Arc<View>>,
     pub(in crate::node) root: OnceLock<Root>,
-    /// Its membership, while it has one.
+    /// The current membership, if any.
     pub(in crate::node) running: RwLock<Option<Arc<Running>>>,
-    /// Its lease.
+    /// Renews the node's lease.
     pub(in crate::node) renewer: Arc<Renewer>,
     /// Whether an operator has paused the ring, as a metric.
     pub(in crate::node) paused: Gauge,
     /// Directories of removed members that this node has deleted.
     pub(in crate::node) collected: Counter,
-    /// How far the node is with leaving.
+    /// Progress of a graceful leave.
     pub(in crate::node) stage: watch::Sender<Stage>,
     pub(in crate::node) shutdown: Shutdown,
     /// Whether this node was up in its cluster at some time since it became a member.
     pub(in crate::node) has_been_up: watch::Sender<bool>,
-    /// What keeps this node from being up.
+    /// Reasons why this node is not `up`.
     pub(in crate::node) obstacles: Obstacles,
     /// The reason why this node's control plane has ended.
     pub(in crate::node) ended: Mutex<Option<Reason>>,
 }
 
-/// A node that has founded or joined a cluster.
+/// A node that has bootstrapped or joined a cluster.
 pub(in crate::node) struct Running {
     pub(in crate::node) ident: Ident,
     pub(in crate::node) raft: Handle,
-    /// Reaches the leader of this node, which works while the node leads.
+    /// Handle to this node's leader task.
     pub(in crate::node) leader: LeaderHandle,
-    /// The names of nodes that it refused lately, with the reasons: at most `proposals::REFUSALS_MAX`, the
-    /// newest last.
+    /// Recently rejected node names and reasons, oldest first. Limited to `proposals::REFUSALS_MAX`.
     pub(in crate::node) refused: Mutex<VecDeque<(String, String)>>,
 }
 
@@ -135,13 +139,13 @@ impl Shared {
         self.running.read().clone()
     }
 
-    /// Whether values can come from nowhere.
+    /// Whether the origin is unreachable.
     pub(in crate::node) fn lacks_origin(&self) -> bool {
         let origin = self.origin.as_ref();
         origin.is_some_and(|origin| origin.is_away())
     }
 
-    /// Makes this node no member any more: without an id, a lease or a topology.
+    /// Clears this node's membership: its ID, lease and topology.
     pub(in crate::node) fn forget(&self) {
         *self.running.write() = None;
         self.renewer.end();
@@ -180,7 +184,7 @@ impl Shared {
         targets
     }
 
-    /// The gRPC address of a member, as the state has it.
+    /// The gRPC target for a member's recorded address.
     pub(in crate::node) fn target_of(&self, member: &MemberRecord) -> Target {
         Target::of(&member.member(), &self.from)
     }
@@ -192,15 +196,15 @@ pub(in crate::node) fn empty_view() -> View {
     empty.expect("a topology without members is a view")
 }
 
-/// The longest pause between two rounds of questions; the shortest is half of it.
+/// Maximum interval between retries; jitter shortens it by up to half.
 const ASK_EVERY: Duration = Duration::from_millis(400);
 
-/// Waits for a random pause between two rounds of questions.
+/// Sleeps for a jittered retry interval.
 async fn pause() {
     tokio::time::sleep(jittered(ASK_EVERY)).await;
 }
 
-/// An error as a reason to show.
+/// Converts an error to a displayable reason.
 fn reason_of(error: impl std::fmt::Display) -> Reason {
     error.to_string()
 }

@@ -1,4 +1,4 @@
-//! Shows this node's Raft whenever somebody scrapes: who votes, who is heard, who lags, and the files on the disk.
+//! Raft metrics: voters, active voters, replication lag and disk usage.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -13,13 +13,13 @@ use crate::metrics::Registry;
 use crate::shutdown::Shutdown;
 use crate::topology::model::member::MemberRecord;
 
-/// Ticks of silence for which a voter still counts as heard: one second.
+/// Ticks without a message for which a voter still counts as active: one second.
 const SILENT_TICKS_MAX: u64 = 10;
 
-/// How often the files are measured: on a network file system each look takes a while.
+/// Interval between disk usage measurements, which are slow on a network file system.
 const MEASURE_EVERY: Duration = Duration::from_secs(10);
 
-/// Shows `running`, for as long as it runs.
+/// Exports the metrics of `running` on each scrape until it is dropped.
 pub(super) fn observe(registry: &Registry, running: &Arc<Running>) {
     let shown = Shown {
         registry: registry.clone(),
@@ -42,7 +42,7 @@ struct Shown {
     active: Gauge,
     largest_zone: Gauge,
     zones: Gauge,
-    /// By the name of the peer.
+    /// Keyed by peer name.
     lags: Mutex<BTreeMap<Arc<str>, Gauge>>,
 }
 
@@ -93,7 +93,7 @@ fn count_by_zone<'a>(members: impl Iterator<Item = &'a MemberRecord>) -> BTreeMa
     counts
 }
 
-/// Measures the files of the node's own directory now and then, until shutdown.
+/// Periodically measures the disk usage of the node's directory, until shutdown.
 pub(super) async fn measure(registry: Registry, folder: PathBuf, shutdown: Shutdown) {
     let gauge = |kind| registry.gauge("gcache_raft_disk_bytes", &[("kind", kind)]);
     let gauges = ["log", "tables", "other"].map(gauge);
@@ -111,7 +111,7 @@ pub(super) async fn measure(registry: Registry, folder: PathBuf, shutdown: Shutd
     }
 }
 
-/// The bytes of write-ahead logs, of tables, and of all else below `folder`. What goes meanwhile is passed over.
+/// Returns the bytes in RocksDB WAL files, SST files and other files under `folder`. Skips concurrently deleted files.
 fn sizes(folder: &Path) -> [u64; 3] {
     let mut sizes = [0; 3];
     for entry in std::fs::read_dir(folder).into_iter().flatten().flatten() {

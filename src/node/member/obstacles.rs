@@ -1,6 +1,6 @@
-//! What keeps this node from being up in a cluster: for the log (each reason once), a metric and `/readyz`.
+//! Reports why this node is not `up`, through the process log (once per reason), a metric and `/readyz`.
 //!
-//! The kinds are in [`crate::membership::obstacle`]. `admission` and `life` note them.
+//! The kinds are defined in [`crate::membership::obstacle`].
 
 use std::collections::VecDeque;
 
@@ -11,10 +11,10 @@ use crate::membership::Reason;
 use crate::membership::obstacle::{Kind, Obstacle};
 use crate::metrics::Registry;
 
-/// The most reasons that are remembered, so that each is logged once, even if two alternate.
+/// Maximum reasons remembered for deduplication, so that alternating reasons are each logged once.
 const LOGGED_MAX: usize = 32;
 
-/// The obstacles that this node has met.
+/// The problems that have prevented this node from joining.
 #[derive(Debug)]
 pub(in crate::node) struct Obstacles {
     met: Mutex<Met>,
@@ -24,7 +24,7 @@ pub(in crate::node) struct Obstacles {
 #[derive(Debug, Default)]
 struct Met {
     latest: Option<Reason>,
-    /// The newest last.
+    /// Oldest first.
     logged: VecDeque<Reason>,
 }
 
@@ -41,7 +41,7 @@ impl Obstacles {
         }
     }
 
-    /// Notes an obstacle, and logs it unless that was done.
+    /// Records a problem, and logs it if it is new.
     pub(in crate::node) fn note(&self, Obstacle { kind, why }: Obstacle) {
         for (other, gauge) in &self.gauges {
             gauge.set(f64::from(u8::from(*other == kind)));
@@ -57,7 +57,7 @@ impl Obstacles {
         met.latest = Some(why);
     }
 
-    /// Notes that there is none any more.
+    /// Clears all recorded problems.
     pub(in crate::node) fn overcome(&self) {
         for (_, gauge) in &self.gauges {
             gauge.set(0.0);
@@ -65,7 +65,7 @@ impl Obstacles {
         *self.met.lock() = Met::default();
     }
 
-    /// The latest, if there is one.
+    /// The most recent problem, if any.
     pub(in crate::node) fn latest(&self) -> Option<Reason> {
         self.met.lock().latest.clone()
     }

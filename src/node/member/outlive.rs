@@ -1,5 +1,5 @@
-//! Lets a node whose log has failed serve on, isolated, until other members own what it owned; then it stops. If
-//! none takes over, it ends as soon as the node's disk is well: then `life` opens the log again.
+//! Degraded mode after a Raft log failure: the node keeps serving in isolation until other members own its partitions,
+//! and then stops. If none takes over, `life` reopens the log once the disk is healthy.
 //!
 //! The rules are in [`crate::membership::ending`].
 
@@ -20,29 +20,29 @@ use crate::membership::ending::{self, LOOK_EVERY_MS, Next, Outliving};
 use crate::rpc::control::shown;
 use crate::topology::state::State;
 
-/// The pause between two looks.
+/// Interval between checks.
 const LOOK_EVERY: Duration = Duration::from_millis(LOOK_EVERY_MS);
 
-/// How long another node may take to show its state.
+/// Timeout for fetching another node's state.
 const SHOWN_PATIENCE: Duration = Duration::from_secs(1);
 
-/// How many bytes a disk must take to be well: a log that is opened writes less.
+/// Size of the disk probe, which exceeds the bytes written when opening the Raft log.
 const PROBE_BYTES: usize = 1 << 20;
 
-/// The file that is written to see whether the disk is well.
+/// The file written by the disk probe.
 const PROBE_FILE: &str = "PROBE";
 
-/// How the life of a node without a log ended.
+/// The outcome of degraded mode.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Outlived {
     /// The process stops.
     Stops,
-    /// The log is to be opened again.
+    /// The Raft log should be reopened.
     Reopens,
 }
 
-/// Waits until other members own what this node owned, and then stops the process; or until its disk, with the
-/// directory `path`, is well. Ends early at a shutdown. Cancel-safe.
+/// Stops the process once other members own this node's partitions. Returns earlier if the disk at `path` recovers, or
+/// on shutdown. Cancel-safe.
 pub(super) async fn outlive(shared: &Shared, running: &Running, path: &Path) -> Outlived {
     let clock = Clock::start();
     let outliving = Outliving::new(clock.now());
@@ -85,7 +85,7 @@ pub(super) async fn outlive(shared: &Shared, running: &Running, path: &Path) -> 
     ended
 }
 
-/// Whether another node shows a topology that goes on without this node.
+/// Whether another node's topology shows that this node's partitions were taken over.
 async fn is_relieved(shared: &Shared, known: &State, own: NodeId) -> bool {
     let others = shared.seeds_and_members(known);
     let asked = others.iter().map(|other| shown(other, SHOWN_PATIENCE));
@@ -93,8 +93,8 @@ async fn is_relieved(shared: &Shared, known: &State, own: NodeId) -> bool {
     ending::is_relieved(known, own, states.iter().flatten())
 }
 
-/// Whether the disk of the directory `path` takes a write and syncs it. Waits for as long as the disk hangs; in a
-/// thread of its own, which outlives the process's end.
+/// Whether a write and fsync in the directory `path` succeed. The probe can hang indefinitely, so it runs on a detached
+/// thread that does not block process exit.
 async fn is_well(path: PathBuf) -> bool {
     let (answer, answered) = oneshot::channel();
     let probe = move || {
@@ -102,7 +102,7 @@ async fn is_well(path: PathBuf) -> bool {
         if let Err(error) = &written {
             tracing::debug!(%error, "disk probe failed");
         }
-        // The asker may have left.
+        // The caller may have cancelled.
         let _left = answer.send(written.is_ok());
     };
     let thread = std::thread::Builder::new().name("disk-probe".into());
@@ -117,7 +117,7 @@ fn probe(path: &Path) -> io::Result<()> {
         file.write_all(&vec![0; PROBE_BYTES])?;
         file.sync_all()
     });
-    // Also what was written in part takes space.
+    // Remove the file after a partial write too.
     let removed = std::fs::remove_file(path);
     written.and(removed)
 }

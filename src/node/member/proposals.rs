@@ -23,12 +23,12 @@ use crate::topology::state::State;
 /// How long a command may take to be committed before its outcome is unknown.
 pub(in crate::node) const PATIENCE: Duration = Duration::from_secs(3);
 
-/// The most refusals that are remembered, so that each is logged once, even if the node asks again.
+/// Maximum rejections remembered, so that a node's retries are logged only once.
 const REFUSALS_MAX: usize = 64;
 
 impl Running {
-    /// Commits that a node joins, has started again or leaves, if this node leads. Dropping the future leaves
-    /// it unknown whether the command is committed.
+    /// On the leader, commits a member's command, such as a join, resume or leave. If cancelled, the outcome is
+    /// unknown.
     ///
     /// # Errors
     /// The command is refused: it is not committed.
@@ -78,8 +78,8 @@ impl Running {
         obstacle
     }
 
-    /// Makes sure that this node's state contains everything that was acknowledged. Returns where to ask
-    /// instead if this node does not lead. Cancel-safe.
+    /// Waits until this node's state includes all acknowledged commands (a linearizable read). Returns a redirect if
+    /// this node is not the leader. Cancel-safe.
     ///
     /// # Errors
     /// The read is refused, or no quorum confirms it within [`PATIENCE`].

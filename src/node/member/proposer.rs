@@ -46,7 +46,7 @@ impl Proposer {
         refusal.map_or(Ok(()), |refusal| Err(refusal.why))
     }
 
-    /// Resolves once the node has been asked to leave. Cancel-safe.
+    /// Resolves once a graceful leave has been requested. Cancel-safe.
     pub(in crate::node) async fn leaving(&self) {
         let mut stage = self.0.stage.subscribe();
         let _sender_is_ours = stage.wait_for(|stage| *stage != Stage::Stays).await;

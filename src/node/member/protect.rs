@@ -1,5 +1,5 @@
-//! Has ECS leave this task alone while the cluster would miss it: a deployment then waits. Voters are let go in turn, so that
-//! it does not find all of them free at once. The rules are in [`crate::membership::protection`].
+//! ECS task protection: delays a deployment while the cluster depends on this task. Voters release their protection at
+//! staggered times, so that ECS cannot stop them all at once. The rules are in [`crate::membership::protection`].
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,26 +13,25 @@ use crate::membership::protection::{hold, turn};
 use crate::metrics::Registry;
 use crate::shutdown::Shutdown;
 
-/// How long ECS leaves a task alone that has frozen since it asked for that.
+/// Lifetime of a protection that is not renewed, for example because the task is frozen.
 const EXPIRES_MINUTES: u32 = 5;
 
 /// How often a protection is renewed.
 const RENEW_EVERY: Duration = Duration::from_mins(2);
 
-/// How long all must have been well before a protection ends, so that a rollout does not ask for each step of a move.
+/// How long the cluster must be stable before protection is released, to avoid a request for each step of a move.
 const QUIET: Duration = Duration::from_secs(5);
 
-/// The same for each voter whose turn is before: ECS looks at a deployment several times a minute.
+/// Additional delay per preceding voter. ECS evaluates a deployment several times a minute.
 const TURN: Duration = Duration::from_secs(30);
 
-/// How soon a request is repeated that failed: another task's protection may have ended.
+/// Retry interval after a failed request, which may succeed once another task's protection ends.
 const RETRY_EVERY: Duration = Duration::from_secs(10);
 
-/// The longest time that a task is protected in a row. What has not become well by then does not by waiting, and a
-/// deployment may be what mends it.
+/// Maximum continuous protection. A problem that lasts this long will not resolve itself, and the deployment may be the
+/// fix.
 const HELD_MAX: Duration = Duration::from_mins(30);
 
-/// What protection counts.
 struct Metrics {
     held: Gauge,
     done: Counter,
@@ -53,7 +52,7 @@ impl Metrics {
     }
 }
 
-/// Protects the task whenever that is due, until shutdown.
+/// Protects the task whenever necessary, until shutdown.
 pub(super) async fn protect(
     agent: Agent,
     running: Arc<Running>,
@@ -71,16 +70,16 @@ pub(super) async fn protect(
         () = protection.follow(&running) => {}
         () = shutdown.begun() => {}
     }
-    // ECS has ended the task, or somebody else has: nothing is left to protect.
+    // The task is stopping, so protection no longer applies.
     protection.metrics.held.set(0.0);
 }
 
 struct Protection {
     agent: Agent,
     metrics: Metrics,
-    /// Since when the task is protected.
+    /// Start of the current protection.
     since: Option<Instant>,
-    /// When ECS was last asked.
+    /// Time of the last request to ECS.
     asked: Option<Instant>,
     /// Why the last request failed.
     failed: Option<String>,
@@ -104,13 +103,13 @@ impl Protection {
                         self.ask(Some(why)).await;
                         continue;
                     }
-                    // What ends the reason is a change of the state.
+                    // Only a state change can end the need for protection.
                     let _due = timeout_at(due.unwrap_or_else(Instant::now), states.changed()).await;
                 }
                 Some(why) => {
                     tracing::warn!(why, "releasing ECS task protection: held for too long");
                     self.ask(None).await;
-                    // It counts as one hold until all has been well.
+                    // Do not protect the task again until the cluster has been stable once.
                     let well = states.wait_for(|state| hold(state, own).is_none());
                     let is_over = well.await.is_err();
                     if is_over {
@@ -134,7 +133,7 @@ impl Protection {
         }
     }
 
-    /// Has the task protected for this reason, or no longer. A failure changes nothing else.
+    /// Enables protection for the given reason, or releases it for `None`. Failures are logged and counted.
     async fn ask(&mut self, why: Option<&'static str>) {
         let was_held = self.since.is_some();
         self.since = why.map(|_| self.since.unwrap_or_else(Instant::now));

@@ -77,7 +77,7 @@ pub(super) fn reporter(inbox: Inbox) -> transport::Reporter {
     })
 }
 
-/// Keeps the node's view equal to the state, until shutdown, and notes that it is up.
+/// Publishes a view for each new epoch and records when the node becomes `up`, until shutdown.
 pub(super) async fn show(raft: Handle, ident: Ident, shared: Arc<Shared>, shutdown: Shutdown) {
     let mut states = raft.state();
     drop(raft);
@@ -91,7 +91,7 @@ pub(super) async fn show(raft: Handle, ident: Ident, shared: Arc<Shared>, shutdo
         if let Some(timelines) = &shared.timelines {
             // Before the view, so that no load of a reset group uses a connection to the previous database.
             timelines.learn(&state);
-            // A state that has this start of the node has everything that was committed before it.
+            // A state that includes this incarnation includes everything committed before the restart.
             let own = state.member(ident.node);
             if !is_held_back && own.is_some_and(|own| own.incarnation >= ident.incarnation) {
                 timelines.release();
@@ -115,7 +115,7 @@ pub(super) async fn show(raft: Handle, ident: Ident, shared: Arc<Shared>, shutdo
         }
         tokio::select! {
             changed = states.changed() => if changed.is_err() {
-                // The Raft thread is gone: no state comes any more.
+                // The Raft thread has exited, so there are no further updates.
                 return shutdown.begun().await;
             },
             () = shared.renewer.outlast_earlier_start(), if is_held_back => {}
@@ -124,7 +124,7 @@ pub(super) async fn show(raft: Handle, ident: Ident, shared: Arc<Shared>, shutdo
     }
 }
 
-/// Keeps the transport's addresses equal to the state's, until shutdown.
+/// Updates the transport's peer addresses from the replicated state, until shutdown.
 pub(super) async fn follow(raft: Handle, transport: Transport, shutdown: Shutdown) {
     let mut states = raft.state();
     drop(raft);
@@ -134,7 +134,7 @@ pub(super) async fn follow(raft: Handle, transport: Transport, shutdown: Shutdow
         transport.set_names(names(&state));
         tokio::select! {
             changed = states.changed() => if changed.is_err() {
-                // The Raft thread is gone: no state comes any more.
+                // The Raft thread has exited, so there are no further updates.
                 return shutdown.begun().await;
             },
             () = shutdown.begun() => return,

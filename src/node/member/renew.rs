@@ -1,7 +1,7 @@
-//! A member's side of leases: asks the leader to renew its lease, for as long as it is a member.
+//! Lease renewal on the member's side.
 //!
-//! The rules are in [`crate::topology::lease`]; this module connects them to the clock and the network. A
-//! node that was removed learns so from the leader's answer.
+//! This module connects the rules in [`crate::topology::lease`] to the clock and the network. A node also detects its
+//! own removal from the leader's response.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -29,14 +29,13 @@ use crate::topology::lease::{Grant, Lease, Renewal};
 use crate::topology::model::timing::LEASE_MS;
 use crate::topology::moves::MoveReport;
 
-/// The longest pause of the loop.
+/// Maximum sleep of the renewal loop.
 const PAUSE_MAX: Duration = Duration::from_secs(2);
 
-/// The most renewals under way at once: more than one, because one that hangs must not keep the next from
-/// another leader.
+/// Maximum concurrent renewals. A hung request must not block a renewal with a new leader.
 const UNDER_WAY_MAX: usize = 4;
 
-/// The shortest pause of the loop.
+/// Minimum sleep of the renewal loop.
 const PAUSE_MIN: Duration = Duration::from_millis(5);
 
 /// The lease of this node, once it is a member.
@@ -58,12 +57,11 @@ struct Metrics {
 #[derive(Default)]
 struct Known {
     lease: Option<Lease>,
-    /// What the data plane has applied: the epoch, and since when the node owns the partition that it got
-    /// last.
+    /// The epoch that the data plane has applied, and the epoch in which the node last acquired a partition.
     applied: (Epoch, Epoch),
     /// This node's report on the moves that it takes part in.
     moves: MoveReport,
-    /// Its report on its connections to the origin.
+    /// This node's report on its origin connections.
     connections: Connections,
     /// When the last near-cache lease of this member's previous start has ended.
     earlier_leases_end: Millis,
@@ -107,7 +105,7 @@ impl Renewer {
         self.held.has_been()
     }
 
-    /// Waits for that. Cancel-safe.
+    /// Waits for the first lease. Cancel-safe.
     pub(super) async fn first_lease(&self) {
         self.held.first().await;
     }
@@ -118,7 +116,7 @@ impl Renewer {
         known.lease.as_ref().map_or(Epoch(0), Lease::settled)
     }
 
-    /// Which start of the node this is; 0 before it is a member.
+    /// The node's incarnation; 0 before it is a member.
     pub(in crate::node) fn start(&self) -> Incarnation {
         let known = self.known.lock();
         let lease = known.lease.as_ref();
@@ -132,7 +130,7 @@ impl Renewer {
         Duration::from_millis(end.since(self.clock.now()))
     }
 
-    /// Waits until that time has passed. Cancel-safe.
+    /// Waits until the previous incarnation's near-cache leases have expired. Cancel-safe.
     pub(in crate::node) async fn outlast_earlier_start(&self) {
         let remaining = self.earlier_leases_remaining();
         if !remaining.is_zero() {
@@ -155,14 +153,14 @@ impl Renewer {
         known.lease = Some(lease);
     }
 
-    /// Ends the lease, since this node is no member any more.
+    /// Ends the lease when this node is no longer a member.
     pub(super) fn end(&self) {
         *self.known.lock() = Known::default();
         self.held.set(Millis(0), Epoch(0));
     }
 
-    /// Notes that the whole data plane has applied `epoch`. In it, `since` is since when the node owns the
-    /// partition that it got last.
+    /// Records that the data plane has applied `epoch`. `since` is the epoch in which the node last acquired a
+    /// partition.
     pub(in crate::node) fn applied(&self, epoch: Epoch, since: Epoch) {
         let mut known = self.known.lock();
         known.applied = (epoch, since);
@@ -171,8 +169,7 @@ impl Renewer {
         self.news.notify_one();
     }
 
-    /// Sets the report on the moves that this node takes part in, all but `stops_soon`, which has its own
-    /// function.
+    /// Sets the report on this node's partition moves, preserving its `stops_soon` flag.
     pub(in crate::node) fn reports(&self, mut moves: MoveReport) {
         self.report(|known| {
             moves.stops_soon = known.stops_soon;
@@ -180,7 +177,7 @@ impl Renewer {
         });
     }
 
-    /// Reports that this node stops in a moment: moves from it need not be waited for any more.
+    /// Reports that this node is about to stop, so the leader should not wait for its transfers.
     pub(super) fn stops_soon(&self) {
         self.report(|known| known.stops_soon = true);
     }
@@ -208,7 +205,7 @@ impl Renewer {
         self.change(&mut self.known.lock(), |lease| lease.granted(grant, now));
     }
 
-    /// Renews at once, since another leader may know nothing of this node yet.
+    /// Triggers an immediate renewal, since a new leader has no reports from this node yet.
     fn hurry(&self) {
         self.change(&mut self.known.lock(), Lease::hurry);
         self.news.notify_one();
@@ -221,7 +218,7 @@ impl Renewer {
         }
     }
 
-    /// How long the answer to a renewal may take.
+    /// Timeout for one renewal.
     fn patience(&self) -> Duration {
         let known = self.known.lock();
         let patience_ms = known.lease.as_ref().map_or(LEASE_MS, Lease::patience_ms);
@@ -277,7 +274,7 @@ pub(super) async fn renew(shared: Arc<Shared>, running: Arc<Running>) -> bool {
                 }
                 let now = standing.borrow_and_update().role.leader;
                 if now != leader && now.is_some() {
-                    // The previous leader will not answer.
+                    // The previous leader will not respond.
                     under_way.abort_all();
                     *asking.hint.lock() = None;
                     renewer.hurry();
@@ -288,12 +285,12 @@ pub(super) async fn renew(shared: Arc<Shared>, running: Arc<Running>) -> bool {
     }
 }
 
-/// The state that all renewals under way share.
+/// State shared by in-flight renewals.
 struct Asking {
     shared: Arc<Shared>,
     running: Arc<Running>,
     client: KeptClient,
-    /// The node that granted last, or that another node names as the leader.
+    /// The presumed leader: the source of the last grant, or the target of a redirect.
     hint: Mutex<Option<Target>>,
     removed: Notify,
 }
@@ -332,7 +329,7 @@ impl Asking {
         renewer.granted(grant);
     }
 
-    /// Asks the leader on this node. Returns whether it granted the lease; none if no leader decided.
+    /// Renews with the local leader task. Returns whether the lease was granted; `None` without a decision.
     async fn ask_here(&self, renewal: Renewal) -> Option<bool> {
         let leader: &LeaderHandle = &self.running.leader;
         match leader.renew(renewal).await {
@@ -350,7 +347,7 @@ impl Asking {
         Some(false)
     }
 
-    /// Asks the leader on another node. Returns whether it granted the lease; none if no leader decided.
+    /// Renews with a remote leader. Returns whether the lease was granted; `None` without a decision.
     async fn ask_there(&self, renewal: Renewal, patience: Duration) -> Option<bool> {
         let target = self.target()?;
         let request = RenewRequest {
@@ -382,7 +379,7 @@ impl Asking {
                     epoch: Epoch(granted.epoch),
                     settled: Epoch(granted.settled),
                     lease_ms: match granted.lease_ms {
-                        // A leader of the release before.
+                        // A leader of an older release sends no duration.
                         0 => LEASE_MS,
                         lease_ms => lease_ms,
                     },
@@ -408,7 +405,7 @@ impl Asking {
         Some(false)
     }
 
-    /// The node to ask: the hint, the leader as far as it is known, or any seed or member.
+    /// The node to contact: the hint, else the known leader, else a random seed or member.
     fn target(&self) -> Option<Target> {
         if let Some(hint) = self.hint.lock().clone() {
             return Some(hint);
@@ -422,7 +419,7 @@ impl Asking {
     }
 }
 
-/// The standbys that a report names, for the wire.
+/// Encodes the unresponsive standbys of a report.
 fn unheard(moves: &MoveReport) -> Vec<Unheard> {
     let named = moves.unheard.iter().flatten();
     let named = named.map(|unheard| Unheard {

@@ -1,4 +1,4 @@
-//! Asks the seeds what they are.
+//! Queries the status of the seeds.
 //!
 //! Called before this node is a member (`admission`), and while its cluster has no leader (`life`).
 
@@ -14,11 +14,11 @@ use crate::raft::transport::Transport;
 use crate::raft::transport::book::{Address, Listing};
 use crate::rpc::control::{from_wire, status_and_host};
 
-/// How long a seed may take to answer: most of them are down when a cluster is young.
+/// Timeout for one seed. It is short because most seeds are down while a cluster starts.
 const STATUS_PATIENCE: Duration = Duration::from_secs(1);
 
-/// Asks every other seed what it is; seeds that do not answer are left out.
-/// The obstacle is of one that refuses because it is of a cluster of another name. Cancel-safe.
+/// Queries all other seeds, omitting those that do not respond. Also returns an obstacle if a seed rejects this node's
+/// cluster name. Cancel-safe.
 pub(super) async fn ask_seeds(shared: &Shared) -> (Vec<SeedStatus>, Option<Obstacle>) {
     let others = shared.others().into_iter().map(|target| async move {
         let (status, host) = match status_and_host(&target, STATUS_PATIENCE).await {
@@ -49,7 +49,7 @@ pub(super) async fn ask_seeds(shared: &Shared) -> (Vec<SeedStatus>, Option<Obsta
     (seeds, other)
 }
 
-/// This node as one that may found a cluster, by what discovery knows now.
+/// Describes this node as a bootstrap candidate, based on the current discovery results.
 pub(super) fn candidate<'a>(shared: &'a Shared, root: &Root) -> Candidate<'a> {
     let discovery = &shared.discovery;
     let (places, unresolved) = (discovery.places(), discovery.unresolved());
@@ -64,7 +64,7 @@ pub(super) fn candidate<'a>(shared: &'a Shared, root: &Root) -> Candidate<'a> {
     }
 }
 
-/// Asks the seeds for their current Raft addresses, and makes the transport use those of peers. Cancel-safe.
+/// Queries the seeds for their Raft addresses, and passes those of peers to the transport. Cancel-safe.
 pub(super) async fn look_for_peers(shared: &Shared, running: &Running, transport: &Transport) {
     let own = &running.ident;
     let (seeds, _) = ask_seeds(shared).await;

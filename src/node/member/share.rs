@@ -1,4 +1,4 @@
-//! Keeps the origin to this node's share of the connections, and reports to the leader that it does.
+//! Limits the origin pool to this node's share of the cluster's connections, and reports compliance to the leader.
 //!
 //! The rules are in [`crate::topology::connections`].
 
@@ -16,13 +16,13 @@ use crate::topology::connections::{Connections, allowed};
 use crate::topology::model::connections::Share;
 use crate::topology::state::State;
 
-/// How long a node waits for its first connections before it says that it is ready to be up.
+/// How long a node waits for its first connections before it reports that it is ready to become `up`.
 const PREPARE_PATIENCE: Duration = Duration::from_secs(1);
 
-/// How long others may take to give some back for this node, before that it waits for them is called an obstacle.
+/// How long to wait for other members to release connections before reporting a problem.
 const SHARE_PATIENCE: Duration = Duration::from_secs(5);
 
-/// Goes on until shutdown.
+/// Enforces the share until shutdown.
 pub(super) async fn keep(shared: Arc<Shared>, running: Arc<Running>, shutdown: Shutdown) {
     let (origin, node) = (shared.origin.as_ref(), running.ident.node);
     let mut states = running.raft.state();
@@ -33,7 +33,7 @@ pub(super) async fn keep(shared: Arc<Shared>, running: Arc<Running>, shutdown: S
         wanted,
     });
     loop {
-        // First the lease: a state that is older than it may have a larger share.
+        // Read the lease first: a state that predates it may have a larger share.
         let has_had_lease = shared.renewer.has_had_lease();
         let now = Now::of(&states.borrow_and_update(), node, has_had_lease);
         if let Some(origin) = origin {
@@ -56,7 +56,7 @@ pub(super) async fn keep(shared: Arc<Shared>, running: Arc<Running>, shutdown: S
                     wanted,
                 });
             }
-            // Whatever else changes disturbs no log-in.
+            // Unrelated state changes must not interrupt a login.
             is_over = async {
                 let is_other = |state: &Arc<State>| Now::of(state, node, has_had_lease) != now;
                 states.wait_for(is_other).await.is_err()
@@ -73,12 +73,12 @@ pub(super) async fn keep(shared: Arc<Shared>, running: Arc<Running>, shutdown: S
     }
 }
 
-/// What the state says of this node's connections.
+/// This node's connection quota in the replicated state.
 #[derive(Clone, Copy, PartialEq, Eq)]
 struct Now {
     share: Share,
     allowed: Option<u32>,
-    /// How many all members together may have; 0 if they do not share them.
+    /// The cluster-wide limit; 0 if there is none.
     all: u32,
 }
 
@@ -95,14 +95,14 @@ impl Now {
         }
     }
 
-    /// Whether there is no connection for this member.
+    /// Whether this member's share is zero.
     fn waits(&self) -> bool {
         self.share.since > Epoch(0) && self.share.most == 0
     }
 }
 
-/// Lets the origin make ready before the node is up, so that the first callers do not wait until it has logged in. An
-/// origin that is away keeps no node from starting.
+/// Opens origin connections before the node is `up`, so that the first requests do not wait for a login. An unavailable
+/// origin does not prevent startup.
 async fn prepare(origin: &dyn Origin) {
     match timeout(PREPARE_PATIENCE, origin.prepare()).await {
         Ok(Ok(())) => {}

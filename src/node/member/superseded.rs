@@ -1,4 +1,4 @@
-//! Asks the seeds whether the cluster went on without this member, and gives up a log that is of no use.
+//! Detects that this member was removed or its cluster superseded, and quarantines the obsolete Raft log.
 //!
 //! The rule is in [`crate::membership::superseded`]. Called while a log is opened (`admission`), and while its
 //! member knows no leader (`life`).
@@ -18,11 +18,10 @@ use crate::rpc::control::{from_wire, shown, status};
 use crate::rpc::control_proto::{Promised as WirePromised, StatusReply};
 use crate::topology::state::State;
 
-/// How long a seed may take to show its state.
+/// Timeout for fetching a seed's state.
 const SHOWN_PATIENCE: Duration = Duration::from_secs(1);
 
-/// Asks the seeds for the fate of this member. None if they know nothing against it, or do not answer.
-/// Cancel-safe.
+/// Checks with the seeds whether this membership is obsolete. Returns `None` if no response shows that. Cancel-safe.
 pub(super) async fn ask_fate(shared: &Shared, ident: &Ident) -> Option<Fate> {
     let others = shared.others();
     let asked = others.iter().map(|seed| shown(seed, SHOWN_PATIENCE));
@@ -31,10 +30,10 @@ pub(super) async fn ask_fate(shared: &Shared, ident: &Ident) -> Option<Fate> {
     fate(ident.cluster, own, states.iter().flatten())
 }
 
-/// Asks the seeds, and the voters in the log's `state`, for the fate of a member whose log is not run yet: also
-/// whether the log is an old copy. None if they know nothing against it, or do not answer. Cancel-safe.
+/// Before Raft starts, checks with the seeds and the voters in `state` whether the membership is obsolete or the Raft
+/// log was rolled back. Returns `None` if no response shows either. Cancel-safe.
 pub(super) async fn ask_before_start(shared: &Shared, own: &OwnLog, state: &State) -> Option<Fate> {
-    // With DNS there are no seeds before its first answer.
+    // DNS seeds are unknown until the first lookup completes.
     shared.discovery.settled().await;
     let mut others = shared.others();
     let voters = state
@@ -62,7 +61,8 @@ pub(super) async fn ask_before_start(shared: &Shared, own: &OwnLog, state: &Stat
     fate.or_else(|| stale(own, &witnesses, states))
 }
 
-/// What this node has heard the members promise, for one of them that asks before it starts.
+/// Encodes the votes and log positions that peers have acknowledged, which a restarting member uses to detect a
+/// rollback.
 pub(in crate::node) fn promised(standing: &Standing) -> Vec<WirePromised> {
     let promised = standing.promised.iter();
     let promised = promised.map(|(node, promised)| WirePromised {
@@ -75,7 +75,7 @@ pub(in crate::node) fn promised(standing: &Standing) -> Vec<WirePromised> {
     promised.collect()
 }
 
-/// What a seed says of itself and of member `node`. None if it is no member.
+/// Extracts a seed's Raft status and its record of member `node`. Returns `None` if the seed is not a member.
 fn witness(status: &StatusReply, node: NodeId) -> Option<Witness> {
     let mut promised = status.promised.iter();
     let promised = promised.find(|promised| promised.node == node.0);
@@ -94,7 +94,7 @@ fn witness(status: &StatusReply, node: NodeId) -> Option<Witness> {
     })
 }
 
-/// Makes the data directory belong to the cluster that goes on, and sets the log aside, which is closed.
+/// Assigns the data directory to the successor cluster, if any, and quarantines the Raft log, which must be closed.
 pub(super) fn give_up_log(root: &Root, directory: &Directory, fate: Fate) -> Result<(), Reason> {
     if let Some(successor) = fate.successor() {
         root.replace(successor).map_err(reason_of)?;

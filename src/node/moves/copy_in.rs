@@ -1,5 +1,5 @@
-//! The standby's side of copies: this node keeps the entries that an owner keeps, stamped with the epoch
-//! since when it is their standby, and voids what the owner voids (deletes or expires).
+//! The standby's side of replication: stores the owner's entries, stamped with the epoch in which this node became
+//! their standby, and applies the owner's invalidations.
 
 use std::collections::HashMap;
 
@@ -30,7 +30,7 @@ struct Keeper {
 pub(super) type Back = mpsc::Sender<Result<HandOverReply, Status>>;
 
 impl Moves {
-    /// Keeps what one owner sends, until the stream ends.
+    /// Applies one owner's replication stream until it ends.
     pub(super) async fn keep_copies(
         &self,
         (from, line): (NodeId, StreamId),
@@ -61,8 +61,7 @@ impl Moves {
                 break kept;
             }
         };
-        // The copies that have come stay: from now on the owner acknowledges no delete that this node has not
-        // applied.
+        // Received copies stay valid, because the owner acknowledges no delete that this node has not applied.
         let is_over =
             |partition, stamp, on| on == line && keeper.stamps.get(&partition) == Some(&stamp);
         self.0.parts.cache.expect_no_more_copies(is_over);

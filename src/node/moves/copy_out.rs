@@ -1,13 +1,13 @@
-//! The owner's side of copies: one ordered stream to each standby of this node's partitions, for as long as
-//! there are groups of two copies. The stream carries entries and voids (deletes and expiries) in the order
-//! in which they happen here. Entries are best effort; a delete is acknowledged only after the standby has
-//! applied it.
+//! The owner's side of replication: one ordered stream per standby, while any group has `copies = 2`. It carries
+//! entries and invalidations in local order. Entries are best effort; a delete is acknowledged only after the standby
+//! has applied it.
 //!
-//! The stream also reports which keys are in use, each at most once in a few seconds, so that a standby
-//! evicts first what its owner would evict first. The standby asks for keys in use that it lacks. Entries
-//! from before the standby became one are spare: they only fill its free room, and evict nothing that may be
-//! in use. If a standby does not answer, this node reports that to the leader, which takes the copies from
-//! the standby; until then no delete is acknowledged.
+//! The stream also reports accessed keys, each at most once every few seconds, so that the standby evicts in the same
+//! order as the owner. The standby requests accessed keys that it lacks. Entries that predate its assignment are
+//! backfilled into free memory only, and evict nothing that may be in use.
+//!
+//! An unresponsive standby is reported to the leader, which invalidates its copies. Until then, deletes of keys that it
+//! may hold are not acknowledged.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -40,7 +40,7 @@ struct Inner {
     to: NodeId,
     feed: Feed,
     state: Mutex<State>,
-    /// Notified when there is something new to walk over.
+    /// Notified when there are new partitions to backfill.
     changed: Notify,
 }
 
@@ -48,9 +48,9 @@ struct Inner {
 struct State {
     stamps: CopyStamps,
     groups: Box<[GroupId]>,
-    /// Partitions whose earlier entries have not been given to the feed yet.
+    /// Partitions whose existing entries have not been backfilled yet.
     unwalked: BTreeSet<Partition>,
-    /// Once the stream is broken: the stamp up to which the standby is unheard.
+    /// Set when the stream fails: the highest stamp whose copies may have missed an invalidation.
     broken: Option<Tenure>,
 }
 
@@ -64,7 +64,7 @@ impl Copier {
         }))
     }
 
-    /// From now on, gives the standby copies of these partitions and groups, which are in order, and of no others.
+    /// Sets the partitions and groups to replicate. `groups` must be sorted.
     pub(super) fn keep(&self, cache: &Cache, stamps: CopyStamps, groups: &[GroupId]) {
         let (feed, mut state) = (&self.0.feed, self.0.state.lock());
         if (&state.stamps, &*state.groups) == (&stamps, groups) {
@@ -77,8 +77,7 @@ impl Copier {
                 state.unwalked.insert(*partition);
             }
         }
-        // First the stamps, then (by the tap) what happens from now on, and last, by a walk, the earlier
-        // entries.
+        // Order matters: send the stamps, then subscribe to changes, then backfill existing entries.
         for (stamp, partitions) in added {
             feed.keep(partitions.into(), stamp);
         }
@@ -93,27 +92,26 @@ impl Copier {
         self.0.changed.notify_one();
     }
 
-    /// Ends the copying to this standby.
+    /// Stops replication to this standby.
     pub(super) fn end(&self, cache: &Cache) {
         self.0.feed.finish(End::Over);
         cache.untap(&self.0.feed);
     }
 
-    /// Marks the standby as unheard: from now on no delete is acknowledged of a key that it may have a copy
-    /// of.
+    /// Marks the stream as failed. Deletes of keys that the standby may hold are no longer acknowledged.
     fn breaks(&self) {
         self.0.feed.finish(End::Broken);
         let mut state = self.0.state.lock();
         state.broken = state.stamps.values().copied().max();
     }
 
-    /// Whether the stream is broken and all of `stamps` are later than that, so that a new stream may begin.
+    /// Whether the stream has failed and all `stamps` postdate the failure, so that a new stream may start.
     pub(super) fn is_outlived_by(&self, stamps: &CopyStamps) -> bool {
         let broken = self.0.state.lock().broken;
         broken.is_some_and(|broken| may_begin_anew(broken, stamps))
     }
 
-    /// The report to the leader, if the standby is unheard.
+    /// Returns the report for the leader if the stream has failed.
     pub(super) fn unheard(&self) -> Option<Unheard> {
         let mut state = self.0.state.lock();
         let unheard = unheard(self.0.to, state.broken?, &state.stamps);
@@ -121,7 +119,7 @@ impl Copier {
         Some(unheard)
     }
 
-    /// Sends until the copying ends or breaks, or the node stops.
+    /// Sends until replication ends or fails, or the node stops.
     pub(super) async fn run(self, moves: Moves, target: Target, sent: Sent) {
         let shutdown = moves.0.parts.shutdown.clone();
         let ended = tokio::select! {
@@ -197,14 +195,14 @@ impl Copier {
         }
     }
 
-    /// A walk over earlier entries, if there are partitions that were not walked yet.
+    /// Starts a scan of the partitions that still need a backfill, if any.
     fn next_walk(&self, moves: &Moves) -> Option<Walker> {
         let unwalked = std::mem::take(&mut self.0.state.lock().unwalked);
         let walk = || Walk::spare(unwalked.iter().copied().collect());
         (!unwalked.is_empty()).then(|| Walker::new(moves, walk()))
     }
 
-    /// Gives again the keys in use that the standby lacks.
+    /// Resends the accessed keys that the standby lacks.
     fn give(&self, moves: &Moves, hashes: &[u64]) {
         let hashes: Vec<KeyHash> = hashes.iter().copied().map(KeyHash).collect();
         let is_ours = moves.is_ours();
@@ -249,7 +247,7 @@ mod tests {
         copier.keep(&cache, stamps(5), &groups);
         assert!(copier.unheard().is_none() && !copier.is_outlived_by(&stamps(6)));
         copier.breaks();
-        // `unheard` was not called yet: so it is when another standby was reported first.
+        // `unheard` has not been called since the failure, as when another standby is reported first.
         assert!(
             !copier.is_outlived_by(&stamps(5)),
             "the standby's copies may be out of date"
@@ -257,7 +255,7 @@ mod tests {
         assert!(copier.is_outlived_by(&stamps(6)));
         let since = |copier: &Copier| copier.unheard().map(|unheard| unheard.since);
         assert_eq!(since(&copier), Some(Epoch(5)));
-        // Copies that it should have from then on are unheard too.
+        // The failure also covers copies that are assigned later.
         copier.keep(&cache, stamps(8), &groups);
         assert_eq!(since(&copier), Some(Epoch(8)));
         assert!(!copier.is_outlived_by(&stamps(8)));

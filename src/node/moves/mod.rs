@@ -1,13 +1,10 @@
-//! Partitions that move: this node sends the entries of those it gives away, and keeps the entries of those
-//! it gets.
+//! Entry transfers for partition moves and for replication to standbys.
 //!
-//! `move_out` is the giver's side of one transfer and `move_in` the receiver's. `copy_out` and `copy_in` are
-//! the same for copies, which the standbys of an owner keep. `outgoing` and `stream` are shared by both.
-//! This file begins and ends them when a new view comes. The protocol is explained in
-//! [`mod@crate::topology::moves`], `cache::feed` and `cache::arrivals`; a checker in tests/sim/ownership
-//! tests it.
+//! `move_out` and `move_in` are the sending and receiving sides of a move; `copy_out` and `copy_in` are those of
+//! replication. Both use `outgoing` and `stream`. This file starts and stops the streams on each new view. The protocol
+//! is described in [`mod@crate::topology::moves`] and `cache::feed`, and simulated in `tests/sim/ownership`.
 
-// The streams and `Moves` know each other: each file below holds one part of its state.
+// An import cycle: each module below holds part of the state of `Moves`.
 mod copy_in;
 mod copy_out;
 mod move_in;
@@ -46,19 +43,19 @@ use crate::topology::model::partitions::partitions;
 use crate::topology::moves::MoveReport;
 use crate::topology::view::View;
 
-/// How long after a move the new owner asks the previous one for missing keys.
+/// How long after a move the new owner can query the previous one for missing keys.
 const PEEK_FOR: Duration = Duration::from_secs(10);
 
-/// The bounds of transfers.
+/// Transfer limits.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Settings {
-    /// The most bytes of keys and values that one transfer sends in a second.
+    /// Maximum bytes of keys and values per second for one transfer.
     pub(super) max_rate: u64,
-    /// The most bytes of one message.
+    /// Maximum message size in bytes.
     pub(super) max_message: usize,
 }
 
-/// Everything that a transfer needs.
+/// The dependencies of transfers.
 pub(super) struct Parts {
     pub(super) me: Me,
     pub(super) cache: Cache,
@@ -66,11 +63,11 @@ pub(super) struct Parts {
     pub(super) clock: Clock,
     /// Carries reports on the progress of moves to the leader.
     pub(super) renewer: Arc<Renewer>,
-    /// The local address that connections leave from.
+    /// This process's identity for outgoing connections.
     pub(super) from: Caller,
     pub(super) settings: Settings,
     pub(super) shutdown: Shutdown,
-    /// The same on each runtime: what transfers give way to is felt there.
+    /// A shutdown handle for each runtime, used to measure scheduling delay for throttling.
     pub(super) felt: Arc<[Shutdown]>,
     pub(super) fencing: Fencing,
 }
@@ -89,9 +86,9 @@ struct Shared {
     has_links: AtomicBool,
     /// The number of streams that this node has begun.
     lines: AtomicU64,
-    /// The link to the giver of each partition that arrives.
+    /// The link to the sender of each incoming partition.
     links: RwLock<HashMap<Partition, Link>>,
-    /// By new tenure: the givers that have sent all entries that were due first.
+    /// The senders that have completed their initial scan, by new tenure.
     warm: Mutex<BTreeMap<Tenure, BTreeSet<NodeId>>>,
     report: Mutex<MoveReport>,
     yielding: Yielding,
@@ -169,8 +166,8 @@ impl Moves {
         }))
     }
 
-    /// Applies a new view. When this returns, changes of a partition that is to move are fed to its new
-    /// owner, and those of one that has moved no more. Only then may the node report the view as applied.
+    /// Applies a new view. On return, changes are forwarded for moving partitions, and no longer for completed moves.
+    /// Only then may the node report the view as applied.
     pub(super) fn follow(&self, before: &View, view: &View) {
         if view.cluster() != before.cluster() {
             self.forget_cluster();
@@ -184,8 +181,8 @@ impl Moves {
         self.look_whether_warm(view);
     }
 
-    /// Copies to the members that are standbys now, and stops expecting copies of partitions that this node
-    /// is no standby of.
+    /// Replicates to the current standbys, and stops accepting copies of partitions for which this node is not the
+    /// standby.
     fn copy(&self, view: &View) {
         let shared = &self.0;
         let (me, cache) = (shared.parts.me.get(), &shared.parts.cache);
@@ -225,13 +222,12 @@ impl Moves {
         self.report_unheard();
     }
 
-    /// Reports the standbys that are unheard to the leader, as many as a report takes.
+    /// Reports unresponsive standbys to the leader, up to the capacity of a report.
     fn report_unheard(&self) {
         // In one step under the lock: an older state must not be reported after a newer one.
         self.report(|report| {
             let copiers = self.0.copiers.lock();
-            // Each is asked, even if not all are reported: asking makes it note up to which stamp it is
-            // unheard.
+            // Visit every stream, even if the report is full: the call also updates the stream's failed stamp.
             let unheard: Vec<_> = copiers.values().filter_map(Copier::unheard).collect();
             report.unheard = std::array::from_fn(|place| unheard.get(place).copied());
         });
@@ -253,8 +249,7 @@ impl Moves {
         self.0.lines.fetch_add(1, Ordering::Relaxed)
     }
 
-    /// Drops everything of the previous cluster: a recovered cluster may reach tenures that the previous one
-    /// has already given out.
+    /// Discards all state of the previous cluster, because a recovered cluster may reuse its tenures.
     fn forget_cluster(&self) {
         let shared = &self.0;
         for (_, source) in std::mem::take(&mut *shared.sources.lock()) {
@@ -298,7 +293,7 @@ impl Moves {
         }
     }
 
-    /// Ends the transfers of moves that are over.
+    /// Ends the transfers of completed or aborted moves.
     fn end(&self, before: &View, view: &View) {
         let shared = &self.0;
         let me = shared.parts.me.get();
@@ -320,7 +315,7 @@ impl Moves {
         });
     }
 
-    /// Reports that the transfer for `tenure` is broken on this side.
+    /// Reports that the transfer for `tenure` has failed on this side.
     fn broken(&self, tenure: Tenure) {
         self.report(|report| report.broken = report.broken.max(tenure));
     }
@@ -331,7 +326,7 @@ impl Moves {
         self.0.parts.renewer.reports(*report);
     }
 
-    /// Notes that `from` has sent all entries that were due first for `tenure`.
+    /// Records that `from` has completed its initial scan for `tenure`.
     fn warmed(&self, from: NodeId, tenure: Tenure) {
         let mut warm = self.0.warm.lock();
         warm.entry(tenure).or_default().insert(from);
@@ -340,12 +335,12 @@ impl Moves {
         self.look_whether_warm(&view);
     }
 
-    /// Reports a move as warm once all its givers have sent the entries that were due first.
+    /// Reports a move as warm once all its senders have completed their initial scan.
     fn look_whether_warm(&self, view: &View) {
         let me = self.0.parts.me.get();
         let givers = streams::moves_in(view, me);
         let mut warm = self.0.warm.lock();
-        // A tenure before the oldest was activated or given up; a later one is not in this view yet.
+        // Earlier tenures were activated or aborted; later ones may not be in this view yet.
         let oldest = givers.keys().next().copied();
         warm.retain(|tenure, _| oldest.is_none_or(|oldest| *tenure >= oldest));
         let is_warm = |(tenure, givers): &(&Tenure, &BTreeSet<NodeId>)| {
@@ -360,7 +355,6 @@ impl Moves {
         }
     }
 
-    /// The bounds of transfers.
     fn settings(&self) -> Settings {
         self.0.parts.settings
     }

@@ -1,5 +1,5 @@
-//! The receiver's side of one transfer: this node keeps incoming entries under the new tenure, voids what the
-//! giver voids (deletes or expires), and asks the giver for missing keys.
+//! The receiving side of a partition move: stores entries under the new tenure, applies the sender's invalidations, and
+//! queries the sender for missing keys.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -28,29 +28,29 @@ use crate::rpc::proto::{
 use crate::rpc::transfer::{self, Came, CameEntry};
 use crate::topology::model::member::MAX_MEMBERS;
 
-/// The most incoming streams at once: from each member one transfer, one that has just ended, one of
-/// copies, and one replacement.
+/// Maximum concurrent incoming streams. Each member can have a transfer, a just-finished transfer, a replication stream
+/// and a replacement.
 pub(super) const TRANSFERS_MAX: usize = 4 * MAX_MEMBERS;
 
-/// How long the giver may take to send its first message.
+/// Timeout for the sender's first message.
 const BEGIN_PATIENCE: Duration = Duration::from_secs(1);
 
 /// How long other members may take to apply a delete or expiry that this node forwards to them.
 const HEARD_PATIENCE: Duration = Duration::from_secs(1);
 
-/// The most replies that wait for a slow giver.
+/// Maximum replies queued for a slow sender.
 const UNSENT_MAX: usize = 256;
 
-/// The most questions under way to one giver. Further misses go to the origin.
+/// Maximum outstanding lookups per sender. Further misses go to the origin.
 const ASKED_MAX: usize = 1_024;
 
-/// A message with so many items is one of many: the giver's walk fills them.
+/// A message with at least this many items is treated as part of a bulk scan.
 const BULK: usize = 64;
 
-/// How long the previous owner may take to answer.
+/// Timeout for a lookup on the previous owner.
 const PEEK_PATIENCE: Duration = Duration::from_millis(10);
 
-/// The link to the giver of a partition. Clones share it.
+/// The link to the sender of a partition. Clones share it.
 #[derive(Clone)]
 pub(super) struct Link(Arc<Inner>);
 
@@ -62,7 +62,7 @@ struct Inner {
     asked: Mutex<HashMap<u64, oneshot::Sender<Option<CameEntry>>>>,
 }
 
-/// Forgets a question when its asker stops waiting.
+/// Unregisters a pending lookup when dropped.
 struct Asked<'a> {
     link: &'a Inner,
     id: u64,
@@ -75,12 +75,12 @@ impl Drop for Asked<'_> {
 }
 
 impl Moves {
-    /// Takes an incoming transfer or stream of copies; returns the stream of replies to it.
-    /// Cancel-safe: once a task takes the messages in, the task goes on by itself.
+    /// Accepts an incoming transfer or replication stream, and returns its replies. Cancel-safe: once spawned, the
+    /// receiving task runs independently.
     ///
     /// # Errors
-    /// The first message does not come in time or is none that begins a stream, is for another member or
-    /// cluster, names an unknown partition, or [`TRANSFERS_MAX`] streams come in already.
+    /// The first message times out, is not a `Begin`, is for another member or cluster, or names an unknown partition;
+    /// or [`TRANSFERS_MAX`] streams are already open.
     pub(in crate::node) async fn receive(
         &self,
         mut messages: Streaming<HandOverMessage>,
@@ -166,7 +166,7 @@ impl Moves {
         self.0.parts.cache.expect_no_more(is_over);
     }
 
-    /// Checks the beginning of a transfer, and expects entries of its partitions; returns these.
+    /// Validates a transfer's first message, and prepares the cache to import its partitions. Returns the partitions.
     fn expect(&self, begin: &HandOverBegin, line: StreamId) -> Result<Vec<Partition>, Status> {
         let parts = &self.0.parts;
         let view = parts.view.clone();
@@ -180,8 +180,8 @@ impl Moves {
         let all: Option<Vec<Partition>> = begin.partitions.iter().copied().map(known).collect();
         let all =
             all.ok_or_else(|| Status::invalid_argument("the transfer names an unknown partition"))?;
-        // Judged by the latest view, under the cache's lock, so that no delete can have come to this node as
-        // the owner before.
+        // Checked against the latest view under the cache's lock, so this node cannot already have handled a delete as
+        // the owner.
         let tenure = Tenure(begin.tenure);
         let may_expect = |partition| streams::may_expect(&view.borrow(), me, partition, tenure);
         let expected = all.iter().copied();
@@ -218,7 +218,7 @@ impl Moves {
         Ok(())
     }
 
-    /// Gives way to look-ups after a message with so many items. `bulk` is there as long as they come in masses.
+    /// Yields to lookups after a message with `items` items. `bulk` holds the delay measurement during a bulk scan.
     pub(super) async fn rest(&self, bulk: &mut Option<Arc<Lateness>>, items: usize) {
         if items < BULK {
             *bulk = None;
@@ -276,7 +276,7 @@ impl Moves {
         Ok(())
     }
 
-    /// Prepares a question to the previous owner, if it may be asked for a key of this tenure.
+    /// Prepares a lookup on the previous owner, if one is allowed for this key and tenure.
     pub(in crate::node) fn peek(&self, hash: KeyHash, tenure: Tenure) -> Option<Peek> {
         if !self.0.has_links.load(Ordering::Acquire) {
             return None;
@@ -288,12 +288,11 @@ impl Moves {
     }
 }
 
-/// Waits until the members that this node forwards deletes to have applied them. Only then may the giver
-/// acknowledge them.
+/// Waits until downstream members have applied the forwarded deletes. Only then may the sender acknowledge them.
 /// Cancel-safe.
 ///
 /// # Errors
-/// A member has not applied a delete within [`HEARD_PATIENCE`], or takes no more of them.
+/// A member has not applied a delete within [`HEARD_PATIENCE`], or its feed has ended.
 pub(super) async fn all_heard(receipts: Vec<Receipt>) -> Result<(), String> {
     for mut receipt in receipts {
         match timeout(HEARD_PATIENCE, receipt.wait()).await {
@@ -306,15 +305,15 @@ pub(super) async fn all_heard(receipts: Vec<Receipt>) -> Result<(), String> {
     Ok(())
 }
 
-/// A question to the previous owner.
+/// A lookup on the previous owner.
 pub(in crate::node) struct Peek {
     moves: Moves,
     link: Link,
 }
 
 impl Peek {
-    /// Asks for the previous owner's entry of the key. None if it has none or does not answer within
-    /// [`PEEK_PATIENCE`]. Cancel-safe: a late answer is dropped.
+    /// Fetches the previous owner's entry. Returns `None` if there is none, or after [`PEEK_PATIENCE`]. Cancel-safe: a
+    /// late response is discarded.
     pub(in crate::node) async fn ask(
         self,
         group: GroupId,

@@ -1,5 +1,5 @@
-//! The giver's side of one transfer. It sends the entries that this node has, and in between each change as
-//! it happens, until the move is over. After that, if not all was sent, it answers questions for a while.
+//! The sending side of a partition move: streams existing entries, interleaved with changes, until the move ends. If
+//! entries remain unsent, it then serves the new owner's lookups for a limited time.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -21,8 +21,7 @@ use crate::rpc::proto::hand_over_reply::What as Reply;
 use crate::rpc::proto::{HandOverAsk, HandOverBegin};
 use crate::rpc::transfer;
 
-/// The tenure of each partition when it was given away, and the tenure that it inherited: entries of these
-/// were valid then.
+/// Each moved partition's own and inherited tenure at the time of the move. Entries with these tenures were valid then.
 #[derive(Default)]
 pub(super) struct Gone(pub(super) HashMap<Partition, (Tenure, Option<Tenure>)>);
 
@@ -35,7 +34,7 @@ struct Inner {
     tenure: Tenure,
     partitions: PartitionSet,
     feed: Feed,
-    /// Set once the move is over: completed or given up.
+    /// Set once the move has completed or been aborted.
     gone: Mutex<Option<Gone>>,
     is_over: Notify,
 }
@@ -62,14 +61,14 @@ impl Source {
 
     /// Ends the move: the partitions in `gone` belong to the receiver now.
     pub(super) fn end(&self, gone: Gone) {
-        // First, so that whoever sees the end sees what was left out, too, and stays for the receiver's questions.
+        // Finish the feed first, so that the sending task sees the count of skipped entries and keeps serving lookups.
         self.0.feed.finish(End::Over);
         *self.0.gone.lock() = Some(gone);
         self.0.is_over.notify_one();
     }
 
-    /// Sends until the move is over, then answers questions. If the receiver does not acknowledge, the feed
-    /// breaks: then no delete of these partitions is acknowledged until the leader has given the move up.
+    /// Sends until the move ends, then serves lookups. If the receiver does not acknowledge, the feed fails, and no
+    /// delete in these partitions is acknowledged until the leader aborts the move.
     pub(super) async fn run(self, moves: Moves, target: Target, sent: Sent) {
         let shutdown = moves.0.parts.shutdown.clone();
         let ended = tokio::select! {
@@ -120,7 +119,7 @@ impl Source {
             }
         }
         if is_warm && self.0.feed.left_out() == 0 {
-            // The new owner has all entries: it has no questions.
+            // The new owner has all entries, so it needs no lookups.
             return Ok(());
         }
         self.answer_questions(moves, &mut stream).await
@@ -150,7 +149,7 @@ impl Source {
         Outgoing::open(moves, target, &self.0.feed, message).await
     }
 
-    /// Answers the new owner's questions for [`PEEK_FOR`].
+    /// Serves the new owner's lookups for [`PEEK_FOR`].
     async fn answer_questions(&self, moves: &Moves, stream: &mut Outgoing) -> Result<(), Why> {
         let has_moved = self
             .0
@@ -177,7 +176,7 @@ impl Source {
         let found = transfer::found(ask.id, entry.as_ref(), now);
         match sender.try_send(message(What::Found(found))) {
             Ok(()) => Ok(()),
-            // The asker waits only a moment, and then loads from the origin.
+            // The receiver times out quickly and loads from the origin.
             Err(mpsc::error::TrySendError::Full(_)) => Ok(()),
             Err(mpsc::error::TrySendError::Closed(_)) => {
                 Err("the receiving member disconnected".into())
@@ -185,7 +184,7 @@ impl Source {
         }
     }
 
-    /// This node's entry for a key of a partition that it gave away or is giving away.
+    /// Looks up a key of a partition that is moving or has moved away.
     fn kept(&self, moves: &Moves, ask: &HandOverAsk) -> Option<Entry> {
         let parts = &moves.0.parts;
         let group = GroupId(ask.group);

@@ -124,7 +124,7 @@ impl Outgoing {
         reply
     }
 
-    /// Sends the items that wait in the feed. Returns whether they were the last of a finished walk. Not cancel-safe.
+    /// Sends the items queued in the feed. Returns whether they were the last of a finished scan. Not cancel-safe.
     ///
     /// # Errors
     /// The receiver has disconnected, or accepts no data.
@@ -168,7 +168,7 @@ impl Outgoing {
 
     /// Waits until the receiver has applied everything that was sent.
     ///
-    /// Its requests for entries go unanswered meanwhile: a response after the barrier could be overtaken by an
+    /// Its requests for entries are ignored meanwhile: a response after the barrier could be overtaken by an
     /// invalidation on the new stream.
     async fn drain(&mut self) -> Result<(), Why> {
         let barrier = HandOverBatch {

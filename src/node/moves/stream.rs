@@ -1,5 +1,5 @@
-//! The parts that all ordered streams from an owner share: how a stream begins, how a feed is put into
-//! messages, and how entries from before the feed are put into the feed.
+//! Code shared by transfer and replication streams: opening a stream, batching a feed into messages, and scanning
+//! existing entries into the feed.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -27,16 +27,16 @@ pub(super) const BEGIN_PATIENCE: Duration = Duration::from_secs(1);
 /// How long the receiver may leave a delete or expiry unacknowledged.
 pub(super) const DONE_PATIENCE: Duration = Duration::from_secs(1);
 
-/// The most messages that wait for a slow receiver.
+/// Maximum messages queued for a slow receiver.
 const UNSENT_MAX: usize = 4;
 
-/// A message has no more bytes than this, unless a single item has: so little waits in all streams together.
+/// Maximum message size, unless a single item is larger. It limits the memory buffered across all streams.
 const MESSAGE_BYTES: usize = 256 << 10;
 
-/// The most items of one message.
+/// Maximum items per message.
 const ITEMS_MAX: usize = 256;
 
-/// How much a giver may send at once, as the time that this takes at its rate.
+/// Burst allowance of the rate limit, as time at the configured rate.
 const BURST: Duration = Duration::from_millis(50);
 
 /// The reason why a stream ended.
@@ -45,7 +45,7 @@ pub(super) type Why = String;
 /// The channel for messages to the receiver.
 pub(super) type Sender = mpsc::Sender<HandOverMessage>;
 
-/// The counters of what was sent.
+/// Counters of sent entries and bytes.
 pub(super) struct Sent {
     pub(super) entries: Counter,
     pub(super) bytes: Counter,
@@ -85,11 +85,11 @@ pub(super) fn understood(
     }
 }
 
-/// Sends the items that wait in a feed. Returns the mark up to which they go, and whether they were the last.
-/// Records replication stamps in `announced`. Not cancel-safe: items that were taken from the feed and not sent are lost.
+/// Sends the items queued in a feed. Returns their highest mark, and whether they complete the scan. Records
+/// replication stamps in `announced`. Not cancel-safe: dequeued but unsent items are lost.
 ///
 /// # Errors
-/// The receiver has gone, or has taken no message for [`DONE_PATIENCE`].
+/// The receiver has disconnected, or has accepted no message for [`DONE_PATIENCE`].
 pub(super) async fn send_batch(
     moves: &Moves,
     feed: &Feed,
@@ -152,13 +152,13 @@ pub(super) fn message(what: What) -> HandOverMessage {
     HandOverMessage { what: Some(what) }
 }
 
-/// Gives the entries from before a feed to it, no faster than they may be sent, and gives way to look-ups.
+/// Scans existing entries into a feed, subject to the rate limit and to CPU throttling.
 pub(super) struct Walker {
     pub(super) walk: Walk,
     rate: u64,
-    /// Until the walk is over.
+    /// `None` once the scan has finished.
     lateness: Option<Arc<Lateness>>,
-    /// When the walk may go on.
+    /// Earliest time of the next step.
     pub(super) next: Instant,
 }
 
@@ -173,8 +173,7 @@ impl Walker {
         }
     }
 
-    /// If it is time, gives the feed some more of the entries that `is_meant` selects and that this node has
-    /// as their owner.
+    /// If a step is due, queues the next batch of owned entries that match `is_meant`.
     pub(super) fn go_on(&mut self, moves: &Moves, feed: &Feed, is_meant: impl Fn(&Entry) -> bool) {
         let now = Instant::now();
         if self.walk.is_over() || now < self.next {
@@ -188,7 +187,7 @@ impl Walker {
             .walk_batch(&mut self.walk, feed, parts.clock.now(), is_meant);
         let cost = Duration::from_secs_f64(bytes as f64 / self.rate as f64);
         let is_stuck = !feed.has_room();
-        // A full feed is tried again in a moment.
+        // Retry shortly if the feed is full.
         let pause = if is_stuck { BURST / 10 } else { cost };
         let rest = self.lateness.as_ref().map(|lateness| lateness.rest());
         self.next = (self.next.max(now - BURST) + pause).max(now + rest.unwrap_or_default());
@@ -213,12 +212,12 @@ impl Moves {
     }
 }
 
-/// The last mark that was sent and is not acknowledged yet, and how long it is so.
+/// The highest unacknowledged mark, and the start of the wait for an acknowledgment.
 #[derive(Default)]
 pub(super) struct Undone(Option<(u64, Instant)>);
 
 impl Undone {
-    /// Notes that everything up to `mark` was sent.
+    /// Records that everything up to `mark` was sent.
     pub(super) fn sent(&mut self, mark: u64) {
         if self.0.is_none_or(|(last, _)| last < mark) && mark > 0 {
             let since = self.0.map_or_else(Instant::now, |(_, since)| since);
@@ -226,13 +225,13 @@ impl Undone {
         }
     }
 
-    /// Notes that the receiver has applied everything up to `mark`.
+    /// Records that the receiver has applied everything up to `mark`.
     pub(super) fn done(&mut self, mark: u64) {
         let rest = self.0.filter(|(last, _)| *last > mark);
         self.0 = rest.map(|(last, _)| (last, Instant::now()));
     }
 
-    /// Waits until the receiver has taken too long; for ever, if nothing is unacknowledged. Cancel-safe.
+    /// Resolves when an acknowledgment is overdue; never, if none is outstanding. Cancel-safe.
     pub(super) async fn is_late(&self) {
         match self.0 {
             Some((_, since)) => tokio::time::sleep_until(since + DONE_PATIENCE).await,

@@ -1,4 +1,4 @@
-//! Builds answers in their wire format. No decisions are made here.
+//! Builds responses in their wire format.
 
 use crate::cache::{Entry, Kind};
 use crate::ids::{Epoch, Millis};
@@ -6,7 +6,7 @@ use crate::rpc::proto::{Answer, Detail, Status, Via};
 use crate::rpc::wire::AnswerItem;
 use crate::rpc::{behind, status};
 
-/// An answer without a value, with its reason.
+/// A response with a status and a message, but no value.
 pub(in crate::node) fn refusal(id: u64, status: Status, message: &str) -> AnswerItem {
     AnswerItem {
         answer: Answer {
@@ -19,19 +19,19 @@ pub(in crate::node) fn refusal(id: u64, status: Status, message: &str) -> Answer
     }
 }
 
-/// The answer to a delete or expire that was carried out.
+/// The response to a successful delete or expire.
 pub(in crate::node) fn done(id: u64) -> AnswerItem {
     refusal(id, Status::Ok, "")
 }
 
-/// The answer of a node that, by its view of `epoch`, does not answer for the key.
+/// The response when this node does not serve the key in its view of `epoch`.
 pub(in crate::node) fn not_owner(id: u64, epoch: Epoch) -> AnswerItem {
     let mut item = refusal(id, Status::NotOwner, "another member owns this key");
     item.answer.epoch = epoch.0;
     item
 }
 
-/// Where an answer came from.
+/// The source of a response.
 #[derive(Clone, Copy, Debug)]
 pub(in crate::node) struct Provenance {
     pub(in crate::node) via: Via,
@@ -70,7 +70,7 @@ pub(in crate::node) fn of_hit(id: u64, entry: Entry, now: Millis) -> AnswerItem 
     AnswerItem { answer, value }
 }
 
-/// The answer that an entry gives: a value, the absence of one, or the reason why it could not be loaded.
+/// Builds the response for an entry: a value, an absence or a load error.
 pub(in crate::node) fn of_entry(
     id: u64,
     entry: Entry,

@@ -1,7 +1,7 @@
-//! Keeps this node's fences, so that it reads replicas of the database which are new enough, and no others.
+//! Maintains WAL fences, so that loads use only read replicas that have replayed far enough.
 //!
-//! The rules are in [`crate::ownership::fences`]. Here the primary is asked how far its log goes, as soon as a fence waits
-//! for that. Where the origin has no replicas, nothing is kept or asked.
+//! The rules are in [`crate::ownership::fences`]. This module queries the primary's WAL position whenever a fence needs
+//! one. It is inactive if the origin has no replicas.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,17 +24,17 @@ use crate::ownership::fences::{FENCED_KEYS_MAX, Fences, Loaded, Need};
 use crate::shutdown::Shutdown;
 use crate::topology::view::{Route, View};
 
-/// The pause between two questions to the primary: one answers for all fences before it.
+/// Minimum interval between WAL position queries. One query resolves all earlier fences.
 const ASK_EVERY: Duration = Duration::from_millis(50);
 
-/// The longest pause, after questions that were not answered.
+/// Maximum backoff after failed queries.
 const ASK_AGAIN_MAX: Duration = Duration::from_secs(5);
 
 /// The longest wait for a position. The origin detects a silent primary sooner: only it can tell silence from waiting
 /// behind a slow load on a shared connection.
 const POSITION_TIMEOUT: Duration = Duration::from_mins(1);
 
-/// What a node knows of its partitions.
+/// The state needed to determine this node's partitions.
 pub(in crate::node) struct Owned {
     me: Me,
     view: watch::Receiver<Arc<View>>,
@@ -52,7 +52,7 @@ impl Owned {
         }
     }
 
-    /// The partitions that the node acts for now, with their tenures.
+    /// The partitions for which this node is the acting owner, with their tenures.
     fn partitions(&self) -> Vec<(Partition, Tenure)> {
         let (me, view) = (self.me.get(), Arc::clone(&self.view.borrow()));
         let (lease, now) = (self.held.state(), self.clock.now());
@@ -64,16 +64,16 @@ impl Owned {
     }
 }
 
-/// The fences of a node. Clones are the same.
+/// The fences of a node. Clones share them.
 #[derive(Clone, Default)]
 pub(in crate::node) struct Fencing(Option<Arc<Shared>>);
 
 struct Shared {
     fences: Mutex<EpochFences>,
     timelines: Option<Timelines>,
-    /// A fence waits for a question.
+    /// Notified when a fence needs a WAL position.
     waits: Notify,
-    /// Since when one has waited for an answer.
+    /// Start of the current wait for a WAL position.
     unanswered: Mutex<Option<Instant>>,
 }
 
@@ -100,7 +100,7 @@ impl Shared {
 }
 
 impl Fencing {
-    /// Begins to keep fences, if `origin` has replicas.
+    /// Starts the fencing tasks if `origin` has replicas.
     pub(in crate::node) fn start(
         origin: &Arc<dyn Origin>,
         owned: Owned,
@@ -139,7 +139,7 @@ impl Fencing {
         Self(Some(shared))
     }
 
-    /// Fences a key. To be called before it is acknowledged that the key is deleted or expired.
+    /// Fences a key. Must be called before its invalidation is acknowledged.
     pub(in crate::node) fn key(&self, hash: KeyHash) {
         if let Some(shared) = &self.0 {
             shared.fences().key(hash);
@@ -147,7 +147,7 @@ impl Fencing {
         }
     }
 
-    /// What loads need that begin now; none if there are no replicas.
+    /// Returns the replay requirement of each load that starts now; `None` without replicas.
     pub(in crate::node) fn needs<'a>(
         &self,
         leads: impl Iterator<Item = &'a Lead>,
@@ -155,7 +155,7 @@ impl Fencing {
         let shared = self.0.as_ref()?;
         let mut fences = shared.fences();
         let need = |lead: &Lead| {
-            // Whoever stands in for the owner has not heard of its deletes.
+            // A standby or last resort has not seen the owner's deletes.
             if lead.role() != Role::Owner {
                 return Need::Primary;
             }
@@ -177,7 +177,7 @@ impl Fencing {
     }
 }
 
-/// Asks the primary how far its log goes, whenever a fence waits for that.
+/// Queries the primary's WAL position whenever a fence needs one.
 async fn ask((shared, owned): (Arc<Shared>, Owned), origin: Arc<dyn Origin>, shutdown: Shutdown) {
     let asking = async {
         let mut pause = ASK_EVERY;
@@ -209,7 +209,7 @@ async fn ask((shared, owned): (Arc<Shared>, Owned), origin: Arc<dyn Origin>, shu
                     *shared.unanswered.lock() = None;
                     pause = ASK_EVERY;
                 } else {
-                    // Until it is answered, what is fenced is asked of the primary alone.
+                    // Until a query succeeds, fenced keys are loaded only from the primary.
                     current.fences.unanswered();
                     pause = (pause * 2).min(ASK_AGAIN_MAX);
                 }

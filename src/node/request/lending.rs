@@ -1,10 +1,10 @@
-//! What this node has lent to frontends, and how it gets it back.
+//! Tracks and recalls the entries that frontends hold in their near caches.
 //!
-//! Frontends of this release hold stream leases, which [`Trackers`] records. Older ones get the per-key loans of
-//! [`crate::ownership::loans`], which are kept here.
+//! Current frontends hold stream leases, which [`Trackers`] records. Older ones use the per-key loans of
+//! [`crate::ownership::loans`], which are stored here.
 //!
-//! `read/lend` lends. `read/delete` recalls a key before its delete is acknowledged, and `follow` everything before another
-//! view is reported.
+//! Reads record the keys. A key is recalled before its delete is acknowledged, and all keys are recalled before a new
+//! view is reported as applied.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,19 +22,19 @@ use crate::ownership::loans::{Loan, Loans, over_at};
 use crate::rpc::outbox::Outbox;
 use crate::rpc::proto::PipelineReply;
 
-/// The loans of this node. Clones are the same.
+/// This node's near-cache leases and per-key loans. Clones share them.
 #[derive(Clone)]
 pub(in crate::node) struct Lending(Arc<Shared>);
 
 struct Shared {
-    /// The longest loan that it makes; 0: none.
+    /// Maximum loan duration; 0 disables loans.
     max_ms: u64,
     clock: Clock,
     trackers: Trackers,
     loans: Mutex<Loans<Borrower>>,
 }
 
-/// A frontend's end of a stream, as far as values are lent there. Clones are the same.
+/// A frontend's pipeline as a holder of per-key loans. Clones share their state.
 #[derive(Clone)]
 pub(in crate::node) struct Borrower(Arc<Stream>);
 
@@ -46,23 +46,23 @@ impl PartialEq for Borrower {
 
 struct Stream {
     outbox: Outbox<PipelineReply>,
-    /// The number of the last recall that the frontend has followed.
+    /// The sequence number of the last recall that the frontend has confirmed.
     returned: watch::Sender<u64>,
 }
 
 impl Borrower {
-    /// Who reads what is pushed to `outbox`, and has borrowed nothing.
+    /// Creates a borrower whose recalls are sent through `outbox`.
     pub(in crate::node) fn new(outbox: Outbox<PipelineReply>) -> Self {
         let returned = watch::Sender::new(0);
         Self(Arc::new(Stream { outbox, returned }))
     }
 
-    /// The frontend has given back what was recalled up to this number.
+    /// Records the frontend's confirmation of all recalls up to `number`.
     pub(in crate::node) fn has_returned(&self, number: u64) {
         self.0.returned.send_replace(number);
     }
 
-    /// Waits for that. It has no deadline of its own. Cancel-safe.
+    /// Waits, without a timeout, for the confirmation of recall `number`. Cancel-safe.
     async fn returns(&self, number: u64) {
         let mut returned = self.0.returned.subscribe();
         let _there = returned.wait_for(|returned| *returned >= number).await;
@@ -70,7 +70,7 @@ impl Borrower {
 }
 
 impl Lending {
-    /// Nothing is lent yet, at a node whose view has `epoch`. Per-key loans need `settings.max_age`.
+    /// Creates the empty state for a view with `epoch`. Per-key loans require a nonzero `settings.max_age`.
     pub(in crate::node) fn new(
         settings: Settings,
         epoch: Epoch,
@@ -89,12 +89,12 @@ impl Lending {
         &self.0.trackers
     }
 
-    /// The longest loan that it makes, in milliseconds.
+    /// Maximum loan duration in milliseconds.
     pub(in crate::node) fn max_ms(&self) -> u64 {
         self.0.max_ms
     }
 
-    /// Notes a loan of `term_ms` that begins `now`. To be called before the value is looked up. False if it is not to be made.
+    /// Records a loan of `term_ms` starting at `now`. Must be called before the lookup. Returns false if it is denied.
     pub(in crate::node) fn note(
         &self,
         hash: KeyHash,
@@ -110,14 +110,14 @@ impl Lending {
         self.0.loans.lock().note(loan, now)
     }
 
-    /// On how many streams a key has a per-key loan, or had a moment ago.
+    /// The number of pipelines with a current or recent per-key loan of the key.
     pub(in crate::node) fn count(&self, hash: KeyHash) -> usize {
         let now = self.0.clock.now();
         self.0.loans.lock().of(hash, now).len()
     }
 
-    /// Recalls a key's per-key loans. To be called after the value was dropped. A frontend may answer with what it had of it until
-    /// [`Recalled::returned`] says that none does.
+    /// Recalls a key's per-key loans. Must be called after the entry is removed. Frontends may serve the old value
+    /// until [`Recalled::returned`] resolves.
     pub(in crate::node) fn recall(&self, hash: KeyHash) -> Recalled<'_> {
         let loans = match self.0.max_ms {
             0 => Vec::new(),
@@ -126,7 +126,7 @@ impl Lending {
         Recalled::new(self, loans)
     }
 
-    /// Recalls everything for the view of `epoch`, and returns once no frontend answers any more with what it had.
+    /// Recalls all keys for the view of `epoch`, and waits until no frontend can serve them.
     pub(in crate::node) async fn recall_all(&self, epoch: Epoch) {
         let loans = self.0.loans.lock().all(self.0.clock.now());
         let recalled = Recalled::new(self, loans);
@@ -143,7 +143,7 @@ pub(in crate::node) struct Recalled<'a> {
 
 impl<'a> Recalled<'a> {
     fn new(lending: &'a Lending, loans: Vec<Loan<Borrower>>) -> Self {
-        // All of them before any is waited for: their frontends return them at the same time.
+        // Send all recalls before waiting, so that frontends process them concurrently.
         let loans = loans.into_iter().map(|loan| {
             let number = loan.to.0.outbox.recall(loan.hash);
             (loan, number)
@@ -154,12 +154,12 @@ impl<'a> Recalled<'a> {
         }
     }
 
-    /// Whether no frontend has anything to return.
+    /// Whether there are no recalls to wait for.
     pub(in crate::node) fn is_empty(&self) -> bool {
         self.loans.is_empty()
     }
 
-    /// Waits until each frontend has returned what it had, or its loan is over.
+    /// Waits until each recall is confirmed or its loan has expired.
     pub(in crate::node) async fn returned(self) {
         let Shared {
             clock, trackers, ..

@@ -1,9 +1,9 @@
-//! Runs loads: misses of one group that wait together go to the origin in one call.
+//! Batches a group's concurrent misses into calls to the origin.
 //!
-//! No timer gathers them. A miss starts a call at once while fewer than `max_concurrent_loads` of its group
-//! are in flight. Beyond that it queues, and the next call to end is followed by one for the queued keys, up
-//! to `max_batch`. So batches grow with the load, and have one key when there is none. A miss that has queued
-//! for `miss_queue_timeout` fails. Refreshes of stale entries go the same way, with slots of their own.
+//! There is no batching timer. A miss starts a call immediately if its group has fewer than `max_concurrent_loads` in
+//! flight. Otherwise it is queued, and each finished call starts another with up to `max_batch` queued keys. Batches
+//! therefore grow with load, and have one key on an idle node. A miss fails after `miss_queue_timeout` in the queue.
+//! Refreshes of stale entries work the same way, with a separate concurrency limit.
 
 mod call;
 mod metrics;
@@ -38,22 +38,22 @@ use crate::trace::{Span, SpanKind};
 /// A group that is blocked by a lock queues misses only while at most a quarter of `miss_queue` is in use.
 const BLOCKED_QUEUE_DIVISOR: usize = 4;
 
-/// The bounds of a loader, from the settings of `[origin]` and `[node]`.
+/// Loader limits, from the `[origin]` and `[node]` settings.
 #[derive(Clone, Copy, Debug)]
 pub(in crate::node) struct Settings {
-    /// The longest that one call may take.
+    /// Timeout for one call.
     pub(in crate::node) timeout: Duration,
-    /// The most keys in one call.
+    /// Maximum keys per call.
     pub(in crate::node) max_batch: usize,
-    /// The most calls of one group in flight for misses.
+    /// Maximum concurrent calls for misses, per group.
     pub(in crate::node) max_concurrent_loads: usize,
-    /// The most calls of one group in flight for refreshes.
+    /// Maximum concurrent calls for refreshes, per group.
     pub(in crate::node) max_concurrent_refreshes: usize,
-    /// The most misses that queue on this node.
+    /// Maximum queued misses on this node.
     pub(in crate::node) miss_queue: usize,
-    /// The longest that a miss or a refresh may queue.
+    /// Maximum queue time of a miss or refresh.
     pub(in crate::node) miss_queue_timeout: Duration,
-    /// The most refreshes of one group that queue.
+    /// Maximum queued refreshes per group.
     pub(in crate::node) refresh_queue: usize,
     /// The largest value that can be sent to a frontend.
     pub(in crate::node) transport_bytes: u64,
@@ -71,19 +71,19 @@ impl Settings {
     }
 }
 
-/// A lead that is to be loaded.
+/// A submitted load.
 struct Waiting {
     lead: Lead,
     /// When it was submitted.
     began: Instant,
-    /// How long its first caller had left then.
+    /// The first caller's remaining time at submission.
     allowed: Duration,
     /// Ends with the load.
     span: Span,
 }
 
 impl Waiting {
-    /// Notes in the trace, and in the log if it failed, what the load came to.
+    /// Records the load's result in its span, and logs a failure.
     #[cold]
     fn tell(&mut self, group: &Group, row: &Row) {
         let waiters = i64::try_from(self.lead.awaited()).unwrap_or(i64::MAX);
@@ -97,7 +97,7 @@ impl Waiting {
     }
 }
 
-/// The bound because of which a key is not loaded.
+/// The limit that rejected a load.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Bound {
     Queue,
@@ -106,7 +106,7 @@ enum Bound {
 }
 
 impl Bound {
-    /// The settings that bound, as the metric's label has them.
+    /// Values of the `limit` metric label.
     const LIMITS: [&str; 4] = [
         "miss_queue",
         "refresh_queue",
@@ -148,10 +148,10 @@ struct Shared {
     settings: Settings,
     queues: Mutex<Queues<Waiting>>,
     metrics: Metrics,
-    /// Loads stand still while too many of their values wait for frontends.
+    /// Pauses loads while too many loaded values are waiting to be sent to frontends.
     unsent: Unsent,
     shutdown: Shutdown,
-    /// Asks the previous owner for a key of a partition that has just moved here.
+    /// Used to fetch keys of a recently moved partition from its previous owner.
     moves: Option<Moves>,
 }
 
@@ -184,7 +184,7 @@ impl Loader {
         }
     }
 
-    /// The fences that loads go by.
+    /// The WAL fences that apply to loads.
     pub(in crate::node) fn fencing(&self) -> &Fencing {
         &self.shared.fencing
     }
@@ -198,19 +198,18 @@ impl Loader {
         self.shared.origin.check_key(group, key).await
     }
 
-    /// Begins to count the loads of a group, from 0.
+    /// Registers a group's counters with the value 0.
     pub(in crate::node) fn begin(&self, group: &Group) {
         self.shared.metrics.begin(group);
     }
 
-    /// Loads the lead's key in a task of its own, now or as soon as its group has room.
+    /// Loads the lead's key in the background, as soon as its group's concurrency limit allows.
     ///
-    /// Never blocks. A lead fails as overloaded if neither the group nor the queue has room, or once it has
-    /// queued too long. `until` is when the caller gives up: a lead that is still queued then and that no
-    /// other caller waits for fails too.
+    /// Never blocks. The load fails as overloaded if the queue is full or its timeout expires. `until` is the caller's
+    /// deadline: a load that is still queued then also fails, unless another caller is waiting for it.
     ///
-    /// A miss of a partition that has just moved here is first asked of its previous owner. A refresh is not:
-    /// the entry here is as new as the one there.
+    /// A miss in a recently moved partition tries the previous owner first. A refresh does not, because that node's
+    /// entry is no newer.
     pub(in crate::node) fn submit(
         &self,
         mut lead: Lead,
@@ -248,9 +247,9 @@ impl Loader {
     }
 }
 
-/// Makes calls until nothing waits in the queue.
+/// Runs batches until the queue is empty.
 async fn work(shared: Arc<Shared>, queue: QueueId) {
-    // A shutdown ends the waiting: dropped leads wake their waiters with an error.
+    // On shutdown, dropped leads wake their waiters with an error.
     while let Some(batch) = shared.take(queue) {
         // A task of its own, so that a panicking origin fails this batch and not the queue.
         let mut call = shared
@@ -269,7 +268,7 @@ async fn work(shared: Arc<Shared>, queue: QueueId) {
     }
 }
 
-/// Fails leads that have queued too long in a queue, until its queue is empty.
+/// Enforces the queue timeout until the queue is empty.
 async fn watch(shared: Arc<Shared>, queue: QueueId) {
     while let Some(next) = shared.fail_overdue(queue) {
         let wait = next.since(shared.clock.now());
@@ -318,7 +317,7 @@ impl Shared {
         error
     }
 
-    /// Takes the next batch of a queue. None if nothing waits: then the queue has one call fewer in flight.
+    /// Dequeues the next batch. If the queue is empty, releases one concurrency slot and returns `None`.
     fn take(&self, queue: QueueId) -> Option<Vec<Waiting>> {
         loop {
             let now = self.clock.now();
@@ -345,7 +344,7 @@ impl Shared {
         }
     }
 
-    /// Fails leads that have queued too long in a queue. Returns when to look again.
+    /// Fails loads that have exceeded the queue timeout. Returns the time of the next check.
     fn fail_overdue(self: &Arc<Self>, queue: QueueId) -> Option<Millis> {
         let now = self.clock.now();
         let (overdue, next) = self.queues(|queues| queues.overdue(queue, now));
@@ -361,7 +360,7 @@ impl Shared {
         next
     }
 
-    /// Drops the waiting leads of a queue, and one of its calls.
+    /// Drops the queued loads and releases one concurrency slot.
     fn abandon(&self, queue: QueueId) {
         // Outside the lock: dropped leads wake their waiters.
         drop(self.queues(|queues| queues.abandon(queue)));
@@ -388,7 +387,7 @@ impl Shared {
         self.finish(waiting.lead, &refused, self.clock.now());
     }
 
-    /// The row of a key is there, or why there is none.
+    /// Completes a load with its row or error.
     fn land(
         &self,
         (group, class): (&Group, Class),
@@ -414,7 +413,7 @@ impl Shared {
         lead.finish(loaded(row), &fill);
     }
 
-    /// Prepares a question to the previous owner, if the lead's key has just moved here.
+    /// Prepares a lookup on the previous owner, if the key's partition has just moved here.
     fn peek(&self, lead: &Lead) -> Option<Peek> {
         let moves = self.moves.as_ref().filter(|_| lead.role() == Role::Owner)?;
         moves.peek(lead.hash(), lead.token().tenure)
@@ -426,7 +425,7 @@ impl Shared {
         lead.finish_moved(&parts, &fill);
     }
 
-    /// The facts by which the cache decides whether it keeps an answer, as of now.
+    /// Returns the current stamps and freshness settings, which determine whether the cache stores the result.
     fn fill(&self, lead: &Lead, started: Millis) -> Fill {
         let view = Arc::clone(&self.view.borrow());
         let (stamps, freshness) = match view.group(lead.group()) {
@@ -454,8 +453,7 @@ fn loaded(row: &Row) -> Loaded<'_> {
     }
 }
 
-/// The freshness of a group that was removed while its key was loading: only the callers that wait get the
-/// answer.
+/// Freshness for a group that was removed during a load: the result goes to the waiters and is not cached.
 const FOR_NO_ONE: Freshness = Freshness {
     ttl_ms: 0,
     jitter: 0,

@@ -1,4 +1,4 @@
-//! Checks that a pipeline is meant for the node's cluster.
+//! Checks a pipeline's cluster ID against the node's.
 
 use std::sync::OnceLock;
 
@@ -8,8 +8,8 @@ use crate::ids::Epoch;
 use crate::rpc::meant::other;
 use crate::topology::view::View;
 
-/// The cluster that a pipeline is meant for. A frontend of an older executable does not say which: then it is the
-/// first that the node belongs to.
+/// The cluster ID that a pipeline expects. Older frontends send none, so their pipelines bind to the node's first
+/// cluster.
 pub(super) struct Meant(OnceLock<String>);
 
 impl Meant {
@@ -17,8 +17,8 @@ impl Meant {
         Self(cluster.map_or_else(OnceLock::new, |cluster| cluster.to_owned().into()))
     }
 
-    /// Checks that the numbers in calls mean what they mean in `view`. Those of a node without a topology mean
-    /// nothing yet.
+    /// Checks that `view` belongs to the expected cluster, since group IDs and epochs are cluster-specific. Passes
+    /// while the node has no topology.
     pub(super) fn check(&self, view: &View) -> Result<(), Status> {
         if view.epoch() == Epoch(0) {
             return Ok(());

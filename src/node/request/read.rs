@@ -1,7 +1,6 @@
-//! The read path of a node: turns a call into an answer, at once from the cache or after a load.
+//! A node's read path: serves a call from the cache, or after a load.
 //!
-//! A node answers for its own keys only and never forwards. Its own view decides in which role it may answer,
-//! never the caller's.
+//! A node never forwards a call. Its own view, not the caller's, determines the role in which it may serve a key.
 
 mod parts;
 mod told;
@@ -48,12 +47,12 @@ use crate::rpc::wire::AnswerItem;
 use crate::topology::view::View;
 use crate::trace::Span;
 
-/// The bounds of the read path.
+/// Limits of the read path.
 #[derive(Clone, Copy, Debug)]
 pub(in crate::node) struct Settings {
     /// How long a call with a newer epoch waits until this node has applied that epoch.
     pub(in crate::node) epoch_wait: Duration,
-    /// The longest time a call may take, even if its caller allows more.
+    /// Maximum duration of a call, even if its caller allows more.
     pub(in crate::node) max_deadline: Duration,
     /// The largest value that can be sent.
     pub(in crate::node) max_value_bytes: usize,
@@ -69,7 +68,7 @@ pub(in crate::node) struct NodeState {
     pub(in crate::node) changes: ChangeTracker,
 }
 
-/// Everything a call needs. Cheap to clone.
+/// Serves reads and invalidations. Cheap to clone.
 #[derive(Clone)]
 pub(in crate::node) struct ReadPath {
     shared: Arc<Shared>,
@@ -81,11 +80,11 @@ struct Shared {
     settings: Settings,
 }
 
-/// An answer, or the rest of the work for it.
+/// An immediate or deferred response.
 pub(in crate::node) enum Begun {
-    /// Answered without waiting.
+    /// The call completed without waiting.
     Now(AnswerItem),
-    /// The answer takes a wait, in a task of its own.
+    /// The call must wait, in a separate task.
     Later(Later),
 }
 
@@ -98,10 +97,10 @@ pub(in crate::node) struct Later {
     span: Span,
 }
 
-/// Who made a call, which decides what it may receive while the database primary is unreachable.
+/// The kind of caller, which determines the permitted responses while the database primary is unreachable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::node) enum Caller {
-    /// A frontend that marks reads from a replica, and can ask another node.
+    /// A frontend that marks reads from a replica, and can retry on another node.
     Frontend,
     /// A frontend that would serve such a read unmarked.
     OlderFrontend,
@@ -109,11 +108,11 @@ pub(in crate::node) enum Caller {
     Client,
 }
 
-/// What a call waits for.
+/// The event that a deferred call waits for.
 enum WaitsFor {
-    /// A view of at least the call's epoch, by which this key is judged.
+    /// A view with at least the call's epoch. Holds the key.
     Epoch(Bytes),
-    /// The answer of a delete.
+    /// The completion of a delete.
     Delete(BoxFuture<'static, AnswerItem>),
     Barrier(BarrierWait),
     Load(Load),
@@ -168,7 +167,7 @@ impl ReadPath {
         &self.shared.parts
     }
 
-    /// The current view, by which calls are judged.
+    /// The current view.
     #[must_use]
     pub(in crate::node) fn view(&self) -> Arc<View> {
         self.parts().view()
@@ -179,12 +178,12 @@ impl ReadPath {
         self.parts().lending.trackers()
     }
 
-    /// The views, as they change.
+    /// Subscribes to view changes.
     pub(in crate::node) fn views(&self) -> watch::Receiver<Arc<View>> {
         self.parts().views()
     }
 
-    /// Refuses a call that exceeds the bound `limit` of its pipeline, and counts it.
+    /// Rejects and counts a call that exceeds its pipeline's `limit`.
     pub(in crate::node) fn limited(
         &self,
         (id, group): (u64, GroupId),
@@ -198,8 +197,8 @@ impl ReadPath {
         refusal(id, Status::Overloaded, why)
     }
 
-    /// Begins a call, whose `span` ends with its answer. Never blocks: hits, refusals, and deletes that wait for
-    /// nothing are answered here.
+    /// Starts a call, whose `span` ends with the response. Never blocks: hits, rejections and deletes that need no wait
+    /// complete immediately.
     #[must_use]
     pub(in crate::node) fn begin(&self, call: Call, key: Bytes, view: &View, span: Span) -> Begun {
         let mut begun = if call.epoch > view.epoch().0 {
@@ -225,7 +224,7 @@ impl ReadPath {
         self.read(&call, &key, Requirement::None, view, span)
     }
 
-    /// Begins a delete or expiry, which judges the call by itself.
+    /// Starts a delete or expiry, which validates the call itself.
     fn take_back(&self, call: Call, key: Bytes) -> Begun {
         let path = self.clone();
         let taking = async move {
@@ -242,7 +241,7 @@ impl ReadPath {
         }
     }
 
-    /// Begins a read by `view`.
+    /// Starts a read using `view`.
     fn read(
         &self,
         call: &Call,
@@ -303,7 +302,7 @@ impl ReadPath {
         }
     }
 
-    /// The answer that an entry gives, as of `now`.
+    /// Builds the response for an entry as of `now`.
     #[inline(always)]
     fn serve(&self, call: &Call, entry: Entry, provenance: Provenance, now: Millis) -> AnswerItem {
         if entry.value().len() > self.shared.settings.max_value_bytes {
@@ -319,7 +318,7 @@ impl ReadPath {
 }
 
 impl Later {
-    /// Waits for the answer, no longer than the call's deadline. Cancel-safe.
+    /// Waits for the response until the call's deadline. Cancel-safe.
     pub(in crate::node) async fn answer(self, caller: Caller) -> AnswerItem {
         let Self {
             path,

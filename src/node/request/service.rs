@@ -1,4 +1,4 @@
-//! The node's gRPC service: pipelines and unary look-ups, both served by the read path.
+//! The `Cache` gRPC service: pipelines and unary lookups, both served by the read path.
 
 mod conversation;
 
@@ -43,14 +43,13 @@ use crate::topology::model::group::Group;
 use crate::topology::view::View;
 use crate::trace::Tracer;
 
-/// The bounds of a node's pipelines.
+/// Limits of a node's pipelines.
 #[derive(Clone, Copy, Debug)]
 pub(in crate::node) struct Settings {
-    /// The most that one message holds.
+    /// Limits of one message.
     pub(in crate::node) batch: BatchLimits,
-    /// The most calls of one pipeline that wait for loads; further ones are answered as overloaded. Calls
-    /// whose callers have left still count: they wait here until their deadline, though no longer at the
-    /// frontend.
+    /// Maximum calls per pipeline that wait for loads; further ones are rejected as overloaded. Calls that were
+    /// cancelled at the frontend still count until their deadline.
     pub(in crate::node) max_in_flight: Bounds,
 }
 
@@ -66,7 +65,8 @@ pub(in crate::node) struct Service {
     shutdown: Shutdown,
     explainer: Explainer,
     moves: Option<Moves>,
-    /// Where calls wait: loads end there. To wake each on its core would take a call of the kernel for each.
+    /// The runtime for waiting calls, on which loads complete too. Waking each call on its own core would cost a system
+    /// call.
     waits_on: Handle,
     core: Core,
     startup: StartupGate,
@@ -100,13 +100,13 @@ impl Service {
         }
     }
 
-    /// The same, but it opens no pipeline before `startup` allows it.
+    /// Delays new pipelines until `startup` allows them.
     #[must_use]
     pub(in crate::node) fn gated_by(self, startup: StartupGate) -> Self {
         Self { startup, ..self }
     }
 
-    /// The same on another core.
+    /// Clones the service for another core.
     pub(in crate::node) fn on(&self, core: &Core) -> Self {
         Self {
             core: core.clone(),
@@ -115,7 +115,7 @@ impl Service {
     }
 }
 
-/// The replies of one pipeline, on their way out.
+/// The response stream of one pipeline.
 type Replies = Pin<Box<dyn Stream<Item = Result<PipelineReply, Status>> + Send>>;
 
 /// The replies to one transfer.
@@ -285,7 +285,7 @@ fn annotate(response: &mut MetadataMap, request: &MetadataMap, answer: &Answer) 
 /// The metadata with the address of the member that owns a key.
 const OWNER: &str = "gcache-owner";
 
-/// Where the owner of a key is to be asked, for a caller that has asked another member.
+/// The address of a key's owner, for redirecting a unary caller.
 fn owner(view: &View, group: &Group, key: &[u8]) -> Option<MetadataValue<Ascii>> {
     let owner = view.route(KeyHash::of(group.id, key)).owner?;
     let owner = view.at(owner);

@@ -1,4 +1,4 @@
-//! Groups are checked before a caller asks for their keys, and again every ten seconds.
+//! Groups are checked before their first request, and again every ten seconds.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,7 +19,7 @@ use crate::topology::model::group::{Group, Source};
 use crate::topology::place;
 use crate::topology::view::View;
 
-/// An origin that reports each group that it is asked to check. It says nothing of those on the table `hangs`.
+/// An origin that reports each checked group. Checks of the table `hangs` never complete.
 #[derive(Debug)]
 struct Telling(mpsc::UnboundedSender<String>);
 
@@ -56,7 +56,7 @@ fn checker(me: u64, origin: Arc<Telling>, views: watch::Receiver<Arc<View>>) -> 
     Checker::new(NodeId(me).into(), origin, views, PATIENCE, &Registry::new())
 }
 
-/// A view at `epoch` with a group for each name, which reads the table beside it.
+/// Builds a view at `epoch` from pairs of group name and table.
 fn view(epoch: u64, names: &[(&str, &str)]) -> Arc<View> {
     let group = |(index, (name, table)): (usize, &(&str, &str))| {
         let mut spec = groups().remove(0).1;

@@ -1,4 +1,4 @@
-//! The fast path for the hits of a message: it answers as the general path does, or not at all.
+//! The fast path for hits either returns the same response as the general path or declines the call.
 
 use std::time::Duration;
 
@@ -28,7 +28,7 @@ fn hash(call: &Call, key: &str) -> KeyHash {
     KeyHash::of(GroupId(call.group), key.as_bytes())
 }
 
-/// What the fast path answers to each call of one message.
+/// The fast path's response to each call of one message.
 fn serve(node: &Inside, message: &[(Call, &str)]) -> Vec<Option<AnswerItem>> {
     let view = node.path.view();
     let hashes = message.iter().map(|(call, key)| hash(call, key));

@@ -1,5 +1,4 @@
-//! Groups are inspected within bounds: of time, of number, and of the text that may become part of a
-//! statement.
+//! Group inspection: timeouts, queue limits, and validation of text that ends up in SQL.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,7 +18,7 @@ use crate::topology::commands::{Command, GroupRef, SetGroups};
 use crate::topology::model::group::{Group, Source};
 use crate::topology::model::rules::MAX_GROUPS;
 
-/// An origin that never answers about groups.
+/// An origin whose group checks never complete.
 #[derive(Debug, Default)]
 struct Silent {
     asked: Notify,

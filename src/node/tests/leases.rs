@@ -27,12 +27,12 @@ fn essence(item: &AnswerItem) -> (Status, Via, Detail, bool) {
     (status(item), answer.via(), answer.detail(), answer.stored)
 }
 
-/// Lets the lease run out.
+/// Expires the lease.
 fn isolate(node: &Inside) {
     node.held.set(node.clock.now(), Epoch(u64::MAX));
 }
 
-/// Gives the node a lease, while what it owns is not settled.
+/// Gives the node a lease while its ownership is not settled.
 fn arrive(node: &Inside) {
     node.held.set(Millis(u64::MAX), Epoch(0));
 }
@@ -119,13 +119,13 @@ async fn a_delete_waits_until_all_members_know_the_new_owner() {
     let (deleted, ()) = tokio::join!(delete, settle);
     assert_eq!(status(&deleted), Status::Ok);
     assert!(node.clock.now() >= Millis(700));
-    // Not for ever.
+    // The wait has a timeout.
     arrive(&node);
     let refused = node.ask(of(GROUP, Op::Delete), "Tom").await;
     assert_eq!(status(&refused), Status::Isolated);
 }
 
-/// Taps Tom's partition with `feed`.
+/// Subscribes `feed` to the partition of `Tom`.
 fn tap(node: &Inside, feed: &Feed) {
     let partition = KeyHash::of(GROUP, b"Tom").partition();
     let set = [partition].into_iter().collect();
@@ -159,7 +159,7 @@ async fn a_delete_that_does_not_reach_the_next_owner_is_tried_until_its_deadline
     let refused = node.ask(of(GROUP, Op::Delete), "Tom").await;
     assert_eq!(status(&refused), Status::Isolated);
     assert!(node.clock.now() >= Millis(4_000));
-    // Once the move is given up, a delete is done at once.
+    // Once the move is aborted, the delete completes immediately.
     let delete = node.ask(of(GROUP, Op::Delete), "Tom");
     let given_up = async {
         tokio::time::sleep(std::time::Duration::from_millis(500)).await;

@@ -1,4 +1,4 @@
-//! Values that frontends may answer with by themselves, and how they are taken back.
+//! Per-key near-cache loans and their recall.
 
 use std::time::Duration;
 
@@ -17,14 +17,14 @@ use crate::trace::Span;
 
 const MAX_AGE: Duration = Duration::from_millis(500);
 
-/// A node that has `Tom`.
+/// A node that has cached `Tom`.
 async fn with_tom() -> Inside {
     let node = lender(MAX_AGE, (1, 10), |_| ());
     node.get("Tom").await;
     node
 }
 
-/// A frontend, and what it is sent.
+/// A mock frontend and the messages sent to it.
 fn frontend() -> (Borrower, Sending<PipelineReply>) {
     let limits = BatchLimits {
         items: 10,
@@ -38,7 +38,7 @@ fn frontend() -> (Borrower, Sending<PipelineReply>) {
     (Borrower::new(outbox), sending)
 }
 
-/// Asks for `Tom` as a frontend does that would keep it; for how long it may.
+/// Reads `Tom` with a loan request. Returns the granted term in milliseconds.
 fn borrow(node: &Inside, frontend: &Borrower) -> u32 {
     let call = Call {
         borrow_ms: 10_000,
@@ -90,7 +90,7 @@ async fn a_delete_waits_no_longer_than_the_loan_for_a_frontend_that_does_not_ans
     );
     let took = node.clock.now().since(began);
     assert!((500..530).contains(&took), "{took} ms");
-    // And what nobody has borrowed is deleted at once.
+    // A key without a loan is deleted immediately.
     let began = node.clock.now();
     node.ask(call(Op::Delete, Role::Owner), "Ada").await;
     assert_eq!(node.clock.now(), began);
@@ -102,7 +102,7 @@ async fn what_comes_back_while_a_delete_waits_for_a_frontend_is_dropped_too() {
     let (borrower, _sent) = frontend();
     borrow(&node, &borrower);
     let older = node.get("Tom").await.value.expect("it has one");
-    // Others may still act for the key, and send what they have of it.
+    // Other members may still act for the key and transfer their entry.
     node.held.set(Millis(u64::MAX), Epoch(0));
     let delete = node.ask(call(Op::Delete, Role::Owner), "Tom");
     let comes_back = async {
@@ -134,7 +134,7 @@ async fn nothing_is_lent_without_the_right_to_acknowledge_deletes() {
     let node = with_tom().await;
     let (borrower, _sent) = frontend();
     let now = node.clock.now();
-    // Until when the lease runs, which epoch is settled, and for how long a value is lent.
+    // Lease expiry, settled epoch and expected loan term.
     for (until, settled, lent_ms) in [
         (now.plus(600), 1, 300),
         (now, 1, 0),
@@ -144,7 +144,7 @@ async fn nothing_is_lent_without_the_right_to_acknowledge_deletes() {
         node.held.set(until, Epoch(settled));
         assert_eq!(borrow(&node, &borrower), lent_ms, "{until:?} {settled}");
     }
-    // A call that was judged by a view which is not the latest any more.
+    // A call that was validated against an outdated view.
     let (key, before) = (Bytes::from_static(b"Tom"), node.path.view());
     node.views.send_replace(view(1, 2));
     let call = Call {

@@ -107,8 +107,7 @@ async fn a_full_queue_of_one_group_does_not_refuse_another() {
     let behind = async {
         node.origin.asked.notified().await;
         let slow = join_all(["b", "c", "d", "e", "f", "g", "h", "i"].map(|key| node.get(key)));
-        // "x" is loaded at once, since its group has room; "y" gets a place in the queue, which "i" no longer
-        // did.
+        // "x" loads immediately, since its group is below its limit. "y" is queued although "i" was rejected.
         let others = async {
             let others = join_all(["x", "y"].map(|key| node.ask(elsewhere, key)));
             node.origin.permits.add_permits(10);
@@ -180,7 +179,7 @@ async fn a_queued_refresh_that_callers_wait_for_is_loaded_as_a_miss() {
     // The refresh of the first hangs and that of the second queues behind it.
     for key in ["a", "b"] {
         assert_eq!(node.ask(waning(), key).await.answer.via(), Via::Stale);
-        // So that they do not go in one call.
+        // Prevent batching.
         tokio::time::sleep(Duration::from_millis(1)).await;
     }
     tokio::time::sleep(Duration::from_secs(1)).await;
@@ -210,7 +209,7 @@ async fn a_refresh_that_queued_too_long_is_dropped_and_begun_anew_by_the_next_re
     tokio::time::sleep(Duration::from_millis(1_500)).await;
     for key in ["a", "b"] {
         assert_eq!(node.ask(waning(), key).await.answer.via(), Via::Stale);
-        // So that they do not go in one call.
+        // Prevent batching.
         tokio::time::sleep(Duration::from_millis(1)).await;
     }
     assert_eq!(node.cache.stats().flights, 2);

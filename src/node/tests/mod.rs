@@ -89,16 +89,16 @@ ttl_jitter = 0.0
 stale = \"1s\"
 ";
 const GROUP: GroupId = GroupId(1);
-/// Below the length of the longest key, because the origin answers with the key itself.
+/// Less than the maximum key length, because the mock origin returns the key as the value.
 const MAX_VALUE_BYTES: usize = 400;
 /// More than the deletes that may wait at once.
 const MAX_TRACKED_KEYS: usize = 40_000;
 const ME: NodeId = NodeId(1);
 
-/// How the origin answers a call.
+/// The mock origin's behavior.
 #[derive(Clone, Copy, Default)]
 enum Mood {
-    /// Answers every key with itself, and `absent` with nothing.
+    /// Returns each key as its own value, and no row for `absent`.
     #[default]
     Well,
     Panics,
@@ -106,7 +106,7 @@ enum Mood {
     IsDown,
 }
 
-/// An origin that waits for permits, records its calls and has moods.
+/// A mock origin that waits for permits, records its calls and injects failures.
 struct Obedient {
     permits: Semaphore,
     asked: Notify,
@@ -189,7 +189,7 @@ pub(super) fn groups() -> Vec<(String, crate::topology::GroupSpec)> {
     .unwrap()
 }
 
-/// The view of `count` members at `epoch`, with all partitions placed anew in that epoch.
+/// The view of `count` members at `epoch`, with all partitions assigned in that epoch.
 fn view(count: u64, epoch: u64) -> Arc<View> {
     view_of("test", count, epoch)
 }
@@ -209,7 +209,7 @@ fn inside_with(count: u64, permits: usize, change: impl FnOnce(&mut loader::Sett
     lender(Duration::ZERO, (count, permits), change)
 }
 
-/// The same, which lends values for so long at most.
+/// Builds a test node with the given `hot.max_age`.
 fn lender(
     max_age: Duration,
     (count, permits): (u64, usize),

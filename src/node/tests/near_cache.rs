@@ -1,4 +1,4 @@
-//! Lease streams: what the node lends and grants, and what its invalidations wait for.
+//! Near-cache lease streams: fills, grants and the waits of invalidations.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -203,7 +203,7 @@ impl Frontend {
         self.updates.next().await.unwrap().unwrap().into()
     }
 
-    /// Asks for more than any node grants.
+    /// Requests a longer term than any node grants.
     async fn renew(&mut self) -> Option<Grant> {
         let renewal = Renewal {
             sent_at: Millis(7),

@@ -1,4 +1,4 @@
-//! Look-ups and deletes: which node answers, from where, and what it keeps.
+//! Lookups and deletes: role checks, response sources and caching of results.
 
 use std::time::Duration;
 
@@ -114,7 +114,7 @@ async fn a_caller_that_gives_up_leaves_a_load_that_fills_the_cache() {
     };
     assert_eq!(status(&node.ask(hurried, "Tom").await), Status::Deadline);
     node.origin.permits.add_permits(1);
-    // Joins the load that goes on, if it has not ended yet.
+    // Joins the load if it is still in flight.
     assert_eq!(status(&node.get("Tom").await), Status::Ok);
     assert_eq!(node.get("Tom").await.answer.via(), Via::Hit);
     assert_eq!(node.origin.calls.lock().len(), 1);

@@ -19,7 +19,7 @@ const TWOFOLD: GroupId = GroupId(5);
 /// The stamp of the copies.
 const STAMP: Tenure = Tenure(4);
 
-/// Member 2 owns everything, and this node stands by with copies.
+/// Member 2 owns all partitions, and this node is the standby with copies.
 fn stands_by() -> Arc<View> {
     view(Assignment {
         owner: Some(NodeId(2)),
@@ -57,7 +57,7 @@ fn view(assignment: Assignment) -> Arc<View> {
     Arc::new(View::new("test", Epoch(6), members(2), &table, groups.collect()).unwrap())
 }
 
-/// Is sent a copy of Tom's value, `age_ms` old.
+/// Imports a copy of `Tom` that is `age_ms` old.
 fn copy(node: &Inside, age_ms: u64) {
     let hash = KeyHash::of(TWOFOLD, b"Tom");
     let stream = StreamId {
@@ -97,7 +97,7 @@ async fn ask(node: &Inside, role: Role) -> AnswerItem {
     node.ask(call, "Tom").await
 }
 
-/// How it was answered, and how often the origin had been asked by then.
+/// The response's status and source, and the number of origin calls so far.
 fn essence(node: &Inside, item: &AnswerItem) -> (Status, Via, usize) {
     (
         status(item),
@@ -115,7 +115,7 @@ async fn a_copy_answers_for_a_failing_origin_at_the_standby_and_at_the_heir() {
     *node.origin.mood.lock() = Mood::IsDown;
     let first = ask(&node, Role::Standby).await;
     assert_eq!(essence(&node, &first), (Status::Ok, Via::StaleIfError, 1));
-    // Within error_ttl the origin is left alone, by the heir too.
+    // Within `error_ttl` the origin is not queried again, even after the failover.
     let again = ask(&node, Role::Standby).await;
     assert_eq!(essence(&node, &again), (Status::Ok, Via::StaleIfError, 1));
     node.views.send_replace(inherits());

@@ -37,16 +37,16 @@ const BARRIER_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long an application has to send its DELETE, in a group without `follow`.
 const DELETE_GRACE: Duration = Duration::from_secs(10);
 
-/// The most keys in one query.
+/// Maximum keys per query.
 const MAX_BATCH_KEYS: usize = 100;
 
 /// A batch is cut once its cached values reach this size.
 const MAX_BATCH_BYTES: usize = 4 << 20;
 
-/// The longest that a query may take, even if `origin.timeout` allows more.
+/// Maximum query duration, even if `origin.timeout` allows more.
 const MAX_QUERY_TIME: Duration = Duration::from_secs(30);
 
-/// What the checker needs from its node.
+/// The checker's dependencies.
 pub(super) struct CheckerParts {
     pub(super) me: Me,
     pub(super) cache: Cache,
@@ -65,7 +65,7 @@ pub(super) struct ConsistencyChecker {
     batch_keys: usize,
     query_timeout: Duration,
     counters: ByGroup<[Counter; 4]>,
-    /// Admits one `gcache group verify` at a time.
+    /// Allows one `gcache group verify` at a time.
     verifying: Arc<Semaphore>,
 }
 
@@ -79,7 +79,7 @@ struct Verdicts {
     mismatched: Vec<Bytes>,
     /// Entries without a verdict.
     errors: u64,
-    /// The cause of the last of them.
+    /// The most recent error.
     error: Option<String>,
 }
 
@@ -233,7 +233,7 @@ impl ConsistencyChecker {
         verdicts.mismatched.extend(keys.iter().cloned());
         let group = group.id;
         let keys = keys.into_iter().map(|key| ChangedKey { group, key });
-        // The local entries are gone on return. The wait is for copies and loans.
+        // The local entries are removed on return. The wait is for standby copies and near caches.
         let acknowledgments = self.node.invalidator.invalidate(0, keys.collect());
         let _elapsed = timeout(BARRIER_TIMEOUT, acknowledgments.count()).await;
         Ok(())

@@ -15,13 +15,13 @@ use crate::ids::GroupId;
 use crate::rpc::changes::wire::{VerifyProgress, VerifyRequest};
 use crate::topology::model::group::Group;
 
-/// The most differences that wait together for their invalidations.
+/// Maximum differing entries that wait together for their invalidations.
 const MAX_DIFFERENCES: usize = 4_096;
 
-/// The most bytes of cached values that those differences keep alive.
+/// Maximum bytes of cached values that those entries keep alive.
 const MAX_DIFFERENCE_BYTES: usize = 16 << 20;
 
-/// The most chunks that one step scans, so that progress is reported even if the group is a small part of the cache.
+/// Maximum chunks scanned per step, so that progress is reported even if the group is a small part of the cache.
 const MAX_CHUNKS_PER_STEP: usize = 4_096;
 
 /// One run. An entry passes through the three lists in order.
@@ -86,7 +86,7 @@ fn failed(cause: String) -> VerifyProgress {
 
 impl Verification {
     async fn step(&mut self) -> VerifyProgress {
-        // The old statement must not judge the new one's entries, or replace its query plan.
+        // The old statement must not be used to check the new one's entries, or replace its query plan.
         let Some(group) = self.checker.view().group(self.group.id).cloned() else {
             return failed("the group was removed".to_owned());
         };

@@ -29,7 +29,7 @@ pub(super) struct Committer {
     node: NodeId,
     pub(super) term: u64,
     last_sequence: AtomicU64,
-    /// One lock for each followed group, because a command voids the group's earlier ones.
+    /// One lock per followed group, because a command supersedes the group's earlier ones.
     turns: Mutex<BTreeMap<GroupId, Arc<tokio::sync::Mutex<()>>>>,
 }
 

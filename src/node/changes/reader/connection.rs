@@ -153,14 +153,14 @@ impl Database {
     }
 }
 
-/// A temporary slot with a unique name identifies one run of one server. Positions and snapshots from any other say
-/// nothing about the stream.
+/// A temporary slot with a unique name identifies one run of one server. Positions and snapshots from any other run do
+/// not apply to the stream.
 async fn check_server(connection: &ProbeConnection, slot: &str) -> Result<(), ReaderError> {
     let retained = connection.health(slot).await?.retained_bytes;
     retained.map(drop).ok_or(ReaderError::SlotLost)
 }
 
-/// What decides whether a group continues, and whether it keeps its entries.
+/// The database state that determines whether a group continues, and whether it keeps its entries.
 pub(super) fn observed(history: History, group: &ResolvedGroup, probe: &Probe) -> Observed {
     Observed {
         system_id: history.system_id,

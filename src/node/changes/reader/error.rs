@@ -1,4 +1,4 @@
-//! Why the reader has no stream.
+//! Errors that prevent or end the reader's replication stream.
 
 use crate::changes::takeover::exceeds_retention;
 use crate::origin::changes::{ChangeError, ChangeErrorKind, Health};

@@ -47,7 +47,7 @@ pub(super) enum Request {
         resolved: Arc<ResolvedGroup>,
         response: oneshot::Sender<Extraction>,
     },
-    /// Stop doing so.
+    /// Stop extracting the group's keys.
     End(GroupId),
 }
 
@@ -65,14 +65,14 @@ pub(super) struct Covered {
     pub(super) extraction: Extraction,
 }
 
-/// What the starters of all groups on one stream share.
+/// State shared by the starters of all groups on one stream.
 pub(super) struct Shared {
     pub(super) committer: Arc<Committer>,
     pub(super) database: Database,
     pub(super) stream: u64,
     pub(super) requests: mpsc::Sender<Request>,
     pub(super) nodes: watch::Sender<NodePositions>,
-    /// Until when a start waits for the positions of nodes that have not connected.
+    /// Deadline for the nodes to connect and report their positions.
     pub(super) connect_deadline: Instant,
 }
 

@@ -9,7 +9,7 @@ use crate::changes::Lsn;
 use crate::node::changes::hub::Hub;
 use crate::origin::changes::BlockingTransaction;
 
-/// The most positions that are timed at once. Further ones are not sampled.
+/// Maximum positions timed concurrently. Further ones are not sampled.
 const MAX_SAMPLES: usize = 1024;
 
 /// Times how long it takes to reach WAL positions.

@@ -36,7 +36,7 @@ pub(super) struct Opened {
     /// The slot's confirmed position.
     pub(super) position: Lsn,
     pub(super) database: Database,
-    /// What the cluster knew about databases before the connections were opened.
+    /// The cluster's database timelines before the connections were opened.
     pub(super) known: Databases,
     /// The groups that continue without a reset. The extractor has their rules.
     pub(super) continued: Vec<Continued>,
@@ -145,7 +145,7 @@ async fn continued_groups(
             });
         }
     }
-    // A lost connection says nothing about the groups.
+    // A lost connection must not be mistaken for groups that cannot continue.
     connections.queries.probe().await?;
     Ok(continued)
 }

@@ -14,10 +14,10 @@ use crate::overload::queues::QueueId;
 use crate::topology::model::group::{Group, OnPrimaryDown};
 use crate::trace::{Span, SpanKind};
 
-/// A primary that is silent for less than this is never taken to be unreachable, however short a deadline is.
+/// Minimum time without a response before the primary counts as unreachable, regardless of deadlines.
 const SILENCE_MIN: Duration = Duration::from_millis(100);
 
-/// One call to the origin. Each load ends as soon as its row is there.
+/// Makes one call to the origin. Each load completes as soon as its row arrives.
 pub(super) async fn run(shared: Arc<Shared>, (group, class): QueueId, batch: Vec<Waiting>) {
     let started = shared.clock.now();
     let began = Instant::now();
@@ -76,7 +76,7 @@ pub(super) async fn run(shared: Arc<Shared>, (group, class): QueueId, batch: Vec
         Err(_) => shared.explain(&group, timed_out(shared.settings.timeout)),
     };
     if !left.is_empty() {
-        // What failed all of them, and not a single row.
+        // A batch-level error takes precedence over a row's error.
         failed = Some(error.kind);
     }
     let load = (keys.len(), began.elapsed());
@@ -111,7 +111,7 @@ fn max_silence(settings: &Settings, batch: &[Waiting]) -> Duration {
     SILENCE_MIN.max(limit / 2)
 }
 
-/// The span of one call to the origin for a batch: a part of the first load that is traced, and linked to the others.
+/// Creates the span of a batch query: a child of the first traced load, linked to the others.
 fn query(group: &Group, batch: &[Waiting]) -> Span {
     let mut traced = batch.iter().filter(|waiting| waiting.span.is_traced());
     let Some(first) = traced.next() else {

@@ -1,4 +1,4 @@
-//! What a loader counts.
+//! Loader metrics.
 
 use std::time::Duration;
 
@@ -13,7 +13,7 @@ use crate::origin::Row;
 use crate::overload::queues::Class;
 use crate::topology::model::group::Group;
 
-/// Why a key was not loaded, and as what the whole load counts then.
+/// Each error kind with its per-key outcome label and its index in [`REASONS`].
 const FAILURES: [(LoadErrorKind, &str, usize); 8] = [
     (LoadErrorKind::Unavailable, "unavailable", 1),
     (LoadErrorKind::Timeout, "timeout", 0),
@@ -25,7 +25,7 @@ const FAILURES: [(LoadErrorKind, &str, usize); 8] = [
     (LoadErrorKind::Internal, "internal", 4),
 ];
 
-/// What a load may fail of.
+/// Label values for the reason of a failed origin call.
 const REASONS: [&str; 5] = ["timeout", "connection", "statement", "row", "other"];
 
 /// The kinds of loads: misses and refreshes.
@@ -39,7 +39,7 @@ pub(super) struct Metrics {
     registry: Registry,
     pub(super) queued: Gauge,
     batch: Histogram,
-    /// By kind, and whether all went well.
+    /// Indexed by load kind, then by success (0) or failure (1).
     seconds: [[Histogram; 2]; 2],
     queueing: [Histogram; 2],
     flights: [Histogram; 2],
@@ -48,7 +48,7 @@ pub(super) struct Metrics {
     groups: ByGroup<OfGroup>,
 }
 
-/// Those of one group.
+/// The metrics of one group.
 struct OfGroup {
     found: Counter,
     absent: Counter,
@@ -109,7 +109,7 @@ fn place(class: Class) -> usize {
     }
 }
 
-/// Of the failures, the place of this one.
+/// The index of an error kind in [`FAILURES`].
 fn place_of(failure: LoadErrorKind) -> usize {
     let place = FAILURES.iter().position(|(kind, ..)| *kind == failure);
     place.expect("all kinds are listed, which a test holds")
@@ -138,7 +138,7 @@ impl Metrics {
         }
     }
 
-    /// Begins to count the loads of a group, from 0.
+    /// Registers a group's counters with the value 0.
     pub(super) fn begin(&self, group: &Group) {
         self.of(group, |_| ());
     }
@@ -148,12 +148,12 @@ impl Metrics {
         self.groups.with(group, make, act);
     }
 
-    /// A key has its place in a load.
+    /// Records the queue time of a key that was added to a batch.
     pub(super) fn taken(&self, waiting: &Waiting, class: Class) {
         self.queueing[place(class)].record(waiting.began.elapsed());
     }
 
-    /// A key was not asked because of a bound.
+    /// Counts a key that was rejected by `limit`.
     pub(super) fn refused(&self, group: &Group, limit: &str) {
         self.of(group, |counters| {
             let own = Bound::LIMITS.iter().position(|known| *known == limit);
@@ -163,7 +163,7 @@ impl Metrics {
         });
     }
 
-    /// A flight ends now, with this row.
+    /// Records the completion of a flight.
     pub(super) fn lands(&self, (group, class): (&Group, Class), waiting: &Waiting, row: &Row) {
         self.flights[place(class)].record(waiting.began.elapsed());
         self.waiters.record(waiting.lead.awaited());
@@ -178,7 +178,7 @@ impl Metrics {
         });
     }
 
-    /// A call for so many keys has ended after this time. `failed`: why any of them has no row.
+    /// Records a finished origin call. `failed` is the error kind if any key failed.
     pub(super) fn called(
         &self,
         (group, class): (&Group, Class),

@@ -30,13 +30,13 @@ use crate::topology::model::group::Group;
 use crate::topology::view::View;
 use crate::trace::Span;
 
-/// The most deletes that wait at once. Further keys fail, so that the stream to a standby does not overflow.
+/// Maximum concurrently waiting deletes. Further keys fail, so that the stream to a standby does not overflow.
 const MAX_WAITING_KEYS: usize = FEED_VOIDS_MAX as usize / 2;
 
-/// The least time between two reloads of one key.
+/// Minimum interval between reloads of one key.
 const RELOAD_INTERVAL_MS: u64 = 1_000;
 
-/// The most reloads that a node begins within that time. Other hot keys are loaded by their next read.
+/// Maximum reloads per node in that interval. Other hot keys are loaded by their next read.
 const MAX_RELOADS: usize = 1_024;
 
 /// Applies the reader's batches to this node's cache. Cheap to clone.
@@ -264,7 +264,7 @@ impl Shared {
 
     fn is_worth_reloading(&self, view: &View, group: &Group, hash: KeyHash) -> bool {
         let parts = self.path.parts();
-        // Frontends ask for a per-key loan only if they read the key often, which the cache does not see.
+        // Frontends request a per-key loan only for frequently read keys, and the cache does not see those reads.
         refreshes(view, group.id)
             && (parts.cache.is_frequently_used(hash) || parts.lending.count(hash) > 0)
     }

@@ -1,8 +1,7 @@
-//! Deletes and expiries: this node drops the value at once, and answers "done" once no member can serve it
-//! any more.
+//! Deletes and expiries: invalidates the local entry immediately, and acknowledges once no process can serve it.
 //!
-//! What comes after the drop, and after each wait, is decided in [`crate::ownership::settle`]; here is the
-//! waiting and the answering.
+//! [`crate::ownership::settle`] decides the next step after the invalidation and after each wait. This module performs
+//! the waits and builds the response.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,15 +22,15 @@ use crate::rpc::status;
 use crate::rpc::wire::AnswerItem;
 use crate::topology::view::View;
 
-/// The reason of an owner when the other member of a move, or the standby with copies, does not answer.
+/// Error message when a move's target or a standby with copies does not respond.
 const UNHEARD: &str =
     "the key's standby or the target of its partition move did not acknowledge the invalidation";
 
-/// The reason of an owner that not all members know yet.
+/// Error message when the partition's new ownership is not settled yet.
 const ARRIVING: &str =
     "the partition has a new owner, and not all members have applied the change yet";
 
-/// What the attempts of one delete share.
+/// State shared by the attempts of one delete.
 pub(super) struct Attempts {
     views: watch::Receiver<Arc<View>>,
     taps: watch::Receiver<()>,
@@ -67,13 +66,14 @@ impl Attempts {
 }
 
 impl Parts {
-    /// Drops the cached value and closes the flight, and recalls what frontends have of it. Then it answers "done" once this
-    /// node acts as the owner, no other member may act for the key, and each member that receives the partition's entries
-    /// has dropped this one too, and each frontend that had borrowed it; or refuses the call if that is not so in time. A
-    /// delete that waits for nothing is answered at the first poll. Cancel-safe: what was dropped stays dropped.
+    /// Invalidates the entry, closes its flight and recalls the key from near caches.
     ///
-    /// The order matters: conditions are checked after the drop, so that what held at the drop still holds at the
-    /// answer. After a wait all of it is done again, by the view of then.
+    /// The call is acknowledged once this node is the acting owner, no other member may act for the key, and every
+    /// member or frontend that may hold the entry has dropped it. Otherwise it fails at the deadline. A delete that
+    /// needs no wait completes on the first poll. Cancel-safe: the invalidation is not undone.
+    ///
+    /// Order matters: the conditions are checked after the invalidation, so that they still hold at the acknowledgment.
+    /// A retry repeats all steps with the latest view.
     ///
     /// A key that a read would reject is rejected, but only after it has been invalidated: the key types can be
     /// outdated, and an entry can date from before a column's type changed.
@@ -85,7 +85,7 @@ impl Parts {
                 Ok(judged) => judged,
                 Err(refusal) => return refusal,
             };
-            // No other member may act for the owner when a value must never be served again.
+            // Only the owner can guarantee that a value is never served again.
             if judged.role != Role::Owner {
                 return self.not_owner(call, judged.group, judged.epoch);
             }
@@ -106,7 +106,7 @@ impl Parts {
         }
     }
 
-    /// Drops the value once at the key's owner, and waits for whatever that requires. Counts nothing. Cancel-safe.
+    /// Makes one invalidation attempt on the owner, including its waits. Updates no call metrics. Cancel-safe.
     pub(super) async fn attempt_delete(
         &self,
         call: &Call,
@@ -124,7 +124,7 @@ impl Parts {
             *until.get_or_insert_with(|| self.until(call).min(Instant::now() + patience))
         };
         let route = settle::acts_by(&judged.standing, Some(judged.group));
-        // Before anybody can load the key again.
+        // Fence first, before the key can be reloaded.
         self.fencing.key(judged.hash);
         let voided = self.drop_value(call, key, judged);
         let recalled = self.lending.recall(judged.hash);
@@ -148,12 +148,12 @@ impl Parts {
             AfterDrop::Acknowledge => AfterWait::Acknowledge,
             AfterDrop::WaitForReceipts(wait) => {
                 let until = patience(wait);
-                // However long the caller waits: a loan is over soon.
+                // These waits ignore the caller's deadline, because loans and leases are short.
                 recalled.returned().await;
                 trackers.wait(revocations).await;
                 let heard = heard(voided.receipts, until).await;
                 if let Heard::Ended(_) = heard {
-                    // The member is heard of no more: that ends with another view, or with another feed.
+                    // The member's feed has ended. A retry can succeed only with a new view or a new feed.
                     tokio::select! {
                         _ = views.changed() => {}
                         _ = taps.changed() => {}
@@ -189,7 +189,7 @@ impl Parts {
     }
 }
 
-/// As what a delete or expiry counts.
+/// The metric outcome of a delete or expiry.
 fn counted(call: &Call) -> CallOutcome {
     match call.op() {
         Op::Expire => CallOutcome::Expired,
@@ -205,8 +205,7 @@ fn because(reason: Unsettled) -> &'static str {
     }
 }
 
-/// What is known by `until` of the members that were sent a delete: whether all have applied it, or else of the
-/// first that has not.
+/// Waits until the deadline for members to apply a delete. Returns the status of the first that has not, or `Applied`.
 async fn heard(receipts: Vec<Receipt>, until: Instant) -> Heard {
     for mut receipt in receipts {
         match timeout_at(until, receipt.wait()).await {

@@ -20,12 +20,12 @@ use crate::topology::model::follow::Consistency;
 use crate::topology::view::View;
 use crate::trace::Span;
 
-/// What a read requires beyond its group's settings.
+/// A read's freshness requirement beyond its group's settings.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Requirement {
     None,
     After(After),
-    /// It arrived at this time, and has waited for the barrier of this request, successfully or not.
+    /// The read has already waited for the barrier of `request`, successfully or not.
     Waited {
         arrived: Millis,
         request: u64,
@@ -72,7 +72,7 @@ impl ReadPath {
         })
     }
 
-    /// Serves a read of a followed group, or one with a requirement. `answer` is what the node's duty allows.
+    /// Serves a read of a followed group, or one with a requirement. `answer` is the action that the lease permits.
     #[inline(never)]
     pub(super) fn read_followed(
         &self,
@@ -134,7 +134,7 @@ impl ReadPath {
     #[cold]
     fn read_behind(&self, lookup: &mut Lookup<'_>, answer: Answer, bound_ms: u64) -> Begun {
         lookup.policy.retention.serves_retained = true;
-        // A last resort reads the primary, and `isolated` already promises no bound.
+        // A last resort reads the primary, and `isolated` already implies unbounded staleness.
         if let Answer::LookUp(Role::Owner | Role::Standby, _) = answer {
             lookup.policy.behind_bound_ms = Some(bound_ms);
             self.count(lookup, FollowedOutcome::Behind);

@@ -26,7 +26,7 @@ use crate::topology::view::View;
 pub(in crate::node) struct Hits<'a, H> {
     path: &'a ReadPath,
     view: &'a View,
-    /// Those of the keys after `probes`.
+    /// Hashes of the keys that have not been prefetched yet.
     hashes: H,
     /// The prefetched keys, of which `next..end` are still to come.
     probes: [Probe; PREFETCH_KEYS],
@@ -64,7 +64,7 @@ impl ReadPath {
 }
 
 impl<'a, H: Iterator<Item = KeyHash>> Hits<'a, H> {
-    /// The answer to the next call, if it is an ordinary hit.
+    /// Returns the response to the next call if it is an ordinary hit.
     #[inline(always)]
     pub(in crate::node) fn serve(&mut self, call: &Call, key: &[u8]) -> Option<AnswerItem> {
         let probe = self.next_probe()?;

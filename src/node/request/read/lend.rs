@@ -21,8 +21,8 @@ use crate::topology::model::follow::Consistency;
 use crate::topology::view::{Role as ViewRole, View};
 
 impl ReadPath {
-    /// Tracks the key of a call that asks to fill the near cache, if this node may lend it. Call it before the call begins,
-    /// by the same `view`. Returns the term for [`lent`]: unlimited, because the stream's lease limits it, or 0.
+    /// Tracks the key of a near-cache fill, if permitted. Must be called before the lookup, with the same `view`.
+    /// Returns the term for [`lent`]: 0 if denied, otherwise unlimited, because the stream's lease limits it.
     pub(in crate::node) fn track(
         &self,
         call: &Call,
@@ -43,8 +43,8 @@ impl ReadPath {
         if is_tracked { u32::MAX } else { 0 }
     }
 
-    /// Notes the per-key loan that a call asks for, if this node may make it. To be called before the call begins, by the
-    /// same `view`. Returns for how many milliseconds the answer is to be [`lent`]; 0: not at all.
+    /// Records a requested per-key loan, if permitted. Must be called before the lookup, with the same `view`. Returns
+    /// the term for [`lent`] in milliseconds; 0 if denied.
     #[cold]
     pub(in crate::node) fn lends(
         &self,
@@ -68,7 +68,7 @@ impl ReadPath {
             return 0;
         }
         let is_noted = parts.lending.note(hash, to, term_ms, now);
-        // Whoever applies a newer view recalls what is noted by then.
+        // Applying a newer view recalls only the loans recorded before it.
         let is_latest = Arc::ptr_eq(view, &parts.view());
         match is_noted && is_latest {
             true => u32::try_from(term_ms).unwrap_or(u32::MAX),
@@ -90,7 +90,7 @@ impl ReadPath {
     }
 }
 
-/// Says in an answer that it is lent for so long, if it is one from the cache: never for longer than it is fresh.
+/// Marks an ordinary hit as cacheable by the frontend for `term_ms`, capped at its remaining TTL.
 pub(in crate::node) fn lent(item: &mut AnswerItem, term_ms: u32) {
     let answer = &mut item.answer;
     let is_value = matches!(answer.status(), Status::Ok | Status::Absent);

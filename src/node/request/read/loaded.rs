@@ -26,7 +26,7 @@ impl ReadPath {
         let landed = timeout_at(until, load.wait.landed()).await.ok();
         if collapsed {
             self.parts().metrics.waited(began.elapsed());
-            // The load is a part of the trace of whoever began it: others say which one they waited for.
+            // The load belongs to the trace of the call that started it. Other waiters link to its span.
             if let Some(load) = landed.as_ref().and_then(|landed| landed.outcome.trace) {
                 span.link(load);
             }
@@ -67,7 +67,7 @@ impl ReadPath {
             && allows_unfenced
             && self.has_substitute(call.role())
         {
-            // The frontend passes over a node that has no topology, and asks the next one.
+            // The frontend skips a node that has no topology, and tries the next one.
             return answers::not_owner(call.id, Epoch(0));
         }
         let is_unfenced = is_unfenced(&landed);
@@ -88,7 +88,7 @@ impl ReadPath {
         item
     }
 
-    /// Whether a frontend that asks this node in `role` has another node left to ask.
+    /// Whether a frontend that calls this node in `role` has another node to try.
     fn has_substitute(&self, role: Role) -> bool {
         let asked = match role {
             Role::Owner => 1,

@@ -1,4 +1,4 @@
-//! Looks a key up in the cache, and turns what is found into a response or a wait for a load.
+//! Looks up a key in the cache, and turns the result into a response or a wait for a load.
 
 use bytes::Bytes;
 
@@ -25,11 +25,11 @@ pub(super) struct Lookup<'a> {
     pub(super) policy: Policy,
 }
 
-/// What the change stream's progress means for one lookup.
+/// The staleness policy for one lookup, derived from the change stream's progress.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Policy {
     pub(super) retention: Retention,
-    /// Set if the key is behind: the result is marked, and an entry older than so many milliseconds is reloaded.
+    /// Set if the key is behind: the result is marked, and an entry older than this is reloaded.
     pub(super) behind_bound_ms: Option<u64>,
     /// Whether a replica's row is acceptable while the primary is unreachable.
     pub(super) allows_unfenced: bool,
@@ -54,7 +54,7 @@ impl Lookup<'_> {
 }
 
 impl ReadPath {
-    /// Looks a key up as far as the node's duty, which led to `answer`, allows.
+    /// Looks up a key in the way that `answer` permits.
     #[inline(always)]
     pub(super) fn look_up(&self, lookup: &mut Lookup<'_>, answer: Answer) -> Begun {
         let parts = self.parts();
@@ -88,7 +88,7 @@ impl ReadPath {
         }
     }
 
-    /// Serves what the cache has found, or waits for its load.
+    /// Serves a lookup result, or waits for its load.
     pub(super) fn respond(&self, lookup: &Lookup<'_>, found: Found, detail: Detail) -> Begun {
         let (parts, now) = (self.parts(), lookup.request.now);
         let Lookup {
@@ -184,7 +184,7 @@ impl ReadPath {
         }
     }
 
-    /// Answers from the cache or not at all.
+    /// Serves a cache-only read, which never loads.
     #[cold]
     fn cached(&self, lookup: &Lookup<'_>, detail: Detail) -> AnswerItem {
         let parts = self.parts();
@@ -214,7 +214,7 @@ impl ReadPath {
     }
 }
 
-/// The setting whose bound refused a caller, as the metric's label has it.
+/// The metric label of the setting that rejected a caller.
 fn limit_of(reason: Refused) -> &'static str {
     match reason {
         Refused::PerKey => "max_waiters_per_key",
@@ -223,7 +223,7 @@ fn limit_of(reason: Refused) -> &'static str {
     }
 }
 
-/// What the wire calls it.
+/// Converts a detail to its wire type.
 fn wire(detail: answer::Detail) -> Detail {
     match detail {
         answer::Detail::Ordinary => Detail::None,

@@ -1,5 +1,4 @@
-//! What reads and deletes of a node both stand on: its own view, lease, cache and clock, and the first look at a
-//! call. `node/read` owns it; `delete` and `node/read` itself call it.
+//! State and request validation shared by reads and deletes.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -25,10 +24,10 @@ use crate::rpc::wire::AnswerItem;
 use crate::topology::model::group::Group;
 use crate::topology::view::{Standing, View};
 
-/// The reason of a node without a lease.
+/// Error message of a node without a lease.
 pub(super) const ISOLATED: &str = "the owner is isolated from the Raft quorum and holds no lease";
 
-/// What a node judges a call by.
+/// The node state needed to validate and serve a call.
 pub(super) struct Parts {
     pub(super) me: Me,
     pub(super) held: Held,
@@ -38,12 +37,12 @@ pub(super) struct Parts {
     pub(super) view: watch::Receiver<Arc<View>>,
     pub(super) clock: Clock,
     pub(super) metrics: ReadMetrics,
-    /// The longest time a call may take, even if its caller allows more.
+    /// Maximum duration of a call, even if its caller allows more.
     pub(super) max_deadline: Duration,
     pub(super) fencing: Fencing,
 }
 
-/// A call that this node may answer, by one view.
+/// A call that has been validated against one view.
 pub(super) struct Judged<'a> {
     pub(super) group: &'a Group,
     pub(super) hash: KeyHash,
@@ -58,12 +57,12 @@ impl Parts {
         Arc::clone(&self.view.borrow())
     }
 
-    /// The views, as they change.
+    /// Subscribes to view changes.
     pub(super) fn views(&self) -> watch::Receiver<Arc<View>> {
         self.view.clone()
     }
 
-    /// When the caller stops waiting.
+    /// The call's deadline.
     pub(super) fn until(&self, call: &Call) -> Instant {
         let own = self.max_deadline;
         let asked = match call.deadline_ms {
@@ -73,10 +72,10 @@ impl Parts {
         Instant::now() + asked
     }
 
-    /// Looks whether this node may answer a call, by `view`, and in which role.
+    /// Validates a call against `view`, and determines the role in which this node may serve it.
     ///
     /// # Errors
-    /// The refusal, which is counted.
+    /// The error response, already counted if the group exists.
     #[inline(always)]
     pub(super) fn judge<'a>(
         &self,
@@ -117,14 +116,14 @@ impl Parts {
         refusal(call.id, status, message)
     }
 
-    /// Answers that this node does not answer for the key, by its view of `epoch`, and counts it.
+    /// Builds and counts a not-owner response for the view of `epoch`.
     pub(super) fn not_owner(&self, call: &Call, group: &Group, epoch: Epoch) -> AnswerItem {
         self.metrics.count(group, CallOutcome::NotOwner);
         answers::not_owner(call.id, epoch)
     }
 }
 
-/// As what a call asks this node.
+/// Converts a call's requested role from its wire type.
 #[inline]
 pub(super) fn asked(role: proto::Role) -> Role {
     match role {

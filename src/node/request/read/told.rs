@@ -1,17 +1,17 @@
-//! What the trace of a call says of its answer.
+//! Records a call's response in its trace span.
 
 use crate::rpc::proto::Status;
 use crate::rpc::wire::AnswerItem;
 use crate::rpc::{behind, replica_read};
 use crate::trace::Span;
 
-/// A name of the wire as a word: `VIA_STALE_IF_ERROR` as `stale-if-error`.
+/// Converts a protobuf enum name to an attribute value: `VIA_STALE_IF_ERROR` becomes `stale-if-error`.
 fn word(name: &str) -> String {
     let word = name.split_once('_').map_or(name, |(_, word)| word);
     word.to_lowercase().replace('_', "-")
 }
 
-/// Notes what came of a call.
+/// Sets the span's status and attributes from a response.
 #[cold]
 pub(super) fn tell(span: &mut Span, item: &AnswerItem) {
     let answer = &item.answer;

@@ -1,4 +1,4 @@
-//! Serves one pipeline: reads its messages, answers what it can at once, and waits for the rest in tasks.
+//! Serves one pipeline: responds to calls inline where possible, and spawns tasks for those that must wait.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,7 +9,7 @@ use tokio::time::Instant;
 use tokio_util::task::TaskTracker;
 use tonic::Streaming;
 
-// A cycle with the parent module, which starts conversations and holds what they share.
+// A cycle with the parent module, which starts the pipelines and holds their shared state.
 use super::Service;
 use crate::ids::GroupId;
 use crate::net::Carried;
@@ -26,14 +26,13 @@ use crate::rpc::proto::{PipelineReply, PipelineRequest};
 use crate::rpc::wire::AnswerItem;
 use crate::topology::view::View;
 
-/// How long a frontend may take to end its direction of the stream, once all its calls are answered and the
-/// stop of the node was announced to it.
+/// Time for a frontend to close its side of the stream after the shutdown notice and the last response.
 const DRAIN_PATIENCE: Duration = Duration::from_secs(2);
 
 /// One pipeline, from its first message to its last.
 pub(super) struct Conversation {
     pub(super) caller: Caller,
-    /// Whether the frontend knows the mark `behind`.
+    /// Whether the frontend supports the `behind` mark.
     pub(super) knows_behind: bool,
     pub(super) service: Service,
     pub(super) borrower: Borrower,
@@ -41,23 +40,22 @@ pub(super) struct Conversation {
     pub(super) outbox: Outbox<PipelineReply>,
     /// The tasks of calls that wait for loads.
     pub(super) waiting: TaskTracker,
-    /// Bounds their number.
+    /// Limits the number of waiting calls.
     pub(super) places: Gate,
     pub(super) meant: Meant,
     pub(super) _carried: Carried,
 }
 
 impl Conversation {
-    /// Answers until the frontend ends its direction of the stream, and then until all waiting calls are
-    /// answered; at once no more when the node belongs to another cluster than the frontend means. When the node stops, it announces that, and ends the pipeline of a frontend that does not
-    /// end it.
+    /// Serves until the frontend closes its side of the stream and all waiting calls complete. Stops immediately on a
+    /// cluster ID mismatch. On shutdown, notifies the frontend, and closes the pipeline if the frontend does not.
     pub(super) async fn run(self, mut inbound: Streaming<PipelineRequest>) {
         let stop = &self.service.shutdown;
         let drained = async {
             stop.begun().await;
             self.outbox.drain();
             self.waiting.close();
-            // Pings are answered as long as a call waits: a node that stops is not dead.
+            // Keep responding to pings while calls are waiting, so that a draining node is not considered dead.
             self.waiting.wait().await;
             tokio::time::sleep(DRAIN_PATIENCE).await;
             true
@@ -83,8 +81,7 @@ impl Conversation {
         self.outbox.close();
     }
 
-    /// Waits until the node belongs to another cluster than the frontend means: the numbers in its calls mean
-    /// something else there.
+    /// Resolves when the node's cluster differs from the one that the frontend expects.
     async fn is_elsewhere(&self) {
         let mut views = self.service.path.views();
         loop {
@@ -93,13 +90,13 @@ impl Conversation {
                 return tracing::info!(reason = status.message(), "pipeline ended");
             }
             if views.changed().await.is_err() {
-                // No other view will come.
+                // The view channel is closed.
                 return std::future::pending().await;
             }
         }
     }
 
-    /// Serves messages. True if the frontend ended its direction and may still read ours.
+    /// Serves messages. Returns true if the frontend half-closed the stream and may still read responses.
     async fn listen(&self, inbound: &mut Streaming<PipelineRequest>) -> bool {
         loop {
             let message = match inbound.message().await {
@@ -157,25 +154,25 @@ impl Conversation {
             } else {
                 continue;
             }
-            // In place, because moving an answer costs more than all of this.
+            // Modify in place, because moving a response costs more than these updates.
             let item = ready.last_mut().expect("an answer was pushed");
             if term_ms > 0 {
                 lent(item, term_ms);
             }
             incoming.validator.apply(item);
         }
-        // A client that has its response finds it in the metrics.
+        // Flush the hit counts before the client can receive its response.
         drop(hits);
         if ready.is_empty() {
-            // Thousands of misses may come at once, with a ping behind them: a sign of life for each message
-            // that was read shows that the node is busy and not dead.
+            // A ping can be queued behind thousands of misses. A heartbeat for each message shows that the node is busy
+            // rather than dead.
             self.outbox.show_life();
         }
         self.outbox.push_all(ready);
         self.service.batches.served.record(began.elapsed());
     }
 
-    /// Begins a call that is no ordinary hit. Returns its answer, unless a task waits for that.
+    /// Starts a call that is not an ordinary hit. Returns its response, or `None` if a task will send it later.
     #[inline(never)]
     fn begin(
         &self,
@@ -221,7 +218,7 @@ impl Conversation {
                 behind::downgrade(&mut item.answer);
             }
             validator.apply(&mut item);
-            // Loads end even if the frontend does not read: their values are bounded here.
+            // Loads complete even if the frontend stops reading, so their buffered values are limited here.
             if outbox.push_in_turn(item).await.is_err() {
                 let why = "the frontend is not reading its responses (node.max_unsent)";
                 outbox.push(path.limited(call, &path.view(), "max_unsent", why));
@@ -232,7 +229,7 @@ impl Conversation {
     }
 }
 
-/// The setting whose bound is reached, as the metric's label has it, and the reason for the caller.
+/// Returns the metric label and the error message for an exceeded limit.
 fn limit_of(full: Full) -> (&'static str, &'static str) {
     match full {
         Full::InAll => (

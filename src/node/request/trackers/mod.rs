@@ -1,7 +1,7 @@
 //! The node's lease streams: which keys each frontend may hold in its near cache, and their recalls.
 //!
-//! [`crate::near_cache`] has the rules. `read/lend` tracks keys, `read/delete` and `read/batch` recall them, and
-//! `maintenance/follow` resets all streams before a view is reported.
+//! [`crate::near_cache`] has the rules. Reads track keys and invalidations recall them. All streams are reset before a
+//! view is reported as applied.
 
 mod service;
 mod stream;
@@ -29,7 +29,7 @@ use crate::rpc::near_cache::{LeaseId, MAX_HOT_KEYS};
 use crate::topology::model::follow::Consistency;
 use crate::topology::view::View;
 
-/// The most keys that are remembered as hot. Nothing takes those that a client has deleted, so all are then forgotten.
+/// Maximum keys remembered as hot. Keys deleted by clients are never consumed, so the set is cleared at this limit.
 const MAX_REPORTED_KEYS: usize = 8 * MAX_HOT_KEYS;
 
 /// The lookups in the streams' trackers after which the recall of a batch yields: about a millisecond of work.
@@ -47,7 +47,7 @@ pub(in crate::node) struct Settings {
     pub(in crate::node) tracking_bytes: u64,
 }
 
-/// All lease streams of this node. Clones are the same.
+/// All lease streams of this node. Clones share them.
 #[derive(Clone)]
 pub(in crate::node) struct Trackers(Arc<Shared>);
 
@@ -76,7 +76,7 @@ struct Streams {
     all: Vec<Arc<LeaseStream>>,
 }
 
-/// What an invalidation must [wait for](Trackers::wait) before it is acknowledged.
+/// The revocations that an invalidation must [wait for](Trackers::wait) before it is acknowledged.
 #[derive(Default)]
 #[must_use]
 pub(in crate::node) struct Revocations(Vec<PendingRevocation>);
@@ -115,7 +115,7 @@ impl Revocations {
 }
 
 impl Trackers {
-    /// No streams, at a node whose view has `epoch`.
+    /// Creates the empty state for a view with `epoch`.
     pub(in crate::node) fn new(
         settings: Settings,
         epoch: Epoch,

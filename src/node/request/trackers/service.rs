@@ -21,12 +21,12 @@ use crate::rpc::near_cache::wire::{LeaseRequest, LeaseUpdate};
 use crate::rpc::near_cache::{LeaseId, Offer, RELEASED};
 use crate::shutdown::Shutdown;
 
-/// The pause between two steps by which the other streams make room for a new one.
+/// Interval between the steps that shrink existing streams to their share when a new one opens.
 const SHRINK_INTERVAL: Duration = Duration::from_millis(20);
 
 type Updates = BoxStream<'static, Result<LeaseUpdate, Status>>;
 
-/// What a pipeline shares with its lease stream.
+/// State shared by a pipeline and its lease stream.
 #[derive(Default)]
 pub(super) struct Slot {
     stream: OnceLock<Arc<LeaseStream>>,
@@ -48,7 +48,7 @@ impl PipelineLease {
         Self { trackers, id, slot }
     }
 
-    /// What the frontend needs to open the stream.
+    /// The parameters that the frontend needs to open the stream.
     pub(in crate::node) fn offer(&self) -> Offer {
         Offer {
             id: self.id,

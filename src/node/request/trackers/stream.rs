@@ -1,4 +1,4 @@
-//! One lease stream at the node: its [`Tracker`] behind a lock, the task that sends its updates, and those that wait.
+//! The node's side of one lease stream: synchronizes its [`Tracker`] with the sending task and waiting invalidations.
 
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
@@ -13,7 +13,7 @@ use crate::hash::KeyHash;
 use crate::ids::{Epoch, Millis};
 use crate::near_cache::{Renewal, Revocation, Tracker, Update, Validity};
 
-/// The most keys that one step of shrinking recalls. All at once would hold the lock for long, and overflow into a reset.
+/// Maximum keys recalled per shrink step. Recalling all at once would hold the lock too long and overflow into a reset.
 const SHRINK_STEP_KEYS: usize = 2_048;
 
 /// The node's end of a lease stream. Nothing queues up for a frontend that does not read: the tracker merges updates.
@@ -107,7 +107,7 @@ impl LeaseStream {
         });
     }
 
-    /// Notes that the frontend has applied so many recalls.
+    /// Records the number of recalls that the frontend has applied.
     pub(in crate::node) fn confirm(&self, recalls: u64) {
         self.state.lock().tracker.confirm(recalls, self.clock.now());
         self.confirmations.notify_waiters();
@@ -150,7 +150,7 @@ impl LeaseStream {
         self.change(|state| state.retire(self.clock.now()));
     }
 
-    /// [Retires](Self::retire) the stream and ends its updates. Returns what to wait for before it is forgotten.
+    /// [Retires](Self::retire) the stream and ends its updates. Returns the revocation to await before removing it.
     pub(super) fn close(&self) -> Option<Revocation> {
         self.change(|state| {
             state.is_closed = true;

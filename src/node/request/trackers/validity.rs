@@ -1,4 +1,4 @@
-//! Determines what limits a grant: the node's view, its own lease, and the coverage of followed groups.
+//! Computes the limits on a near-cache lease from the node's view, its own lease and the coverage of followed groups.
 
 use std::sync::Arc;
 
@@ -83,7 +83,7 @@ impl ValiditySource {
         last.groups.clone()
     }
 
-    /// Until when all keys of a followed group at this node are within `max_staleness`. `None` for other groups.
+    /// The time until which all local keys of a followed group are within `max_staleness`. `None` for other groups.
     fn limit(&self, view: &View, group: GroupId) -> Option<Millis> {
         let scope = KeyScope::of(view, group, Partition(0))?;
         let me = self.me.get();

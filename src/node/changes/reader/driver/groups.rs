@@ -1,4 +1,4 @@
-//! Keeps the extractor, the state machine and the starters in step about the followed groups.
+//! Synchronizes the set of followed groups across the extractor, the state machine and the starters.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -23,10 +23,10 @@ pub(super) struct FollowedGroup {
     rules: Option<Rules>,
 }
 
-/// What the extractor has for a group.
+/// The extraction rules installed for a group.
 struct Rules {
     resolved: Arc<ResolvedGroup>,
-    /// Dropping it tells the starter that the rules are gone.
+    /// Dropping this notifies the starter that the rules were removed.
     _ended: oneshot::Sender<Infallible>,
 }
 

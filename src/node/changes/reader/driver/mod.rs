@@ -48,10 +48,10 @@ const USUAL_RETAINED_BYTES: u64 = 64 << 20;
 /// How long the nodes may take to connect. It exceeds their longest pause between attempts.
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(1500);
 
-/// The most messages of nodes that are taken before the state machine is polled again.
+/// Maximum node messages processed before the state machine is polled again.
 const MAX_BURST: usize = 256;
 
-/// The most requests of group starters that wait for the driver.
+/// Maximum starter requests queued for the driver.
 const MAX_QUEUED_REQUESTS: usize = 64;
 
 /// The state of a running stream.
@@ -323,7 +323,7 @@ impl Driver {
         Ok(())
     }
 
-    /// A database that the cluster has left behind gets no writes, and would look current forever.
+    /// A superseded database receives no writes, and would appear current forever.
     fn check_database(&self) -> Result<(), ReaderError> {
         let (state, history) = (self.context.proposer.state(), self.shared.database.history);
         if state.is_some_and(|state| state.databases().supersedes(&self.known, history)) {
