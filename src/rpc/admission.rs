@@ -1,4 +1,4 @@
-//! Admission control on the gRPC port: frontends cannot take the connections that nodes and operators need.
+//! Connection limits on the gRPC port: frontends cannot take the connections that nodes and operators need.
 //!
 //! Without TLS, a connection's purpose is unknown until its first call. The port therefore accepts more connections than
 //! `node.max_connections`, and the calls that frontends make must [admit](Ticket::admit) their connection. A connection above the
@@ -42,7 +42,7 @@ pub(crate) enum Purpose {
     Watch,
 }
 
-/// The part of a request that admission needs, which outlives the request.
+/// The request data needed for the limit check, usable after the request is consumed.
 pub(crate) struct Ticket {
     /// None if the request did not come through the port.
     connection: Option<Arc<Connection>>,
@@ -139,7 +139,7 @@ impl Drop for Slot {
     }
 }
 
-/// What is known about a connection.
+/// The classification of a connection.
 enum State {
     /// It has made no call, or only calls that give no access to the reserve, such as a lookup that was rejected.
     Idle,
@@ -163,7 +163,7 @@ fn uses_reserve(path: &str) -> bool {
     }
 }
 
-/// The admission state of one connection, shared by its socket and its requests.
+/// The limit state of one connection, shared by its socket and its requests.
 struct Connection {
     port: Arc<Admission>,
     state: watch::Sender<State>,

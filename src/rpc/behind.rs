@@ -1,7 +1,7 @@
 //! The wire format of a read that may miss commits older than its group's `max_staleness`.
 //!
-//! A frontend declares that it knows the mark when it opens a pipeline. An older one gets `isolated` instead, the known
-//! mark that also promises no bound.
+//! A frontend declares support for the mark when it opens a pipeline. An older one receives `isolated` instead, which
+//! also implies unbounded staleness.
 
 use tonic::metadata::{MetadataMap, MetadataValue};
 
@@ -14,18 +14,18 @@ const DETAIL_BEHIND: i32 = 6;
 /// The `standing` of a retained entry in an explanation. It is not a variant for the same reason.
 pub(crate) const STANDING_RETAINED: i32 = 3;
 
-/// The header of a pipeline's opening.
+/// The request header that declares support for the mark.
 const ACCEPT_HEADER: &str = "gcache-marks-behind-reads";
 
 /// The name of the mark in `Cache-Status`, multi-get results and gRPC metadata.
 pub(crate) const NAME: &str = "behind";
 
-/// Marks an answer, in place of any other detail.
+/// Marks a response, replacing any other detail.
 pub(crate) fn mark(answer: &mut Answer) {
     answer.detail = DETAIL_BEHIND;
 }
 
-/// Whether an answer has the [`mark`].
+/// Whether a response has the [`mark`].
 #[inline]
 pub(crate) fn is_marked(answer: &Answer) -> bool {
     answer.detail == DETAIL_BEHIND
@@ -46,12 +46,12 @@ pub(crate) fn copy_mark(answer: &Answer, metadata: &mut MetadataMap) {
     }
 }
 
-/// Declares in `headers` that this frontend knows the mark.
+/// Declares in `headers` that this frontend supports the mark.
 pub(super) fn accept(headers: &mut MetadataMap) {
     headers.insert(ACCEPT_HEADER, MetadataValue::from_static("true"));
 }
 
-/// Whether the frontend has declared it.
+/// Whether the frontend supports the mark.
 pub(crate) fn is_accepted(headers: &MetadataMap) -> bool {
     headers.contains_key(ACCEPT_HEADER)
 }

@@ -22,7 +22,7 @@ pub(crate) fn write_report(report: &Report, headers: &mut MetadataMap) {
     }
 }
 
-/// Asks the node at `target` for its bootstrap state. Cancel-safe.
+/// Queries the bootstrap state of the node at `target`. Cancel-safe.
 pub(crate) async fn poll(target: &Target, timeout: Duration) -> Result<Peer, Failure> {
     let result = within(target, timeout, async |mut client| {
         client.status(StatusRequest {}).await.map(Response::new)

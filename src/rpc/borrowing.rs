@@ -1,8 +1,8 @@
-//! What a pipeline has borrowed of its node: answers to keys that are asked for all the time.
+//! The frontend's side of per-key loans, the legacy near-cache protocol.
 //!
-//! Each core of a frontend has pipelines of its own, and so what they have borrowed: no request waits for another core.
-//! `frontend/route` looks here before it asks, `stream` gives back what the node recalls, and everything once the node is
-//! lost. [`crate::ownership::loans`] has the rules.
+//! Loans are stored per pipeline, and thus per core, so requests do not contend across cores. The router checks them
+//! before calling the node. `stream` drops recalled entries, and all entries when the node becomes unreachable.
+//! [`crate::ownership::loans`] has the rules.
 
 use parking_lot::Mutex;
 
@@ -12,30 +12,30 @@ use crate::hash::KeyHash;
 use crate::ids::Millis;
 use crate::ownership::borrowed::{Borrowed, Key, Lent, Look, Question, Room};
 
-/// Longer values are not kept: what clients have not read of them is counted for each answer.
+/// Larger values are not cached, because their unread bytes are accounted per response.
 const VALUE_MAX: usize = 64 << 10;
 
-/// What the pipelines of a process may borrow. The default is nothing.
+/// Loan settings for all pipelines of a process. Loans are disabled by default.
 #[derive(Clone, Debug, Default)]
 pub struct Terms {
-    /// For how long a loan is wanted, in milliseconds; 0: none is.
+    /// Requested loan duration in milliseconds; 0 disables loans.
     pub borrow_ms: u32,
-    /// The memory of all of them together.
+    /// The memory budget shared by all pipelines.
     pub room: Room,
 }
 
-/// What one pipeline has borrowed.
+/// The per-key loans of one pipeline.
 pub struct Borrowing {
     borrow_ms: u32,
-    /// The answers, each with the time at which it was asked for. Locked by one core, but for a process without cores.
+    /// Cached responses with their request times. The lock is uncontended with per-core runtimes.
     borrowed: Mutex<Borrowed<(Reply, Millis)>>,
 }
 
-/// A question that may bring a loan, for so many milliseconds.
+/// A pending loan request.
 #[derive(Clone, Copy, Debug)]
 pub struct Wish {
     question: Question,
-    /// What the call is to say: see [`Call`](super::proto::Call).
+    /// The duration to request in the [`Call`](super::proto::Call).
     pub borrow_ms: u32,
 }
 
@@ -48,7 +48,7 @@ impl Borrowing {
         }
     }
 
-    /// Looks for the answer to a key that is asked for `now`.
+    /// Looks up the cached response for a key at `now`.
     #[must_use]
     pub fn look(&self, key: &Key<'_>, now: Millis) -> Look<Reply> {
         let mut borrowed = self.borrowed.lock();
@@ -61,7 +61,7 @@ impl Borrowing {
         }
     }
 
-    /// To be called before the owner is asked for a loan: it runs from `now` on.
+    /// Starts a loan request. Must be called before the call is sent, because the term starts at `now`.
     #[must_use]
     pub fn wish(&self, now: Millis) -> Wish {
         Wish {
@@ -70,14 +70,14 @@ impl Borrowing {
         }
     }
 
-    /// Keeps the answer to a call that was made with this wish, if it is on loan.
+    /// Caches the response to a loan request if the loan was granted.
     pub fn keep(&self, wish: Wish, key: &Key<'_>, reply: &Reply) {
         if reply.answer.lent_ms == 0 || reply.value.len() > VALUE_MAX {
             return;
         }
         let mut answer = reply.answer.clone();
         answer.set_detail(Detail::Hot);
-        // Not a slice of the message that it came in, which would stay as long.
+        // Copy the value, because a slice would keep the whole message in memory.
         let value = bytes::Bytes::copy_from_slice(&reply.value);
         let lent = Lent {
             value: (Reply { answer, value }, wish.question.asked_at),
@@ -87,13 +87,13 @@ impl Borrowing {
         self.borrowed.lock().keep(wish.question, key, lent);
     }
 
-    /// Gives back the answer to this key, or everything.
+    /// Drops the entry for `hash`, or all entries for `None`.
     pub(super) fn give_back(&self, hash: Option<KeyHash>) {
         self.borrowed.lock().give_back(hash);
     }
 }
 
-/// The answer after `ms` milliseconds.
+/// Adjusts a response's age and TTL by `ms` milliseconds.
 fn aged(reply: Reply, ms: u64) -> Reply {
     let Reply { answer, value } = reply;
     let answer = Answer {

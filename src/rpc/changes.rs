@@ -25,7 +25,7 @@ use super::control::{Unanswered, over};
 use crate::changes::{Barrier, GroupStart, Lsn, PartitionSet, Position};
 use crate::ids::{Epoch, GroupId};
 
-/// The most keys in one batch. With keys of the maximum length, a message is still far below the limit of 4 MiB.
+/// Maximum keys per batch. With keys of the maximum length, a message is still far below the limit of 4 MiB.
 pub(crate) const MAX_BATCH_KEYS: usize = 1_024;
 
 /// A key whose row has changed.
@@ -35,14 +35,14 @@ pub(crate) struct ChangedKey {
     pub(crate) key: Bytes,
 }
 
-/// What the reader learns about a node.
+/// A message or connection event from a node to the reader.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum NodeMessage {
     /// The node has opened a stream. `highest` is the highest position of a barrier that it has recorded.
     Connected {
         highest: Option<Position>,
     },
-    /// Its stream has ended. Its requests and unacknowledged batches are void.
+    /// The node's stream has ended, which cancels its requests and unacknowledged batches.
     Disconnected,
     Acknowledge(Acknowledge),
     BarrierRequest {
@@ -52,7 +52,7 @@ pub(crate) enum NodeMessage {
     SpareStatus(SpareStatus),
 }
 
-/// What the reader sends to one node.
+/// A message from the reader to a node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum ReaderMessage {
     /// At most [`MAX_BATCH_KEYS`] keys that the node owns.

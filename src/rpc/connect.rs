@@ -1,4 +1,4 @@
-//! Outgoing gRPC connections, with every limit set.
+//! Outgoing gRPC connections and their HTTP/2 limits.
 
 use std::io;
 use std::pin::Pin;
@@ -18,11 +18,11 @@ use crate::net::{Caller, Connection, dial};
 use crate::security::Stream;
 use crate::topology::model::member::Member;
 
-/// A stream's share of unread bytes. A pipeline is one stream, so it gets nearly all of them.
+/// The HTTP/2 flow-control window of a stream. It is large because a pipeline is a single stream.
 pub(super) const STREAM_WINDOW_BYTES: u32 = 4 << 20;
-/// The longest frame that a node may send. It holds any value that travels whole: a value that spans frames is copied.
+/// Maximum frame size from a node. It fits any unsplit value, because a value that spans frames must be copied.
 const FRAME_BYTES: u32 = 1 << 20;
-/// A connection's unread bytes.
+/// The HTTP/2 flow-control window of a connection.
 pub(super) const CONNECTION_WINDOW_BYTES: u32 = 8 << 20;
 /// Enough for the headers of any call here.
 pub(super) const MAX_HEADER_LIST_BYTES: u32 = 16 << 10;
@@ -30,14 +30,14 @@ pub(super) const MAX_HEADER_LIST_BYTES: u32 = 16 << 10;
 const KEEPALIVE_EVERY: Duration = Duration::from_secs(20);
 const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Where a node listens, and which process calls it.
+/// A node's gRPC address, with the identity used to connect to it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Target {
     /// An IP address or a DNS name.
     pub host: String,
     /// The gRPC port.
     pub port: u16,
-    /// The process that calls it.
+    /// The calling process's identity.
     pub from: Caller,
 }
 
@@ -52,7 +52,7 @@ impl Target {
         }
     }
 
-    /// The target at which a member answers.
+    /// The target at a member's advertised address.
     #[must_use]
     pub fn of(member: &Member, from: &Caller) -> Self {
         Self::new(&*member.host, member.grpc_port, from.clone())
@@ -90,8 +90,8 @@ impl std::fmt::Display for Target {
     }
 }
 
-/// Whether anything was received on a connection: the bytes, not the messages, since one large
-/// message may take longer than the time-out after which a node counts as dead.
+/// Tracks receive activity on a connection. It observes bytes rather than messages, because one large message can take
+/// longer than the liveness timeout.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Life {
     received: Arc<AtomicBool>,
@@ -99,18 +99,18 @@ pub(super) struct Life {
 }
 
 impl Life {
-    /// Whether bytes came since the last look.
+    /// Whether bytes were received since the last call.
     pub(super) fn has_shown(&self) -> bool {
         self.received.swap(false, Ordering::Relaxed)
     }
 
-    /// When the node's certificate ends, if it is connected and has shown one.
+    /// The expiry time of the node's certificate, if it has presented one.
     pub(super) fn until(&self) -> Option<SystemTime> {
         self.until.get().copied()
     }
 }
 
-/// Connects, within `timeout`; whatever is received shows in `life`.
+/// Connects within `timeout`, and records receive activity in `life`.
 pub(super) async fn connect(
     target: &Target,
     timeout: Duration,
@@ -153,7 +153,7 @@ pub(super) fn is_silence(error: &tonic::transport::Error) -> bool {
         })
 }
 
-/// A connection that shows that it lives.
+/// A stream that records its receive activity.
 struct Watched {
     stream: Stream,
     life: Life,

@@ -1,4 +1,4 @@
-//! The control service's client: what a node asks of another before Raft connects them.
+//! Client of the `Control` gRPC service.
 
 use std::time::Duration;
 
@@ -23,24 +23,23 @@ use crate::topology::model::member::MemberRecord;
 use crate::topology::model::rules::is_host;
 use crate::topology::state::State;
 
-/// The largest message of the control service: a state whose groups and their history are as large as
-/// they may be, 1.5 MiB, and what else it holds.
+/// Maximum size of a control message. It fits a state with the maximum of 1.5 MiB of groups and their history.
 pub const MAX_CONTROL_BYTES: usize = 4 << 20;
 
-/// A node did not answer, and why.
+/// A failed request to a node.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{target}: {reason}")]
 pub struct Unanswered {
     target: String,
     reason: String,
-    /// Whether the question may have reached it: then what was asked for may have been done.
+    /// Whether the request may have reached the node, and so may have taken effect.
     pub is_sent: bool,
-    /// Whether it refuses the caller because the names of their clusters differ.
+    /// Whether the node rejected the caller because their cluster names differ.
     pub is_other_name: bool,
 }
 
 impl Unanswered {
-    /// The node at `target` did not answer, for this `reason`.
+    /// Creates an error for a request that may have reached `target`.
     #[must_use]
     pub fn new(target: &Target, reason: impl Into<String>) -> Self {
         Self {
@@ -51,7 +50,7 @@ impl Unanswered {
         }
     }
 
-    /// The node at `target` answered with this error.
+    /// Creates an error from a gRPC status returned by `target`.
     fn by(target: &Target, status: &tonic::Status) -> Self {
         Self {
             is_other_name: is_other_name(status),
@@ -59,7 +58,7 @@ impl Unanswered {
         }
     }
 
-    /// The same, where nothing was sent.
+    /// Creates an error for a request that was never sent.
     fn unsent(target: &Target, reason: impl Into<String>) -> Self {
         Self {
             is_sent: false,
@@ -68,7 +67,7 @@ impl Unanswered {
     }
 }
 
-/// Why several nodes did not answer: every reason once, with the first node that gave it.
+/// Summarizes several failures: each distinct reason once, with the first node that had it.
 #[must_use]
 pub fn reasons(unanswered: &[Unanswered]) -> String {
     let mut told: Vec<&Unanswered> = Vec::new();
@@ -81,10 +80,10 @@ pub fn reasons(unanswered: &[Unanswered]) -> String {
     told.join("; ")
 }
 
-/// Asks the node at `target` what it is and knows, within `patience`.
+/// Queries the identity and Raft status of the node at `target`.
 ///
 /// # Errors
-/// It does not answer.
+/// The request fails or times out.
 pub async fn status(target: &Target, patience: Duration) -> Result<StatusReply, Unanswered> {
     within(target, patience, async |mut client| {
         client.status(StatusRequest {}).await
@@ -118,10 +117,10 @@ pub(crate) async fn status_and_host(
     .await
 }
 
-/// Asks the node at `target` to commit the joining or the new start of a node, within `patience`.
+/// Submits a member's command, such as a join or resume, to the node at `target`.
 ///
 /// # Errors
-/// It does not answer; then it may have been committed.
+/// The request fails or times out. The command may still have been committed.
 pub async fn enter(
     target: &Target,
     request: EnterRequest,
@@ -134,10 +133,10 @@ pub async fn enter(
     .await
 }
 
-/// Asks the node at `target` to commit an operator's command, within `patience`.
+/// Submits an operator's command to the node at `target`.
 ///
 /// # Errors
-/// It does not answer; then it may have been committed.
+/// The request fails or times out. The command may still have been committed.
 pub async fn commit(
     target: &Target,
     command: Bytes,
@@ -150,10 +149,10 @@ pub async fn commit(
     .await
 }
 
-/// Asks the node at `target` to hand the leadership to another, within `patience`.
+/// Requests a leadership transfer from the node at `target` to member `to`.
 ///
 /// # Errors
-/// It does not answer; then it may have done so.
+/// The request fails or times out. The transfer may still have happened.
 pub async fn transfer(
     target: &Target,
     to: NodeId,
@@ -166,11 +165,10 @@ pub async fn transfer(
     .await
 }
 
-/// Waits until the node at `target`, which leads, knows that no member with a lease has applied less
-/// than `epoch`; asks for as long as `patience`.
+/// Waits until the leader at `target` confirms that every member with a lease has applied `epoch`.
 ///
 /// # Errors
-/// It does not answer.
+/// The request fails or times out.
 pub async fn settle(
     target: &Target,
     epoch: Epoch,
@@ -183,10 +181,10 @@ pub async fn settle(
     .await
 }
 
-/// Asks the node at `target` to remove a member for ever, within `patience`.
+/// Requests the permanent removal of a member through the node at `target`.
 ///
 /// # Errors
-/// It does not answer; then some of it may have been done, and asking again goes on from there.
+/// The request fails or times out. The removal may be partial; a retry resumes it.
 pub async fn remove(
     target: &Target,
     member: NodeId,
@@ -199,10 +197,10 @@ pub async fn remove(
     .await
 }
 
-/// Topologies as the node at `target` has them; connected and answered within `patience`.
+/// Opens a topology watch on the node at `target`. Connecting and the response may each take `patience`.
 ///
 /// # Errors
-/// It does not answer.
+/// The request fails or times out.
 pub async fn watch(
     target: &Target,
     request: WatchRequest,
@@ -211,10 +209,10 @@ pub async fn watch(
     follow(target, request, patience, stream::empty()).await
 }
 
-/// The same, for a caller that reports which epochs it goes by from then on.
+/// Like [`watch`], and also reports the epochs that the caller has applied.
 ///
 /// # Errors
-/// It does not answer.
+/// The request fails or times out.
 pub async fn follow(
     target: &Target,
     request: WatchRequest,
@@ -232,10 +230,10 @@ pub async fn follow(
     .await
 }
 
-/// Waits a moment until all followers of the node at `target` go by `epoch`; asks for as long as `patience`.
+/// Waits briefly until all topology watchers of the node at `target` have applied `epoch`.
 ///
 /// # Errors
-/// It does not answer.
+/// The request fails or times out.
 pub async fn reach(
     target: &Target,
     epoch: Epoch,
@@ -248,10 +246,10 @@ pub async fn reach(
     .await
 }
 
-/// The processes that follow the topology through the node at `target`, asked for within `patience`.
+/// Lists the processes that watch the topology through the node at `target`.
 ///
 /// # Errors
-/// It does not answer, or is of an older release.
+/// The request fails or times out, or the node runs an older release.
 pub async fn followers(target: &Target, patience: Duration) -> Result<Vec<Process>, Unanswered> {
     let reply: FollowersReply = within(target, patience, async move |mut client| {
         client.followers(FollowersRequest {}).await
@@ -272,7 +270,7 @@ pub(crate) async fn list_followers(
     .await
 }
 
-/// Tells the node at `target` that `follower` is shutting down gracefully.
+/// Notifies the node at `target` that `follower` is shutting down gracefully.
 pub(crate) async fn announce_stop(
     target: &Target,
     follower: Process,
@@ -291,7 +289,7 @@ pub(crate) async fn announce_stop(
     sent.await.map(drop)
 }
 
-/// A member as a process that tells of itself.
+/// Converts a member record to a process description.
 #[must_use]
 pub fn process(member: &MemberRecord) -> Process {
     Process {
@@ -303,11 +301,11 @@ pub fn process(member: &MemberRecord) -> Process {
     }
 }
 
-/// Asks the node at `target` whether its origin can load the groups that `command`, an encoded
-/// `SetGroups`, would set, within `patience`. It changes nothing.
+/// Checks whether the origin of the node at `target` can load the groups in `command`, an encoded `SetGroups`. Changes
+/// nothing.
 ///
 /// # Errors
-/// It does not answer.
+/// The request fails or times out.
 pub async fn check_groups(
     target: &Target,
     command: Bytes,
@@ -320,7 +318,7 @@ pub async fn check_groups(
     .await
 }
 
-/// A connection to one node at a time, kept from one question to the next: for what is asked often.
+/// A client for frequent requests, which reuses its connection to the most recent target.
 #[derive(Debug, Default)]
 pub struct KeptClient {
     open: Mutex<Option<(Target, Client, Expiry)>>,
@@ -331,10 +329,10 @@ pub struct KeptClient {
 pub type Line = KeptClient;
 
 impl KeptClient {
-    /// Asks the node at `target` for a lease to go on, within `patience`.
+    /// Requests a lease renewal from the node at `target`.
     ///
     /// # Errors
-    /// It does not answer; then the connection is made anew for the next question.
+    /// The request fails or times out. The next request reconnects.
     pub async fn renew(
         &self,
         target: &Target,
@@ -367,10 +365,10 @@ impl KeptClient {
     }
 }
 
-/// The state that the node at `target` shows by itself, however old, within `patience`.
+/// Fetches the local, possibly stale, state of the node at `target`.
 ///
 /// # Errors
-/// It does not answer, or belongs to no cluster yet.
+/// The request fails or times out, or the node has not joined a cluster.
 pub async fn shown(target: &Target, patience: Duration) -> Result<State, Unanswered> {
     let request = WatchRequest::default();
     let mut topologies = watch(target, request, patience).await?;
@@ -386,10 +384,9 @@ pub async fn shown(target: &Target, patience: Duration) -> Result<State, Unanswe
     State::decode(&first.state).map_err(|error| Unanswered::new(target, error.to_string()))
 }
 
-/// Refuses what is too large to send: sent all the same, it would break the connection, and the
-/// caller would learn no more than that.
+/// Rejects an oversized command, which would otherwise break the connection without a useful error.
 fn check_size(target: &Target, bytes: usize) -> Result<(), Unanswered> {
-    /// What a message needs beside its command.
+    /// Bytes reserved for the message's other fields.
     const OVERHEAD_BYTES: usize = 1 << 10;
     let most = MAX_CONTROL_BYTES - OVERHEAD_BYTES;
     if bytes > most {
@@ -399,7 +396,7 @@ fn check_size(target: &Target, bytes: usize) -> Result<(), Unanswered> {
     Ok(())
 }
 
-/// Speaks to one node.
+/// A control client for one node.
 pub(super) type Client = ControlClient<Connection>;
 
 /// The control service over `channel`.
@@ -423,7 +420,7 @@ pub(super) async fn within<T>(
     over(target, patience, async |channel| ask(client(channel)).await).await
 }
 
-/// Connects to the node at `target` and asks it something, each within `patience`.
+/// Connects to `target` and makes one request. Each step may take `patience`.
 pub(super) async fn over<T>(
     target: &Target,
     patience: Duration,
@@ -441,13 +438,13 @@ pub(super) async fn over<T>(
         .into_inner())
 }
 
-/// The 16 bytes of an id on the wire.
+/// Encodes an ID as 16 big-endian bytes.
 #[must_use]
 pub fn to_wire(id: u128) -> Bytes {
     Bytes::copy_from_slice(&id.to_be_bytes())
 }
 
-/// The id in 16 bytes of the wire; none if there are not 16.
+/// Decodes an ID; `None` unless there are exactly 16 bytes.
 #[must_use]
 pub fn from_wire(bytes: &[u8]) -> Option<u128> {
     Some(u128::from_be_bytes(bytes.try_into().ok()?))

@@ -1,5 +1,4 @@
-//! Counts the requests of a gRPC server by method: how many, how long until their answer began, and how many answers have
-//! not ended.
+//! Per-method gRPC server metrics: request count, time to response headers, and open streams.
 
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -22,7 +21,7 @@ struct OfMethod {
     open: Gauge,
 }
 
-/// Makes services count.
+/// A Tower layer that records request metrics.
 #[derive(Clone)]
 pub(super) struct Counting(Arc<[OfMethod]>);
 
@@ -54,14 +53,14 @@ impl<S> Layer<S> for Counting {
     }
 }
 
-/// A service that counts.
+/// A service instrumented with request metrics.
 #[derive(Clone)]
 pub(super) struct Counted<S> {
     inner: S,
     methods: Arc<[OfMethod]>,
 }
 
-/// An answer that has not ended.
+/// Counts a response stream as open until dropped.
 struct Open {
     methods: Arc<[OfMethod]>,
     method: usize,
@@ -73,7 +72,7 @@ impl Drop for Open {
     }
 }
 
-/// The place of a request's method among [`METHODS`], by its path: `/package.Service/Method`.
+/// The index in [`METHODS`] for a request path of the form `/package.Service/Method`.
 fn method_of(path: &str) -> usize {
     let name = path
         .strip_prefix("/gcache.")
@@ -104,7 +103,7 @@ where
             let answer = answer.await?;
             let counts = &methods[method];
             counts.seconds.record(began.elapsed());
-            // An error that ends a request at once is in the head; `0` is none.
+            // An immediate error has its status in the headers; `0` means OK.
             let status = answer.headers().get("grpc-status");
             match status.is_none_or(|status| status == "0") {
                 true => counts.done.increment(1),
@@ -114,7 +113,7 @@ where
             let open = Open { methods, method };
             Ok(answer.map(|body| {
                 Body::new(body.map_frame(move |frame| {
-                    // It lives as long as the body.
+                    // Ties the guard's lifetime to the body.
                     let _open = &open;
                     frame
                 }))

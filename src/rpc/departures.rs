@@ -10,14 +10,14 @@ use super::control_proto::{FollowersReply, FollowersRequest, Process};
 /// On a `Watch` request: a [`StopNotice`].
 const STOP_HEADER: &str = "gcache-stop";
 
-/// On a `Followers` request: asks the node to append the lost and then the stopped followers to its list.
+/// On a `Followers` request: makes the node append the lost and then the stopped followers to its list.
 const DEPARTURES_HEADER: &str = "gcache-departures";
 
 /// On a `Followers` response: the lengths of the appended parts.
 const LOST_HEADER: &str = "gcache-lost";
 const STOPPED_HEADER: &str = "gcache-stopped";
 
-/// What a follower says about its shutdown when it opens a watch.
+/// A watcher's shutdown notice, sent when it opens a watch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum StopNotice {
     /// It will announce a graceful shutdown, so any other end of the stream may be a crash.
@@ -76,7 +76,7 @@ impl FollowerList {
         request
     }
 
-    /// Encodes the list, with departures only if the request's headers ask for them.
+    /// Encodes the list, including departures only if requested in the headers.
     pub(crate) fn into_response(self, request: &MetadataMap) -> Response<FollowersReply> {
         let mut response = Response::new(FollowersReply {
             followers: self.followers,

@@ -1,8 +1,9 @@
 //! The wire format of content hashes and conditional reads on a pipeline.
 //!
-//! The released `Call` and `Answer` cannot have another field. A read therefore asks with flags in its operation and a
-//! suffix of its key, and a successful answer carries the hash in `message`. A node declares its support when it opens
-//! a pipeline. Calls to an older node are sent without flags and suffix, and the frontend hashes the value itself.
+//! The released `Call` and `Answer` cannot have another field. A read therefore uses flags in its operation and a
+//! suffix of its key, and a successful response carries the hash in `message`. A node declares its support when it
+//! opens a pipeline. Calls to an older node are sent without flags and suffix, and the frontend hashes the value
+//! itself.
 
 use bytes::Bytes;
 use tonic::metadata::{MetadataMap, MetadataValue};
@@ -25,19 +26,19 @@ pub(super) fn offer(headers: &mut MetadataMap) {
     headers.insert(HEADER, MetadataValue::from_static("true"));
 }
 
-/// Whether the node has declared it.
+/// Whether the node supports validators.
 pub(super) fn is_offered(headers: &MetadataMap) -> bool {
     headers.contains_key(HEADER)
 }
 
-/// What a read asks about the stored hash of a large value. It has no effect on a small one.
+/// A read's request for, or condition on, the stored hash of a large value. It has no effect on a small value.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Validator {
     #[default]
     None,
-    /// The answer includes the hash.
+    /// The response includes the hash.
     Hash,
-    /// The answer includes the hash, and omits the value if its hash is this one.
+    /// The response includes the hash, and omits the value if the hash matches.
     IfNoneMatch(ContentHash),
 }
 
@@ -78,7 +79,7 @@ impl Validator {
         Self::IfNoneMatch(*hash)
     }
 
-    /// Applies it to the node's final answer.
+    /// Applies the validator to the node's final response.
     #[inline]
     pub(crate) fn apply(self, item: &mut AnswerItem) {
         if self != Self::None
@@ -92,13 +93,13 @@ impl Validator {
     }
 }
 
-/// Makes a read ask for [`Validator::Hash`].
+/// Sets [`Validator::Hash`] on a read.
 #[inline]
 pub(crate) fn request_hash(call: &mut Call) {
     call.op |= OP_WANTS_HASH;
 }
 
-/// The hash that the node has sent with an answer.
+/// The hash that the node has sent with a response.
 #[inline]
 pub(crate) fn hash_of(answer: &Answer) -> Option<ContentHash> {
     if answer.message.is_empty() || answer.status() != Status::Ok {

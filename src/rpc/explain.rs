@@ -1,4 +1,4 @@
-//! The client of a node's explanations: what it holds for a key, and what callers ask it for. For operators' commands.
+//! Clients of the diagnostic calls `Explain` and `Demand`, used by operator commands.
 
 use std::time::Duration;
 
@@ -7,11 +7,11 @@ use super::control::{Unanswered, over};
 use super::proto::cache_client::CacheClient;
 use super::proto::{DemandReply, DemandRequest, ExplainReply, ExplainRequest};
 
-/// Asks the node at `target` what it knows of a key, connected and answered within `patience` each. It loads
-/// nothing and leaves the entry as it was. Cancel-safe.
+/// Queries the state of a key on the node at `target`, without loading or modifying it. Connecting and the response may
+/// each take `patience`. Cancel-safe.
 ///
 /// # Errors
-/// It does not answer.
+/// The request fails or times out.
 pub async fn explain(
     target: &Target,
     request: ExplainRequest,
@@ -23,10 +23,11 @@ pub async fn explain(
     .await
 }
 
-/// Asks the node at `target` what callers ask it for, connected and answered within `patience` each. Cancel-safe.
+/// Queries the workload estimates of the node at `target`. Connecting and the response may each take `patience`.
+/// Cancel-safe.
 ///
 /// # Errors
-/// It does not answer.
+/// The request fails or times out.
 pub async fn demand(
     target: &Target,
     request: DemandRequest,

@@ -284,7 +284,7 @@ fn received(message: &[u8], frame_bytes: usize) -> Option<Vec<(Answer, Bytes)>> 
     Some(replies.map(fields).collect())
 }
 
-/// The answers of an accepted reply use exactly its value bytes, and parts add up to the announced length.
+/// The records of an accepted reply use exactly its value bytes, and parts add up to the announced length.
 fn reply(input: &[u8]) {
     let message = decode::<PipelineReply>(input);
     let replies = message

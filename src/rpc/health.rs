@@ -1,5 +1,5 @@
-//! The standard health service, with one thing as its protocol has it: who watches a service that is not known is told
-//! `SERVICE_UNKNOWN` and stays, while the library ends the call with an error.
+//! The standard gRPC health service. As the protocol requires, a watch of an unknown service receives `SERVICE_UNKNOWN`
+//! and stays open, whereas `tonic_health` ends it with an error.
 
 use std::pin::Pin;
 
@@ -10,7 +10,7 @@ use tonic_health::pb::health_server::Health;
 use tonic_health::pb::{HealthCheckRequest, HealthCheckResponse};
 use tonic_health::server::{HealthReporter, HealthService};
 
-/// What a reporter says, for any client of `grpc.health.v1`.
+/// Serves a reporter's status over `grpc.health.v1`.
 pub(super) struct Reported(HealthService);
 
 impl Reported {
@@ -39,7 +39,7 @@ impl Health for Reported {
             Err(status) if status.code() == Code::NotFound => {
                 let status = ServingStatus::ServiceUnknown.into();
                 let told = stream::iter([Ok(HealthCheckResponse { status })]);
-                // No service comes later.
+                // Services are never registered later, so the status is final.
                 Ok(Response::new(told.chain(stream::pending()).boxed()))
             }
             Err(status) => Err(status),

@@ -7,17 +7,16 @@ use parking_lot::Mutex;
 use super::wire::Reply;
 use crate::overload::shares::Full;
 
-/// Why a call was not answered by its node.
+/// The reason why a call received no response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CallError {
     /// The node cannot be reached. Nothing was sent.
     #[error("the node is unreachable")]
     Unreachable,
-    /// The node stopped answering while the call waited. It may or may not have been carried out.
+    /// The node stopped responding while the call was pending. The call may have been executed.
     #[error("the node stopped responding")]
     Lost,
-    /// Too many calls wait already, by `pipeline.max_in_flight` or `max_in_flight_per_group`. Nothing was
-    /// sent.
+    /// `pipeline.max_in_flight` or `max_in_flight_per_group` was reached. Nothing was sent.
     #[error("too many requests are waiting for the node")]
     Overloaded(Full),
 }

@@ -1,4 +1,4 @@
-//! A second look at a node that leaves a ping of its pipeline unanswered: a ping that waits behind nothing.
+//! Out-of-band liveness pings on a separate connection, used when a pipeline's own ping is overdue.
 
 use std::convert::Infallible;
 use std::io::{self, ErrorKind};
@@ -13,16 +13,16 @@ use tokio::time::{sleep, timeout};
 use super::connect::Target;
 use crate::net::{PING, open};
 
-/// The pause before the connection is opened again that the node has closed: one of an older release does so at once.
+/// Reconnect delay after the node closes the connection, which older releases do immediately.
 const PAUSE: Duration = Duration::from_secs(5);
 
-/// How often a ping is sent without need, so that the connection is there when it is needed.
+/// Interval between keepalive pings.
 const KEEP_EVERY: Duration = Duration::from_secs(20);
 
-/// How long a ping may be under way until the connection is taken to be lost.
+/// Timeout for connecting and for each ping.
 const PATIENCE: Duration = Duration::from_secs(5);
 
-/// Asks a node on a connection of its own whether its process lives. Clones ask on the same.
+/// Checks that a node's process is alive over a dedicated connection. Clones share it.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Lane(Arc<Shared>);
 
@@ -33,17 +33,17 @@ struct Shared {
 }
 
 impl Lane {
-    /// Sends a ping, unless one is under way.
+    /// Triggers a ping. At most one is in flight.
     pub(super) fn ask(&self) {
         self.0.asked.notify_one();
     }
 
-    /// Whether the node has answered since the last look.
+    /// Whether a pong was received since the last call.
     pub(super) fn has_answered(&self) -> bool {
         self.0.has_answered.swap(false, Ordering::Relaxed)
     }
 
-    /// Keeps the connection, for ever.
+    /// Maintains the connection until dropped.
     pub(super) async fn keep(&self, target: &Target) -> Infallible {
         loop {
             let error = match self.converse(target).await {
@@ -51,7 +51,7 @@ impl Lane {
                 Err(error) => error,
             };
             tracing::debug!(peer = %target, %error, "liveness ping connection failed");
-            // One that was lost on its way is opened again at once.
+            // Reconnect immediately after a timeout.
             if error.kind() != ErrorKind::TimedOut {
                 sleep(PAUSE).await;
             }
@@ -62,9 +62,9 @@ impl Lane {
         let connecting = open(&target.host, target.port, target.from.address);
         let mut stream = timeout(PATIENCE, connecting).await??;
         loop {
-            // The first goes unasked: by it the node knows what the connection is for.
+            // The first ping is unconditional, because it identifies the protocol to the node.
             stream.write_all(&[PING]).await?;
-            // An older node greets as HTTP/2 does.
+            // An older node responds with an HTTP/2 frame.
             if timeout(PATIENCE, stream.read_u8()).await?? != PING {
                 return Err(ErrorKind::InvalidData.into());
             }

@@ -1,13 +1,12 @@
-//! The way to the leader: any node may be asked, and one that does not lead says which node does.
+//! Leader discovery: a client contacts any node, and follows its redirect to the leader.
 //!
-//! `cli`, frontends that pull the topology, and nodes that join or announce a change ask in this way.
+//! Used by the CLI, by frontends that fetch the topology, and by nodes that join or announce a change.
 
 use super::connect::Target;
 use super::control_proto::Redirect;
 use crate::net::Caller;
 
-/// The nodes to ask, one after the other. Each may send the caller on once, in the worst case to a node that
-/// sends it on again: so the number of questions is bounded.
+/// An iterator over the nodes to try. The number of attempts is limited, because redirects can form a cycle.
 #[derive(Debug)]
 pub struct Search {
     targets: Vec<Target>,
@@ -16,8 +15,8 @@ pub struct Search {
 }
 
 impl Search {
-    /// Asks `targets`, the last one first, and the nodes that they name: `most` questions in all, which `from`
-    /// asks.
+    /// Tries `targets` in reverse order, and any redirects, for at most `most` attempts. `from` is the caller's
+    /// identity.
     #[must_use]
     pub fn new(targets: Vec<Target>, most: usize, from: Caller) -> Self {
         Self {
@@ -27,7 +26,7 @@ impl Search {
         }
     }
 
-    /// Makes the node that `redirect` names the next one to be asked; false if it names none.
+    /// Makes the leader in `redirect` the next target. Returns false if it names none.
     pub fn follow(&mut self, redirect: &Redirect) -> bool {
         let leader = named_leader(redirect, &self.from);
         let is_named = leader.is_some();

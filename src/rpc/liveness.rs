@@ -1,6 +1,7 @@
-//! Whether a node still answers: the rule, without the stream.
+//! The failure detector of a pipeline, without I/O.
 //!
-//! Driven by the keeper, one tick per `ping_interval`. Time is `tokio::time`, so that tests pause it.
+//! The connection task drives it with one tick per `ping_interval`. It uses `tokio::time`, so tests can pause the
+//! clock.
 
 use std::time::Duration;
 
@@ -8,12 +9,12 @@ use tokio::time::Instant;
 
 use super::settings::Settings;
 
-/// A silent stream is given up after this many ping time-outs. Until then it is only not used, so
-/// that a process that was merely frozen is back with its first answer.
+/// An unresponsive stream is closed after this many ping timeouts. Until then it is only unused, so that a briefly
+/// frozen node recovers with its first response.
 const ABANDON_AFTER_TIMEOUTS: u32 = 10;
 
-/// A pipeline on which nobody waits is pinged only every so many ticks: pings are most of what an idle
-/// process does. A call to a node that froze meanwhile is noticed within a tick and a time-out.
+/// Ticks between pings on an idle pipeline, since pings dominate an idle process's CPU time. Once a call is pending, a
+/// frozen node is detected within one tick and one timeout.
 const QUIET_TICKS: u32 = 5;
 
 #[derive(Debug, PartialEq, Eq)]
@@ -23,30 +24,29 @@ pub(super) enum Verdict {
     Dead,
 }
 
-/// A tick that comes later than this after its time shows that this process is short of time: then an
-/// answer may have come and wait behind other work. On a busy machine it is common; below it, a
-/// runtime's own scheduling.
+/// A tick delayed by more than this indicates that this process is starved of CPU, so a response may be waiting unread.
+/// Shorter delays are normal scheduling jitter.
 const LATE: Duration = Duration::from_millis(25);
 
-/// Whether a ping is unanswered, and for how long: by the clock, and by how often we looked in time.
+/// Tracks an outstanding ping, by elapsed time and by punctual ticks.
 ///
-/// A process that is itself starved finds its time-outs passed while the answer waits to be read. So
-/// silence counts only when as many ticks as fit in the time-out came one after the other and none
-/// of them late. A frontend that is starved for good gives the stream up after many ticks of any kind.
+/// A CPU-starved process can reach its timeout while the response is waiting to be read. A node is therefore suspected
+/// only after a full timeout of consecutive punctual ticks. A permanently starved frontend still closes the stream
+/// after enough ticks of any kind.
 ///
-/// A node that is starved answers nothing in time either, but pings that wait behind nothing ([`Lane`](super::lane::Lane)).
-/// As long as it does, its silence is forgiven until the stream is given up.
+/// A starved node is also late on the pipeline, but responds to out-of-band pings ([`Lane`](super::lane::Lane)). While
+/// it does, it counts as reachable until the stream is closed.
 pub(super) struct Watch {
     /// How many pings were sent.
     number: u64,
-    /// When the ping was sent since which nothing was heard. One is enough: the stream loses nothing.
+    /// Send time of the outstanding ping. One is enough, because the stream is reliable.
     asked: Option<Instant>,
-    /// When the process was last known to live, although its stream is silent.
+    /// Time of the last out-of-band pong while the stream was silent.
     vouched: Option<Instant>,
     last_tick: Instant,
-    /// Since that ping, or since the last answer.
+    /// Ticks since the outstanding ping, or since the last response.
     ticks: u32,
-    /// The last of them, none of which was late.
+    /// Consecutive punctual ticks.
     in_time: u32,
     interval: Duration,
     timeout: Duration,
@@ -73,8 +73,7 @@ impl Watch {
         }
     }
 
-    /// Any byte counts: an answer, or part of a large one, is as good a sign of life as a pong. Returns how long ago
-    /// the ping was that is answered by it, if there is one.
+    /// Records received data; any byte counts as a pong. Returns the round-trip time of the outstanding ping, if any.
     pub(super) fn heard(&mut self) -> Option<Duration> {
         let asked = self.asked.take()?;
         self.vouched = None;
@@ -82,12 +81,12 @@ impl Watch {
         Some(asked.elapsed())
     }
 
-    /// Whether the ping of the last tick is unanswered, so that a second look is due.
+    /// Whether a ping is outstanding, so that an out-of-band ping is due.
     pub(super) fn is_in_doubt(&self) -> bool {
         self.asked.is_some()
     }
 
-    /// The second look has found the process alive.
+    /// Records an out-of-band pong.
     pub(super) fn vouch(&mut self) {
         self.vouched = Some(Instant::now());
     }
@@ -96,7 +95,7 @@ impl Watch {
         self.asked.is_none() && (is_awaited || self.ticks >= QUIET_TICKS)
     }
 
-    /// Notes that a ping is sent now; returns its number.
+    /// Records that a ping is being sent, and returns its sequence number.
     pub(super) fn asked(&mut self) -> u64 {
         self.asked = Some(Instant::now());
         self.ticks = 0;

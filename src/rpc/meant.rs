@@ -1,30 +1,29 @@
-//! Which cluster a pipeline is meant for: a header of its opening.
+//! The request header with a pipeline's expected cluster ID.
 //!
-//! Calls name groups and epochs by numbers, which begin anew in every cluster. A frontend that follows one cluster
-//! must not be answered by a node of another, which has the same address and maybe the same name: after a recovery,
-//! for example.
+//! Group IDs and epochs are specific to a cluster. A frontend must not be served by a node of another cluster, which
+//! can have the same address and name, for example after a recovery.
 
 use tonic::Status;
 use tonic::metadata::MetadataMap;
 
-/// The header: the id of the cluster as a view shows it.
+/// Carries the cluster ID in the format of the view.
 const HEADER: &str = "gcache-cluster-id";
 
-/// Says in `headers` that a pipeline is meant for this cluster.
+/// Sets the expected cluster ID in `headers`.
 pub(super) fn mean(cluster: &str, headers: &mut MetadataMap) {
-    // An id has nothing but digits and hyphens.
+    // A cluster ID is always valid metadata.
     if let Ok(cluster) = cluster.parse() {
         headers.insert(HEADER, cluster);
     }
 }
 
-/// The cluster that a pipeline is meant for; none if its frontend runs an older executable.
+/// The cluster ID that a pipeline expects; `None` for a frontend of an older release.
 #[must_use]
 pub fn meant(headers: &MetadataMap) -> Option<&str> {
     headers.get(HEADER)?.to_str().ok()
 }
 
-/// The refusal of a pipeline that is meant for another cluster than the node's.
+/// The error for a pipeline that expects a different cluster than the node's.
 #[must_use]
 pub fn other(own: &str, meant: &str) -> Status {
     Status::failed_precondition(format!(

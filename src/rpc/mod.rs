@@ -1,5 +1,4 @@
-//! gRPC on port 8001: the generated code, the pipeline's two ends, the server with its limits, and
-//! the only place where errors and the wire's status numbers meet.
+//! gRPC (port 8001 by default): generated code, pipelines, clients, the server, and the mapping of errors to statuses.
 
 #[expect(
     missing_docs,
@@ -12,7 +11,7 @@ pub mod proto {
     //! Generated from `proto/cache.proto`.
     tonic::include_proto!("gcache.v1");
 
-    /// What server reflection serves.
+    /// The file descriptor set for server reflection.
     pub const DESCRIPTORS: &[u8] = tonic::include_file_descriptor_set!("descriptors");
 }
 
@@ -72,6 +71,6 @@ pub(crate) mod verify;
 pub(crate) mod watch;
 pub mod wire;
 
-// Former paths, kept for programs written against a1f2860.
+// Re-exports that keep the paths of earlier releases working.
 pub use self::transfer as hand_over;
 pub use crate::overload::shares;

@@ -17,13 +17,13 @@ use crate::hash::KeyHash;
 use crate::ids::{GroupId, Millis};
 use crate::near_cache::{Grant, Renewal, Update};
 
-/// The `borrow_ms` of a call that asks to fill the near cache. Send it only to a node that has made an [`Offer`].
+/// The `borrow_ms` value that requests a near-cache fill. Send it only to a node that has made an [`Offer`].
 pub(crate) const FILL: u32 = u32::MAX;
 
 /// The `confirmed` of a frontend that has dropped its holder, so that no invalidation needs to wait for its lease.
 pub(crate) const RELEASED: u64 = u64::MAX;
 
-/// The most `hot_keys` in one request.
+/// Maximum `hot_keys` per request.
 pub(crate) const MAX_HOT_KEYS: usize = 1_024;
 
 const ID_HEADER: &str = "gcache-lease-id";
@@ -50,7 +50,7 @@ impl LeaseId {
     }
 }
 
-/// What a node that supports stream leases says in the metadata of a pipeline's response.
+/// The pipeline response metadata by which a node advertises stream leases.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Offer {
     pub(crate) id: LeaseId,

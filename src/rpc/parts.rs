@@ -1,8 +1,8 @@
-//! Long values go in parts: how a frontend says that it can put them together, and how it does.
+//! Negotiation and reassembly of large values that are sent in parts.
 //!
-//! A node sends the first part with the answer, and how much of the value is to follow under the same number. It sends
-//! one value to its end before the next, and short answers in between. An older frontend does not say that it takes
-//! parts, and gets whole values.
+//! The first part carries the response's fields and the remaining length; later parts have the same call ID. A node
+//! finishes one value before starting the next, but interleaves small responses. Older frontends do not declare
+//! support, and receive whole values.
 
 use bytes::BytesMut;
 use tonic::metadata::{MetadataMap, MetadataValue};
@@ -10,21 +10,21 @@ use tonic::metadata::{MetadataMap, MetadataValue};
 use super::proto::{Answer, PipelineReply};
 use super::wire::Reply;
 
-/// The header of a pipeline's opening.
+/// The request header that declares support for parts.
 const HEADER: &str = "gcache-takes-parts";
 
-/// Says in `headers` that answers may come in parts.
+/// Declares in `headers` that this frontend accepts values in parts.
 pub(super) fn take_parts(headers: &mut MetadataMap) {
     headers.insert(HEADER, MetadataValue::from_static("true"));
 }
 
-/// Whether the frontend puts parts together.
+/// Whether the frontend accepts values in parts.
 #[must_use]
 pub fn takes_parts(headers: &MetadataMap) -> bool {
     headers.contains_key(HEADER)
 }
 
-/// A part that does not follow what came before it, or belongs to a value that is too long.
+/// A part that is inconsistent with the previous parts, or belongs to an oversized value.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
     "malformed message: a part of value {id} has {part} bytes with {rest} to follow, but {expected} in total were \
@@ -37,33 +37,33 @@ pub(super) struct BadPart {
     expected: usize,
 }
 
-/// An answer whose value has not all come.
+/// A partially received response.
 struct Begun {
     answer: Answer,
     value: BytesMut,
     total: usize,
 }
 
-/// Puts parts together, one value at a time.
+/// Reassembles one value at a time.
 pub(super) struct Gathering {
     max: usize,
     begun: Option<Begun>,
 }
 
 impl Gathering {
-    /// Nothing has come, and no value may have more than `max` bytes.
+    /// Creates a reassembler for values of up to `max` bytes.
     pub(super) fn new(max: usize) -> Self {
         Self { max, begun: None }
     }
 
     /// Whether a message has parts.
     pub(super) fn concerns(&self, message: &PipelineReply) -> bool {
-        // They are the last in theirs.
+        // A part is always the last record of its message.
         let last = message.answers.last();
         self.begun.is_some() || last.is_some_and(|answer| answer.rest_bytes > 0)
     }
 
-    /// Takes what came. Returns it if it is whole or the last part, with the whole value.
+    /// Consumes a response or a part. Returns the response once its value is complete.
     pub(super) fn take(&mut self, reply: Reply) -> Result<Option<Reply>, BadPart> {
         let Reply { answer, value } = reply;
         let (id, part, rest) = (answer.id, value.len(), answer.rest_bytes as usize);
@@ -117,7 +117,7 @@ mod tests {
         let answer = Answer {
             id,
             rest_bytes,
-            // Only the first part has more than the number.
+            // Only the first part carries the response's fields.
             age_ms: if rest_bytes > 3 { 7 } else { 0 },
             ..Answer::default()
         };

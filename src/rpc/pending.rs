@@ -1,4 +1,4 @@
-//! The calls of one pipeline that wait for their answers.
+//! The table of a pipeline's in-flight calls.
 //!
 //! The table has one entry for a single call or a whole batch. A call's id is the number of its entry, followed by
 //! [`INDEX_BITS`] for its index in the batch.
@@ -20,10 +20,10 @@ use crate::overload::shares::{Bounds, NumberHasher, Shares};
 
 const INDEX_BITS: u32 = 6;
 
-/// The most calls in one batch.
+/// Maximum calls per batch.
 pub(crate) const BATCH_MAX: usize = 1 << INDEX_BITS;
 
-/// One of so many calls is timed: two clock reads cost more than all other accounting of a call.
+/// One in this many calls is timed, because two clock reads cost more than all other accounting for a call.
 const TIMED_ONE_OF: u64 = 16;
 
 /// A set of a batch's calls: bit `i` stands for the call at index `i`.
@@ -41,23 +41,23 @@ fn first_calls(count: usize) -> Mask {
 }
 
 struct Table {
-    /// Whether the node is reachable. Kept under the same lock as the calls, so that no call can
-    /// slip in between the verdict and the clearing.
+    /// Whether the node is reachable. Guarded by the table's lock, so that no call is added between marking the node
+    /// unreachable and failing its calls.
     open: bool,
-    /// Whether it was ever judged.
+    /// Whether reachability has been determined at least once.
     judged: bool,
     next_entry: u64,
-    /// The number of calls that have been entered, and how many of them still wait.
+    /// Total calls registered. `len` counts those still pending.
     entered: u64,
     len: usize,
     shares: Shares,
     waiting: HashMap<u64, Waiting, BuildHasherDefault<NumberHasher>>,
 }
 
-/// A call or a batch that waits for answers.
+/// A call or batch that awaits responses.
 struct Waiting {
     caller: Caller,
-    /// The group whose places the calls have.
+    /// The group whose limit the calls count against.
     group: GroupId,
     unanswered: Mask,
 }
@@ -94,10 +94,10 @@ fn fail_all(inbox: &Inbox, first_tag: u64, calls: Mask, error: CallError) {
     inbox.extend(|deliveries| deliveries.extend(failures));
 }
 
-/// Calls that have been entered together.
+/// Calls that were registered together.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Entered {
-    /// The ids of the others follow it.
+    /// The other calls have consecutive IDs.
     pub(super) first_id: u64,
     pub(super) count: usize,
     /// The calls whose latency is to be recorded.
@@ -105,7 +105,7 @@ pub(super) struct Entered {
 }
 
 impl Table {
-    /// Takes between one and `wanted` places for calls of `group`.
+    /// Reserves between one and `wanted` slots for calls of `group`.
     fn admit(&mut self, group: GroupId, wanted: usize) -> Result<usize, CallError> {
         if !self.open {
             return Err(CallError::Unreachable);
@@ -135,7 +135,7 @@ impl Table {
         }
     }
 
-    /// Removes the entry of a call, if it still has one, and gives its places back.
+    /// Removes a call's entry, if present, and releases its slots.
     fn remove(&mut self, id: u64) -> Option<Waiting> {
         let waiting = self.waiting.remove(&locate(id).0)?;
         self.release(waiting.group, waiting.unanswered);
@@ -191,23 +191,23 @@ impl Table {
     }
 }
 
-/// What was closed.
+/// The result of closing the table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Closed {
     /// Whether the node was reachable.
     pub(super) was_open: bool,
-    /// How many calls have failed with that.
+    /// The number of pending calls that were failed.
     pub(super) failed: usize,
 }
 
-/// The table of waiting calls. Shared by the callers and the keeper.
+/// The table of in-flight calls, shared by the callers and the connection task.
 pub(super) struct Pending {
-    /// As the table has it: each request looks for nodes that are reachable.
+    /// A lock-free copy of `Table::open`, which every request reads.
     is_open: AtomicBool,
     table: Mutex<Table>,
 }
 
-/// A place in the table. It is given back with the answer, or when this is dropped.
+/// A slot in the table, released on response or on drop.
 pub(super) struct Ticket<'a> {
     pending: &'a Pending,
     pub(super) id: u64,
@@ -241,7 +241,7 @@ impl Pending {
         }
     }
 
-    /// Enters a call of `group`.
+    /// Registers a call of `group`.
     pub(super) fn enter(&self, group: GroupId) -> Result<Ticket<'_>, CallError> {
         let mut table = self.table.lock();
         table.admit(group, 1)?;
@@ -255,8 +255,8 @@ impl Pending {
         })
     }
 
-    /// Enters as many as possible of `count` calls, at most [`BATCH_MAX`]. Their results go to `inbox` with the tags from
-    /// `first_tag`, and so do the errors of the last ones, if those are refused.
+    /// Registers as many as possible of `count` calls, at most [`BATCH_MAX`]. Their results, including errors for the
+    /// rejected calls, go to `inbox` with tags starting at `first_tag`.
     pub(super) fn enter_all(
         &self,
         inbox: &Arc<Inbox>,
@@ -283,7 +283,7 @@ impl Pending {
         })
     }
 
-    /// Fails a batch that was entered but could not be queued.
+    /// Fails a batch that was registered but could not be queued.
     pub(super) fn fail_unsent(&self, first_id: u64) {
         let waiting = self.table.lock().remove(first_id);
         if let Some(waiting) = waiting {
@@ -291,12 +291,12 @@ impl Pending {
         }
     }
 
-    /// Forgets a call with the rest of its batch, if they still wait.
+    /// Cancels a call and the rest of its batch, if still pending.
     pub(super) fn cancel(&self, id: u64) {
         self.table.lock().remove(id);
     }
 
-    /// Hands each reply to its caller. A caller that left is not missed.
+    /// Delivers each reply to its caller. Replies to cancelled calls are discarded.
     pub(super) fn deliver(&self, mut replies: impl Iterator<Item = Reply>) {
         let mut table = self.table.lock();
         let mut next = replies.next();
@@ -313,7 +313,7 @@ impl Pending {
         !std::mem::replace(&mut table.open, true)
     }
 
-    /// Takes no further calls; those that wait still get their answers.
+    /// Rejects new calls. Pending calls still receive their responses.
     pub(super) fn drain(&self) {
         let mut table = self.table.lock();
         table.judged = true;
@@ -352,7 +352,7 @@ impl Pending {
         self.table.lock().judged
     }
 
-    /// Leaves out calls whose callers have left, and writes into the others how long theirs still wait.
+    /// Removes cancelled calls, and sets the remaining time of the others.
     pub(super) fn review(&self, calls: &mut VecDeque<CallItem>) {
         let now = Instant::now();
         let table = self.table.lock();
@@ -378,10 +378,10 @@ impl Pending {
     }
 }
 
-/// Taken off the time a node is given, so that its word on the deadline arrives before the caller's own.
+/// Subtracted from the node's deadline, so that its timeout response arrives before the caller times out.
 const HOP_MARGIN: Duration = Duration::from_millis(20);
 
-/// The time that a node is given, in milliseconds. Never 0, which would mean the node's own bound.
+/// The deadline to send to the node, in milliseconds. Never 0, which would select the node's own limit.
 fn time_left(until: Instant, now: Instant) -> u32 {
     let left = until
         .saturating_duration_since(now)

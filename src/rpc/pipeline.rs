@@ -1,8 +1,7 @@
-//! The calling end of a pipeline: one long-lived stream to one node, shared by every caller.
+//! The client side of a pipeline: a long-lived stream to one node, shared by all callers.
 //!
-//! A keeper task holds the stream, pings it, and says whether the node is *reachable*: not after a
-//! refused or reset connection, nor while a ping goes unanswered for `ping_timeout`. It keeps trying,
-//! so that a node which comes back is used again.
+//! A background task maintains and pings the stream. The node is *unreachable* after a refused or reset connection, and
+//! while a ping is outstanding for longer than `ping_timeout`. The task reconnects until the node recovers.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -37,8 +36,8 @@ pub struct Pipeline {
 }
 
 impl Pipeline {
-    /// Starts the keeper, which connects in the background. Until it has, the node is unreachable. The node
-    /// refuses a pipeline that is meant for another `cluster`: the numbers in calls mean something else there.
+    /// Starts the connection task. The node counts as unreachable until it connects. A node rejects the pipeline if the
+    /// given cluster ID is not its own, because group IDs and epochs are cluster-specific.
     #[must_use]
     pub fn open(
         place: (Target, Arc<str>),
@@ -76,7 +75,7 @@ impl Pipeline {
         Self { shared }
     }
 
-    /// Whether the node answers, as far as the last pings show.
+    /// Whether the node is reachable, according to recent pings.
     #[must_use]
     pub fn is_reachable(&self) -> bool {
         self.shared.pending.is_open()
@@ -92,7 +91,7 @@ impl Pipeline {
         self.shared.refusal.lock().clone()
     }
 
-    /// What it has borrowed of the node. That is worth something only while the node is reachable.
+    /// The pipeline's per-key loans, which are valid only while the node is reachable.
     #[must_use]
     pub fn borrowing(&self) -> &Borrowing {
         &self.shared.borrowing
@@ -103,24 +102,24 @@ impl Pipeline {
         &self.shared.lessee
     }
 
-    /// There is news of the node: if it is not reachable, the next attempt to connect begins now.
+    /// Skips the reconnect backoff if the node is unreachable.
     pub fn hurry(&self) {
         if !self.is_reachable() {
             self.shared.hurry.notify_one();
         }
     }
 
-    /// Whether the first attempt to reach the node has ended, one way or the other.
+    /// Whether the first connection attempt has succeeded or failed.
     #[must_use]
     pub fn is_judged(&self) -> bool {
         self.shared.pending.is_judged()
     }
 
-    /// Sends a call, with the caller's span if it is traced, and waits for its answer; `call.id` is chosen here.
+    /// Sends a call with its deadline and optional trace context, and waits for the response. Assigns `call.id`.
     ///
-    /// The node is given the time `until` then that is left when the call goes, but this does not end by itself:
-    /// wrap it in the caller's deadline. Cancel-safe: a dropped call is forgotten, its answer ignored; it does
-    /// not go if it still waits, and otherwise the node may still carry it out.
+    /// The node receives the time remaining when the call is sent, but this future has no timeout: the caller must
+    /// enforce the deadline. Cancel-safe: a queued call is not sent. A call that was already sent may still be
+    /// executed, and its response is discarded.
     ///
     /// # Errors
     /// [`CallError`].
@@ -133,7 +132,8 @@ impl Pipeline {
         self.begin(call, key, asked)?.await
     }
 
-    /// The same without the wait: what is begun before anybody waits goes in one message.
+    /// Like [`call`](Self::call), but queues the call immediately. Calls queued before the task yields can share a
+    /// message.
     ///
     /// # Errors
     /// [`CallError`]: nothing was sent.
@@ -214,7 +214,7 @@ pub(crate) struct Batch {
 }
 
 impl Batch {
-    /// That of the calls' pipeline.
+    /// The near-cache state of the batch's pipeline.
     pub(crate) fn lessee(&self) -> &Lessee {
         &self.shared.lessee
     }
@@ -229,7 +229,7 @@ impl Batch {
         }
     }
 
-    /// Notes that every call has had its result, so that there is nothing to cancel.
+    /// Records that all calls have completed, so that there is nothing to cancel.
     pub(crate) fn complete(&mut self) {
         self.first_id = None;
     }
@@ -243,7 +243,7 @@ impl Drop for Batch {
     }
 }
 
-/// A call under way: resolves to its answer, or to [`CallError::Lost`].
+/// An in-flight call, which resolves to its response or to [`CallError::Lost`].
 pub struct Begun<'a> {
     ticket: Ticket<'a>,
     /// When it began, if it is timed.

@@ -1,7 +1,7 @@
-//! Asks a node to test its route to the origin right away.
+//! Requests an immediate origin connectivity check from a node.
 //!
 //! The request is a topology watch with a header. A node of an older release ignores the header, and its first message
-//! reports what its last logins showed.
+//! reports the result of its most recent logins.
 
 use std::time::Duration;
 

@@ -10,7 +10,7 @@ use super::proto::{Answer, Via};
 /// The value of [`Answer::detail`]. It is not a variant, because the released `Detail` enum is exhaustive.
 const DETAIL_REPLICA: i32 = 5;
 
-/// The header of a pipeline's opening.
+/// The request header that declares support for the mark.
 const ACCEPT_HEADER: &str = "gcache-marks-replica-reads";
 
 /// The metadata of a unary response. `NOT_FOUND` has no message that could carry the mark.
@@ -22,14 +22,14 @@ pub(crate) const NAME: &str = "replica";
 /// The error for a caller that must not receive such a read.
 pub(crate) const REFUSED: &str = "the database primary is unreachable, and this request does not allow a stale read from a replica";
 
-/// Marks an answer. A gRPC client that does not know the detail still sees a stale value.
+/// Marks a response. A gRPC client that does not recognize the detail still sees a stale value.
 pub(crate) fn mark(answer: &mut Answer) {
     answer.detail = DETAIL_REPLICA;
     answer.set_via(Via::StaleIfError);
     answer.ttl_ms = -1;
 }
 
-/// Whether an answer has the [`mark`].
+/// Whether a response has the [`mark`].
 #[inline]
 pub(crate) fn is_marked(answer: &Answer) -> bool {
     answer.detail == DETAIL_REPLICA
@@ -47,7 +47,7 @@ pub(super) fn accept(headers: &mut MetadataMap) {
     headers.insert(ACCEPT_HEADER, MetadataValue::from_static("true"));
 }
 
-/// Whether the frontend has declared it.
+/// Whether the frontend supports the mark.
 pub(crate) fn is_accepted(headers: &MetadataMap) -> bool {
     headers.contains_key(ACCEPT_HEADER)
 }

@@ -22,20 +22,20 @@ use crate::topology::view::View;
 /// How long a process waits for a seed. An unreachable seed delays a frontend's start by this much.
 const SEED_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The longest pause between two rounds; the shortest is half of it.
+/// Maximum interval between rounds; jitter shortens it by up to half.
 const INTERVAL: Duration = Duration::from_secs(4);
 
-/// The most unconfirmed seeds that one round queries. Each query costs the node a TLS handshake, there can be thousands
-/// of frontends, and under overload every seed is unconfirmed.
+/// Maximum unconfirmed seeds queried per round. Each query costs the node a TLS handshake, there can be thousands of
+/// frontends, and under overload every seed is unconfirmed.
 const UNCONFIRMED_MAX: usize = 3;
 
 /// One in this many rounds also queries a confirmed seed.
 const CONFIRMED_EVERY: usize = 2;
 
-/// What a process knows at the start of a round.
+/// The inputs of one polling round.
 pub(crate) struct Round {
     pub(crate) seeds: Vec<Target>,
-    /// The cluster that the process belongs to or follows.
+    /// The cluster that the process belongs to or watches.
     pub(crate) own: Option<ClusterId>,
     pub(crate) view: Arc<View>,
 }

@@ -1,6 +1,6 @@
-//! The gRPC server of a node: the cache service, standard health and reflection, and every limit.
+//! A node's gRPC server: its services, health checks, reflection and limits.
 //!
-//! Connections are accepted in one place, and each is served whole by one core at a time.
+//! One task accepts all connections. Each connection is served by one core at a time.
 
 pub(super) mod connection;
 
@@ -41,25 +41,25 @@ use crate::net::{
 };
 use crate::security::{Port, Security};
 
-/// Streams and calls open at once on one connection. A frontend needs two.
+/// Maximum concurrent streams per connection. A frontend needs two.
 const MAX_STREAMS: u32 = 256;
 /// A lease request is a few numbers and at most 8 KiB of hashes.
 const MAX_LEASE_REQUEST_BYTES: usize = 64 << 10;
 const KEEPALIVE_EVERY: Duration = Duration::from_secs(20);
 const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The bounds of a node's gRPC port.
+/// Limits of a node's gRPC port.
 #[derive(Clone, Copy, Debug)]
 pub struct Limits {
     /// Connections of frontends and other clients; further ones are refused. Nodes and operators have a reserve beyond it.
     pub max_connections: usize,
-    /// Bytes in one message, either way.
+    /// Maximum message size in either direction.
     pub max_message_bytes: usize,
-    /// A unary call's time; a pipeline has none.
+    /// Timeout for a unary call. Pipelines have none.
     pub call_timeout: Duration,
 }
 
-/// Says whether the cache serves, under its own name and as the server as a whole, which has none.
+/// Sets the health status of the cache service and of the whole server (the empty service name).
 async fn set<C: Cache>(health: &HealthReporter, is_serving: bool) {
     let status = match is_serving {
         true => ServingStatus::Serving,
@@ -70,7 +70,7 @@ async fn set<C: Cache>(health: &HealthReporter, is_serving: bool) {
     }
 }
 
-/// Lets the health service say whether the cache serves, for ever.
+/// Mirrors `serving` to the health service until dropped.
 async fn show<C: Cache>(health: HealthReporter, mut serving: watch::Receiver<bool>) {
     loop {
         let is_serving = *serving.borrow_and_update();
@@ -81,14 +81,14 @@ async fn show<C: Cache>(health: HealthReporter, mut serving: watch::Receiver<boo
     }
 }
 
-/// Why the port as a whole cannot be served.
+/// A fatal server error.
 type Failed = Box<dyn std::error::Error + Send + Sync>;
 
-/// The services of the port beside the cache, which all cores share.
+/// The services other than the cache, shared by all cores.
 #[derive(Clone)]
 pub(crate) struct Optional<K> {
     control: Option<K>,
-    /// Those that only gcache's own processes call.
+    /// Services that only gcache's own processes call.
     internal: Routes,
 }
 
@@ -105,7 +105,7 @@ impl<K> Optional<K> {
     }
 }
 
-/// What one core answers with.
+/// The services of one core.
 struct Services<C, K> {
     cache: C,
     optional: Optional<K>,
@@ -190,12 +190,11 @@ fn capacity(max_connections: usize) -> Capacity {
     capacity
 }
 
-/// Serves what `cache` makes for each core, and `control` if the node has one, on `listener` until `stop` resolves, then
-/// until its calls have ended. Both look at their callers themselves. Health says that the cache serves as long as
-/// `serving` does.
+/// Serves a per-core cache service and the optional `control` service until `stop` resolves, then drains open calls.
+/// The services authorize their own callers. The health status mirrors `serving`.
 ///
 /// # Errors
-/// If the transport fails as a whole; a broken connection is not that.
+/// The server as a whole fails. Errors on individual connections are not returned.
 pub async fn serve<C: Cache, K: Control + Clone>(
     port: (TcpListener, Cores),
     cache: impl Fn(&Core) -> C,
@@ -233,7 +232,7 @@ pub(crate) async fn serve_with<C: Cache, K: Control + Clone>(
             counting: counting.clone(),
             limits,
         };
-        // Each has a place among the connections, so that there is always room.
+        // Sized for the connection limit, so the channel is never full.
         let (door, passed) = mpsc::channel(capacity.total);
         let accepted = ReceiverStream::new(passed).map(Passing::arrive);
         let admission = Arc::clone(&admission);
@@ -261,7 +260,7 @@ pub(crate) async fn serve_with<C: Cache, K: Control + Clone>(
             // Inactive cores count too. A connection keeps this core's services wherever it moves, and connections on
             // different threads should not share them.
             let core = cores.freest();
-            // One that is broken already is nobody's loss.
+            // Ignore connections that have already failed.
             if let Ok(passing) = accepted.and_then(|accepted| accepted.pass(core)) {
                 let _ended = doors[core.number()].try_send(passing);
             }
@@ -273,7 +272,7 @@ pub(crate) async fn serve_with<C: Cache, K: Control + Clone>(
         () = show::<C>(health.clone(), serving) => {}
         Some(ended) = servers.join_next() => return Ok(ended?),
     }
-    // A watcher of the health service learns it before the connections end.
+    // Notify health watchers before the connections close.
     set::<C>(&health, false).await;
     drop(accepted);
     end.cancel();

@@ -1,4 +1,4 @@
-//! The bounds of a pipeline, as its section of the configuration has them.
+//! Pipeline settings, derived from the `[pipeline]` configuration section.
 
 use std::time::Duration;
 
@@ -7,26 +7,26 @@ use super::outbox::BatchLimits;
 use crate::config;
 use crate::overload::shares::Bounds;
 
-/// The bounds of a pipeline; each but the last is a key of `[pipeline]`.
+/// Pipeline limits and timeouts. All fields except `borrows` come from `[pipeline]`.
 #[derive(Clone, Debug)]
 pub struct Settings {
-    /// How often a ping is sent to a node that owes an answer.
+    /// Interval between pings while calls are pending.
     pub ping_interval: Duration,
     /// How long the node may stay silent before it counts as unreachable.
     pub ping_timeout: Duration,
-    /// For the connection, and again for the stream's first answer.
+    /// Timeout for connecting, and again for the stream's response headers.
     pub connect_timeout: Duration,
-    /// The first pause after a lost connection; doubled each time, with jitter.
+    /// Initial reconnect backoff; doubled after each attempt, with jitter.
     pub reconnect_min: Duration,
-    /// The longest pause.
+    /// Maximum reconnect backoff.
     pub reconnect_max: Duration,
-    /// Calls that may wait for answers.
+    /// Maximum calls awaiting a response.
     pub max_in_flight: Bounds,
-    /// Calls in one message.
+    /// Maximum calls per message.
     pub max_batch: usize,
-    /// Bytes in one message, either way.
+    /// Maximum message size in either direction.
     pub max_message_bytes: usize,
-    /// What it may borrow of its node: nothing unless the caller says so.
+    /// Settings for per-key loans, which are disabled by default.
     pub borrows: Terms,
 }
 
@@ -56,8 +56,7 @@ impl From<&config::Pipeline> for Bounds {
 }
 
 impl Settings {
-    /// Returns what goes into one message: far less than its limit, so that one large value cannot make the
-    /// small ones behind it wait for megabytes.
+    /// Returns the batch limits. They are far below the maximum message size, to limit head-of-line blocking.
     #[must_use]
     pub fn batch(&self) -> BatchLimits {
         const SOFT_BYTES: usize = 256 << 10;

@@ -1,11 +1,11 @@
-//! What a process shows of its pipelines to one peer, together: each of its cores has one.
+//! Per-peer gauges, aggregated over a process's pipelines to that peer (one per core).
 
 use std::sync::Arc;
 
 use metrics::Gauge;
 use parking_lot::Mutex;
 
-/// The gauges of one peer. Clones are the same.
+/// The gauges of one peer. Clones share them.
 #[derive(Clone)]
 pub(super) struct Shown(Arc<Peer>);
 
@@ -15,7 +15,7 @@ struct Peer {
     pipelines: Mutex<Vec<State>>,
 }
 
-/// What one pipeline adds.
+/// One pipeline's contribution to the gauges.
 #[derive(Clone, Copy, Default)]
 struct State {
     is_reachable: bool,
@@ -23,7 +23,7 @@ struct State {
     in_flight: usize,
 }
 
-/// One pipeline's part.
+/// A pipeline's handle for updating its contribution.
 pub(super) struct Part {
     peer: Arc<Peer>,
     place: usize,
@@ -38,7 +38,7 @@ impl Shown {
         }))
     }
 
-    /// The part of a pipeline that is opened now.
+    /// Registers a new pipeline.
     pub(super) fn part(&self) -> Part {
         let mut pipelines = self.0.pipelines.lock();
         pipelines.push(State::default());
@@ -50,8 +50,8 @@ impl Shown {
 }
 
 impl Part {
-    /// Whether the peer is reachable by this pipeline. It is shown as reachable while it is so by all; true if that has
-    /// changed.
+    /// Records whether this pipeline reaches the peer. The peer counts as reachable only if all pipelines do. Returns
+    /// whether that aggregate changed.
     pub(super) fn reaches(&self, is_reachable: bool) -> bool {
         self.change(|own| own.is_reachable = is_reachable)
     }
@@ -64,7 +64,7 @@ impl Part {
         is_first
     }
 
-    /// How many calls wait for the peer here.
+    /// Records this pipeline's number of in-flight calls.
     pub(super) fn waits(&self, in_flight: usize) {
         self.change(|own| own.in_flight = in_flight);
     }

@@ -1,11 +1,11 @@
-//! Errors and the wire's status numbers: the only place where one becomes the other.
+//! The mapping between errors, pipeline statuses and gRPC statuses.
 
 use tonic::Code;
 
 use super::proto::{Answer, Status};
 use crate::cache::LoadErrorKind;
 
-/// The wire's number for a failed load.
+/// The pipeline status for a failed load.
 #[must_use]
 pub fn of_load(kind: LoadErrorKind) -> Status {
     match kind {
@@ -20,7 +20,7 @@ pub fn of_load(kind: LoadErrorKind) -> Status {
     }
 }
 
-/// Returns what a unary caller gets for an answer that is not a value; none for one that is.
+/// Converts a response to the gRPC error for a unary call; `None` on success.
 #[must_use]
 pub fn to_grpc(answer: &Answer) -> Option<tonic::Status> {
     let code = match answer.status() {

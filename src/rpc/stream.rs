@@ -1,4 +1,4 @@
-//! Keeps one pipeline's stream: connects, pings, delivers answers, and judges reachability.
+//! A pipeline's connection task: opens, monitors and replaces its stream.
 
 mod listener;
 
@@ -39,14 +39,14 @@ use crate::metrics::{Histogram, Registry};
 use crate::net::{Expiry, chain, jittered};
 use crate::shutdown::Shutdown;
 
-/// What the pipelines to one peer count. The label `peer` is the member's name.
+/// Metrics of the pipelines to one peer. The `peer` label is the member's name.
 #[derive(Clone)]
 pub struct Metrics {
     pub(super) shown: Shown,
     pub(super) connects: Counter,
     pub(super) sent: Sent,
     pub(super) received_bytes: Counter,
-    /// From a call to its answer.
+    /// Call latency.
     pub(super) calls: Histogram,
     pings: Histogram,
     closed: Counter,
@@ -54,7 +54,7 @@ pub struct Metrics {
 }
 
 impl Metrics {
-    /// Registers the pipelines to `peer`, which is in this process's zone or in another.
+    /// Registers the metrics for `peer`, labeled by whether it is in this process's zone.
     #[must_use]
     pub fn register(registry: &Registry, peer: &str, is_near: bool) -> Self {
         let labels = &[("peer", peer)];
@@ -82,26 +82,26 @@ impl Metrics {
     }
 }
 
-/// What the callers of a pipeline and the task that keeps its stream share.
+/// State shared by a pipeline's callers and its connection task.
 pub(super) struct Shared {
     pub(super) target: Target,
-    /// The id of the cluster whose topology the calls go by.
+    /// The ID of the cluster whose topology the calls refer to.
     pub(super) cluster: Arc<str>,
     pub(super) settings: Settings,
     pub(super) pending: Arc<Pending>,
     /// The per-key loans of a node without stream leases.
     pub(super) borrowing: Borrowing,
     pub(super) lessee: Lessee,
-    /// Where calls go; replaced with every stream.
+    /// The send queue of the current stream.
     pub(super) outbox: Mutex<Option<Outbox<PipelineRequest>>>,
     /// The node's reason, while it refuses this pipeline.
     pub(super) refusal: Mutex<Option<Arc<str>>>,
     /// The node times out, as opposed to refusing or closing connections.
     pub(super) is_silent: AtomicBool,
     pub(super) metrics: Metrics,
-    /// Its part of what is shown of the peer.
+    /// This pipeline's contribution to the peer's gauges.
     pub(super) part: Part,
-    /// The node may be back: the pause before the next attempt is over.
+    /// Interrupts the reconnect backoff.
     pub(super) hurry: Notify,
 }
 
@@ -121,7 +121,7 @@ impl Ended {
     }
 }
 
-/// Runs until shutdown: a stream, a pause, a stream.
+/// Keeps a stream open until shutdown, reconnecting with exponential backoff.
 pub(super) async fn keep(shared: Arc<Shared>, shutdown: Shutdown) {
     let mut pause = shared.settings.reconnect_min;
     loop {
@@ -129,7 +129,7 @@ pub(super) async fn keep(shared: Arc<Shared>, shutdown: Shutdown) {
             ended = converse(&shared, &shutdown) => ended,
             () = when_woken(shutdown.begun()) => Ended::unopened("shutdown"),
         };
-        // Ends our direction of the stream. Dropping it would not: hyper holds on to what it sends.
+        // Half-close the stream explicitly. Dropping the outbox would not, because hyper owns the request body.
         if let Some(outbox) = shared.outbox.lock().take() {
             outbox.close();
         }
@@ -139,7 +139,7 @@ pub(super) async fn keep(shared: Arc<Shared>, shutdown: Shutdown) {
         }
         fail(&shared, &ended.reason, &shared.metrics.closed);
         tracing::debug!(peer = %shared.target, reason = %ended.reason, "pipeline ended");
-        // A stream that lasted earns a fresh start.
+        // Reset the backoff after a long-lived stream.
         if ended.lasted > shared.settings.reconnect_max {
             pause = shared.settings.reconnect_min;
         }
@@ -165,14 +165,14 @@ fn open(shared: &Shared) {
         return;
     }
     shared.is_silent.store(false, Ordering::Relaxed);
-    // Said once for all pipelines to the node.
+    // Log once for all pipelines to the node.
     if shared.part.reaches(true) {
         tracing::info!(peer = %shared.target, "node reachable");
     }
 }
 
-/// Fails every call that waits, and counts them, and gives back what the node has lent: it may recall that in vain from now
-/// on. True if the node was reachable by all pipelines.
+/// Fails and counts all pending calls, and drops the node's near-cache entries, since recalls can no longer arrive.
+/// Returns true if all pipelines could reach the node before.
 fn close(shared: &Shared, failed: &Counter) -> bool {
     let was_reachable = shared.part.reaches(false);
     shared.part.waits(0);
@@ -189,13 +189,13 @@ fn fail(shared: &Shared, reason: &str, failed: &Counter) {
     }
 }
 
-/// How long the node may take to answer what it was sent on a stream that was replaced.
+/// Time for a replaced stream to deliver its outstanding responses.
 const REPLACED_PATIENCE: Duration = Duration::from_secs(60);
 
-/// Streams to one node, from connecting to the end of the last; says why it ended.
+/// Connects to the node and runs successive streams until one fails. Returns the reason.
 ///
-/// A stream is replaced before its certificates end, and after its lease stream has failed: calls go on the next one, and
-/// what was sent on the old one is answered there. Calls that are lost with the old one are left to their deadlines.
+/// A stream is replaced before its certificates expire, and after its lease stream fails. New calls use the
+/// replacement, while pending calls complete on the old stream. Calls lost with the old stream time out.
 async fn converse(shared: &Shared, shutdown: &Shutdown) -> Ended {
     let mut current = match begin(shared, false).await {
         Ok(stream) => stream,
@@ -257,15 +257,15 @@ async fn when_woken<T>(future: impl Future<Output = T>) -> T {
 /// Runs the lease stream until this is dropped, and notifies `failed` if it fails.
 async fn keep_lease(shared: &Shared, session: Session<'_>, failed: &Notify) -> Infallible {
     let status = session.run().await;
-    // Usually the pipeline stream is ending too, and its last answers arrive meanwhile.
+    // Usually the pipeline stream is ending too, and its last responses arrive meanwhile.
     tokio::time::sleep(jittered(shared.settings.reconnect_max)).await;
     tracing::debug!(peer = %shared.target, %status, "near-cache lease stream failed");
     failed.notify_one();
     std::future::pending().await
 }
 
-/// Opens the stream that takes the place of one to a node whose certificate ends at `until`, once that is due or its
-/// lease stream has failed.
+/// Opens a replacement stream when certificate renewal is due or the lease stream has failed. `until` is the expiry
+/// time of the node's certificate.
 async fn next(shared: &Shared, until: Option<SystemTime>, lease_failed: &Notify) -> Stream {
     let expiry = Expiry::new(&shared.target.from.security, until);
     tokio::select! {
@@ -283,7 +283,7 @@ async fn next(shared: &Shared, until: Option<SystemTime>, lease_failed: &Notify)
     }
 }
 
-/// Opens a stream within its time. Calls go there from now on.
+/// Opens a stream and directs new calls to it.
 async fn begin(shared: &Shared, is_replacement: bool) -> Result<Stream, String> {
     let (unused, inbound) = start(shared, is_replacement).await?;
     let outbox = unused.take();
@@ -292,7 +292,7 @@ async fn begin(shared: &Shared, is_replacement: bool) -> Result<Stream, String> 
     Ok((outbox, inbound))
 }
 
-/// The outbox of a stream that nothing was sent on yet. Dropped, it ends the stream: hyper holds on to what it sends.
+/// The outbox of a stream that is not in use yet. Closes the stream on drop, because hyper owns the request body.
 struct Unused(Option<Outbox<PipelineRequest>>);
 
 impl Unused {
@@ -317,15 +317,15 @@ struct Inbound {
     lease: Option<Ticket>,
 }
 
-/// A stream before calls go there.
+/// An open stream that carries no calls yet.
 type Opened = (Unused, Inbound);
 
 type Stream = (Outbox<PipelineRequest>, Inbound);
 
-/// How often a stream is opened anew because the node serves others on the same core.
+/// Maximum reconnections to reach a less loaded core of the node.
 const MOVES_MAX: usize = 2;
 
-/// Opens a stream, to a core of the node that has room for it. One on a crowded core is better than none.
+/// Opens a stream, preferably on one of the node's least loaded cores.
 async fn start(shared: &Shared, is_replacement: bool) -> Result<Opened, String> {
     let wait = shared.settings.connect_timeout;
     let one = async |is_replacement: bool| {
@@ -348,8 +348,8 @@ async fn start(shared: &Shared, is_replacement: bool) -> Result<Opened, String> 
     Ok(stream)
 }
 
-/// Connects and opens the stream; it is open once the node's headers are here, which only a node
-/// that runs can send: a frozen one still accepts connections. Says whether it had better be on another core.
+/// Connects and waits for the response headers, since a frozen node still accepts TCP connections. Also returns whether
+/// the node has a less loaded core.
 async fn start_one(shared: &Shared, is_replacement: bool) -> Result<(Opened, bool), String> {
     let settings = &shared.settings;
     let life = Life::default();

@@ -1,4 +1,4 @@
-//! Messages of a transfer: entries and what was taken back, with their bytes side by side in one buffer.
+//! The wire format of transfers: entries and invalidations, with their keys and values packed into one buffer.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
@@ -8,21 +8,21 @@ use crate::cache::{Entry, EntryParts, History, Item, Kind, Usage, Verb, Void};
 use crate::hash::{KeyHash, MAX_KEY_BYTES, PARTITIONS};
 use crate::ids::{Generation, GroupId, Millis, Partition, Tenure};
 
-/// What a record adds to a message beside its key and value.
+/// Approximate size of a record, excluding its key and value.
 const RECORD_BYTES: usize = 48;
 
-/// One item as it came.
+/// A received item.
 #[derive(Clone, Debug)]
 pub enum Came {
-    /// An entry, and its age when it was sent, in milliseconds.
+    /// A cache entry.
     Entry(CameEntry),
-    /// What was taken back.
+    /// An invalidation.
     Void(Void),
-    /// Copies are kept of these partitions, with this stamp.
+    /// An announcement that these partitions are replicated with this stamp.
     Keep(Vec<Partition>, Tenure),
 }
 
-/// An entry as it came.
+/// A received entry.
 #[derive(Clone, Debug)]
 pub struct CameEntry {
     record: HandOverItem,
@@ -31,7 +31,7 @@ pub struct CameEntry {
 }
 
 impl CameEntry {
-    /// How it was used where it comes from.
+    /// The entry's access statistics on the sender.
     #[must_use]
     pub fn usage(&self) -> Usage {
         Usage {
@@ -46,7 +46,7 @@ impl CameEntry {
         KeyHash::of(GroupId(self.record.group), &self.key).partition()
     }
 
-    /// Returns what it is made of for a member that received it at `now` and keeps it under `tenure`.
+    /// Returns the fields for storing the entry under `tenure`, given that it was received at `now`.
     ///
     /// The entry keeps its remaining TTL and stale windows at any `now`. It also keeps its age if `now` is at least
     /// that age, which a node's clock ensures for every live entry.
@@ -86,7 +86,7 @@ impl CameEntry {
     }
 }
 
-/// Roughly how long an item is in a message.
+/// The approximate encoded size of an item.
 #[must_use]
 pub fn weight(item: &Item) -> usize {
     RECORD_BYTES
@@ -146,7 +146,7 @@ pub fn batch(items: &[Item], mark: u64, is_warm: bool, now: Millis) -> HandOverB
     }
 }
 
-/// Returns what the old owner has for a key, as the answer to question `id`.
+/// Encodes the previous owner's response to lookup `id`.
 #[must_use]
 pub fn found(id: u64, entry: Option<&Entry>, now: Millis) -> HandOverFound {
     let bytes = entry.map(|entry| [entry.key(), entry.value()].concat());
@@ -157,7 +157,7 @@ pub fn found(id: u64, entry: Option<&Entry>, now: Millis) -> HandOverFound {
     }
 }
 
-/// The entry in an answer, if there is one and it adds up.
+/// Decodes the entry in a lookup response; `None` if it is absent or malformed.
 #[must_use]
 pub fn came(found: HandOverFound) -> Option<CameEntry> {
     let item = found.item?;
@@ -168,7 +168,7 @@ pub fn came(found: HandOverFound) -> Option<CameEntry> {
     }
 }
 
-/// The items of a batch; none if they do not add up, or one has a longer key than any may have.
+/// Decodes the items of a batch; `None` if the lengths are inconsistent or a key is too long.
 pub fn items(records: Vec<HandOverItem>, bytes: Bytes) -> Option<impl Iterator<Item = Came>> {
     let len = |item: &HandOverItem| item.key_bytes as usize + item.value_bytes as usize;
     let is_key = |item: &HandOverItem| {
@@ -200,7 +200,7 @@ pub fn items(records: Vec<HandOverItem>, bytes: Bytes) -> Option<impl Iterator<I
     }))
 }
 
-/// Returns what a record says of copies; a number that is no partition's is left out.
+/// Decodes a replication announcement, ignoring invalid partition numbers.
 fn kept(mut bytes: &[u8]) -> Came {
     let stamp = bytes.try_get_u64_le().unwrap_or_default();
     let mut partitions = Vec::with_capacity(bytes.len() / size_of::<u16>());

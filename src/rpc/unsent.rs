@@ -1,7 +1,7 @@
-//! How many bytes of answers wait on a node for frontends to read them.
+//! A node's memory budget for responses that frontends have not read yet.
 //!
-//! One bound holds for all pipelines together, and each may have as much waiting as is free: so one slow frontend gets
-//! half of it, two a third each, and there is always room for the next (Choudhury and Hahne, *Dynamic Queue Length
+//! All pipelines share one limit, and each may queue as many bytes as remain free. One slow frontend thus gets half of
+//! the budget, two get a third each, and some always remains for another (Choudhury and Hahne, *Dynamic Queue Length
 //! Thresholds for Shared-Memory Packet Switches*, IEEE/ACM Transactions on Networking, 1998).
 
 use std::pin::pin;
@@ -13,26 +13,26 @@ use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep};
 
-/// What any pipeline may have waiting, however little is free.
+/// Bytes that a pipeline may queue even if the budget is exhausted.
 const ALWAYS: usize = 256 << 10;
 
-/// The answers of one node that wait. Cheap to clone.
+/// Accounts for a node's unsent responses. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct Unsent(Arc<Shared>);
 
 #[derive(Debug)]
 struct Shared {
     max: usize,
-    /// Bytes that wait in pipelines.
+    /// Bytes queued in pipelines.
     queued: AtomicUsize,
-    /// Bytes of loaded values that wait for room in theirs.
+    /// Bytes of loaded values that are blocked on a full pipeline.
     held: AtomicUsize,
-    /// Less is held than may be.
+    /// Notified when `held` falls below its limit.
     relief: Notify,
 }
 
 impl Unsent {
-    /// Nothing waits, and `max` bytes may; half as many again of what is loaded meanwhile.
+    /// Creates a budget of `max` queued bytes, plus half as much for loaded values that are blocked on a full queue.
     #[must_use]
     pub fn new(max: usize) -> Self {
         Self(Arc::new(Shared {
@@ -43,29 +43,29 @@ impl Unsent {
         }))
     }
 
-    /// Returns how many bytes wait.
+    /// Returns the total unsent bytes.
     #[must_use]
     pub fn bytes(&self) -> usize {
         self.0.queued.load(Ordering::Relaxed) + self.0.held.load(Ordering::Relaxed)
     }
 
-    /// Returns how many bytes one pipeline may have waiting at this moment.
+    /// Returns the current queue limit of one pipeline, in bytes.
     pub(super) fn allowance(&self) -> usize {
         let queued = self.0.queued.load(Ordering::Relaxed);
         self.0.max.saturating_sub(queued).max(ALWAYS)
     }
 
-    /// So many bytes wait in a pipeline from now on.
+    /// Accounts for bytes added to a pipeline's queue.
     pub(super) fn add(&self, bytes: usize) {
         self.0.queued.fetch_add(bytes, Ordering::Relaxed);
     }
 
-    /// So many bytes do not wait in a pipeline any more.
+    /// Accounts for bytes removed from a pipeline's queue.
     pub(super) fn remove(&self, bytes: usize) {
         self.0.queued.fetch_sub(bytes, Ordering::Relaxed);
     }
 
-    /// Counts a loaded value that waits for room, until it is dropped.
+    /// Accounts for a blocked value until the guard is dropped.
     pub(super) fn hold(&self, bytes: usize) -> Held<'_> {
         self.0.held.fetch_add(bytes, Ordering::Relaxed);
         Held(self, bytes)
@@ -75,12 +75,11 @@ impl Unsent {
         self.0.held.load(Ordering::Acquire) >= self.0.max / 2
     }
 
-    /// Does a load for `limit` at most, but nothing of it while too many loaded values wait for room: it stands still until
-    /// frontends have read some, and that time does not count. What frontends have left unread otherwise is no reason
-    /// to stand still. As cancel-safe as `load`.
+    /// Runs `load` with a timeout and backpressure. While too many loaded values are blocked, both the load and its
+    /// timeout are paused. Bytes already queued in pipelines do not pause it. Cancel-safe if `load` is.
     ///
     /// # Errors
-    /// The time is over.
+    /// The load has run for longer than `limit`.
     pub async fn paced<T>(
         &self,
         limit: Duration,
@@ -92,7 +91,7 @@ impl Unsent {
         std::future::poll_fn(|cx| {
             while self.is_full() {
                 paused.get_or_insert_with(Instant::now);
-                // It was there before the look at the bytes, so that no news is missed.
+                // The future was created before the check, so no notification is missed.
                 if relief.as_mut().poll(cx).is_pending() {
                     return Poll::Pending;
                 }
@@ -115,7 +114,7 @@ impl Unsent {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TimedOut;
 
-/// Bytes of a loaded value that waits for room.
+/// Accounts for a loaded value that is blocked on a full pipeline.
 pub(super) struct Held<'a>(&'a Unsent, usize);
 
 impl Drop for Held<'_> {

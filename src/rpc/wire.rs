@@ -1,7 +1,7 @@
-//! Pipeline messages: many calls or answers with their bytes side by side in one buffer.
+//! Pipeline messages: batches of calls or responses, with their keys or values packed into one buffer.
 //!
-//! Keys and values travel outside their records, so that a receiver slices them out of the frame
-//! without copying. Frontends and nodes send the same messages without building them first: see `body`.
+//! Keys and values are stored outside their records, so that a receiver can slice them from the frame without copying.
+//! `body` encodes the same format without building these messages.
 
 use bytes::{Bytes, BytesMut};
 use tokio::time::Instant;
@@ -12,10 +12,10 @@ use crate::cache::Entry;
 use crate::hash::KeyHash;
 use crate::ids::{GroupId, SpanContext};
 
-/// What a record adds to a message beside its key, value and text.
+/// Approximate size of a record, excluding its key, value and text.
 pub(super) const RECORD_BYTES: usize = 32;
 
-/// A longer value that goes alone is not copied into its message.
+/// A larger value is not copied if it is the only one in its message.
 const SHARED_FROM: usize = 1_024;
 
 /// A call and its key, waiting to be sent.
@@ -27,25 +27,25 @@ pub struct CallItem {
     pub key: Bytes,
     /// The caller's span, if the call is traced.
     pub trace: Option<SpanContext>,
-    /// Until when the caller waits.
+    /// The caller's deadline.
     pub until: Instant,
 }
 
-/// A call as it came, with its key and the caller's span.
+/// A received call, with its key and the caller's span.
 pub type Came = (Call, Bytes, Option<SpanContext>);
 
-/// An answer and its value, waiting to be sent.
+/// A response and its value, waiting to be sent.
 #[derive(Clone, Debug)]
 pub struct AnswerItem {
-    /// The record. Before it is sent, `value_bytes` is 0 unless only a part of the value goes: so many bytes, behind which
-    /// there are `rest_bytes` more.
+    /// The record. Before sending, `value_bytes` is 0 for a whole value. For a part, it is the part's length, and
+    /// `rest_bytes` is the length that follows.
     pub answer: Answer,
-    /// Where the value is, if the answer has one.
+    /// The entry that holds the value, if any.
     pub value: Option<Entry>,
 }
 
 impl AnswerItem {
-    /// The bytes that go with the answer.
+    /// The value, or the part of it that this item carries.
     #[inline]
     pub(super) fn bytes(&self) -> &[u8] {
         let value = self.value.as_ref().map_or(&[][..], Entry::value);
@@ -59,14 +59,14 @@ impl AnswerItem {
     }
 }
 
-/// What goes with it: a message of a single long value has that of the cache and no copy.
+/// Lets a message reference a large cached value without copying it.
 impl AsRef<[u8]> for AnswerItem {
     fn as_ref(&self) -> &[u8] {
         self.bytes()
     }
 }
 
-/// An answer and its value, as received.
+/// A received response and its value.
 #[derive(Clone, Debug)]
 pub struct Reply {
     /// The record.
@@ -75,7 +75,7 @@ pub struct Reply {
     pub value: Bytes,
 }
 
-/// A message whose records do not add up to its bytes.
+/// A message whose record lengths do not match its payload.
 #[derive(Debug, thiserror::Error)]
 #[error("malformed message: its records declare {claimed} bytes, but it contains {present}")]
 pub struct Malformed {
@@ -83,7 +83,7 @@ pub struct Malformed {
     present: usize,
 }
 
-/// The span of the call at this place of a message.
+/// Builds the trace record for the call at the given index of a message.
 pub(super) fn trace_of(place: usize, context: SpanContext) -> Trace {
     let [high, low] = context.trace;
     let span = context.span.map_or(0, Into::into);
@@ -153,7 +153,7 @@ impl Frame for PipelineReply {
             return None;
         }
         let rest = short(left - bytes);
-        // What is said of the value goes with its first part.
+        // The first part carries the response's fields.
         let behind = Answer {
             id: item.answer.id,
             value_bytes: rest,
@@ -221,7 +221,7 @@ pub(crate) fn check_keys(message: &PipelineRequest) -> Result<(), Malformed> {
     check(lengths.sum(), message.keys.len())
 }
 
-/// The hashes of the keys that a message asks for.
+/// The hashes of a message's keys.
 pub fn hashes(message: &PipelineRequest) -> impl Iterator<Item = KeyHash> {
     let mut keys = &message.keys[..];
     message.calls.iter().map_while(move |call| {
@@ -231,7 +231,7 @@ pub fn hashes(message: &PipelineRequest) -> impl Iterator<Item = KeyHash> {
     })
 }
 
-/// The answers of a message, each with its value.
+/// The responses in a message, each with its value.
 ///
 /// # Errors
 /// [`Malformed`]: nothing of the message is used.

@@ -1,4 +1,4 @@
-//! Connects admission control to the gRPC server: a socket that closes when it is refused, and its requests.
+//! Applies the connection limits to the gRPC server's sockets and requests.
 
 use std::io;
 use std::pin::Pin;
@@ -33,7 +33,7 @@ impl Limited {
     }
 }
 
-/// What the server attaches to each request of a connection.
+/// Connection information attached to each request.
 #[derive(Clone)]
 pub(in crate::rpc) struct Info {
     peer: Peer,
@@ -51,8 +51,8 @@ impl Connected for Limited {
     }
 }
 
-/// Records a request on its connection, and adds the extensions that authorization and admission read. Every request of a
-/// [`Limited`] connection must pass through here: a request without a [`Peer`] is treated as plaintext.
+/// Records a request on its connection, and adds the extensions for authorization and connection limits. Every request
+/// of a [`Limited`] connection must pass through here: a request without a [`Peer`] is treated as plaintext.
 pub(in crate::rpc) fn identify(request: &mut http::Request<Body>, info: &Info) {
     let Info { peer, connection } = info.clone();
     connection.called(request.uri().path());

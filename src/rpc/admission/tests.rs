@@ -1,4 +1,4 @@
-//! Which connections are admitted, and when the others are closed.
+//! Tests of the connection limits and the closing of rejected connections.
 
 use futures_util::future::join_all;
 use tokio::time::Instant;
@@ -72,7 +72,7 @@ async fn connections_without_access_to_the_reserve_count_after_the_grace_period(
         (Some("/gcache.v1.Cache/HandOver"), None),
         (Some("/gcache.changes.v1.Changes/Subscribe"), None),
         (Some("/grpc.health.v1.Health/Watch"), None),
-        // Lookups that were rejected before admission, and methods that nodes and operators do not need.
+        // Lookups rejected before the limit check, and methods that nodes and operators do not need.
         (Some("/gcache.v1.Cache/Get"), Some(true)),
         (Some("/gcache.v1.Cache/Pipeline"), Some(true)),
         (Some("/other.Service/Method"), Some(true)),

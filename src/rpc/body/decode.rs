@@ -10,7 +10,7 @@ use crate::rpc::codec::{PAYLOAD, RECORDS, records};
 use crate::rpc::proto::PipelineReply;
 use crate::rpc::wire::{self, Malformed, Reply};
 
-/// The capacity for answers that is kept between messages: the highest `pipeline.max_batch`, and one part.
+/// Response capacity retained between messages: the highest `pipeline.max_batch`, plus one part.
 const KEPT_ANSWERS: usize = 4_097;
 
 /// Why a stream cannot be read any further.
@@ -40,7 +40,7 @@ impl Received {
         self.values.remaining() + self.fields.answers.len() * wire::RECORD_BYTES
     }
 
-    /// Takes the answers, each with its value.
+    /// Drains the responses, each with its value.
     ///
     /// # Errors
     /// [`Malformed`]: nothing of the message is used.

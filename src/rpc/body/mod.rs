@@ -53,7 +53,7 @@ pub(crate) fn respond(
     response
 }
 
-/// Gives a response that [`respond`] has made its body. Other responses pass unchanged.
+/// Installs the body of a response created by [`respond`]. Other responses pass unchanged.
 pub(super) fn install(mut response: http::Response<Body>) -> http::Response<Body> {
     let replacement = response.extensions_mut().remove::<Replacement>();
     if let Some(body) = replacement.and_then(|replacement| replacement.0.lock().take()) {

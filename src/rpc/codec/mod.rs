@@ -1,5 +1,5 @@
-//! The encoding of the messages of `proto/cache.proto`: protobuf by prost, but for the records of a pipeline, of which a
-//! message has hundreds. Those go another way to the same bytes (`records`).
+//! The protobuf codec for `proto/cache.proto`. It uses prost, except for pipeline records: a message has hundreds of
+//! them, so `records` provides a faster, wire-compatible encoding.
 
 pub(super) mod records;
 
@@ -18,17 +18,17 @@ use super::proto::{
 };
 use super::wire::RECORD_BYTES;
 
-/// A message of the service, and how it becomes bytes.
+/// Serialization of a service message.
 pub trait Encoding: Message + Default + Send + 'static {
     /// Appends the message.
     fn write(self, buf: &mut EncodeBuf<'_>) {
         self.encode_raw(buf);
     }
 
-    /// The message that `bytes` are.
+    /// Decodes a message.
     ///
     /// # Errors
-    /// They are none.
+    /// `bytes` is not a valid message.
     fn read(bytes: Bytes) -> Result<Self, DecodeError> {
         Self::decode(bytes)
     }
@@ -49,9 +49,9 @@ pub(super) const RECORDS: u32 = 2;
 /// The numbers of the fields `PipelineRequest.keys` and `PipelineReply.values`.
 pub(super) const PAYLOAD: u32 = 3;
 
-/// Bytes that are copied by one call. A longer copy is one `rep movsb` in glibc, which takes five times as long on AMD's
-/// processors if its target lies some bytes behind its source within their pages (glibc bug 30994): the place of values
-/// that are behind a record or two.
+/// Maximum bytes per `memcpy`. glibc uses `rep movsb` for longer copies, which is five times slower on AMD CPUs if the
+/// destination's page offset is slightly above the source's (glibc bug 30994). That is the case for values that follow
+/// one or two records.
 const COPIED_AT_ONCE: usize = 2_048;
 
 impl Encoding for PipelineRequest {
@@ -68,7 +68,7 @@ impl Encoding for PipelineRequest {
 impl Encoding for PipelineReply {
     fn write(mut self, buf: &mut EncodeBuf<'_>) {
         let (answers, values) = (take(&mut self.answers), take(&mut self.values));
-        // At once: a buffer that grows is copied.
+        // Reserve once, because growing the buffer copies it.
         buf.reserve(answers.len() * RECORD_BYTES + values.len());
         records::write(RECORDS, &answers, buf);
         put_payload_header(values.len(), buf);
@@ -81,7 +81,7 @@ impl Encoding for PipelineReply {
     }
 }
 
-/// Appends what precedes `len` bytes of keys or values.
+/// Appends the field header for `len` bytes of keys or values.
 #[inline]
 pub(super) fn put_payload_header(len: usize, buf: &mut impl BufMut) {
     if len > 0 {
@@ -98,7 +98,7 @@ pub(super) fn put_bytes(bytes: &[u8], buf: &mut impl BufMut) {
     }
 }
 
-/// Reads a message whose records are in the list that `records` names.
+/// Decodes a message, using the fast path for the field that `records` selects.
 fn read_with<M: Message + Default, R: records::Record>(
     mut bytes: Bytes,
     records: impl Fn(&mut M) -> &mut Vec<R>,
@@ -115,7 +115,7 @@ fn read_with<M: Message + Default, R: records::Record>(
     Ok(message)
 }
 
-/// What the generated client and server write and read messages with.
+/// The codec of the generated client and server.
 pub struct Codec<T, U>(PhantomData<(T, U)>);
 
 impl<T, U> Default for Codec<T, U> {
@@ -157,7 +157,7 @@ impl<T: Encoding> Decoder for Half<T> {
     type Error = Status;
 
     fn decode(&mut self, buf: &mut DecodeBuf<'_>) -> Result<Option<T>, Status> {
-        // No copy: it becomes a part of what was received.
+        // Zero-copy: the message references the receive buffer.
         let message = T::read(buf.copy_to_bytes(buf.remaining()));
         message
             .map(Some)

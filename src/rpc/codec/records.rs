@@ -1,8 +1,7 @@
-//! Records that have hardly anything but small numbers, in protobuf's encoding.
+//! Fast protobuf encoding for records that consist mostly of small integers.
 //!
-//! prost reads and writes byte by byte through traits of buffers, which took 1,500 of the 4,700 instructions of a look-up.
-//! Here each field takes a few instructions. A record with text, or with fields that are unknown or out of order, is left
-//! to prost.
+//! prost reads and writes byte by byte through buffer traits, which costs 1,500 of a lookup's 4,700 instructions. Here
+//! each field takes a few instructions. Records with text, or with unknown or out-of-order fields, fall back to prost.
 
 use std::iter::successors;
 
@@ -12,12 +11,12 @@ use prost::encoding::message;
 
 use crate::rpc::proto::{Answer, Call};
 
-/// A message whose fields have numbers below 16 and are numbers, most of them.
+/// A message with field numbers below 16 and mostly integer fields.
 pub(in crate::rpc) trait Record: Message + Default {
-    /// Whether its text, if it has any, is empty.
+    /// Whether all string fields are empty.
     fn is_numbers(&self) -> bool;
 
-    /// Gives `put` its fields, each with its number, in their order. Inlined, so that each becomes a few instructions.
+    /// Calls `put` with each field's number and value, in order. Inlining reduces each call to a few instructions.
     fn each(&self, put: impl FnMut(u32, u64));
 
     /// Builds a record from the fields that `get` returns, in their order. Narrower types are truncated, as in protobuf.
@@ -113,24 +112,24 @@ fn unzigzag(number: u64) -> i64 {
     (number >> 1) as i64 ^ -((number & 1) as i64)
 }
 
-/// The type of fields that are numbers of seven bits a byte, the lowest first, the last byte below 128.
+/// The protobuf wire type of varints.
 const VARINT: u8 = 0;
 
-/// That of fields that begin with their length.
+/// The protobuf wire type of length-prefixed fields.
 const LENGTH_DELIMITED: u8 = 2;
 
-/// What stands before a field whose number is below 16.
+/// The one-byte tag of a field whose number is below 16.
 const fn key(field: u32, wire_type: u8) -> u8 {
     (field as u8) << 3 | wire_type
 }
 
-/// Room for any record and its prefix. A `u8` indexes it without a bounds check.
+/// A buffer that fits any record and its prefix. A `u8` indexes it without a bounds check.
 type Window = [u8; 256];
 
 /// Records are gathered on the stack, and appended once they have this many bytes.
 const BLOCK_BYTES: usize = 512;
 
-/// Appends `records` as so many fields with this number.
+/// Appends `records` as the repeated field `field`.
 #[inline]
 pub(in crate::rpc) fn write<'a, R: Record + 'a>(
     field: u32,
@@ -161,8 +160,8 @@ pub(in crate::rpc) fn write<'a, R: Record + 'a>(
     buf.put_slice(&block[..used]);
 }
 
-/// Writes the numbers of a record after the two bytes of its prefix, and returns how many bytes they take. That is at most
-/// 11 for each of 15 fields.
+/// Writes a record's integer fields after its two-byte prefix. Returns their length: at most 11 bytes for each of 15
+/// fields.
 #[inline(always)]
 fn fill(window: &mut Window, record: &impl Record) -> u8 {
     let mut at = 2u8;
@@ -188,8 +187,8 @@ fn fill(window: &mut Window, record: &impl Record) -> u8 {
     at - 2
 }
 
-/// Reads the records with this number that `bytes` begin with, and returns how many bytes they take. It ends where there
-/// is anything else, or what only prost can judge.
+/// Decodes the leading records of `field`, and returns the bytes consumed. Stops at any other field, or at a record
+/// that needs prost.
 pub(in crate::rpc) fn read<R: Record>(field: u32, bytes: &[u8], records: &mut Vec<R>) -> usize {
     let next = |bytes| next(field, bytes);
     if records.capacity() == 0 {
@@ -206,7 +205,7 @@ pub(in crate::rpc) fn read<R: Record>(field: u32, bytes: &[u8], records: &mut Ve
     bytes.len() - left.len()
 }
 
-/// The record that `bytes` begin with, if it is a short one with this number, and what is behind it.
+/// Splits off the first record if it belongs to `field` and has a one-byte length. Also returns the remaining bytes.
 #[inline]
 fn next(field: u32, bytes: &[u8]) -> Option<(&[u8], &[u8])> {
     match bytes {
@@ -255,7 +254,7 @@ mod tests {
     use super::*;
     use crate::rpc::proto::{PipelineReply, PipelineRequest};
 
-    /// Numbers of all lengths, and often none.
+    /// Integers of every bit length, including zero.
     fn any_number() -> impl Strategy<Value = u64> {
         (any::<u64>(), 0..=64u32).prop_map(|(number, bits)| number.checked_shr(bits).unwrap_or(0))
     }
@@ -270,7 +269,7 @@ mod tests {
             .prop_map(|(answer, message): (Answer, String)| Answer { message, ..answer })
     }
 
-    /// What is read of a message that has these bytes, and by prost.
+    /// Decodes `bytes` with this codec and with prost.
     fn both<M: Message + Default + crate::rpc::codec::Encoding>(
         bytes: Vec<u8>,
     ) -> (Option<M>, Option<M>) {
@@ -317,7 +316,7 @@ mod tests {
             }
             let (ours, theirs) = both::<PipelineReply>(bytes.clone());
             prop_assert_eq!(ours, theirs);
-            // The same as calls: most fields are other ones there.
+            // Decode the same bytes as a request, where most field numbers have other meanings.
             let (ours, theirs) = both::<PipelineRequest>(bytes);
             prop_assert_eq!(ours, theirs);
         }
@@ -326,7 +325,7 @@ mod tests {
     #[test]
     fn a_record_of_a_later_version_is_read_without_what_is_new() {
         let mut bytes = Vec::new();
-        // One field that fits among ours, one beyond, and one that is text.
+        // Unknown fields: one numbered below 16, one above, and a string.
         for more in [&[0x78, 1][..], &[0x80, 1, 1], &[0x7a, 1, b'x']] {
             let mut record = vec![key(1, VARINT), 7];
             record.extend_from_slice(more);

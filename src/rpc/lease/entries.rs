@@ -113,7 +113,7 @@ impl NearCache {
         self.store.peek(key, now, Stored::serve)
     }
 
-    /// As [`peek`](Self::peek), but lends the value to `read`, which gets `None` for an absent row.
+    /// Like [`peek`](Self::peek), but passes the value by reference to `read`, which gets `None` for an absent row.
     #[inline]
     pub(crate) fn inspect<T>(
         &self,

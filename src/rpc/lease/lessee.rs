@@ -1,4 +1,4 @@
-//! The near-cache state of one pipeline, shared by its callers and its keeper.
+//! The near-cache state of one pipeline, shared by its callers and its connection task.
 
 use std::num::NonZeroU64;
 use std::sync::Arc;
@@ -133,7 +133,7 @@ pub(crate) struct Fills<'a> {
 }
 
 impl Fills<'_> {
-    /// Makes `call` ask for a loan, if the node may lend its key. The call must be sent after this and after `now`.
+    /// Marks `call` as a near-cache fill, if its group is eligible. The call must be sent after this and after `now`.
     pub(crate) fn begin(
         &mut self,
         call: &mut Call,

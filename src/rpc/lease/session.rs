@@ -33,13 +33,13 @@ const RENEWAL_INTERVAL_MIN: Duration = Duration::from_millis(5);
 /// A node that takes longer to accept a lease stream gets a new pipeline. Reads do not wait for it.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// What it takes to open the lease stream of a pipeline stream.
+/// The connection and parameters for opening a pipeline's lease stream.
 pub(in crate::rpc) struct Ticket {
     pub(in crate::rpc) connection: Connection,
     pub(in crate::rpc) offer: Offer,
 }
 
-/// Ties a lessee to one pipeline stream. Dropping it discards the entries from that stream, and tells the node so.
+/// Ties a lessee to one pipeline stream. Dropping it discards that stream's entries and notifies the node.
 pub(in crate::rpc) struct Session<'a> {
     lessee: &'a Lessee,
     ticket: Option<Ticket>,

@@ -1,14 +1,14 @@
-//! What waits to be sent on a stream, and the stream that sends it.
+//! The send queue of a pipeline stream, with automatic batching.
 //!
-//! Both ends of a pipeline push items at any rate; whenever the stream is writable, whatever waits
-//! goes in one message. No timer: an idle stream sends at once, a busy one batches by itself.
+//! Whenever the stream is writable, queued items are sent in one message. There is no timer: an idle stream sends
+//! immediately, and a busy one accumulates batches.
 //!
-//! Items whose pushers may lose interest are [reviewed](Review) before they go, and once in a while as they
-//! wait. While a backlog of them lasts, the newest go first: the oldest are the next whose callers give up, and
-//! answering only those would answer nobody (adaptive LIFO; Maurer, *Fail at Scale*, ACM Queue 2015).
+//! Cancellable items are [filtered](Review) before sending, and periodically while queued. During a sustained backlog
+//! the newest are sent first, because the oldest are likely to time out before their response arrives (adaptive LIFO;
+//! Maurer, *Fail at Scale*, ACM Queue 2015).
 //!
-//! Items that are longer than a message is to be go in parts, and wait beside the others: a message has as many
-//! short ones as fit and one part, so that nothing short waits behind megabytes.
+//! Oversized items are queued separately and sent in parts. A message carries as many small items as fit plus one part,
+//! which avoids head-of-line blocking.
 
 mod sending;
 #[cfg(test)]
@@ -32,69 +32,67 @@ use crate::metrics::catalogue::Kind;
 
 /// A message made of a batch of items.
 pub trait Frame: Sized + Send + 'static {
-    /// What is batched.
+    /// The type of the batched items.
     type Item: Send + 'static;
 
-    /// Bytes that an item adds to the message, roughly: it bounds a message's size.
+    /// The approximate encoded size of an item in bytes, used to limit the message size.
     fn weight(item: &Self::Item) -> usize;
 
-    /// Cuts the first part, of about so many bytes, off an item. None if no more than that is left of it, or it
-    /// goes whole.
+    /// Splits off a first part of about the given size. Returns `None` if the rest fits or the item cannot be split.
     fn cut(_item: &mut Self::Item, _bytes: usize) -> Option<Self::Item> {
         None
     }
 
-    /// Builds a message from what goes ahead of the items and the items, which may be none.
+    /// Builds a message from control fields and zero or more items.
     fn assemble(ahead: Ahead, items: Vec<Self::Item>) -> Self;
 }
 
-/// What a message says beside its items; it never waits behind them.
+/// The control fields of a message, which bypass the item queue.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Ahead {
-    /// The number of a ping or of its answer; 0: none.
+    /// The sequence number of a ping or pong; 0 if none.
     pub ping: u64,
     /// The sender is about to stop.
     pub draining: bool,
-    /// Nothing but that the sender lives: enough for an otherwise empty message.
+    /// Forces a message as a heartbeat, even if it is otherwise empty.
     pub alive: bool,
-    /// What the sender has lent and wants back.
+    /// The recall of a per-key loan.
     pub recall: Recall,
-    /// The number of the last recall that the sender has followed; 0: none.
+    /// The sequence number of the last recall that the sender has applied; 0 if none.
     pub returned: u64,
 }
 
-/// The end of a loan.
+/// The recall of a per-key loan.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Recall {
-    /// Which one of the stream it is, from 1; 0: none.
+    /// The sequence number within the stream, starting at 1; 0 if none.
     pub number: u64,
     /// The hash of the key.
     pub hash: u64,
 }
 
-/// How much goes into one message.
+/// Limits of one message.
 #[derive(Clone, Copy, Debug)]
 pub struct BatchLimits {
-    /// Items.
+    /// Maximum number of items.
     pub items: usize,
-    /// Summed weight, in bytes, beyond which no further item is added. One item always goes, and a part of a long item
-    /// may have twice this size.
+    /// Maximum total weight in bytes. A message can always hold one item, and a part of a large item may be twice this
+    /// size.
     pub bytes: usize,
 }
 
-/// Leaves out of items that wait whatever nobody wants any more, and writes into the others what is known only
-/// when they go.
+/// A callback that removes cancelled items from a queue, and sets send-time fields in the others.
 pub type Review<T> = Arc<dyn Fn(&mut VecDeque<T>) + Send + Sync>;
 
-/// What is done with items while they wait.
+/// The policy that limits queued items.
 pub enum Care<T> {
-    /// They are reviewed, and whoever pushes them bounds how many are wanted.
+    /// Cancelled items are filtered out, and the producer limits the number of live ones.
     Review(Review<T>),
-    /// They count as answers that wait on their node.
+    /// Items count against the node's budget for unsent responses.
     Count {
-        /// All that wait on the node.
+        /// The node-wide budget.
         unsent: Unsent,
-        /// Whether the reader puts parts together.
+        /// Whether the receiver can reassemble parts.
         in_parts: bool,
     },
 }
@@ -127,41 +125,41 @@ impl<T> Care<T> {
     }
 }
 
-/// Items that may wait until they are reviewed for the first time; from then on, twice what was left. So no more
-/// wait than this, or twice what is wanted, and a review costs little for each item.
+/// Minimum queue length that triggers filtering. The next threshold is twice the remaining length, which bounds the
+/// queue and amortizes the cost.
 const REVIEWED_MIN: usize = 4_096;
 
-/// A reader that takes no message for so long is too slow for what waits for room.
+/// Items blocked on a full queue are rejected if the receiver reads no message for this long.
 const READER_PATIENCE: Duration = Duration::from_secs(1);
 
 struct State<T> {
     waiting: VecDeque<T>,
-    /// Those that go in parts. One is sent to its end before the next begins: the reader gathers one at a time.
+    /// Items sent in parts. They are not interleaved, because the receiver reassembles one at a time.
     long: VecDeque<T>,
-    /// Of both.
+    /// Total weight of both queues.
     waiting_bytes: usize,
-    /// Items above this weight go in parts.
+    /// Items above this weight are sent in parts.
     long_above: usize,
     /// Messages that the stream has taken.
     messages: u64,
-    /// How many may wait until they are reviewed again.
+    /// The queue length that triggers the next filtering.
     review_at: usize,
-    /// Since when there was always something left to send; none if the last message took all.
+    /// Start of the current backlog; `None` if the last message emptied the queue.
     backlog_since: Option<Instant>,
     ahead: Ahead,
-    /// Those that were ever made.
+    /// Total number of recalls issued.
     recalls: u64,
     closed: bool,
     sender: Option<Waker>,
-    /// Pushers that wait for `waiting_bytes` to fall.
+    /// Producers waiting for `waiting_bytes` to fall.
     drained: Vec<Waker>,
 }
 
-/// The pushing end. Clones push to the same stream.
+/// The producer side. Clones push to the same stream.
 pub struct Outbox<F: Frame> {
     state: Arc<Mutex<State<F::Item>>>,
     care: Care<F::Item>,
-    /// Of those that wait for room, one looks for it.
+    /// Serializes blocked producers, so that only one polls for capacity.
     turn: Arc<Semaphore>,
 }
 
@@ -175,17 +173,17 @@ impl<F: Frame> Clone for Outbox<F> {
     }
 }
 
-/// What is counted of messages that are sent.
+/// Metrics of sent messages.
 #[derive(Clone, Debug)]
 pub struct Sent {
-    /// How many items each message carried.
+    /// Items per message.
     pub items: Histogram,
-    /// Their weight.
+    /// Total weight of sent items.
     pub bytes: Counter,
 }
 
 impl Sent {
-    /// Counts nothing that anybody sees.
+    /// Returns metrics that are not exported.
     #[must_use]
     pub fn unseen() -> Self {
         Self {
@@ -195,10 +193,10 @@ impl Sent {
     }
 }
 
-/// A pair of ends, the second of which counts what is `sent`.
+/// Creates an outbox and its message stream, which records metrics in `sent`.
 ///
-/// The queue between them has no bound of its own: a pusher bounds what it has outstanding, and a review leaves
-/// nothing else waiting; or the pusher waits for [`Outbox::room`], or in [`Outbox::push_in_turn`].
+/// The queue itself is unbounded. Either the producer limits its outstanding items and a [`Review`] removes cancelled
+/// ones, or the producer applies backpressure with [`Outbox::room`] or [`Outbox::push_in_turn`].
 pub fn outbox<F: Frame>(
     limits: BatchLimits,
     sent: Sent,
@@ -271,22 +269,22 @@ impl<F: Frame> Outbox<F> {
         wake(state);
     }
 
-    /// Announces to the other end, once, that this one is about to stop.
+    /// Notifies the peer, once, that this side is about to stop.
     pub fn drain(&self) {
         let mut state = self.state.lock();
         state.ahead.draining = true;
         wake(state);
     }
 
-    /// Sends a message even if it is empty, as a sign of life.
+    /// Sends a message as a heartbeat, even if it is empty.
     pub fn show_life(&self) {
         let mut state = self.state.lock();
         state.ahead.alive = true;
         wake(state);
     }
 
-    /// Recalls what was lent of this key, with the next message. Returns the recall's number. A later one takes the place of
-    /// one that still waits: the other end misses that one, and gives back everything.
+    /// Recalls the key's loan with the next message, and returns the recall's sequence number. A later recall replaces
+    /// an unsent one; the peer detects the gap and drops all its loans.
     pub fn recall(&self, hash: KeyHash) -> u64 {
         let mut state = self.state.lock();
         state.recalls += 1;
@@ -297,21 +295,21 @@ impl<F: Frame> Outbox<F> {
         number
     }
 
-    /// Says that everything is given back that was recalled up to this number.
+    /// Confirms all recalls up to `number`.
     pub(super) fn returned(&self, number: u64) {
         let mut state = self.state.lock();
         state.ahead.returned = number;
         wake(state);
     }
 
-    /// Ends the stream after what is queued.
+    /// Ends the stream once the queued items are sent.
     pub fn close(&self) {
         let mut state = self.state.lock();
         state.closed = true;
         wake(state);
     }
 
-    /// Whether the stream ends after what is queued.
+    /// Whether the outbox has been closed.
     pub(super) fn is_closed(&self) -> bool {
         self.state.lock().closed
     }
@@ -321,9 +319,9 @@ impl<F: Frame> Outbox<F> {
         state.waiting_bytes < may_wait || state.closed
     }
 
-    /// Resolves once less waits than may, or the stream has ended. Cancel-safe.
+    /// Resolves once the queue is below its allowance, or the stream has ended. Cancel-safe.
     ///
-    /// A reader that stops reading thus stops being answered, instead of filling memory.
+    /// This backpressure keeps a stalled receiver from exhausting memory.
     pub async fn room(&self) {
         self.until(|state| self.has_room(state)).await;
     }
@@ -347,7 +345,7 @@ impl<F: Frame> Outbox<F> {
             if is_met(&state) {
                 return Poll::Ready(());
             }
-            // Few wait here: the reader of calls, and whoever has the turn.
+            // The list is short: the task that reads calls, and the producer that holds the permit.
             let is_known = |waker: &Waker| waker.will_wake(cx.waker());
             if !state.drained.iter().any(is_known) {
                 state.drained.push(cx.waker().clone());
@@ -357,11 +355,11 @@ impl<F: Frame> Outbox<F> {
         .await;
     }
 
-    /// Queues an item that takes memory while it waits for room, one after the other. Gives it back if the reader is so
-    /// slow that it had better be dropped: it has taken nothing for a second. Cancel-safe: the item is dropped.
+    /// Queues an item once there is capacity, in FIFO order, and accounts for its memory meanwhile. Cancel-safe: the
+    /// item is dropped.
     ///
     /// # Errors
-    /// The item.
+    /// Returns the item if the receiver reads nothing for a second.
     pub async fn push_in_turn(&self, item: F::Item) -> Result<(), F::Item> {
         if self.turn.available_permits() > 0 && self.has_room(&self.state.lock()) {
             self.push(item);
@@ -391,7 +389,7 @@ impl<F: Frame> Outbox<F> {
 
 fn wake<T>(mut state: parking_lot::MutexGuard<'_, State<T>>) {
     let waker = state.sender.take();
-    // Woken outside the lock: the woken task would only run into it.
+    // Unlock first, so that the woken task does not contend for the lock.
     drop(state);
     if let Some(waker) = waker {
         waker.wake();

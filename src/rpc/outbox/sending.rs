@@ -1,4 +1,4 @@
-//! The sending end: which of what waits goes in the next message.
+//! The consumer side of an outbox: selects the items for each message.
 
 use std::collections::VecDeque;
 use std::pin::Pin;
@@ -12,7 +12,7 @@ use tokio::time::Instant;
 
 use super::{Ahead, BatchLimits, Care, Frame, Sent, State};
 
-/// How long items that are reviewed may have waited without a pause until the newest go first.
+/// Backlog duration after which a queue of cancellable items switches to LIFO.
 pub(super) const LATE: Duration = Duration::from_millis(100);
 
 /// The smallest part, however full its message is, is the byte limit divided by this.
@@ -97,7 +97,7 @@ impl<T> State<T> {
         self.waiting.is_empty() && self.long.is_empty()
     }
 
-    /// Whether the backlog lasts for too long. Only a backlog costs a look at the clock.
+    /// Whether the backlog has exceeded [`LATE`]. Reads the clock only during a backlog.
     fn is_late(&self) -> bool {
         self.backlog_since
             .is_some_and(|since| since.elapsed() > LATE)
@@ -111,7 +111,7 @@ enum End {
     Back,
 }
 
-/// Moves what fits in one message from one end into the empty `taken`, in the order of pushing. Returns its weight.
+/// Moves one message's items from `end` into the empty `taken`, preserving their order. Returns their weight.
 fn take<F: Frame>(
     state: &mut State<F::Item>,
     limits: BatchLimits,
@@ -160,8 +160,8 @@ fn next_part<F: Frame>(
 ) -> Option<(F::Item, usize)> {
     let first = state.long.front_mut()?;
     let before = F::weight(first);
-    // A value that travels whole is not copied. Only a nearly empty message takes a double part, so that it fits any
-    // reader that accepts the value itself.
+    // An unsplit value is not copied. Only a nearly empty message takes a double-size part, so that it fits any
+    // receiver that accepts the value itself.
     let most = if taken <= max / NEARLY_EMPTY_DIVISOR {
         max.saturating_mul(2)
     } else {

@@ -1,4 +1,4 @@
-//! What waits goes in messages, in which order and how long it waits.
+//! Tests of batching, ordering and backpressure in the outbox.
 
 use futures_util::{FutureExt, StreamExt};
 
@@ -35,7 +35,7 @@ fn pair(items: usize, bytes: usize) -> (Outbox<Message>, Sending<Message>) {
 
 const MAX: usize = 1 << 30;
 
-/// The same on a node where `max` bytes may wait.
+/// An outbox with a budget of `max` unsent bytes.
 fn counted(
     (items, bytes): (usize, usize),
     max: usize,
@@ -46,7 +46,7 @@ fn counted(
     outbox(BatchLimits { items, bytes }, Sent::unseen(), care)
 }
 
-/// The same, of which only even items are wanted.
+/// An outbox that treats odd items as cancelled.
 fn reviewed(items: usize) -> (Outbox<Message>, Sending<Message>) {
     let limits = BatchLimits {
         items,

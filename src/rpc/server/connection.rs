@@ -31,11 +31,11 @@ use crate::rpc::counted::Counted;
 /// The routes of the port, with their layers.
 type Services = Counted<MapResponse<Routes, fn(Response<Body>) -> Response<Body>>>;
 
-/// What the connections of a port share.
+/// State shared by the connections of a port.
 pub(super) struct Server {
     pub(super) routes: Services,
     pub(super) bounds: PerConnection,
-    /// The longest time until a call's response headers.
+    /// Timeout for a call's response headers.
     pub(super) call_timeout: Duration,
     /// Starts a graceful shutdown.
     pub(super) end: CancellationToken,

@@ -1,4 +1,4 @@
-//! Receives on one pipeline stream: delivers answers, sends pings and judges reachability.
+//! The receive loop of a pipeline stream: delivers responses, sends pings and tracks reachability.
 
 use std::pin::pin;
 use std::sync::atomic::Ordering;
@@ -16,16 +16,16 @@ use crate::rpc::outbox::Outbox;
 use crate::rpc::parts::Gathering;
 use crate::rpc::proto::PipelineRequest;
 
-/// Delivers answers and sends pings until the stream ends or stays silent for too long.
+/// Delivers responses and sends pings until the stream ends or times out.
 pub(super) struct Listener<'a> {
     shared: &'a Shared,
     watch: Watch,
     lane: Lane,
     life: Life,
-    /// The node is about to stop: it answers what it was sent and gets nothing more.
+    /// The node is shutting down: it completes pending calls, but is sent no new ones.
     is_draining: bool,
     gathering: Gathering,
-    /// What the node has recalled on this stream.
+    /// Tracks the sequence of recalls on this stream.
     recalls: Recalls,
     outbox: Outbox<PipelineRequest>,
 }
@@ -56,7 +56,7 @@ impl<'a> Listener<'a> {
             let mut tick = pin!(when_woken(ticks.tick()));
             loop {
                 let ended = tokio::select! {
-                    // Answers first: a tick that came late must not outrun the answer that came in time.
+                    // Poll responses first, so that a late tick does not time out a response that has arrived.
                     biased;
                     received = inbound.next() => received.and_then(|received| self.hear(received)),
                     _ = &mut tick => break,
@@ -98,7 +98,7 @@ impl<'a> Listener<'a> {
             .map_err(|malformed| malformed.to_string())?;
         match has_parts {
             false => self.shared.pending.deliver(replies),
-            // Put together before the callers' table is locked: they are long.
+            // Reassemble large values before locking the table of pending calls.
             true => {
                 let whole = replies.filter_map(|reply| self.gathering.take(reply).transpose());
                 let whole: Result<Vec<_>, _> = whole.collect();
@@ -110,15 +110,15 @@ impl<'a> Listener<'a> {
         Ok(())
     }
 
-    /// Notes a sign of life, the first one after a ping with the time since.
+    /// Records receive activity, and the round-trip time if a ping was outstanding.
     fn heard(&mut self) {
         if let Some(since) = self.watch.heard() {
             self.shared.metrics.pings.record(since);
         }
     }
 
-    /// Ends our direction once a stopping node owes nothing more: then it may go. Until then it is
-    /// pinged like any other, since it may die like any other.
+    /// Half-closes the stream once a draining node has no pending calls, so that it can exit. Pings continue until
+    /// then, since it can still crash.
     fn end_if_drained(&self) {
         if self.is_draining && self.shared.pending.len() == 0 {
             self.outbox.close();
@@ -127,7 +127,7 @@ impl<'a> Listener<'a> {
 
     fn tick(&mut self) -> Result<(), String> {
         if !self.is_draining && self.outbox.is_closed() {
-            // It was replaced: the next one shows whether the node lives.
+            // This stream was replaced, and its successor tracks liveness.
             return Ok(());
         }
         let waiting = self.shared.pending.len();
