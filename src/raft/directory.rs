@@ -126,12 +126,12 @@ impl Directory {
     /// [`DirectoryError::Failed`].
     pub fn nonce(&self) -> Result<u64, DirectoryError> {
         let path = self.path().join(NONCE_FILE);
-        let drawn = match std::fs::read_to_string(&path) {
+        let stored = match std::fs::read_to_string(&path) {
             Ok(text) => text.trim().parse().ok(),
             Err(error) if error.kind() == io::ErrorKind::NotFound => None,
             Err(error) => return Err(failed("read", &path)(error)),
         };
-        if let Some(nonce) = drawn {
+        if let Some(nonce) = stored {
             return Ok(nonce);
         }
         let nonce = fastrand::u64(1..);
@@ -224,7 +224,7 @@ impl Directory {
             .map_err(failed("quarantine", &path))?;
         // The reason file is only informational, so a failure is not fatal. Write it first, so that it exists when the
         // quarantine is logged.
-        if let Err(error) = note(&aside, reason) {
+        if let Err(error) = write_reason(&aside, reason) {
             tracing::warn!(aside = %aside.display(), %error, "failed to record why a raft log was quarantined");
         }
         tracing::error!(path = %path.display(), aside = %aside.display(), reason, "quarantined a raft log");
@@ -237,7 +237,7 @@ fn sync(path: &Path) -> io::Result<()> {
     File::open(path)?.sync_all()
 }
 
-fn note(aside: &Path, reason: &str) -> io::Result<()> {
+fn write_reason(aside: &Path, reason: &str) -> io::Result<()> {
     let mut options = File::options();
     let mut file = options
         .create(true)

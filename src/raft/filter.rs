@@ -54,31 +54,34 @@ impl MessageRefusal {
 }
 
 /// The local state against which a message is validated.
-pub(super) struct Facts<'a> {
+pub(super) struct FilterContext<'a> {
     pub(super) cluster: ClusterId,
     pub(super) node: NodeId,
     pub(super) state: &'a State,
     /// The highest incarnation received from the sender, if any.
-    pub(super) heard: Option<Incarnation>,
+    pub(super) last_incarnation: Option<Incarnation>,
 }
 
 /// Decodes and validates the message in `envelope`.
-pub(super) fn admit(envelope: &Envelope, facts: &Facts<'_>) -> Result<Message, MessageRefusal> {
-    if envelope.cluster != facts.cluster {
+pub(super) fn validate(
+    envelope: &Envelope,
+    context: &FilterContext<'_>,
+) -> Result<Message, MessageRefusal> {
+    if envelope.cluster != context.cluster {
         return Err(MessageRefusal::Cluster);
     }
-    if envelope.to != facts.node || envelope.from == facts.node {
+    if envelope.to != context.node || envelope.from == context.node {
         return Err(MessageRefusal::Addressee);
     }
-    if facts.state.is_tombstone(envelope.from) {
+    if context.state.is_tombstone(envelope.from) {
         return Err(MessageRefusal::Tombstoned);
     }
-    let committed = facts
+    let committed = context
         .state
         .member(envelope.from)
         .map(|member| member.incarnation);
-    if facts
-        .heard
+    if context
+        .last_incarnation
         .max(committed)
         .is_some_and(|newest| envelope.incarnation < newest)
     {

@@ -17,7 +17,7 @@ use crate::membership::collecting::Lying;
 const MARK_FILE: &str = "UNUSED-SINCE";
 
 /// Name prefix of a directory that is being deleted. Node names cannot start with a dot.
-const CONDEMNED_PREFIX: &str = ".collected~";
+const DELETING_PREFIX: &str = ".collected~";
 
 /// Lists, marks and deletes the node directories of one data directory.
 #[derive(Clone, Debug)]
@@ -39,13 +39,13 @@ impl Graveyard {
     /// # Errors
     /// A file system operation failed.
     pub fn look(&self) -> io::Result<Vec<Lying>> {
-        let mut lying = Vec::new();
+        let mut directories = Vec::new();
         for entry in fs::read_dir(&self.nodes)? {
             let entry = entry?;
             let Ok(directory) = entry.file_name().into_string() else {
                 continue;
             };
-            if directory.starts_with(CONDEMNED_PREFIX) {
+            if directory.starts_with(DELETING_PREFIX) {
                 fs::remove_dir_all(entry.path())?;
                 continue;
             }
@@ -54,10 +54,10 @@ impl Graveyard {
                 .map_or(&*directory, |(name, _)| name);
             if Directory::new(&self.nodes, name).is_ok() && entry.path().is_dir() {
                 let marked = self.marked(&directory);
-                lying.push(Lying { directory, marked });
+                directories.push(Lying { directory, marked });
             }
         }
-        Ok(lying)
+        Ok(directories)
     }
 
     fn marked(&self, directory: &str) -> Option<Duration> {
@@ -99,7 +99,7 @@ impl Graveyard {
         let path = self.nodes.join(directory);
         let log = path.join("log");
         // Hold the log's lock until the directory has been renamed.
-        let _held = match log.join("CURRENT").exists() {
+        let _lock = match log.join("CURRENT").exists() {
             false => None,
             true => match RocksDisk::open_now(&log).map(Log::read) {
                 Ok(Ok(log)) if is_removed(log.ident()) => Some(log),
@@ -110,10 +110,10 @@ impl Graveyard {
                 Err(error) => return Err(io::Error::other(error)),
             },
         };
-        let condemned = self.nodes.join(format!("{CONDEMNED_PREFIX}{directory}"));
-        fs::rename(&path, &condemned)?;
-        drop(_held);
-        fs::remove_dir_all(&condemned)?;
+        let deleting = self.nodes.join(format!("{DELETING_PREFIX}{directory}"));
+        fs::rename(&path, &deleting)?;
+        drop(_lock);
+        fs::remove_dir_all(&deleting)?;
         Ok(true)
     }
 
@@ -125,7 +125,7 @@ impl Graveyard {
 /// The time since the Unix epoch.
 #[expect(
     clippy::disallowed_methods,
-    reason = "a mark is read by other processes, after restarts: a jump of the clock only shortens or prolongs a day"
+    reason = "marks must be comparable across processes; a clock jump only changes the one-day grace period"
 )]
 fn now() -> Duration {
     SystemTime::now()
@@ -146,8 +146,8 @@ mod tests {
     }
 
     fn names(graveyard: &Graveyard) -> Vec<(String, bool)> {
-        let lying = graveyard.look().unwrap().into_iter();
-        let mut names: Vec<_> = lying
+        let directories = graveyard.look().unwrap().into_iter();
+        let mut names: Vec<_> = directories
             .map(|it| (it.directory, it.marked.is_some()))
             .collect();
         names.sort_unstable();

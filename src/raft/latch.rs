@@ -130,9 +130,9 @@ impl Root {
     /// [`RootError`]. The write may still have taken effect.
     pub fn replace(&self, cluster: ClusterId) -> Result<(), RootError> {
         let latch = self.latch();
-        let draft = draft(&self.path, &id_text(Uuid::from_u128(cluster.0)));
-        draft
-            .and_then(|draft| std::fs::rename(draft, &latch))
+        let temp_file = temp_file(&self.path, &id_text(Uuid::from_u128(cluster.0)));
+        temp_file
+            .and_then(|temp_file| std::fs::rename(temp_file, &latch))
             .and_then(|()| File::open(&self.path)?.sync_all())
             .map_err(failed("replace", &latch))
     }
@@ -143,9 +143,9 @@ impl Root {
     /// [`RootError`]. The write may still have taken effect.
     pub fn name_founder(&self, address: &str) -> Result<(), RootError> {
         let path = self.path.join(FOUNDER_FILE);
-        let draft = draft(&self.path, address);
-        draft
-            .and_then(|draft| std::fs::rename(draft, &path))
+        let temp_file = temp_file(&self.path, address);
+        temp_file
+            .and_then(|temp_file| std::fs::rename(temp_file, &path))
             .and_then(|()| File::open(&self.path)?.sync_all())
             .map_err(failed("replace", &path))
     }
@@ -171,14 +171,14 @@ impl Root {
 
 /// Atomically and durably creates `path` in `root` with the content `id`, unless it exists.
 fn publish(root: &Path, path: &Path, id: Uuid) -> Result<(), RootError> {
-    let written = draft(root, &id_text(id)).and_then(|draft| {
-        let linked = match std::fs::hard_link(&draft, path) {
+    let written = temp_file(root, &id_text(id)).and_then(|temp_file| {
+        let linked = match std::fs::hard_link(&temp_file, path) {
             // After a lost NFS response, a successful link can return `EEXIST`. The caller checks the content.
             Err(error) if error.kind() != io::ErrorKind::AlreadyExists => Err(error),
             _ => File::open(root)?.sync_all(),
         };
         // A leftover temporary file is harmless.
-        let _left = std::fs::remove_file(&draft);
+        let _left = std::fs::remove_file(&temp_file);
         linked
     });
     written.map_err(failed("write", path))
@@ -189,12 +189,15 @@ fn id_text(id: Uuid) -> String {
 }
 
 /// Writes `line` to a uniquely named temporary file and syncs it.
-fn draft(root: &Path, line: &str) -> io::Result<PathBuf> {
-    let draft = root.join(format!(".draft-{}", Uuid::new_v4().simple()));
-    let mut file = File::options().write(true).create_new(true).open(&draft)?;
+fn temp_file(root: &Path, line: &str) -> io::Result<PathBuf> {
+    let temp_file = root.join(format!(".draft-{}", Uuid::new_v4().simple()));
+    let mut file = File::options()
+        .write(true)
+        .create_new(true)
+        .open(&temp_file)?;
     file.write_all(format!("{line}\n").as_bytes())?;
     file.sync_all()?;
-    Ok(draft)
+    Ok(temp_file)
 }
 
 fn read_id(path: &Path) -> Result<Option<u128>, RootError> {

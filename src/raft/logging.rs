@@ -5,12 +5,12 @@ use slog::{Drain, Level, Logger, Never, OwnedKVList, Record};
 
 /// Returns a logger that forwards to `tracing`.
 pub(super) fn logger() -> Logger {
-    Logger::root(OurLog, slog::o!())
+    Logger::root(TracingDrain, slog::o!())
 }
 
-struct OurLog;
+struct TracingDrain;
 
-impl Drain for OurLog {
+impl Drain for TracingDrain {
     type Ok = ();
     type Err = Never;
 

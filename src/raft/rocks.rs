@@ -25,11 +25,11 @@ use crate::shutdown::Shutdown;
 /// its client's lease expires: 90 s on a Linux server, undocumented for EFS.
 pub const LOCK_PATIENCE: Duration = Duration::from_secs(180);
 
-/// Initial backoff between lock attempts. It doubles up to [`LOCK_LONGEST_WAIT`].
-const LOCK_FIRST_WAIT: Duration = Duration::from_millis(100);
+/// Initial backoff between lock attempts. It doubles up to [`LOCK_BACKOFF_MAX`].
+const LOCK_BACKOFF_MIN: Duration = Duration::from_millis(100);
 
 /// Maximum backoff between lock attempts.
-const LOCK_LONGEST_WAIT: Duration = Duration::from_secs(5);
+const LOCK_BACKOFF_MAX: Duration = Duration::from_secs(5);
 
 /// RocksDB error texts for a lock held by this process or another one.
 const LOCK_HELD: [&str; 3] = [
@@ -155,7 +155,7 @@ impl RocksDisk {
         let stopped = || RocksError::Stopped {
             path: path.to_owned(),
         };
-        let mut wait = LOCK_FIRST_WAIT;
+        let mut wait = LOCK_BACKOFF_MIN;
         loop {
             let attempt = tokio::select! {
                 biased;
@@ -175,7 +175,7 @@ impl RocksDisk {
                     reason,
                 });
             }
-            if wait == LOCK_FIRST_WAIT {
+            if wait == LOCK_BACKOFF_MIN {
                 tracing::warn!(path = %path.display(), reason, "raft log is locked by another process");
             }
             tokio::select! {
@@ -183,7 +183,7 @@ impl RocksDisk {
                 () = shutdown.begun() => return Err(stopped()),
                 () = tokio::time::sleep_until((now + wait).min(deadline)) => {}
             }
-            wait = (wait * 2).min(LOCK_LONGEST_WAIT);
+            wait = (wait * 2).min(LOCK_BACKOFF_MAX);
         }
     }
 
@@ -297,7 +297,7 @@ async fn blocking(path: &Path) -> Result<RocksDisk, RocksError> {
     let path = path.to_owned();
     tokio::task::spawn_blocking(move || RocksDisk::open_now(&path))
         .await
-        .expect("opening does not panic, and nobody aborts it")
+        .expect("the open task neither panics nor is aborted")
 }
 
 fn name(column: Column) -> &'static str {

@@ -15,7 +15,7 @@ use crate::topology::commands::{Change, Command};
 use crate::topology::{DecodeError, Refusal};
 
 /// Number of state hashes retained for comparison with peers.
-const CHECKPOINTS_KEPT: usize = 8;
+const MAX_CHECKPOINTS: usize = 8;
 
 impl<D: Disk> Driver<D> {
     /// Applies `entries`, which must directly follow the applied index.
@@ -23,7 +23,7 @@ impl<D: Disk> Driver<D> {
         if entries.is_empty() {
             return Ok(());
         }
-        if self.makes(Mistake::SnapshotAtCommit) {
+        if self.has_bug(Mistake::SnapshotAtCommit) {
             self.offer_snapshot();
         }
         let mut outcomes = Vec::new();
@@ -41,12 +41,12 @@ impl<D: Disk> Driver<D> {
             outcomes.extend(self.resolve(entry, result));
             if entry.index.is_multiple_of(CHECKPOINT_EVERY) {
                 self.checkpoints.insert(entry.index, self.state.hash());
-                if self.checkpoints.len() > CHECKPOINTS_KEPT {
+                if self.checkpoints.len() > MAX_CHECKPOINTS {
                     self.checkpoints.pop_first();
                 }
             }
         }
-        if !self.makes(Mistake::SnapshotAtCommit) {
+        if !self.has_bug(Mistake::SnapshotAtCommit) {
             self.offer_snapshot();
         }
         effects(Effect::Applied(self.state.clone()));
@@ -68,15 +68,15 @@ impl<D: Disk> Driver<D> {
             EntryType::EntryNormal => {
                 let command = match Command::decode(&entry.data) {
                     Ok(command) => self.as_applied(command),
-                    Err(_) if self.makes(Mistake::UnknownCommandSkipped) => return Ok(None),
+                    Err(_) if self.has_bug(Mistake::UnknownCommandSkipped) => return Ok(None),
                     Err(error) => {
                         return self
                             .refuse_unknown(&error)
                             .ok_or_else(|| unreadable(error.to_string()));
                     }
                 };
-                let is_applied_twice = self.makes(Mistake::AppliedTwice);
-                let is_unchecked = self.makes(Mistake::UnknownCommandApplied);
+                let is_applied_twice = self.has_bug(Mistake::AppliedTwice);
+                let is_unchecked = self.has_bug(Mistake::UnknownCommandApplied);
                 let state = Arc::make_mut(&mut self.state);
                 let result = match is_unchecked {
                     true => state.carry_out(&command),
@@ -126,7 +126,7 @@ impl<D: Disk> Driver<D> {
     /// an entry (raft-rs#584).
     fn step_down_if_removed(&mut self) {
         let is_removed = !self.state.quorum().is_voter(self.ident.node);
-        if self.leads() && is_removed && !self.makes(Mistake::LeaderRemovesItself) {
+        if self.is_leader() && is_removed && !self.has_bug(Mistake::LeaderRemovesItself) {
             // Drop messages queued while applying earlier entries of this `Ready`: `advance` allows them only on a
             // leader. The commit of the removal has already been broadcast.
             self.raw.raft.msgs.clear();
@@ -156,7 +156,7 @@ impl<D: Disk> Driver<D> {
     }
 
     /// Resolves the reads whose read index has been applied.
-    pub(super) fn answer_reads(&mut self, effects: Sink<'_>) {
+    pub(super) fn resolve_reads(&mut self, effects: Sink<'_>) {
         for request in self.requests.readable(self.applied) {
             effects(Effect::Resolved(request, Outcome::Readable(self.applied)));
         }
@@ -167,7 +167,7 @@ impl<D: Disk> Driver<D> {
         if self.applied == 0 {
             return;
         }
-        let index = if self.makes(Mistake::SnapshotAtCommit) {
+        let index = if self.has_bug(Mistake::SnapshotAtCommit) {
             self.commit()
         } else {
             self.applied
@@ -182,11 +182,11 @@ impl<D: Disk> Driver<D> {
     pub(super) fn compact_if_due(&mut self, effects: Sink<'_>) -> Result<(), Fatal> {
         let since = self.applied - self.snapshot_index;
         let is_long = since >= self.settings.snapshot_every;
-        let asked = std::mem::take(&mut self.compactions);
-        if since > 0 && (is_long || !asked.is_empty() || self.is_log_large()) {
+        let requested = std::mem::take(&mut self.compactions);
+        if since > 0 && (is_long || !requested.is_empty() || self.is_log_large()) {
             self.compact()?;
         }
-        for request in asked {
+        for request in requested {
             effects(Effect::Resolved(request, Outcome::Done));
         }
         Ok(())
@@ -208,7 +208,7 @@ impl<D: Disk> Driver<D> {
 
     /// Returns `command` unchanged, unless the `ClockApplied` bug is injected.
     fn as_applied(&self, mut command: Command) -> Command {
-        if self.makes(Mistake::ClockApplied)
+        if self.has_bug(Mistake::ClockApplied)
             && let Command::SetGroups(set) = &mut command
         {
             set.at_unix_ms = self.ticks;
@@ -226,12 +226,12 @@ impl<D: Disk> Driver<D> {
     /// Injects the `IdReused` bug if it is enabled.
     #[cfg(feature = "simulation")]
     fn forget_ids(&mut self) {
-        if self.makes(Mistake::IdReused) {
+        if self.has_bug(Mistake::IdReused) {
             Arc::make_mut(&mut self.state).forget_ids();
         }
     }
 
     #[cfg(not(feature = "simulation"))]
-    #[expect(clippy::unused_self, reason = "with the simulation it is used")]
+    #[expect(clippy::unused_self, reason = "used with the simulation feature")]
     fn forget_ids(&mut self) {}
 }

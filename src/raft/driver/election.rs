@@ -6,19 +6,19 @@ use raft::{Raft, StateRole, Storage};
 pub(super) struct Election {
     rng: fastrand::Rng,
     /// The minimum timeout.
-    least: usize,
+    min_ticks: usize,
     ticks: usize,
     /// Term, role and leader when the timeout was drawn. It is redrawn when any of them changes.
     drawn_for: Option<(u64, StateRole, u64)>,
 }
 
 impl Election {
-    /// Creates a generator of timeouts of at least `least` ticks.
-    pub(super) fn new(seed: u64, least: usize) -> Self {
+    /// Creates a generator of timeouts of at least `min_ticks` ticks.
+    pub(super) fn new(seed: u64, min_ticks: usize) -> Self {
         Self {
             rng: fastrand::Rng::with_seed(seed),
-            least,
-            ticks: least,
+            min_ticks,
+            ticks: min_ticks,
             drawn_for: None,
         }
     }
@@ -42,6 +42,6 @@ impl Election {
     }
 
     fn draw(&mut self) {
-        self.ticks = self.rng.usize(self.least..2 * self.least);
+        self.ticks = self.rng.usize(self.min_ticks..2 * self.min_ticks);
     }
 }

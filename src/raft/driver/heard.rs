@@ -11,15 +11,15 @@ use crate::raft::log::OpenError;
 
 /// The observed activity of one peer.
 #[derive(Clone, Copy, Default)]
-pub(super) struct Heard {
+pub(super) struct PeerActivity {
     /// The tick at which the last message arrived.
     pub(super) tick: u64,
     pub(super) promised: Promised,
 }
 
-impl Heard {
+impl PeerActivity {
     /// Records a message from the peer.
-    pub(super) fn note(&mut self, tick: u64, incarnation: Incarnation, message: &Message) {
+    pub(super) fn record(&mut self, tick: u64, incarnation: Incarnation, message: &Message) {
         self.tick = tick;
         let promise = match message.get_msg_type() {
             // Pre-votes are not persisted, and carry a term that the sender may never enter.
@@ -42,8 +42,10 @@ impl<D: Disk> Driver<D> {
     /// Returns the votes and acknowledgments received from each peer since this node started.
     #[must_use]
     pub fn heard_promises(&self) -> Vec<(NodeId, Promised)> {
-        let heard = self.heard.iter();
-        heard.map(|(node, heard)| (*node, heard.promised)).collect()
+        let activity = self.activity.iter();
+        activity
+            .map(|(node, activity)| (*node, activity.promised))
+            .collect()
     }
 
     /// Summarizes the local Raft log. Call it before the first turn.

@@ -25,13 +25,13 @@ use raft::eraftpb::{Message, MessageType};
 use raft::{RawNode, SnapshotStatus, StateRole};
 
 use self::election::Election;
-use self::heard::Heard;
+use self::heard::PeerActivity;
 use self::mistake::Mistake;
 use self::requests::Requests;
 use super::disk::{Disk, DiskError};
 use super::envelope::{Envelope, Lane, Sender};
 use super::event::{Effect, Event, Outcome, RequestId, Role, Standing};
-use super::filter::{self, Facts, MessageRefusal};
+use super::filter::{self, FilterContext, MessageRefusal};
 use super::log::{Ident, Log};
 use crate::ids::{Incarnation, NodeId};
 use crate::metrics::Registry;
@@ -75,15 +75,15 @@ pub struct Driver<D: Disk> {
     role: Role,
     ticks: u64,
     /// The last contact, votes and acknowledgments of each peer.
-    heard: BTreeMap<NodeId, Heard>,
+    activity: BTreeMap<NodeId, PeerActivity>,
     /// Recent state hashes, by index.
     checkpoints: BTreeMap<u64, u64>,
     /// Compaction requests received in this turn.
     compactions: Vec<RequestId>,
     /// Set when a message reveals that the local log has lost entries.
-    lost: Option<Fatal>,
+    log_loss: Option<Fatal>,
     /// The error that stopped the driver.
-    ended: Option<Fatal>,
+    fatal_error: Option<Fatal>,
 }
 
 /// Receives a turn's effects in order.
@@ -103,12 +103,12 @@ impl<D: Disk> Driver<D> {
         events: &mut dyn Iterator<Item = Event>,
         effects: Sink<'_>,
     ) -> Result<(), Fatal> {
-        if let Some(ended) = &self.ended {
-            return Err(ended.clone());
+        if let Some(fatal_error) = &self.fatal_error {
+            return Err(fatal_error.clone());
         }
-        let turned = self.try_turn(events, effects);
-        self.ended = turned.as_ref().err().cloned();
-        turned
+        let result = self.try_turn(events, effects);
+        self.fatal_error = result.as_ref().err().cloned();
+        result
     }
 
     fn try_turn(
@@ -118,15 +118,15 @@ impl<D: Disk> Driver<D> {
     ) -> Result<(), Fatal> {
         for event in events {
             self.handle(event, effects);
-            if let Some(lost) = self.lost.take() {
-                return Err(lost);
+            if let Some(log_loss) = self.log_loss.take() {
+                return Err(log_loss);
             }
             self.election.pin(&mut self.raw.raft);
         }
-        self.ask_quorum(effects);
-        self.settle(effects)?;
+        self.request_read_index(effects);
+        self.drain_ready(effects)?;
         self.leave_joint();
-        self.settle(effects)?;
+        self.drain_ready(effects)?;
         self.compact_if_due(effects)
     }
 
@@ -148,14 +148,14 @@ impl<D: Disk> Driver<D> {
         self.ticks += 1;
         self.raw.tick();
         self.election.ticked(&self.raw.raft);
-        if self.is_alone() && !self.leads() {
+        if self.is_alone() && !self.is_leader() {
             // A sole voter need not wait for the election timeout. The campaign has no effect until committed
             // configuration changes are applied.
             let _too_early = self.raw.campaign();
         }
         // A leader timeout produces no `Ready` on a learner, so report it here. A new term is reported only after it is
         // persisted.
-        if self.term() == self.role.term && !self.leads() {
+        if self.term() == self.role.term && !self.is_leader() {
             self.report_role(effects);
         }
         for request in self.requests.expired_reads(self.ticks) {
@@ -166,37 +166,37 @@ impl<D: Disk> Driver<D> {
 
     fn receive(&mut self, envelope: &Envelope, effects: Sink<'_>) {
         let from = envelope.from;
-        let facts = Facts {
+        let context = FilterContext {
             cluster: self.ident.cluster,
             node: self.ident.node,
             state: &self.state,
-            heard: self
-                .heard
+            last_incarnation: self
+                .activity
                 .get(&from)
-                .map(|heard| heard.promised.incarnation),
+                .map(|activity| activity.promised.incarnation),
         };
-        let message = match filter::admit(envelope, &facts) {
+        let message = match filter::validate(envelope, &context) {
             Ok(message) => message,
-            Err(refusal) => match self.heard_anyway(envelope, refusal) {
+            Err(refusal) => match self.bypass_filter(envelope, refusal) {
                 Some(message) => message,
                 None => return effects(Effect::Refused(Sender::from(envelope), refusal)),
             },
         };
         if self.state.member(from).is_some() {
-            let heard = self.heard.entry(from).or_default();
-            heard.note(self.ticks, envelope.incarnation, &message);
+            let activity = self.activity.entry(from).or_default();
+            activity.record(self.ticks, envelope.incarnation, &message);
         }
-        if self.has_lost_its_log(&message) {
+        if self.detects_log_loss(&message) {
             let reason = format!(
                 "member {from} reports that this node acknowledged entry {}, but the local Raft log ends at {}",
                 message.commit,
                 self.last_index()
             );
-            self.lost = Some(Fatal::Raft(reason));
+            self.log_loss = Some(Fatal::Raft(reason));
             return;
         }
         if let Some((index, hash)) = envelope.checkpoint
-            && !self.makes(Mistake::StatesNotCompared)
+            && !self.has_bug(Mistake::StatesNotCompared)
             && self.checkpoints.get(&index).is_some_and(|own| *own != hash)
         {
             effects(Effect::Diverged(from, index));
@@ -207,14 +207,14 @@ impl<D: Disk> Driver<D> {
 
     /// Whether a heartbeat commits entries that this node lacks. The leader caps the commit index at the entries that
     /// this node has acknowledged, so the log has lost data and the node must not vote.
-    fn has_lost_its_log(&self, message: &Message) -> bool {
+    fn detects_log_loss(&self, message: &Message) -> bool {
         message.get_msg_type() == MessageType::MsgHeartbeat
             && message.term >= self.term()
             && message.commit > self.last_index()
     }
 
     fn transfer(&mut self, request: RequestId, to: NodeId, effects: Sink<'_>) {
-        let outcome = if self.leads() {
+        let outcome = if self.is_leader() {
             if to == self.ident.node {
                 Outcome::Done
             } else if !self.state.quorum().voters.contains(&to) {
@@ -230,7 +230,7 @@ impl<D: Disk> Driver<D> {
     }
 
     fn snapshot_sent(&mut self, peer: NodeId, is_sent: bool) {
-        if self.makes(Mistake::LostSnapshotReport) {
+        if self.has_bug(Mistake::LostSnapshotReport) {
             return;
         }
         let status = if is_sent {
@@ -269,13 +269,13 @@ impl<D: Disk> Driver<D> {
         let role = Role {
             term: self.raw.raft.term,
             leader: self.leader(),
-            is_leader: self.leads(),
+            is_leader: self.is_leader(),
         };
         if role == self.role {
             return;
         }
         if self.role.is_leader && (!role.is_leader || role.term != self.role.term) {
-            for request in self.requests.lose_reads() {
+            for request in self.requests.abort_reads() {
                 let outcome = Outcome::NotLeader(role.leader);
                 effects(Effect::Resolved(request, outcome));
             }
@@ -284,7 +284,7 @@ impl<D: Disk> Driver<D> {
         effects(Effect::Role(role));
     }
 
-    fn leads(&self) -> bool {
+    fn is_leader(&self) -> bool {
         self.raw.raft.state == StateRole::Leader
     }
 
@@ -298,14 +298,15 @@ impl<D: Disk> Driver<D> {
     /// leader indefinitely.
     fn leader(&self) -> Option<NodeId> {
         let raft = &self.raw.raft;
-        let is_silent = !self.leads() && raft.election_elapsed >= 2 * self.settings.election_ticks;
+        let is_silent =
+            !self.is_leader() && raft.election_elapsed >= 2 * self.settings.election_ticks;
         let leader = raft.leader_id;
         (leader != raft::INVALID_ID && !is_silent).then_some(NodeId(leader))
     }
 
     /// Decodes a rejected message if an injected bug disables the check that rejected it.
-    fn heard_anyway(&self, envelope: &Envelope, refusal: MessageRefusal) -> Option<Message> {
-        let mistake = match refusal {
+    fn bypass_filter(&self, envelope: &Envelope, refusal: MessageRefusal) -> Option<Message> {
+        let bug = match refusal {
             MessageRefusal::Cluster => Mistake::OtherClusterHeard,
             MessageRefusal::Addressee => Mistake::OtherAddresseeHeard,
             MessageRefusal::Tombstoned => Mistake::RemovedHeard,
@@ -314,13 +315,13 @@ impl<D: Disk> Driver<D> {
                 Mistake::MalformedHeard
             }
         };
-        let message = self.makes(mistake).then_some(&envelope.message[..])?;
+        let message = self.has_bug(bug).then_some(&envelope.message[..])?;
         prost_for_raft::Message::decode(message).ok()
     }
 
     /// Whether the simulator has injected this bug.
-    fn makes(&self, mistake: Mistake) -> bool {
-        self.settings.makes(mistake)
+    fn has_bug(&self, bug: Mistake) -> bool {
+        self.settings.has_bug(bug)
     }
 
     /// Returns the applied state.
@@ -422,7 +423,7 @@ impl<D: Disk> Driver<D> {
     /// Returns each peer's replication progress. Empty unless this node is the leader.
     #[must_use]
     pub fn progress(&self) -> Vec<Progress> {
-        if !self.leads() {
+        if !self.is_leader() {
             return Vec::new();
         }
         let mut peers: Vec<_> = self
@@ -435,9 +436,9 @@ impl<D: Disk> Driver<D> {
                 matched: progress.matched,
                 is_replicating: progress.state == raft::ProgressState::Replicate,
                 silent_ticks: self
-                    .heard
+                    .activity
                     .get(&NodeId(*id))
-                    .map(|heard| self.ticks - heard.tick),
+                    .map(|activity| self.ticks - activity.tick),
             })
             .collect();
         peers.sort_unstable_by_key(|peer| peer.node);

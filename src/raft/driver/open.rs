@@ -18,9 +18,9 @@ use crate::topology::state::State;
 
 /// Index of the bootstrap snapshot. It is nonzero so that joining nodes need a snapshot: replaying the log alone would
 /// not reveal the first voter.
-const FOUNDING_INDEX: u64 = 1;
+const BOOTSTRAP_INDEX: u64 = 1;
 /// Term of the bootstrap snapshot.
-const FOUNDING_TERM: u64 = 1;
+const BOOTSTRAP_TERM: u64 = 1;
 
 impl<D: Disk> Driver<D> {
     /// Initializes `disk` for the bootstrap node of a cluster with the initial state `state`.
@@ -38,7 +38,7 @@ impl<D: Disk> Driver<D> {
             node,
             incarnation: Incarnation(0),
         };
-        let snapshot = snapshot::of(state, FOUNDING_INDEX, FOUNDING_TERM);
+        let snapshot = snapshot::of(state, BOOTSTRAP_INDEX, BOOTSTRAP_TERM);
         Log::found(disk, &ident, &snapshot)
     }
 
@@ -65,7 +65,7 @@ impl<D: Disk> Driver<D> {
         // Decode the state before incrementing the incarnation, so that a newer version's log is not modified.
         state_of(&log)?;
         log.count_start()?;
-        if settings.makes(Mistake::DiskErrorIgnored) {
+        if settings.has_bug(Mistake::DiskErrorIgnored) {
             log.ignore_failures();
         }
         Self::of(log, settings)
@@ -93,11 +93,11 @@ impl<D: Disk> Driver<D> {
             snapshot_index: applied,
             role: Role::default(),
             ticks: 0,
-            heard: BTreeMap::new(),
+            activity: BTreeMap::new(),
             checkpoints: BTreeMap::new(),
             compactions: Vec::new(),
-            lost: None,
-            ended: None,
+            log_loss: None,
+            fatal_error: None,
         };
         driver.election.pin(&mut driver.raw.raft);
         driver.offer_snapshot();

@@ -18,7 +18,7 @@ pub struct Orphan<D: Disk> {
     end: Position,
     commit: u64,
     /// Holds the disk's lock.
-    held: Option<Driver<D>>,
+    lock_holder: Option<Driver<D>>,
 }
 
 impl<D: Disk> Orphan<D> {
@@ -50,13 +50,13 @@ impl<D: Disk> Orphan<D> {
             state: Arc::clone(driver.state()),
             end,
             commit: driver.commit(),
-            held: Some(driver),
+            lock_holder: Some(driver),
         })
     }
 
     /// Closes the disk and releases its lock. The replayed state remains available.
     pub fn give_disk_back(&mut self) {
-        self.held = None;
+        self.lock_holder = None;
     }
 
     /// The log's cluster, node and incarnation.

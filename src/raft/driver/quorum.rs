@@ -28,13 +28,13 @@ impl<D: Disk> Driver<D> {
         command: Bytes,
         effects: Sink<'_>,
     ) -> Result<(), Outcome> {
-        self.must_lead()?;
+        self.check_can_propose()?;
         let decoded = Command::decode(&command).map_err(|error| {
             tracing::warn!(%error, "failed to decode a proposed command");
             Outcome::Refused("failed to decode the command")
         })?;
         let is_unused = self.state.may_use(&decoded).is_err();
-        if is_unused && !self.makes(Mistake::UnknownCommandApplied) {
+        if is_unused && !self.has_bug(Mistake::UnknownCommandApplied) {
             return Err(Outcome::Refused(
                 "not every member supports this command yet, or its version is not finalized",
             ));
@@ -42,13 +42,13 @@ impl<D: Disk> Driver<D> {
         self.raw
             .propose(Vec::new(), command.to_vec())
             .map_err(|error| self.dropped(&error))?;
-        self.note_proposal(request, effects);
+        self.track_proposal(request, effects);
         Ok(())
     }
 
     /// Checks that this node is the leader and has capacity for another proposal.
-    fn must_lead(&self) -> Result<(), Outcome> {
-        if !self.leads() {
+    fn check_can_propose(&self) -> Result<(), Outcome> {
+        if !self.is_leader() {
             return Err(Outcome::NotLeader(self.leader()));
         }
         if self.requests.is_full() {
@@ -65,7 +65,7 @@ impl<D: Disk> Driver<D> {
     }
 
     /// Associates `request` with the entry that was just appended.
-    fn note_proposal(&mut self, request: RequestId, effects: Sink<'_>) {
+    fn track_proposal(&mut self, request: RequestId, effects: Sink<'_>) {
         let (index, term) = (self.last_index(), self.term());
         if let Some(lost) = self.requests.proposed(index, term, request) {
             let outcome = Outcome::NotLeader(self.leader());
@@ -90,8 +90,8 @@ impl<D: Disk> Driver<D> {
         change: &QuorumChange,
         effects: Sink<'_>,
     ) -> Result<(), Outcome> {
-        self.must_lead()?;
-        if self.makes(Mistake::ConfChangeWhilePending) {
+        self.check_can_propose()?;
+        if self.has_bug(Mistake::ConfChangeWhilePending) {
             self.raw.raft.pending_conf_index = 0;
         } else if self.raw.raft.has_pending_conf() {
             return Err(Outcome::Refused("another voter change is in progress"));
@@ -100,7 +100,7 @@ impl<D: Disk> Driver<D> {
         self.raw
             .propose_conf_change(Vec::new(), conf_change(change))
             .map_err(|error| self.dropped(&error))?;
-        self.note_proposal(request, effects);
+        self.track_proposal(request, effects);
         Ok(())
     }
 
@@ -116,7 +116,7 @@ impl<D: Disk> Driver<D> {
         if self.state.may_change_quorum(change).is_err() {
             return Err("the voter change names a node that is not a member, or leaves no voters");
         }
-        if self.makes(Mistake::LeaderRemovesItself) {
+        if self.has_bug(Mistake::LeaderRemovesItself) {
             return Ok(());
         }
         let is_own = |(node, role): &(NodeId, QuorumRole)| {
@@ -126,19 +126,22 @@ impl<D: Disk> Driver<D> {
             return Err("the leader cannot remove itself: transfer leadership first");
         }
         let voters = quorum.voters_after(change);
-        let heard = voters.iter().filter(|voter| self.is_heard(**voter)).count();
-        if heard * 2 <= voters.len() {
+        let active = voters
+            .iter()
+            .filter(|voter| self.is_recently_active(**voter))
+            .count();
+        if active * 2 <= voters.len() {
             return Err("too many of the remaining voters are unresponsive");
         }
         Ok(())
     }
 
     /// Whether `peer` is this node or has sent a message recently.
-    fn is_heard(&self, peer: NodeId) -> bool {
-        let heard = self.heard.get(&peer);
+    fn is_recently_active(&self, peer: NodeId) -> bool {
+        let activity = self.activity.get(&peer);
         let silent_ticks = 2 * self.settings.election_ticks as u64;
         peer == self.ident.node
-            || heard.is_some_and(|heard| self.ticks - heard.tick <= silent_ticks)
+            || activity.is_some_and(|activity| self.ticks - activity.tick <= silent_ticks)
     }
 
     /// Leaves a joint configuration as soon as possible. Any leader does this, because the one that entered it may have
@@ -146,29 +149,36 @@ impl<D: Disk> Driver<D> {
     pub(super) fn leave_joint(&mut self) {
         let quorum = self.state.quorum();
         let is_busy = self.raw.raft.has_pending_conf() || self.raw.raft.lead_transferee.is_some();
-        if !self.leads() || !quorum.is_joint() || is_busy || self.makes(Mistake::JointNeverLeft) {
+        if !self.is_leader()
+            || !quorum.is_joint()
+            || is_busy
+            || self.has_bug(Mistake::JointNeverLeft)
+        {
             return;
         }
-        if quorum.voters.contains(&self.ident.node) || self.makes(Mistake::LeaderRemovesItself) {
+        if quorum.voters.contains(&self.ident.node) || self.has_bug(Mistake::LeaderRemovesItself) {
             let leave = conf_change(&QuorumChange::default());
             // Tried again on the next turn if it is dropped.
             let _dropped = self.raw.propose_conf_change(Vec::new(), leave);
             return;
         }
-        let heirs = quorum.voters.iter().filter(|voter| self.is_heard(**voter));
+        let candidates = quorum
+            .voters
+            .iter()
+            .filter(|voter| self.is_recently_active(**voter));
         let matched = |voter: &NodeId| self.raw.raft.prs().get(voter.0).map(|peer| peer.matched);
-        if let Some(heir) = heirs.max_by_key(|voter| matched(voter)).copied() {
-            self.raw.transfer_leader(heir.0);
+        if let Some(successor) = candidates.max_by_key(|voter| matched(voter)).copied() {
+            self.raw.transfer_leader(successor.0);
         }
     }
 
     pub(super) fn read(&mut self, request: RequestId, effects: Sink<'_>) {
-        let outcome = if !self.leads() {
+        let outcome = if !self.is_leader() {
             Outcome::NotLeader(self.leader())
         } else if !self.raw.raft.commit_to_current_term() {
             // raft-rs would silently drop the read request.
             Outcome::Refused("the leader has not committed an entry in its term yet")
-        } else if self.requests.ask(request) {
+        } else if self.requests.queue_read(request) {
             return;
         } else {
             Outcome::Refused("too many pending reads")
@@ -177,16 +187,16 @@ impl<D: Disk> Driver<D> {
     }
 
     /// Issues one read index request for all reads of this turn.
-    pub(super) fn ask_quorum(&mut self, effects: Sink<'_>) {
-        if !self.leads() {
-            for request in self.requests.lose_reads() {
+    pub(super) fn request_read_index(&mut self, effects: Sink<'_>) {
+        if !self.is_leader() {
+            for request in self.requests.abort_reads() {
                 let outcome = Outcome::NotLeader(self.leader());
                 effects(Effect::Resolved(request, outcome));
             }
             return;
         }
-        let is_reused = self.makes(Mistake::ContextReused);
-        if let Some(context) = self.requests.question(self.ticks, is_reused) {
+        let is_reused = self.has_bug(Mistake::ContextReused);
+        if let Some(context) = self.requests.batch_reads(self.ticks, is_reused) {
             self.raw.read_index(context);
         }
     }

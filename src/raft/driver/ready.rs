@@ -22,7 +22,7 @@ use crate::raft::snapshot;
 
 impl<D: Disk> Driver<D> {
     /// Processes each `Ready` until none remains.
-    pub(super) fn settle(&mut self, effects: Sink<'_>) -> Result<(), Fatal> {
+    pub(super) fn drain_ready(&mut self, effects: Sink<'_>) -> Result<(), Fatal> {
         while self.raw.has_ready() {
             self.ready(effects)?;
             self.election.pin(&mut self.raw.raft);
@@ -37,14 +37,14 @@ impl<D: Disk> Driver<D> {
             self.report_role(effects);
             self.send(ready.take_messages(), effects);
         }
-        if self.makes(Mistake::SendBeforePersist) {
+        if self.has_bug(Mistake::SendBeforePersist) {
             self.send(ready.take_persisted_messages(), effects);
         }
 
         let received = Some(ready.snapshot()).filter(|snapshot| !snapshot.is_empty());
         let received = received.cloned();
-        let is_synced = ready.must_sync() && !self.makes(Mistake::SkippedSync);
-        let hard = ready.hs().map(|hard| self.promised(hard));
+        let is_synced = ready.must_sync() && !self.has_bug(Mistake::SkippedSync);
+        let hard = ready.hs().map(|hard| self.hard_state_to_persist(hard));
         self.raw.mut_store().persist(
             received.as_ref(),
             ready.entries(),
@@ -72,7 +72,7 @@ impl<D: Disk> Driver<D> {
         self.send(light.take_messages(), effects);
         self.apply(light.take_committed_entries(), effects)?;
         self.raw.advance_apply();
-        self.answer_reads(effects);
+        self.resolve_reads(effects);
         Ok(())
     }
 
@@ -85,9 +85,9 @@ impl<D: Disk> Driver<D> {
     }
 
     /// Returns the hard state to persist: `hard` itself, unless the `VoteNotPersisted` bug is injected.
-    fn promised(&self, hard: &HardState) -> HardState {
+    fn hard_state_to_persist(&self, hard: &HardState) -> HardState {
         let mut hard = hard.clone();
-        if self.makes(Mistake::VoteNotPersisted) {
+        if self.has_bug(Mistake::VoteNotPersisted) {
             hard.vote = raft::INVALID_ID;
         }
         hard

@@ -6,7 +6,7 @@ use crate::ids::{Incarnation, NodeId};
 use crate::raft::event::RequestId;
 
 /// Timeout for quorum confirmation of a read: the time that an isolated leader can take to step down by default.
-const READ_TICKS: u64 = 20;
+const READ_TIMEOUT_TICKS: u64 = 20;
 
 /// Pending proposals and reads, at most `max` of each.
 pub(super) struct Requests {
@@ -14,7 +14,7 @@ pub(super) struct Requests {
     /// The term and request of each proposal, by log index.
     proposals: BTreeMap<u64, (u64, RequestId)>,
     /// Reads of this turn that have no read index request yet.
-    asked: Vec<RequestId>,
+    queued: Vec<RequestId>,
     /// Reads awaiting quorum confirmation, with the tick of the request, by context.
     unconfirmed: BTreeMap<Vec<u8>, (u64, Vec<RequestId>)>,
     /// Confirmed reads, by the index that must be applied before they are served.
@@ -30,7 +30,7 @@ impl Requests {
         Self {
             max,
             proposals: BTreeMap::new(),
-            asked: Vec::new(),
+            queued: Vec::new(),
             unconfirmed: BTreeMap::new(),
             confirmed: BTreeMap::new(),
             reads: 0,
@@ -69,12 +69,12 @@ impl Requests {
     }
 
     /// Queues a read for this turn. Returns false if the limit has been reached.
-    pub(super) fn ask(&mut self, request: RequestId) -> bool {
+    pub(super) fn queue_read(&mut self, request: RequestId) -> bool {
         if self.reads >= self.max {
             return false;
         }
         self.reads += 1;
-        self.asked.push(request);
+        self.queued.push(request);
         true
     }
 
@@ -82,8 +82,8 @@ impl Requests {
     ///
     /// Contexts are unique across nodes and restarts. Otherwise a late response to one request could confirm another
     /// (etcd#20418). `is_reused` injects that bug.
-    pub(super) fn question(&mut self, tick: u64, is_reused: bool) -> Option<Vec<u8>> {
-        if self.asked.is_empty() {
+    pub(super) fn batch_reads(&mut self, tick: u64, is_reused: bool) -> Option<Vec<u8>> {
+        if self.queued.is_empty() {
             return None;
         }
         if !is_reused {
@@ -93,10 +93,10 @@ impl Requests {
         for part in [self.node.0, self.incarnation.0, self.contexts] {
             context.extend(part.to_be_bytes());
         }
-        let asked = std::mem::take(&mut self.asked);
+        let queued = std::mem::take(&mut self.queued);
         let reads = self.unconfirmed.entry(context.clone()).or_default();
         reads.0 = tick;
-        reads.1.extend(asked);
+        reads.1.extend(queued);
         Some(context)
     }
 
@@ -119,8 +119,8 @@ impl Requests {
     /// Removes and returns the reads that timed out waiting for a quorum.
     pub(super) fn expired_reads(&mut self, tick: u64) -> Vec<RequestId> {
         let mut expired = Vec::new();
-        self.unconfirmed.retain(|_, (asked, reads)| {
-            let is_due = *asked + READ_TICKS <= tick;
+        self.unconfirmed.retain(|_, (requested_at, reads)| {
+            let is_due = *requested_at + READ_TIMEOUT_TICKS <= tick;
             if is_due {
                 expired.append(reads);
             }
@@ -131,8 +131,8 @@ impl Requests {
     }
 
     /// Removes and returns all unconfirmed reads, after a loss of leadership.
-    pub(super) fn lose_reads(&mut self) -> Vec<RequestId> {
-        let mut lost = std::mem::take(&mut self.asked);
+    pub(super) fn abort_reads(&mut self) -> Vec<RequestId> {
+        let mut lost = std::mem::take(&mut self.queued);
         for (_, (_, reads)) in std::mem::take(&mut self.unconfirmed) {
             lost.extend(reads);
         }
@@ -154,10 +154,10 @@ mod tests {
         let mut seen = std::collections::BTreeSet::new();
         for (node, incarnation) in [(7, 2), (7, 3), (8, 2)] {
             let mut requests = Requests::new(NodeId(node), Incarnation(incarnation), 99);
-            assert_eq!(requests.question(0, false), None);
+            assert_eq!(requests.batch_reads(0, false), None);
             for n in 0..9 {
-                assert!(requests.ask(RequestId(n)));
-                assert!(seen.insert(requests.question(n, false).unwrap()));
+                assert!(requests.queue_read(RequestId(n)));
+                assert!(seen.insert(requests.batch_reads(n, false).unwrap()));
             }
         }
     }
@@ -165,8 +165,8 @@ mod tests {
     #[test]
     fn a_read_waits_for_its_quorum_and_its_index() {
         let mut requests = requests();
-        assert!(requests.ask(RequestId(1)));
-        let context = requests.question(0, false).unwrap();
+        assert!(requests.queue_read(RequestId(1)));
+        let context = requests.batch_reads(0, false).unwrap();
         assert!(requests.readable(99).is_empty());
         requests.confirm_reads(b"another", 5);
         requests.confirm_reads(&context, 5);
@@ -179,16 +179,20 @@ mod tests {
     fn reads_are_bounded_expire_and_are_lost_with_the_leadership() {
         let mut requests = requests();
         for n in 0..3 {
-            assert!(requests.ask(RequestId(n)));
+            assert!(requests.queue_read(RequestId(n)));
         }
-        assert!(!requests.ask(RequestId(3)));
-        assert!(requests.question(10, false).is_some());
-        assert!(requests.expired_reads(10 + READ_TICKS - 1).is_empty());
-        assert_eq!(requests.expired_reads(10 + READ_TICKS).len(), 3);
-        assert!(requests.ask(RequestId(4)));
-        assert!(requests.question(40, false).is_some());
-        assert!(requests.ask(RequestId(5)));
-        assert_eq!(requests.lose_reads(), [RequestId(5), RequestId(4)]);
+        assert!(!requests.queue_read(RequestId(3)));
+        assert!(requests.batch_reads(10, false).is_some());
+        assert!(
+            requests
+                .expired_reads(10 + READ_TIMEOUT_TICKS - 1)
+                .is_empty()
+        );
+        assert_eq!(requests.expired_reads(10 + READ_TIMEOUT_TICKS).len(), 3);
+        assert!(requests.queue_read(RequestId(4)));
+        assert!(requests.batch_reads(40, false).is_some());
+        assert!(requests.queue_read(RequestId(5)));
+        assert_eq!(requests.abort_reads(), [RequestId(5), RequestId(4)]);
         assert_eq!(requests.reads, 0);
     }
 

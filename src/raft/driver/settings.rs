@@ -59,20 +59,20 @@ impl Default for Settings {
 impl Settings {
     /// Whether this bug is injected.
     #[cfg(feature = "simulation")]
-    pub(super) fn makes(&self, mistake: Mistake) -> bool {
+    pub(super) fn has_bug(&self, mistake: Mistake) -> bool {
         self.mistake == Some(mistake)
     }
 
     /// Always false: bugs are injected only in simulations.
     #[cfg(not(feature = "simulation"))]
-    #[expect(clippy::unused_self, reason = "with the simulation it is used")]
-    pub(super) fn makes(&self, _: Mistake) -> bool {
+    #[expect(clippy::unused_self, reason = "used with the simulation feature")]
+    pub(super) fn has_bug(&self, _: Mistake) -> bool {
         false
     }
 
     /// Returns the raft-rs configuration: pre-vote, quorum checks, quorum-confirmed reads and explicit limits.
     pub(super) fn raft_config(&self, node: NodeId, applied: u64) -> Config {
-        let read_only_option = if self.makes(Mistake::ReadWithoutQuorum) {
+        let read_only_option = if self.has_bug(Mistake::ReadWithoutQuorum) {
             ReadOnlyOption::LeaseBased
         } else {
             ReadOnlyOption::Safe
@@ -86,8 +86,8 @@ impl Settings {
             applied,
             max_size_per_msg: MAX_MESSAGE_ENTRIES_BYTES,
             max_inflight_msgs: MAX_INFLIGHT_MESSAGES,
-            check_quorum: !self.makes(Mistake::NoQuorumCheck),
-            pre_vote: !self.makes(Mistake::NoPreVote),
+            check_quorum: !self.has_bug(Mistake::NoQuorumCheck),
+            pre_vote: !self.has_bug(Mistake::NoPreVote),
             read_only_option,
             max_uncommitted_size: MAX_UNCOMMITTED_BYTES,
             max_committed_size_per_ready: MAX_APPLIED_BYTES,
@@ -96,7 +96,7 @@ impl Settings {
     }
 
     /// Returns the logger that `raft` writes to.
-    #[expect(clippy::unused_self, reason = "how much is said may become a setting")]
+    #[expect(clippy::unused_self, reason = "the log level may become a setting")]
     pub(super) fn logger(&self) -> slog::Logger {
         crate::raft::logging::logger()
     }

@@ -48,15 +48,15 @@ fn envelope(message: &Message) -> Envelope {
     }
 }
 
-fn refusal(envelope: &Envelope, heard: Option<u64>) -> Option<MessageRefusal> {
+fn refusal(envelope: &Envelope, last_incarnation: Option<u64>) -> Option<MessageRefusal> {
     let state = state();
-    let facts = Facts {
+    let context = FilterContext {
         cluster: CLUSTER,
         node: NodeId(2),
         state: &state,
-        heard: heard.map(Incarnation),
+        last_incarnation: last_incarnation.map(Incarnation),
     };
-    admit(envelope, &facts).err()
+    validate(envelope, &context).err()
 }
 
 #[test]
@@ -111,7 +111,7 @@ fn an_envelope_is_of_this_cluster_for_this_node_and_not_from_it() {
 #[test]
 fn an_older_start_of_the_sender_is_refused() {
     let right = envelope(&message(MessageType::MsgHeartbeat));
-    for (incarnation, heard, wanted) in [
+    for (incarnation, last_incarnation, wanted) in [
         (3, None, None),
         (4, None, None),
         (2, None, Some(MessageRefusal::Incarnation)),
@@ -123,7 +123,11 @@ fn an_older_start_of_the_sender_is_refused() {
             incarnation: Incarnation(incarnation),
             ..right.clone()
         };
-        assert_eq!(refusal(&envelope, heard), wanted, "{incarnation} {heard:?}");
+        assert_eq!(
+            refusal(&envelope, last_incarnation),
+            wanted,
+            "{incarnation} {last_incarnation:?}"
+        );
     }
 }
 
@@ -224,16 +228,16 @@ fn who_was_removed_is_refused() {
         to: NodeId(1),
         ..envelope(&heartbeat)
     };
-    let admitted = |state: &State| {
-        let facts = Facts {
+    let validated = |state: &State| {
+        let context = FilterContext {
             cluster: CLUSTER,
             node: NodeId(1),
             state,
-            heard: None,
+            last_incarnation: None,
         };
-        admit(&envelope, &facts).map(|_| ())
+        validate(&envelope, &context).map(|_| ())
     };
-    assert_eq!(admitted(&state), Ok(()));
+    assert_eq!(validated(&state), Ok(()));
     state.apply(&Command::RemoveMember(NodeId(2))).unwrap();
-    assert_eq!(admitted(&state), Err(MessageRefusal::Tombstoned));
+    assert_eq!(validated(&state), Err(MessageRefusal::Tombstoned));
 }

@@ -23,7 +23,7 @@ pub trait Machine {
 
     /// Simulates a power loss after the disk has been dropped. A random prefix of the unsynced batches survives.
     /// Returns the number of lost batches.
-    fn cut_power(&mut self, draws: &mut Rng) -> usize;
+    fn cut_power(&mut self, rng: &mut Rng) -> usize;
 }
 
 /// A log operation, which writes at most one batch.
@@ -43,9 +43,9 @@ enum Operation {
 
 impl Operation {
     /// Whether the operation must be durable, given whether the caller requested a sync.
-    fn is_safe(&self, is_asked: bool) -> bool {
+    fn is_durable(&self, is_sync_requested: bool) -> bool {
         match self {
-            Self::Persist { .. } => is_asked,
+            Self::Persist { .. } => is_sync_requested,
             Self::Commit(_) => false,
             Self::Compact { .. } => true,
         }
@@ -57,60 +57,60 @@ impl Operation {
 /// # Panics
 /// The log differs from the reference, fails to open, or loses a synced write.
 pub fn check(machine: &mut impl Machine, seed: u64, operations: usize) {
-    let mut draws = Rng::with_seed(seed);
-    let mut done = begin(machine, &mut draws);
+    let mut rng = Rng::with_seed(seed);
+    let mut done = begin(machine, &mut rng);
     // The number of operations in `done` that must survive a power loss.
-    let mut safe = done.len();
+    let mut durable = done.len();
     let mut starts = 1;
     let mut log = Log::open(machine.start()).expect("a new log opens");
     for number in 0..operations {
         let at = format!("seed {seed}, operation {number}");
-        let operation = draw(&mut draws, &Reference::after(&done));
-        let is_synced = draws.u8(..4) > 0;
+        let operation = draw(&mut rng, &Reference::after(&done));
+        let is_synced = rng.u8(..4) > 0;
         let (writes, syncs) = (log.writes(), log.syncs());
         let applied = apply(&mut log, &operation, is_synced);
         assert_eq!(applied, Ok(()), "{at}: {operation:?}");
         assert!(log.writes() <= writes + 1, "{at}: more than one batch");
         if log.writes() > writes {
-            let is_safe = operation.is_safe(is_synced);
+            let is_durable = operation.is_durable(is_synced);
             done.push(operation);
-            if is_safe {
+            if is_durable {
                 assert_eq!(log.syncs(), syncs + 1, "{at}: not synced");
-                safe = done.len();
+                durable = done.len();
             }
         }
-        compare(&log, &Reference::after(&done), &mut draws, &at);
-        let fate = draws.u8(..6);
-        if fate > 1 && number + 1 < operations {
+        compare(&log, &Reference::after(&done), &mut rng, &at);
+        let restart_kind = rng.u8(..6);
+        if restart_kind > 1 && number + 1 < operations {
             continue;
         }
         drop(log);
-        if fate == 1 {
-            let lost = machine.cut_power(&mut draws);
-            assert!(lost <= done.len() - safe, "{at}: {lost} lost");
+        if restart_kind == 1 {
+            let lost = machine.cut_power(&mut rng);
+            assert!(lost <= done.len() - durable, "{at}: {lost} lost");
             done.truncate(done.len() - lost);
         }
         starts += 1;
         log = Log::open(machine.start()).unwrap_or_else(|error| panic!("{at}: {error}"));
-        safe = done.len();
+        durable = done.len();
         assert_eq!(log.ident(), &ident(starts), "{at}");
-        compare(&log, &Reference::after(&done), &mut draws, &at);
+        compare(&log, &Reference::after(&done), &mut rng, &at);
     }
 }
 
 /// Initializes the log by a bootstrap or a join, and returns the equivalent operations.
-fn begin(machine: &mut impl Machine, draws: &mut Rng) -> Vec<Operation> {
+fn begin(machine: &mut impl Machine, rng: &mut Rng) -> Vec<Operation> {
     let mut disk = machine.start();
-    if draws.bool() {
-        Log::join(&mut disk, &ident(0)).expect("an empty disk can be joined on");
+    if rng.bool() {
+        Log::join(&mut disk, &ident(0)).expect("join succeeds on an empty disk");
         return Vec::new();
     }
     let at = Position {
-        index: draws.u64(1..10),
-        term: draws.u64(1..3),
+        index: rng.u64(1..10),
+        term: rng.u64(1..3),
     };
-    let snapshot = snapshot(draws, at);
-    Log::found(&mut disk, &ident(0), &snapshot).expect("an empty disk can be founded on");
+    let snapshot = snapshot(rng, at);
+    Log::found(&mut disk, &ident(0), &snapshot).expect("bootstrap succeeds on an empty disk");
     vec![Operation::Persist {
         snapshot: Some(snapshot),
         entries: Vec::new(),
@@ -173,7 +173,7 @@ impl Reference {
                     self.receive(snapshot);
                 }
                 let mut core = self.storage.wl();
-                core.append(entries).expect("the entries were drawn to fit");
+                core.append(entries).expect("generated entries are valid");
                 if let Some(hard) = hard {
                     core.set_hardstate(hard.clone());
                 }
@@ -191,7 +191,7 @@ impl Reference {
         let mut core = self.storage.wl();
         let term = core.hard_state().term;
         core.apply_snapshot(snapshot.clone())
-            .expect("the snapshot was drawn to fit");
+            .expect("generated snapshots are valid");
         let hard = core.mut_hard_state();
         if hard.term > term {
             hard.vote = 0;
@@ -220,7 +220,10 @@ impl Reference {
     }
 
     fn last(&self) -> Position {
-        let last = self.storage.last_index().expect("it is in memory");
+        let last = self
+            .storage
+            .last_index()
+            .expect("in-memory reads cannot fail");
         self.at(last)
     }
 
@@ -238,54 +241,54 @@ impl Reference {
 }
 
 /// Generates a random operation that a correct driver could perform next.
-fn draw(draws: &mut Rng, now: &Reference) -> Operation {
+fn draw(rng: &mut Rng, now: &Reference) -> Operation {
     let (hard, last, snapshot_index) = (now.hard(), now.last(), Position::of(&now.snapshot).index);
-    match draws.u8(..10) {
+    match rng.u8(..10) {
         0..4 => {
-            let first = draws.u64(hard.commit + 1..=last.index + 1);
-            ready(draws, &hard, None, now.at(first - 1))
+            let first = rng.u64(hard.commit + 1..=last.index + 1);
+            ready(rng, &hard, None, now.at(first - 1))
         }
-        4 => ready(draws, &hard, None, last),
-        5..7 => Operation::Commit(draws.u64(hard.commit..=last.index)),
+        4 => ready(rng, &hard, None, last),
+        5..7 => Operation::Commit(rng.u64(hard.commit..=last.index)),
         7..9 if last.index > snapshot_index => {
-            let index = draws.u64(snapshot_index + 1..=last.index);
+            let index = rng.u64(snapshot_index + 1..=last.index);
             Operation::Compact {
-                snapshot: snapshot(draws, now.at(index)),
-                keep: draws.u64(..last.index + 1),
+                snapshot: snapshot(rng, now.at(index)),
+                keep: rng.u64(..last.index + 1),
             }
         }
         _ => {
             let at = Position {
-                index: hard.commit + draws.u64(1..10),
-                term: hard.term.max(1) + draws.u64(..2),
+                index: hard.commit + rng.u64(1..10),
+                term: hard.term.max(1) + rng.u64(..2),
             };
-            let snapshot = snapshot(draws, at);
-            ready(draws, &hard, Some(snapshot), at)
+            let snapshot = snapshot(rng, at);
+            ready(rng, &hard, Some(snapshot), at)
         }
     }
 }
 
 /// Generates the contents of a `Ready`: entries after `before`, or only a hard state.
 fn ready(
-    draws: &mut Rng,
+    rng: &mut Rng,
     hard: &HardState,
     snapshot: Option<Snapshot>,
     before: Position,
 ) -> Operation {
     // A snapshot from a later term advances the current term.
     let old_term = hard.term.max(before.term);
-    let term = old_term + u64::from(draws.u8(..3) == 0);
+    let term = old_term + u64::from(rng.u8(..3) == 0);
     let mut entries = Vec::new();
     let mut last = before;
-    for _ in 0..draws.usize(..6) {
+    for _ in 0..rng.usize(..6) {
         last = Position {
             index: last.index + 1,
-            term: draws.u64(last.term..=term),
+            term: rng.u64(last.term..=term),
         };
         entries.push(Entry {
             index: last.index,
             term: last.term,
-            data: vec![draws.u8(..); draws.usize(..40)],
+            data: vec![rng.u8(..); rng.usize(..40)],
             ..Entry::default()
         });
     }
@@ -295,39 +298,39 @@ fn ready(
     let vote = if term == hard.term && hard.vote != 0 {
         hard.vote
     } else {
-        draws.u64(..4)
+        rng.u64(..4)
     };
     let is_alone = entries.is_empty() && snapshot.is_none();
-    let has_hard = is_alone || term > old_term || draws.bool();
+    let has_hard = is_alone || term > old_term || rng.bool();
     Operation::Persist {
         snapshot,
         entries,
         hard: has_hard.then(|| HardState {
             term,
             vote,
-            commit: draws.u64(floor..=last.index.max(floor)),
+            commit: rng.u64(floor..=last.index.max(floor)),
         }),
     }
 }
 
 /// Generates a snapshot with a random configuration and data.
-fn snapshot(draws: &mut Rng, at: Position) -> Snapshot {
+fn snapshot(rng: &mut Rng, at: Position) -> Snapshot {
     let mut snapshot = Snapshot {
-        data: vec![draws.u8(..); draws.usize(..100)],
+        data: vec![rng.u8(..); rng.usize(..100)],
         ..Snapshot::default()
     };
     let metadata = snapshot.mut_metadata();
     metadata.index = at.index;
     metadata.term = at.term;
     metadata.set_conf_state(ConfState {
-        voters: (1..=draws.u64(1..6)).collect(),
-        learners: (10..10 + draws.u64(..3)).collect(),
+        voters: (1..=rng.u64(1..6)).collect(),
+        learners: (10..10 + rng.u64(..3)).collect(),
         ..ConfState::default()
     });
     snapshot
 }
 
-fn compare<D: Disk>(log: &Log<D>, reference: &Reference, draws: &mut Rng, at: &str) {
+fn compare<D: Disk>(log: &Log<D>, reference: &Reference, rng: &mut Rng, at: &str) {
     let (first, last) = (reference.truncated.index + 1, reference.last().index);
     assert_eq!(log.first_index(), Ok(first), "{at}");
     assert_eq!(log.last_index(), Ok(last), "{at}");
@@ -339,7 +342,7 @@ fn compare<D: Disk>(log: &Log<D>, reference: &Reference, draws: &mut Rng, at: &s
     );
     assert_eq!(log.snapshot_data(), reference.snapshot.data, "{at}");
 
-    let state = log.initial_state().expect("it is in memory");
+    let state = log.initial_state().expect("in-memory reads cannot fail");
     assert_eq!(state.hard_state, reference.hard(), "{at}");
     let conf_state = reference.snapshot.get_metadata().get_conf_state();
     assert_eq!(&state.conf_state, conf_state, "{at}");
@@ -357,15 +360,15 @@ fn compare<D: Disk>(log: &Log<D>, reference: &Reference, draws: &mut Rng, at: &s
     let below = log.entries(first - 1, last + 1, None, none());
     assert_eq!(below, Err(compacted()), "{at}");
     if first <= last {
-        let low = draws.u64(first..=last);
-        let high = draws.u64(low..=last) + 1;
-        for (low, high, most) in [
+        let low = rng.u64(first..=last);
+        let high = rng.u64(low..=last) + 1;
+        for (low, high, max_bytes) in [
             (first, last + 1, None),
-            (low, high, Some(draws.u64(..200))),
+            (low, high, Some(rng.u64(..200))),
             (low, low, Some(0)),
         ] {
-            let expected = reference.storage.entries(low, high, most, none());
-            assert_eq!(log.entries(low, high, most, none()), expected, "{at}");
+            let expected = reference.storage.entries(low, high, max_bytes, none());
+            assert_eq!(log.entries(low, high, max_bytes, none()), expected, "{at}");
         }
     }
 }

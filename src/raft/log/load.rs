@@ -115,7 +115,7 @@ pub(super) fn load(disk: &impl Disk) -> Result<Loaded, OpenError> {
         entries: log.iter().map(entry).collect::<Result<_, _>>()?,
     };
     if let Some(key) = meta.0.keys().next() {
-        return Err(corrupt(format!("unknown row {}", shown(key))));
+        return Err(corrupt(format!("unknown row {}", escape_key(key))));
     }
     loaded.check().map_err(OpenError::Corrupt)?;
     Ok(loaded)
@@ -138,12 +138,12 @@ impl Loaded {
         };
         shape.check()?;
         let mut known = self.entries.iter().map(Position::of_entry);
-        let there = known.find(|at| at.index == snapshot.index);
+        let at_snapshot = known.find(|at| at.index == snapshot.index);
         // If no entry has the snapshot's index, the log must start right after the snapshot.
-        let there = there.unwrap_or(self.truncated);
-        if there != snapshot {
+        let at_snapshot = at_snapshot.unwrap_or(self.truncated);
+        if at_snapshot != snapshot {
             return Err(format!(
-                "the snapshot is at {snapshot}, but the log has {there} at that position"
+                "the snapshot is at {snapshot}, but the log has {at_snapshot} at that position"
             ));
         }
         Ok(())
@@ -160,7 +160,7 @@ impl Meta {
         read: impl FnOnce(&[u8]) -> Result<T, BadRow>,
     ) -> Result<T, OpenError> {
         self.take_if_any(key, read)?
-            .ok_or_else(|| corrupt(format!("row {} is missing", shown(key))))
+            .ok_or_else(|| corrupt(format!("row {} is missing", escape_key(key))))
     }
 
     fn take_if_any<T>(
@@ -175,7 +175,7 @@ impl Meta {
             Ok(read) => Ok(Some(read)),
             Err(bad) => Err(corrupt(format!(
                 "row {} has {}",
-                shown(key),
+                escape_key(key),
                 bad.describe()
             ))),
         }
@@ -184,11 +184,11 @@ impl Meta {
 
 fn entry(row: &Row) -> Result<Entry, OpenError> {
     rows::entry(row).map_err(|bad| {
-        let place = match row.0[..].try_into() {
+        let index = match row.0[..].try_into() {
             Ok(bytes) => u64::from_be_bytes(bytes).to_string(),
-            Err(_) => shown(&row.0),
+            Err(_) => escape_key(&row.0),
         };
-        corrupt(format!("entry {place} has {}", bad.describe()))
+        corrupt(format!("entry {index} has {}", bad.describe()))
     })
 }
 
@@ -196,6 +196,6 @@ fn corrupt(reason: String) -> OpenError {
     OpenError::Corrupt(reason)
 }
 
-fn shown(key: &[u8]) -> String {
+fn escape_key(key: &[u8]) -> String {
     key.escape_ascii().to_string()
 }

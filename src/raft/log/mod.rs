@@ -53,7 +53,7 @@ pub struct Log<D: Disk> {
     applied: Option<Applied>,
     failed: Option<DiskError>,
     /// Injected bug for the simulator: ignore write failures.
-    is_careless: bool,
+    ignores_failures: bool,
     writes: u64,
     syncs: u64,
 }
@@ -144,7 +144,7 @@ impl<D: Disk> Log<D> {
             truncated,
             entries,
             failed: None,
-            is_careless: false,
+            ignores_failures: false,
             writes: 0,
             syncs: 0,
         })
@@ -152,7 +152,7 @@ impl<D: Disk> Log<D> {
 
     /// Injects a bug for the simulator: failed writes are treated as successful.
     pub(super) fn ignore_failures(&mut self) {
-        self.is_careless = true;
+        self.ignores_failures = true;
     }
 
     /// Returns the position of the last entry.

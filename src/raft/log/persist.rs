@@ -100,7 +100,7 @@ impl<D: Disk> Log<D> {
             index: cut,
             term: self
                 .term_at(cut)
-                .expect("it is between the truncated and the snapshot's index"),
+                .expect("the index is between the truncated index and the snapshot"),
         };
         after.check().map_err(refuse)?;
 
@@ -184,7 +184,7 @@ impl<D: Disk> Log<D> {
             return Err(failed.clone());
         }
         if let Err(failed) = self.disk.write(batch, is_synced)
-            && !self.is_careless
+            && !self.ignores_failures
         {
             self.failed = Some(failed.clone());
             return Err(failed);

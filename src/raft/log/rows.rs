@@ -71,14 +71,14 @@ pub(super) fn payload<'row>(
 }
 
 fn checksum(column: Column, key: &[u8], payload: &[u8]) -> u64 {
-    let place = xxh3_64_with_seed(
+    let key_hash = xxh3_64_with_seed(
         key,
         match column {
             Column::Log => 0,
             Column::Meta => 1,
         },
     );
-    let content = xxh3_64_with_seed(payload, place);
+    let content = xxh3_64_with_seed(payload, key_hash);
     // Hash again so that a zeroed block does not verify, regardless of the hash of empty input.
     xxh3_64(&content.to_le_bytes())
 }

@@ -32,13 +32,13 @@ impl<D: Disk> Storage for Log<D> {
         let Some(found) = self.slice(low, high) else {
             return Err(Error::Store(StorageError::Unavailable));
         };
-        let most = max_size.into().unwrap_or(u64::MAX);
+        let max_bytes = max_size.into().unwrap_or(u64::MAX);
         let mut size: u64 = 0;
         let count = found
             .iter()
             .take_while(|entry| {
                 size = size.saturating_add(entry.encoded_len() as u64);
-                size <= most
+                size <= max_bytes
             })
             .count();
         // Return at least one entry, or an oversized entry would stall replication permanently.
@@ -67,7 +67,7 @@ impl<D: Disk> Storage for Log<D> {
         match self.applied_snapshot() {
             Some(snapshot)
                 if snapshot.get_metadata().index >= request_index
-                    && names(snapshot.get_metadata().get_conf_state(), to) =>
+                    && includes(snapshot.get_metadata().get_conf_state(), to) =>
             {
                 Ok(snapshot)
             }
@@ -78,7 +78,7 @@ impl<D: Disk> Storage for Log<D> {
 
 /// Whether `node` would restore a snapshot with this configuration. Like raft-rs, this omits `learners_next`, which is
 /// a subset of `voters_outgoing`.
-fn names(conf: &ConfState, node: u64) -> bool {
+fn includes(conf: &ConfState, node: u64) -> bool {
     let mut all = [&conf.voters, &conf.learners, &conf.voters_outgoing]
         .into_iter()
         .flatten();

@@ -93,9 +93,9 @@ impl Machine for MemoryDisk {
         self.clone()
     }
 
-    fn cut_power(&mut self, draws: &mut Rng) -> usize {
+    fn cut_power(&mut self, rng: &mut Rng) -> usize {
         let mut written = self.0.lock();
-        let lost = draws.usize(..=written.batches.len() - written.synced);
+        let lost = rng.usize(..=written.batches.len() - written.synced);
         let left = written.batches.len() - lost;
         written.batches.truncate(left);
         lost
@@ -147,7 +147,7 @@ fn log() -> (Log<MemoryDisk>, MemoryDisk) {
     (log, disk)
 }
 
-fn why(disk: &MemoryDisk) -> String {
+fn open_error(disk: &MemoryDisk) -> String {
     Log::open(disk.clone()).unwrap_err().to_string()
 }
 
@@ -178,8 +178,8 @@ fn a_disk_without_rows_is_empty_and_one_with_rows_is_occupied() {
     Log::join(&mut disk, &ident()).unwrap();
     let again = Log::join(&mut disk, &ident());
     assert_eq!(again, Err(OpenError::Occupied));
-    let founded = Log::found(&mut disk, &ident(), &snapshot(1, 1, &[1]));
-    assert_eq!(founded, Err(OpenError::Occupied));
+    let bootstrapped = Log::found(&mut disk, &ident(), &snapshot(1, 1, &[1]));
+    assert_eq!(bootstrapped, Err(OpenError::Occupied));
 }
 
 #[test]
@@ -191,8 +191,11 @@ fn no_cluster_is_founded_on_nothing() {
         snapshot(u64::MAX, 1, &[1]),
     ] {
         let mut disk = MemoryDisk::default();
-        let founded = Log::found(&mut disk, &ident(), &unfit);
-        assert!(matches!(founded, Err(OpenError::Unfit(_))), "{unfit:?}");
+        let bootstrapped = Log::found(&mut disk, &ident(), &unfit);
+        assert!(
+            matches!(bootstrapped, Err(OpenError::Unfit(_))),
+            "{unfit:?}"
+        );
         assert_eq!(Log::open(disk).unwrap_err(), OpenError::Empty);
     }
 }
@@ -218,11 +221,11 @@ fn any_flipped_bit_of_any_row_is_refused() {
             for bit in 0..value.len() * 8 {
                 let mut flipped = value.clone();
                 flipped[bit / 8] ^= 1 << (bit % 8);
-                let reason = why(&disk.with(column, &key, Some(flipped)));
+                let reason = open_error(&disk.with(column, &key, Some(flipped)));
                 assert!(reason.ends_with("has an invalid checksum"), "{reason}");
             }
             let short = disk.with(column, &key, Some(Vec::new()));
-            assert!(why(&short).ends_with("has an invalid checksum"));
+            assert!(open_error(&short).ends_with("has an invalid checksum"));
         }
     }
 }
@@ -233,7 +236,7 @@ fn a_row_in_anothers_place_is_refused() {
     let third = disk.value(Column::Log, &3_u64.to_be_bytes());
     let moved = disk.with(Column::Log, &4_u64.to_be_bytes(), Some(third));
     assert_eq!(
-        why(&moved),
+        open_error(&moved),
         "the Raft log is corrupt: entry 4 has an invalid checksum"
     );
 }
@@ -242,16 +245,19 @@ fn a_row_in_anothers_place_is_refused() {
 fn a_missing_row_is_refused() {
     let (_, disk) = log();
     for (key, _) in disk.rows(Column::Meta).unwrap() {
-        let reason = why(&disk.with(Column::Meta, &key, None));
+        let reason = open_error(&disk.with(Column::Meta, &key, None));
         assert!(reason.starts_with("the Raft log is corrupt: "), "{reason}");
     }
     let hole = disk.with(Column::Log, &3_u64.to_be_bytes(), None);
     assert_eq!(
-        why(&hole),
+        open_error(&hole),
         "the Raft log is corrupt: entry 4 is out of order after entry 2"
     );
     let unknown = disk.with(Column::Meta, b"novel", Some(Vec::new()));
-    assert_eq!(why(&unknown), "the Raft log is corrupt: unknown row novel");
+    assert_eq!(
+        open_error(&unknown),
+        "the Raft log is corrupt: unknown row novel"
+    );
 }
 
 #[test]
@@ -320,7 +326,11 @@ fn rows_that_contradict_each_other_are_refused() {
         rows::put_message(&mut batch, rows::SNAPSHOT_KEY, &snapshot);
         rows::put_truncated(&mut batch, truncated);
         disk.0.lock().batches.push(batch);
-        assert!(why(&disk).contains(reason), "{reason}: {}", why(&disk));
+        assert!(
+            open_error(&disk).contains(reason),
+            "{reason}: {}",
+            open_error(&disk)
+        );
     }
 }
 
@@ -401,10 +411,10 @@ fn a_snapshot_for_a_peer_is_of_what_is_applied_and_names_the_peer() {
         );
         assert_eq!(made.get_metadata().term, 1);
     }
-    assert_eq!(of(&log, 4, 4), none, "it does not name the peer");
-    assert_eq!(of(&log, 5, 1), none, "it is older than what is asked for");
+    assert_eq!(of(&log, 4, 4), none, "the peer is not a member");
+    assert_eq!(of(&log, 5, 1), none, "older than the requested index");
     log.set_applied(9, ConfState::from((vec![1], vec![])), encode(b"ahead"));
-    assert_eq!(of(&log, 0, 1), none, "the log does not know its term");
+    assert_eq!(of(&log, 0, 1), none, "the index is not in the log");
 }
 
 #[test]

@@ -42,7 +42,7 @@ impl Founder {
     pub(super) fn joiner(&self, state: &State) -> Joiner {
         let mut named = state.members().filter(|member| *member.name == *self.name);
         let own = named.find(|member| member.replaced_by.is_none());
-        let like = own.or_else(|| state.members().next());
+        let template = own.or_else(|| state.members().next());
         let (host, zone) = match own {
             Some(own) => (own.host.clone(), own.zone.clone()),
             None => (self.name.as_str().into(), Zone::new(DEFAULT_ZONE)),
@@ -50,11 +50,11 @@ impl Founder {
         Joiner {
             name: self.name.as_str().into(),
             host: self.address.map_or(host, |it| it.to_string().into()),
-            raft_port: like.map_or(RAFT_PORT, |like| like.raft_port),
-            grpc_port: like.map_or(GRPC_PORT, |like| like.grpc_port),
-            admin_port: like.map_or(0, |like| like.admin_port),
+            raft_port: template.map_or(RAFT_PORT, |template| template.raft_port),
+            grpc_port: template.map_or(GRPC_PORT, |template| template.grpc_port),
+            admin_port: template.map_or(0, |template| template.admin_port),
             zone: self.zone.as_deref().map_or(zone, Zone::new),
-            weight: like.map_or(WEIGHT, |like| like.weight),
+            weight: template.map_or(WEIGHT, |template| template.weight),
             incarnation: Incarnation(0),
             version: COMMAND_VERSION,
             settings: Agreed::ours(),

@@ -17,7 +17,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use self::rating::{Rated, order};
+use self::rating::{LogSummary, order};
 use super::directory::{DRAFT_PREFIX, Directory};
 use super::driver::orphan::Orphan;
 use super::latch::Root;
@@ -130,8 +130,8 @@ impl Survey {
             survey.found.push(found);
         }
         // If ranking fails, `plan` reports the error.
-        for (rating, place) in survey.order().unwrap_or_default().into_iter().enumerate() {
-            survey.found[place].rating = Some(rating + 1);
+        for (rating, position) in survey.order().unwrap_or_default().into_iter().enumerate() {
+            survey.found[position].rating = Some(rating + 1);
         }
         Ok(survey)
     }
@@ -213,35 +213,38 @@ impl Survey {
 
     /// The most up-to-date log.
     fn best(&self) -> Result<(&Found, &Orphan<RocksDisk>), RecoveryError> {
-        let places = self.order().map_err(RecoveryError::Several)?;
-        let best = places.first().map(|place| &self.found[*place]);
+        let positions = self.order().map_err(RecoveryError::Several)?;
+        let best = positions.first().map(|position| &self.found[*position]);
         best.and_then(|found| Some((found, found.log.as_ref().ok()?)))
             .ok_or_else(|| RecoveryError::NoLog {
-                reasons: self.unfit(),
+                reasons: self.unusable_reasons(),
             })
     }
 
     /// Returns the indexes in `found` of the lost cluster's logs, most up to date first.
     fn order(&self) -> Result<Vec<usize>, Vec<ClusterId>> {
         let logs = self.found.iter().enumerate();
-        let (places, rated): (Vec<_>, Vec<_>) = logs
-            .filter_map(|(place, found)| {
+        let (positions, summary): (Vec<_>, Vec<_>) = logs
+            .filter_map(|(position, found)| {
                 let log = found.log.as_ref().ok()?;
-                let rated = Rated {
+                let summary = LogSummary {
                     cluster: log.ident().cluster,
                     supersedes: log.state().supersedes().to_vec(),
                     end: log.end(),
                     is_aside: found.is_aside(),
                 };
-                (rated.end.index > 0).then_some((place, rated))
+                (summary.end.index > 0).then_some((position, summary))
             })
             .unzip();
-        let order = order(self.latched, &rated)?;
-        Ok(order.into_iter().map(|rated| places[rated]).collect())
+        let order = order(self.latched, &summary)?;
+        Ok(order
+            .into_iter()
+            .map(|summary| positions[summary])
+            .collect())
     }
 
     /// Describes why each log is unusable.
-    fn unfit(&self) -> String {
+    fn unusable_reasons(&self) -> String {
         let reasons = self.found.iter().map(|found| match &found.log {
             Ok(_) => format!(
                 "{}: the node had not received any cluster state yet",

@@ -7,7 +7,7 @@ use crate::raft::log::Position;
 
 /// The properties of a log that determine its rank.
 #[derive(Clone, Debug)]
-pub(super) struct Rated {
+pub(super) struct LogSummary {
     pub(super) cluster: ClusterId,
     /// The clusters from which this log's cluster was recovered.
     pub(super) supersedes: Vec<ClusterId>,
@@ -24,29 +24,32 @@ pub(super) struct Rated {
 /// The candidate clusters, if there are several. Terms are not comparable across clusters.
 pub(super) fn order(
     latched: Option<ClusterId>,
-    logs: &[Rated],
+    logs: &[LogSummary],
 ) -> Result<Vec<usize>, Vec<ClusterId>> {
     let Some(lost) = lost(latched, logs)? else {
         return Ok(Vec::new());
     };
-    let mut places: Vec<_> = (0..logs.len())
-        .filter(|place| logs[*place].cluster == lost)
+    let mut positions: Vec<_> = (0..logs.len())
+        .filter(|position| logs[*position].cluster == lost)
         .collect();
-    places.sort_by_key(|place| {
-        let Rated { end, is_aside, .. } = logs[*place];
+    positions.sort_by_key(|position| {
+        let LogSummary { end, is_aside, .. } = logs[*position];
         (Reverse((end.term, end.index)), is_aside)
     });
-    Ok(places)
+    Ok(positions)
 }
 
 /// Identifies the lost cluster: the latched one if it has a log, otherwise the one that no other supersedes. Active
 /// logs take precedence over quarantined ones.
-fn lost(latched: Option<ClusterId>, logs: &[Rated]) -> Result<Option<ClusterId>, Vec<ClusterId>> {
+fn lost(
+    latched: Option<ClusterId>,
+    logs: &[LogSummary],
+) -> Result<Option<ClusterId>, Vec<ClusterId>> {
     let has_log = |cluster: &ClusterId| logs.iter().any(|log| log.cluster == *cluster);
     if let Some(latched) = latched.filter(has_log) {
         return Ok(Some(latched));
     }
-    let is_last = |log: &&Rated| {
+    let is_last = |log: &&LogSummary| {
         let mut later = logs.iter();
         !later.any(|later| later.supersedes.contains(&log.cluster))
     };
@@ -68,8 +71,8 @@ fn lost(latched: Option<ClusterId>, logs: &[Rated]) -> Result<Option<ClusterId>,
 mod tests {
     use super::*;
 
-    fn rated(cluster: u128, term: u64, index: u64, is_aside: bool) -> Rated {
-        Rated {
+    fn summary(cluster: u128, term: u64, index: u64, is_aside: bool) -> LogSummary {
+        LogSummary {
             cluster: ClusterId(cluster),
             supersedes: Vec::new(),
             end: Position { index, term },
@@ -81,11 +84,11 @@ mod tests {
     fn the_latest_term_and_then_the_highest_index_win_wherever_the_log_lies() {
         let latched = Some(ClusterId(1));
         let logs = [
-            rated(1, 4, 90, false),
-            rated(1, 5, 40, true),
-            rated(1, 5, 40, false),
-            rated(1, 9, 9, true),
-            rated(2, 9, 99, false),
+            summary(1, 4, 90, false),
+            summary(1, 5, 40, true),
+            summary(1, 5, 40, false),
+            summary(1, 9, 9, true),
+            summary(2, 9, 99, false),
         ];
         assert_eq!(order(latched, &logs), Ok(vec![3, 2, 1, 0]));
         assert_eq!(order(latched, &logs[..3]), Ok(vec![2, 1, 0]));
@@ -96,7 +99,7 @@ mod tests {
     #[test]
     fn between_clusters_nobody_chooses() {
         let several = Err(vec![ClusterId(1), ClusterId(2)]);
-        let logs = [rated(2, 1, 1, false), rated(1, 5, 5, false)];
+        let logs = [summary(2, 1, 1, false), summary(1, 5, 5, false)];
         assert_eq!(order(None, &logs), several);
         assert_eq!(order(Some(ClusterId(3)), &logs), several);
         assert_eq!(order(Some(ClusterId(2)), &logs), Ok(vec![0]));
@@ -106,9 +109,9 @@ mod tests {
     #[test]
     fn the_cluster_that_continues_others_is_the_lost_one() {
         let mut logs = vec![
-            rated(1, 9, 9, false),
-            rated(2, 2, 2, true),
-            rated(2, 3, 3, false),
+            summary(1, 9, 9, false),
+            summary(2, 2, 2, true),
+            summary(2, 3, 3, false),
         ];
         logs[1].supersedes = vec![ClusterId(1)];
         assert_eq!(order(None, &logs), Ok(vec![2, 1]));

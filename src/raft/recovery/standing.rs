@@ -65,12 +65,12 @@ impl Survey {
         if self.latched.is_some_and(|latched| latched != cluster) {
             return None;
         }
-        let is_voters = |node: NodeId, found: &&Found| {
-            let is_its = |log: &Orphan<RocksDisk>| {
+        let is_voter_log = |node: NodeId, found: &&Found| {
+            let matches_voter = |log: &Orphan<RocksDisk>| {
                 let ident = log.ident();
                 (ident.cluster, ident.node) == (cluster, node) && log.end().index > 0
             };
-            !found.is_aside() && found.log.as_ref().is_ok_and(is_its)
+            !found.is_aside() && found.log.as_ref().is_ok_and(matches_voter)
         };
         let quorum = state.quorum();
         let voters = quorum.voters.iter().chain(&quorum.outgoing);
@@ -78,7 +78,7 @@ impl Survey {
             .map(|voter| {
                 let member = state.member(*voter)?;
                 let mut found = self.found.iter();
-                let log = found.find(|found| is_voters(*voter, found))?;
+                let log = found.find(|found| is_voter_log(*voter, found))?;
                 (log.node() == &*member.name).then(|| member.name.clone())
             })
             .collect::<Option<Vec<_>>>()?;

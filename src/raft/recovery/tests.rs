@@ -2,7 +2,7 @@
 
 use tempfile::TempDir;
 
-use super::work::{STAGES, Work};
+use super::work::{RecoveryRun, STAGES};
 use super::*;
 use crate::ids::Incarnation;
 use crate::raft::driver::{Driver, Settings};
@@ -117,28 +117,28 @@ fn recover(root: &TempDir) -> Recovered {
 }
 
 /// Asserts that the directory belongs to the new cluster, which has all of n2's state.
-fn assert_recovered(root: &TempDir, claim: &str) {
+fn assert_recovered(root: &TempDir, context: &str) {
     let latched = Root::peek(root.path()).unwrap().unwrap();
-    assert_ne!(latched, OLD, "{claim}");
+    assert_ne!(latched, OLD, "{context}");
     let survey = survey(root);
-    assert!(survey.unfinished().is_none(), "{claim}");
+    assert!(survey.unfinished().is_none(), "{context}");
     let mut found = survey.found().iter();
     let n2 = found.find(|found| found.directory == "n2").unwrap();
     let log = n2.log.as_ref().unwrap();
-    assert_eq!(log.ident().cluster, latched, "{claim}");
+    assert_eq!(log.ident().cluster, latched, "{context}");
     let state = log.state();
-    assert_eq!(state.supersedes(), [OLD], "{claim}");
+    assert_eq!(state.supersedes(), [OLD], "{context}");
     let generations: Vec<_> = state.groups().map(|group| group.generation.0).collect();
     // The reset made it 2, the recovery 3.
-    assert_eq!(generations, [3], "{claim}");
+    assert_eq!(generations, [3], "{context}");
     let members: Vec<_> = state.members().map(|member| member.id).collect();
-    assert_eq!(members, [NodeId(4)], "{claim}");
+    assert_eq!(members, [NodeId(4)], "{context}");
     let nonce = Directory::new(root.path(), "n2").unwrap().nonce().unwrap();
-    assert_eq!(state.member(NodeId(4)).unwrap().nonce, nonce, "{claim}");
+    assert_eq!(state.member(NodeId(4)).unwrap().nonce, nonce, "{context}");
     drop(survey);
     // The node can start from the new log, with incarnation 1.
     let driver = Driver::open(disk(root, "n2"), Settings::default()).unwrap();
-    assert_eq!(driver.incarnation(), Incarnation(1), "{claim}");
+    assert_eq!(driver.incarnation(), Incarnation(1), "{context}");
 }
 
 #[test]
@@ -164,19 +164,22 @@ fn after_a_crash_at_any_point_the_same_command_goes_on() {
         let survey = survey(&root);
         let plan = survey.plan(None, None).unwrap();
         let cluster = plan.recovery.cluster;
-        let mut work = Work::begin(survey, plan).unwrap();
+        let mut work = RecoveryRun::begin(survey, plan).unwrap();
         for stage in &STAGES[..done] {
             stage(&mut work).unwrap();
         }
         drop(work);
-        let claim = format!("after {done} stages");
+        let context = format!("after {done} stages");
         if done < STAGES.len() {
             recover(&root);
         }
-        assert_recovered(&root, &claim);
+        assert_recovered(&root, &context);
         let latched = Root::peek(root.path()).unwrap();
-        assert_eq!(latched == Some(cluster), done > 2, "{claim}");
-        assert!(!root.path().join("nodes/.recovery~n2").exists(), "{claim}");
+        assert_eq!(latched == Some(cluster), done > 2, "{context}");
+        assert!(
+            !root.path().join("nodes/.recovery~n2").exists(),
+            "{context}"
+        );
     }
 }
 
@@ -187,7 +190,7 @@ fn a_draft_that_was_not_written_whole_is_made_anew() {
     std::fs::create_dir_all(&draft).unwrap();
     std::fs::write(draft.join("CURRENT"), "MANIFEST-0000").unwrap();
     recover(&root);
-    assert_recovered(&root, "half a draft");
+    assert_recovered(&root, "incomplete draft");
 }
 
 #[test]
@@ -195,7 +198,7 @@ fn nodes_that_started_too_early_do_no_harm() {
     let root = lost();
     let survey = survey(&root);
     let plan = survey.plan(None, None).unwrap();
-    let mut work = Work::begin(survey, plan).unwrap();
+    let mut work = RecoveryRun::begin(survey, plan).unwrap();
     for stage in &STAGES[..3] {
         stage(&mut work).unwrap();
     }
@@ -215,7 +218,7 @@ fn a_begun_recovery_has_one_founder() {
     let root = lost();
     let first = survey(&root);
     let plan = first.plan(None, None).unwrap();
-    let mut work = Work::begin(first, plan).unwrap();
+    let mut work = RecoveryRun::begin(first, plan).unwrap();
     for stage in &STAGES[..4] {
         stage(&mut work).unwrap();
     }
@@ -273,7 +276,7 @@ fn the_log_that_holds_the_most_is_taken_though_its_node_has_set_it_aside() {
     assert_eq!(&*plan.recovery.founder.name, "n2");
     drop(taken);
     recover(&root);
-    assert_recovered(&root, "from a log that was set aside");
+    assert_recovered(&root, "from a quarantined log");
 }
 
 #[test]

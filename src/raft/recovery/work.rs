@@ -14,22 +14,22 @@ use crate::raft::latch::Root;
 use crate::raft::rocks::RocksDisk;
 use crate::topology::state::State;
 
-pub(super) type Stage = fn(&mut Work) -> Result<(), RecoveryError>;
+pub(super) type Stage = fn(&mut RecoveryRun) -> Result<(), RecoveryError>;
 
 /// The stages, in execution order.
 pub(super) const STAGES: [Stage; 5] = [
-    Work::clear,
-    Work::draft,
-    Work::latch,
-    Work::set_aside,
-    Work::adopt,
+    RecoveryRun::clear,
+    RecoveryRun::draft,
+    RecoveryRun::latch,
+    RecoveryRun::set_aside,
+    RecoveryRun::adopt,
 ];
 
 /// The index of the first stage after the commit point.
-const LEFT: usize = 3;
+const FIRST_STAGE_AFTER_COMMIT: usize = 3;
 
 /// A recovery in progress. It holds the locks of all logs.
-pub(super) struct Work {
+pub(super) struct RecoveryRun {
     survey: Survey,
     founder: Directory,
     plan: Option<Plan>,
@@ -44,7 +44,7 @@ impl Survey {
     /// # Errors
     /// [`RecoveryError::Begun`] if an earlier recovery is unfinished, or a file system error.
     pub fn recover(self, plan: Plan) -> Result<Recovered, RecoveryError> {
-        let mut work = Work::begin(self, plan)?;
+        let mut work = RecoveryRun::begin(self, plan)?;
         for stage in STAGES {
             stage(&mut work)?;
         }
@@ -57,17 +57,17 @@ impl Survey {
     /// # Errors
     /// [`RecoveryError::Begun`] if the recovery has a different bootstrap node, or a file system error.
     pub fn finish(self, id: Option<&str>) -> Result<Option<Recovered>, RecoveryError> {
-        let Some(mut work) = Work::resume(self, id)? else {
+        let Some(mut work) = RecoveryRun::resume(self, id)? else {
             return Ok(None);
         };
-        for stage in &STAGES[LEFT..] {
+        for stage in &STAGES[FIRST_STAGE_AFTER_COMMIT..] {
             stage(&mut work)?;
         }
         Ok(Some(work.end()))
     }
 }
 
-impl Work {
+impl RecoveryRun {
     pub(super) fn begin(survey: Survey, plan: Plan) -> Result<Self, RecoveryError> {
         if let Some((founder, _)) = &survey.unfinished {
             let founder = founder.clone();
@@ -159,11 +159,11 @@ impl Work {
 
     fn cluster(&self) -> ClusterId {
         let state = self.state.as_ref();
-        state.expect("the draft is made first").cluster()
+        state.expect("the draft stage has run").cluster()
     }
 
     fn end(self) -> Recovered {
-        let state = self.state.expect("the draft is made first");
+        let state = self.state.expect("the draft stage has run");
         Recovered {
             founder: founder(&state),
             state,

@@ -62,7 +62,7 @@ pub(super) fn damaged_at(log: &[u8]) -> Option<usize> {
         at += length;
         if at > block.len() {
             let begun = at - length;
-            let follows = |later: usize| is_whole(block, later);
+            let follows = |later: usize| is_valid_record(block, later);
             return (begun + 1..block.len())
                 .any(follows)
                 .then_some(begin + begun);
@@ -78,7 +78,7 @@ fn record_bytes(block: &[u8], at: usize) -> Option<usize> {
 }
 
 /// Whether a complete record with a valid checksum starts at `at`.
-fn is_whole(block: &[u8], at: usize) -> bool {
+fn is_valid_record(block: &[u8], at: usize) -> bool {
     let record = record_bytes(block, at).and_then(|length| block.get(at..at + length));
     record.is_some_and(|record| {
         let stored = u32::from_le_bytes([record[0], record[1], record[2], record[3]]);

@@ -12,15 +12,15 @@ use crate::raft::log::{Ident, Log, OpenError};
 use raft::eraftpb::{Entry, HardState};
 
 /// Models process crashes in a temporary directory. Unsynced writes survive in the page cache.
-struct Killed(TempDir);
+struct ProcessCrash(TempDir);
 
-impl Killed {
+impl ProcessCrash {
     fn new() -> Self {
         Self(tempfile::tempdir().unwrap())
     }
 }
 
-impl Machine for Killed {
+impl Machine for ProcessCrash {
     type Disk = RocksDisk;
 
     fn start(&mut self) -> RocksDisk {
@@ -68,7 +68,7 @@ fn change(path: &Path, change: impl FnOnce(&mut Vec<u8>)) {
 #[test]
 fn it_is_what_rafts_own_storage_is() {
     for seed in 0..10 {
-        conformance::check(&mut Killed::new(), seed, 60);
+        conformance::check(&mut ProcessCrash::new(), seed, 60);
     }
 }
 
@@ -115,16 +115,16 @@ fn a_flipped_bit_in_the_last_record_is_refused() {
 fn a_flipped_bit_in_the_length_of_a_record_hides_nothing_that_follows() {
     let root = written(10);
     let wal = newest(&root, ".log");
-    let sound = fs::read(&wal).unwrap();
+    let intact = fs::read(&wal).unwrap();
     let (mut at, mut records) = (0, 0);
-    let length = |at: usize| 7 + usize::from(u16::from_le_bytes([sound[at + 4], sound[at + 5]]));
-    while at + length(at) < sound.len() {
+    let length = |at: usize| 7 + usize::from(u16::from_le_bytes([intact[at + 4], intact[at + 5]]));
+    while at + length(at) < intact.len() {
         for bit in 0..16 {
             change(&wal, |wal| wal[at + 4 + bit / 8] ^= 1 << (bit % 8));
             let opened = RocksDisk::open_now(root.path());
             let is_refused = matches!(opened, Err(RocksError::Corrupt { .. }));
             assert!(is_refused, "bit {bit} of record {records}");
-            fs::write(&wal, &sound).unwrap();
+            fs::write(&wal, &intact).unwrap();
         }
         at += length(at);
         records += 1;
@@ -274,5 +274,5 @@ async fn whoever_is_asked_to_stop_waits_for_no_lock() {
     let began = Instant::now();
     let (stopped, ()) = tokio::join!(RocksDisk::open(root.path(), &shutdown), stopping);
     assert!(matches!(stopped, Err(RocksError::Stopped { .. })));
-    assert!(began.elapsed() < LOCK_LONGEST_WAIT);
+    assert!(began.elapsed() < LOCK_BACKOFF_MAX);
 }

@@ -15,20 +15,20 @@ use crate::topology::model::quorum::QuorumChange;
 use crate::topology::state::State;
 
 /// Retry interval for a stop request while the inbox is full.
-const STOP_EVERY: Duration = Duration::from_millis(10);
+const STOP_RETRY_INTERVAL: Duration = Duration::from_millis(10);
 
 /// The sending side of an inbox.
-type Inlet = SyncSender<Input>;
+type InboxSender = SyncSender<Input>;
 
 /// An item in the Raft thread's inbox.
 pub(super) enum Input {
     Event(Event),
-    Ask(Ask, oneshot::Sender<Outcome>),
+    Operation(Operation, oneshot::Sender<Outcome>),
     Stop,
 }
 
 /// A request that has not been assigned an ID yet.
-pub(super) enum Ask {
+pub(super) enum Operation {
     Propose(bytes::Bytes),
     ChangeQuorum(QuorumChange),
     Read,
@@ -36,7 +36,7 @@ pub(super) enum Ask {
     Compact,
 }
 
-impl Ask {
+impl Operation {
     pub(super) fn event(self, request: RequestId) -> Event {
         match self {
             Self::Propose(command) => Event::Propose(request, command),
@@ -50,7 +50,7 @@ impl Ask {
 
 /// Passes incoming messages and delivery reports from the transport to the Raft thread.
 #[derive(Clone)]
-pub struct Inbox(Inlet);
+pub struct Inbox(InboxSender);
 
 impl std::fmt::Debug for Inbox {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
@@ -89,7 +89,7 @@ impl Inbox {
 /// A handle to the Raft thread. The thread stops when the last clone is dropped.
 #[derive(Clone)]
 pub struct Handle {
-    inbox: Inlet,
+    inbox: InboxSender,
     state: watch::Receiver<Arc<State>>,
     standing: watch::Receiver<Standing>,
     end: watch::Receiver<Option<End>>,
@@ -105,7 +105,7 @@ impl std::fmt::Debug for Handle {
 
 impl Handle {
     pub(super) fn new(
-        inbox: Inlet,
+        inbox: InboxSender,
         state: watch::Receiver<Arc<State>>,
         standing: watch::Receiver<Standing>,
         end: watch::Receiver<Option<End>>,
@@ -142,36 +142,37 @@ impl Handle {
         self.end.clone()
     }
 
-    /// Proposes `command`, and waits up to `patience` for the outcome.
+    /// Proposes `command`, and waits up to `timeout` for the outcome.
     ///
     /// Dropping the future does not cancel the proposal, which may still commit.
-    pub async fn propose(&self, command: &Command, patience: Duration) -> Outcome {
-        self.ask(Ask::Propose(command.encode()), patience).await
+    pub async fn propose(&self, command: &Command, timeout: Duration) -> Outcome {
+        self.submit(Operation::Propose(command.encode()), timeout)
+            .await
     }
 
     /// Like [`propose`](Self::propose), for a configuration change.
-    pub async fn change_quorum(&self, change: QuorumChange, patience: Duration) -> Outcome {
-        self.ask(Ask::ChangeQuorum(change), patience).await
+    pub async fn change_quorum(&self, change: QuorumChange, timeout: Duration) -> Outcome {
+        self.submit(Operation::ChangeQuorum(change), timeout).await
     }
 
     /// Waits until [`state`](Self::state) includes every previously acknowledged change. Succeeds only on the leader.
-    pub async fn read(&self, patience: Duration) -> Outcome {
-        self.ask(Ask::Read, patience).await
+    pub async fn read(&self, timeout: Duration) -> Outcome {
+        self.submit(Operation::Read, timeout).await
     }
 
     /// Starts a leadership transfer to `to`. Watch the [`Standing`] for its completion.
-    pub async fn transfer(&self, to: NodeId, patience: Duration) -> Outcome {
-        self.ask(Ask::Transfer(to), patience).await
+    pub async fn transfer(&self, to: NodeId, timeout: Duration) -> Outcome {
+        self.submit(Operation::Transfer(to), timeout).await
     }
 
     /// Takes a snapshot and drops the entries before it.
-    pub async fn compact(&self, patience: Duration) -> Outcome {
-        self.ask(Ask::Compact, patience).await
+    pub async fn compact(&self, timeout: Duration) -> Outcome {
+        self.submit(Operation::Compact, timeout).await
     }
 
-    async fn ask(&self, ask: Ask, patience: Duration) -> Outcome {
-        let (answer, answered) = oneshot::channel();
-        match self.inbox.try_send(Input::Ask(ask, answer)) {
+    async fn submit(&self, operation: Operation, timeout: Duration) -> Outcome {
+        let (reply, response) = oneshot::channel();
+        match self.inbox.try_send(Input::Operation(operation, reply)) {
             Ok(()) => {}
             Err(TrySendError::Full(_)) => {
                 return Outcome::Refused("too many pending Raft requests");
@@ -180,23 +181,21 @@ impl Handle {
                 return Outcome::Refused("Raft has stopped on this node");
             }
         }
-        let answered = tokio::time::timeout(patience, answered).await;
+        let response = tokio::time::timeout(timeout, response).await;
         // The outcome is unknown after a timeout, or if the thread terminated with the request pending.
-        answered.map_or(Outcome::Unknown, |answer| {
-            answer.unwrap_or(Outcome::Unknown)
-        })
+        response.map_or(Outcome::Unknown, |reply| reply.unwrap_or(Outcome::Unknown))
     }
 
     /// Stops the thread after its current work, and waits until the log is closed and unlocked. Returns after
-    /// `patience` if the thread is stuck in a write.
-    pub async fn stop(&self, patience: Duration) {
+    /// `timeout` if the thread is stuck in a write.
+    pub async fn stop(&self, timeout: Duration) {
         let mut end = self.end.clone();
         let stopped = async {
             while self.inbox.try_send(Input::Stop).is_err() && end.borrow().is_none() {
-                tokio::time::sleep(STOP_EVERY).await;
+                tokio::time::sleep(STOP_RETRY_INTERVAL).await;
             }
             let _gone = end.wait_for(Option::is_some).await;
         };
-        let _hangs = tokio::time::timeout(patience, stopped).await;
+        let _hangs = tokio::time::timeout(timeout, stopped).await;
     }
 }

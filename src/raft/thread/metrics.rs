@@ -56,7 +56,7 @@ impl Metrics {
         }
     }
 
-    pub(super) fn turned<D: Disk>(&self, driver: &Driver<D>, took: Duration) {
+    pub(super) fn record_turn<D: Disk>(&self, driver: &Driver<D>, took: Duration) {
         let role = driver.role();
         self.term.set(role.term as f64);
         self.is_leader.set(f64::from(u8::from(role.is_leader)));
@@ -95,7 +95,7 @@ impl Metrics {
     }
 
     /// Records a leader change, which counts as an election if this node won.
-    pub(super) fn led(&self, is_leader: bool) {
+    pub(super) fn record_leader_change(&self, is_leader: bool) {
         self.elections.increment(u64::from(is_leader));
     }
 

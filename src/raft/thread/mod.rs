@@ -23,7 +23,7 @@ use tokio::time::Instant;
 
 use self::handle::Input;
 use self::metrics::Metrics;
-use self::watchdog::Pulse;
+use self::watchdog::Watchdog;
 use super::disk::Disk;
 use super::driver::{Driver, ELECTION_TICKS};
 use super::envelope::{Envelope, Lane, Sender};
@@ -84,23 +84,23 @@ fn start_watched<D: Disk + 'static>(
     let (states, state) = watch::channel(driver.state().clone());
     let (standings, standing) = watch::channel(Standing::default());
     let (ends, end) = watch::channel(None);
-    let pulse = Pulse::start(ends.clone(), stall_max)?;
+    let watchdog = Watchdog::start(ends.clone(), stall_max)?;
     let thread = Thread {
         driver,
         post: Box::new(post),
-        asked: BTreeMap::new(),
+        pending: BTreeMap::new(),
         next_request: 0,
         metrics: Metrics::register(registry),
         states,
         standings,
-        pulse: pulse.clone(),
+        watchdog: watchdog.clone(),
     };
     let handle = Handle::new(inbox, state, standing, end);
     std::thread::Builder::new()
         .name("raft".into())
         .spawn(move || {
             let end = thread.run(events);
-            pulse.stop();
+            watchdog.stop();
             match &end {
                 End::Stopped => tracing::info!("raft thread stopped"),
                 end => tracing::error!(%end, "raft thread failed"),
@@ -115,20 +115,20 @@ fn start_watched<D: Disk + 'static>(
 }
 
 /// A request that waits for its outcome.
-struct Asked {
+struct PendingRequest {
     at: Instant,
-    answer: oneshot::Sender<Outcome>,
+    reply: oneshot::Sender<Outcome>,
 }
 
 struct Thread<D: Disk> {
     driver: Driver<D>,
     post: Box<dyn Post>,
-    asked: BTreeMap<RequestId, Asked>,
+    pending: BTreeMap<RequestId, PendingRequest>,
     next_request: u64,
     metrics: Metrics,
     states: watch::Sender<Arc<State>>,
     standings: watch::Sender<Standing>,
-    pulse: Arc<Pulse>,
+    watchdog: Arc<Watchdog>,
 }
 
 impl<D: Disk> Thread<D> {
@@ -136,8 +136,8 @@ impl<D: Disk> Thread<D> {
     fn run(mut self, inbox: Receiver<Input>) -> End {
         let mut last_tick = Instant::now();
         loop {
-            let patience = (last_tick + TICK).saturating_duration_since(Instant::now());
-            let first = match inbox.recv_timeout(patience) {
+            let timeout = (last_tick + TICK).saturating_duration_since(Instant::now());
+            let first = match inbox.recv_timeout(timeout) {
                 Ok(input) => Some(input),
                 Err(RecvTimeoutError::Timeout) => None,
                 Err(RecvTimeoutError::Disconnected) => return End::Stopped,
@@ -172,12 +172,12 @@ impl<D: Disk> Thread<D> {
     fn event(&mut self, input: Input) -> Option<Event> {
         match input {
             Input::Event(event) => Some(event),
-            Input::Ask(ask, answer) => {
+            Input::Operation(operation, reply) => {
                 let request = RequestId(self.next_request);
                 self.next_request += 1;
                 let at = Instant::now();
-                self.asked.insert(request, Asked { at, answer });
-                Some(ask.event(request))
+                self.pending.insert(request, PendingRequest { at, reply });
+                Some(operation.event(request))
             }
             Input::Stop => None,
         }
@@ -187,29 +187,29 @@ impl<D: Disk> Thread<D> {
         let Self {
             driver,
             post,
-            asked,
+            pending,
             metrics,
             states,
-            pulse,
+            watchdog,
             ..
         } = self;
         let began = Instant::now();
         let mut effects = |effect| match effect {
             // A write returned after the watchdog declared the thread failed. Suppress all effects.
-            _ if pulse.is_given_up() => {}
+            _ if watchdog.has_timed_out() => {}
             Effect::Send(lane, envelope) => post.send(lane, envelope),
             Effect::Resolved(request, outcome) => {
-                if let Some(Asked { at, answer }) = asked.remove(&request) {
+                if let Some(PendingRequest { at, reply }) = pending.remove(&request) {
                     metrics.resolved(&outcome, at.elapsed());
                     // The caller may have stopped waiting.
-                    let _left = answer.send(outcome);
+                    let _left = reply.send(outcome);
                 }
             }
             Effect::Applied(state) => {
                 states.send_replace(state);
             }
             Effect::Role(role) => {
-                metrics.led(role.is_leader);
+                metrics.record_leader_change(role.is_leader);
                 let leader = role.leader.unwrap_or_default();
                 tracing::info!(term = role.term, %leader, "raft leader changed");
             }
@@ -223,16 +223,16 @@ impl<D: Disk> Thread<D> {
                 tracing::error!(%peer, index, "peer state diverges at the same raft index");
             }
         };
-        pulse.begin();
-        let turned = catch_unwind(AssertUnwindSafe(|| {
+        watchdog.begin();
+        let result = catch_unwind(AssertUnwindSafe(|| {
             driver.turn(&mut events.into_iter(), &mut effects)
         }));
-        pulse.finish();
-        if pulse.is_given_up() {
+        watchdog.finish();
+        if watchdog.has_timed_out() {
             return Err(End::Stalled);
         }
-        turned.map_err(|panic| End::Panicked(message_of(panic.as_ref())))??;
-        self.metrics.turned(&self.driver, began.elapsed());
+        result.map_err(|panic| End::Panicked(message_of(panic.as_ref())))??;
+        self.metrics.record_turn(&self.driver, began.elapsed());
         self.publish();
         Ok(())
     }

@@ -13,18 +13,18 @@ use crate::topology::commands::{Agreed, Command, GroupRef, Joiner};
 use crate::topology::fixtures::named;
 use crate::topology::state::Founding;
 
-const PATIENCE: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A disk in memory that can be made to fail, to panic or to hang.
 #[derive(Default)]
-struct Fragile {
+struct FaultyDisk {
     hangs: Arc<AtomicBool>,
     rows: BTreeMap<(Column, Vec<u8>), Vec<u8>>,
     fails: Arc<AtomicBool>,
     panics: Arc<AtomicBool>,
 }
 
-impl Disk for Fragile {
+impl Disk for FaultyDisk {
     fn rows(&self, column: Column) -> Result<Vec<Row>, DiskError> {
         let rows = self.rows.iter().filter(|((of, _), _)| *of == column);
         Ok(rows
@@ -55,15 +55,15 @@ impl Disk for Fragile {
 }
 
 /// Discards all messages.
-struct Nowhere;
+struct NullSink;
 
-impl Post for Nowhere {
+impl Post for NullSink {
     fn send(&mut self, _: Lane, _: Envelope) {}
 
     fn refuse(&mut self, _: Sender, _: MessageRefusal) {}
 }
 
-struct Lone {
+struct SingleNode {
     raft: Handle,
     hangs: Arc<AtomicBool>,
     fails: Arc<AtomicBool>,
@@ -71,12 +71,12 @@ struct Lone {
 }
 
 /// Starts a single-node cluster and waits until the node is the leader.
-async fn lone() -> Lone {
-    lone_within(STALL_MAX).await
+async fn single_node() -> SingleNode {
+    single_node_with_timeout(STALL_MAX).await
 }
 
-/// Like `lone`, with a custom stall timeout.
-async fn lone_within(stall_max: Duration) -> Lone {
+/// Like `single_node`, with a custom stall timeout.
+async fn single_node_with_timeout(stall_max: Duration) -> SingleNode {
     let cluster = ClusterId(1);
     let state = State::found(Founding {
         cluster,
@@ -87,19 +87,16 @@ async fn lone_within(stall_max: Duration) -> Lone {
             ..named("n1")
         },
     });
-    let mut disk = Fragile::default();
+    let mut disk = FaultyDisk::default();
     let (fails, panics) = (disk.fails.clone(), disk.panics.clone());
     let hangs = disk.hangs.clone();
     Driver::found(&mut disk, cluster, NodeId(1), &state).unwrap();
     let driver = Driver::open(disk, Settings::default()).unwrap();
-    let raft = start_watched(driver, &Registry::new(), Nowhere, stall_max).unwrap();
+    let raft = start_watched(driver, &Registry::new(), NullSink, stall_max).unwrap();
     let mut standing = raft.standing();
     let leads = standing.wait_for(|standing| standing.role.is_leader && standing.applied > 1);
-    tokio::time::timeout(PATIENCE, leads)
-        .await
-        .unwrap()
-        .unwrap();
-    Lone {
+    tokio::time::timeout(TIMEOUT, leads).await.unwrap().unwrap();
+    SingleNode {
         raft,
         hangs,
         fails,
@@ -114,66 +111,72 @@ fn command() -> Command {
 async fn end(raft: &Handle) -> End {
     let mut end = raft.end();
     let ended = end.wait_for(Option::is_some);
-    let ended = tokio::time::timeout(PATIENCE, ended).await.unwrap();
+    let ended = tokio::time::timeout(TIMEOUT, ended).await.unwrap();
     ended.unwrap().clone().unwrap()
 }
 
 #[tokio::test]
 async fn a_lone_node_leads_commits_and_answers_reads() {
-    let lone = lone().await;
-    let outcome = lone.raft.propose(&command(), PATIENCE).await;
+    let single_node = single_node().await;
+    let outcome = single_node.raft.propose(&command(), TIMEOUT).await;
     let Outcome::Applied { index, .. } = outcome else {
         panic!("{outcome:?}");
     };
-    assert_eq!(lone.raft.read(PATIENCE).await, Outcome::Readable(index));
-    assert_eq!(lone.raft.compact(PATIENCE).await, Outcome::Done);
-    lone.raft.stop(PATIENCE).await;
-    assert_eq!(end(&lone.raft).await, End::Stopped);
-    let late = lone.raft.read(PATIENCE).await;
+    assert_eq!(
+        single_node.raft.read(TIMEOUT).await,
+        Outcome::Readable(index)
+    );
+    assert_eq!(single_node.raft.compact(TIMEOUT).await, Outcome::Done);
+    single_node.raft.stop(TIMEOUT).await;
+    assert_eq!(end(&single_node.raft).await, End::Stopped);
+    let late = single_node.raft.read(TIMEOUT).await;
     assert_eq!(late, Outcome::Refused("Raft has stopped on this node"));
 }
 
 #[tokio::test]
 async fn a_disk_that_fails_ends_the_thread_and_leaves_the_request_unknown() {
-    let lone = lone().await;
-    lone.fails.store(true, Ordering::SeqCst);
-    let outcome = lone.raft.propose(&command(), PATIENCE).await;
+    let single_node = single_node().await;
+    single_node.fails.store(true, Ordering::SeqCst);
+    let outcome = single_node.raft.propose(&command(), TIMEOUT).await;
     assert_eq!(outcome, Outcome::Unknown);
-    assert!(matches!(end(&lone.raft).await, End::Fatal(Fatal::Disk(_))));
+    assert!(matches!(
+        end(&single_node.raft).await,
+        End::Fatal(Fatal::Disk(_))
+    ));
 }
 
 #[tokio::test]
 async fn a_panic_ends_the_thread_and_not_the_process() {
-    let lone = lone().await;
-    lone.panics.store(true, Ordering::SeqCst);
-    let outcome = lone.raft.propose(&command(), PATIENCE).await;
+    let single_node = single_node().await;
+    single_node.panics.store(true, Ordering::SeqCst);
+    let outcome = single_node.raft.propose(&command(), TIMEOUT).await;
     assert_eq!(outcome, Outcome::Unknown);
-    let ended = end(&lone.raft).await;
+    let ended = end(&single_node.raft).await;
     assert_eq!(ended, End::Panicked("the disk is on fire".into()));
 }
 
 #[tokio::test]
 async fn the_thread_ends_with_its_last_handle() {
-    let lone = lone().await;
-    let raft = lone.raft.clone();
+    let single_node = single_node().await;
+    let raft = single_node.raft.clone();
     let mut ended = raft.end();
-    drop((raft, lone));
+    drop((raft, single_node));
     let ended = ended.wait_for(Option::is_some);
-    let ended = tokio::time::timeout(PATIENCE, ended).await.unwrap();
+    let ended = tokio::time::timeout(TIMEOUT, ended).await.unwrap();
     assert_eq!(*ended.unwrap(), Some(End::Stopped));
 }
 
 #[tokio::test]
 async fn a_disk_that_hangs_ends_the_thread_for_good_even_if_it_comes_back() {
-    let lone = lone_within(Duration::from_secs(2)).await;
-    lone.hangs.store(true, Ordering::SeqCst);
-    let raft = lone.raft.clone();
-    let asked = tokio::spawn(async move { raft.propose(&command(), PATIENCE).await });
-    assert_eq!(end(&lone.raft).await, End::Stalled);
-    lone.hangs.store(false, Ordering::SeqCst);
+    let single_node = single_node_with_timeout(Duration::from_secs(2)).await;
+    single_node.hangs.store(true, Ordering::SeqCst);
+    let raft = single_node.raft.clone();
+    let pending = tokio::spawn(async move { raft.propose(&command(), TIMEOUT).await });
+    assert_eq!(end(&single_node.raft).await, End::Stalled);
+    single_node.hangs.store(false, Ordering::SeqCst);
     // The write returns and commits the entry, but the outcome is not reported.
-    assert_eq!(asked.await.unwrap(), Outcome::Unknown);
-    let late = lone.raft.read(PATIENCE).await;
+    assert_eq!(pending.await.unwrap(), Outcome::Unknown);
+    let late = single_node.raft.read(TIMEOUT).await;
     assert_eq!(late, Outcome::Refused("Raft has stopped on this node"));
-    assert_eq!(end(&lone.raft).await, End::Stalled);
+    assert_eq!(end(&single_node.raft).await, End::Stalled);
 }

@@ -16,53 +16,53 @@ use super::end::End;
 pub const STALL_NOTICED: Duration = Duration::from_secs(1);
 
 /// The watchdog's polling interval.
-const LOOK_EVERY: Duration = Duration::from_millis(250);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The value of `began` while no turn is in progress.
 const IDLE: u64 = u64::MAX;
 
 /// State shared between the Raft thread and the watchdog thread.
-pub(super) struct Pulse {
+pub(super) struct Watchdog {
     zero: Instant,
     /// The stall timeout, normally [`STALL_MAX`](super::STALL_MAX).
     max: Duration,
     /// Start of the current turn, in milliseconds since `zero`.
     began: AtomicU64,
-    is_given_up: AtomicBool,
+    has_timed_out: AtomicBool,
     is_stopped: AtomicBool,
 }
 
-impl Pulse {
+impl Watchdog {
     /// Starts the watchdog thread, which reports a stall timeout on `ends`.
     pub(super) fn start(
         ends: watch::Sender<Option<End>>,
         max: Duration,
     ) -> std::io::Result<Arc<Self>> {
-        let pulse = Arc::new(Self {
+        let watchdog = Arc::new(Self {
             zero: Instant::now(),
             max,
             began: AtomicU64::new(IDLE),
-            is_given_up: AtomicBool::new(false),
+            has_timed_out: AtomicBool::new(false),
             is_stopped: AtomicBool::new(false),
         });
-        let watched = pulse.clone();
+        let watched = watchdog.clone();
         std::thread::Builder::new()
             .name("raft-watchdog".into())
             .spawn(move || watched.watch(&ends))?;
-        Ok(pulse)
+        Ok(watchdog)
     }
 
     fn watch(&self, ends: &watch::Sender<Option<End>>) {
-        let mut noticed = IDLE;
+        let mut warned_for = IDLE;
         while !self.is_stopped.load(Ordering::Acquire) {
-            std::thread::park_timeout(LOOK_EVERY);
+            std::thread::park_timeout(POLL_INTERVAL);
             let began = self.began.load(Ordering::Acquire);
-            let verdict = judge(began, self.now(), self.max);
-            if verdict != Verdict::Fine && noticed != began {
-                noticed = began;
+            let health = classify(began, self.now(), self.max);
+            if health != TurnHealth::Healthy && warned_for != began {
+                warned_for = began;
                 tracing::warn!("raft thread is blocked on disk I/O");
             }
-            if verdict == Verdict::Over && !self.is_given_up.swap(true, Ordering::AcqRel) {
+            if health == TurnHealth::TimedOut && !self.has_timed_out.swap(true, Ordering::AcqRel) {
                 tracing::error!("raft thread stalled for too long, treating it as failed");
                 ends.send_if_modified(|known| {
                     known.get_or_insert(End::Stalled);
@@ -86,8 +86,8 @@ impl Pulse {
     }
 
     /// Whether the stall timeout has expired. No messages may be sent afterwards.
-    pub(super) fn is_given_up(&self) -> bool {
-        self.is_given_up.load(Ordering::Acquire)
+    pub(super) fn has_timed_out(&self) -> bool {
+        self.has_timed_out.load(Ordering::Acquire)
     }
 
     pub(super) fn stop(&self) {
@@ -96,21 +96,21 @@ impl Pulse {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Verdict {
-    Fine,
+enum TurnHealth {
+    Healthy,
     Slow,
-    Over,
+    TimedOut,
 }
 
 /// Classifies a turn by its duration so far.
-fn judge(began: u64, now: u64, max: Duration) -> Verdict {
-    let turned = Duration::from_millis(now.saturating_sub(began));
-    if began == IDLE || turned < STALL_NOTICED.min(max) {
-        Verdict::Fine
-    } else if turned < max {
-        Verdict::Slow
+fn classify(began: u64, now: u64, max: Duration) -> TurnHealth {
+    let duration = Duration::from_millis(now.saturating_sub(began));
+    if began == IDLE || duration < STALL_NOTICED.min(max) {
+        TurnHealth::Healthy
+    } else if duration < max {
+        TurnHealth::Slow
     } else {
-        Verdict::Over
+        TurnHealth::TimedOut
     }
 }
 
@@ -121,10 +121,10 @@ mod tests {
 
     #[test]
     fn a_turn_is_noticed_after_a_second_and_given_up_after_thirty() {
-        assert_eq!(judge(IDLE, 99_999, STALL_MAX), Verdict::Fine);
-        assert_eq!(judge(5_000, 5_999, STALL_MAX), Verdict::Fine);
-        assert_eq!(judge(5_000, 6_000, STALL_MAX), Verdict::Slow);
-        assert_eq!(judge(5_000, 34_999, STALL_MAX), Verdict::Slow);
-        assert_eq!(judge(5_000, 35_000, STALL_MAX), Verdict::Over);
+        assert_eq!(classify(IDLE, 99_999, STALL_MAX), TurnHealth::Healthy);
+        assert_eq!(classify(5_000, 5_999, STALL_MAX), TurnHealth::Healthy);
+        assert_eq!(classify(5_000, 6_000, STALL_MAX), TurnHealth::Slow);
+        assert_eq!(classify(5_000, 34_999, STALL_MAX), TurnHealth::Slow);
+        assert_eq!(classify(5_000, 35_000, STALL_MAX), TurnHealth::TimedOut);
     }
 }

@@ -14,7 +14,7 @@ use crate::ids::{Incarnation, NodeId};
 const MAX_HOST_BYTES: usize = 253;
 
 /// Maximum number of learned addresses while the state is empty, as on a node awaiting its first snapshot.
-const MAX_LEARNT: usize = 64;
+const MAX_LEARNED: usize = 64;
 
 /// The address of a node's Raft port. A host name is resolved for every connection.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -47,12 +47,12 @@ impl FromStr for Address {
         let (host, port) = text.rsplit_once(':').ok_or(NotAnAddress)?;
         let bracketed = host.strip_prefix('[').and_then(|h| h.strip_suffix(']'));
         let is_plain = |c: char| c.is_ascii_alphanumeric() || matches!(c, '.' | '-' | '_');
-        let is_sound = match bracketed {
+        let is_valid = match bracketed {
             Some(host) => host.parse::<std::net::Ipv6Addr>().is_ok(),
             None => !host.is_empty() && host.len() <= MAX_HOST_BYTES && host.chars().all(is_plain),
         };
         let port = port.parse().map_err(|_| NotAnAddress)?;
-        if !is_sound || port == 0 {
+        if !is_valid || port == 0 {
             return Err(NotAnAddress);
         }
         Ok(Self {
@@ -84,13 +84,13 @@ pub struct Listing {
 
 /// The current address of each node.
 #[derive(Debug, Default)]
-pub(super) struct Book {
+pub(super) struct AddressBook {
     known: BTreeMap<NodeId, Listing>,
     /// Announced addresses that are newer than those in the state.
-    learnt: BTreeMap<NodeId, Listing>,
+    learned: BTreeMap<NodeId, Listing>,
 }
 
-impl Book {
+impl AddressBook {
     /// Replaces the addresses from the state. A learned address is dropped if the state has the same address, has an
     /// equal or newer incarnation, or no longer lists the node.
     ///
@@ -101,9 +101,9 @@ impl Book {
             return;
         }
         let known = &self.known;
-        self.learnt.retain(|node, learnt| {
+        self.learned.retain(|node, learned| {
             known.get(node).is_some_and(|known| {
-                known.incarnation < learnt.incarnation && known.address != learnt.address
+                known.incarnation < learned.incarnation && known.address != learned.address
             })
         });
     }
@@ -116,14 +116,15 @@ impl Book {
             // A node without a state knows no peers, but must be able to respond to the leader.
             None => {
                 self.known.is_empty()
-                    && (self.learnt.len() < MAX_LEARNT || self.learnt.contains_key(&listing.node))
+                    && (self.learned.len() < MAX_LEARNED
+                        || self.learned.contains_key(&listing.node))
             }
         };
-        let is_news = self.learnt.get(&listing.node).is_none_or(is_newer);
-        if is_wanted && is_news {
-            self.learnt.insert(listing.node, listing);
+        let is_latest = self.learned.get(&listing.node).is_none_or(is_newer);
+        if is_wanted && is_latest {
+            self.learned.insert(listing.node, listing);
         }
-        is_wanted && is_news
+        is_wanted && is_latest
     }
 
     /// Every node's address.
@@ -131,7 +132,7 @@ impl Book {
         // Learned addresses come last, so they take precedence.
         self.known
             .values()
-            .chain(self.learnt.values())
+            .chain(self.learned.values())
             .map(|listing| (listing.node, listing.address.clone()))
             .collect()
     }
@@ -149,7 +150,7 @@ mod tests {
         }
     }
 
-    fn of(book: &Book, node: u64) -> Option<String> {
+    fn of(book: &AddressBook, node: u64) -> Option<String> {
         let address = book.addresses().remove(&NodeId(node));
         address.map(|address| address.to_string())
     }
@@ -169,19 +170,19 @@ mod tests {
 
     #[test]
     fn a_later_start_overrides_the_state_until_it_has_caught_up() {
-        let mut book = Book::default();
+        let mut book = AddressBook::default();
         book.replace([listing(2, 5, "old:7000")]);
-        assert!(!book.learn(listing(2, 5, "new:7000")), "not a later start");
+        assert!(!book.learn(listing(2, 5, "new:7000")), "same incarnation");
         assert!(book.learn(listing(2, 6, "new:7000")));
         assert!(
             !book.learn(listing(2, 6, "other:7000")),
-            "the first of a start holds"
+            "an incarnation's first address wins"
         );
         book.replace([listing(2, 5, "old:7000")]);
         assert_eq!(
             of(&book, 2).unwrap(),
             "new:7000",
-            "the state knows nothing newer"
+            "the state has not caught up"
         );
         book.replace([listing(2, 6, "agreed:7000")]);
         assert_eq!(of(&book, 2).unwrap(), "agreed:7000");
@@ -189,7 +190,7 @@ mod tests {
 
     #[test]
     fn what_was_learnt_without_a_state_outlives_an_empty_one() {
-        let mut book = Book::default();
+        let mut book = AddressBook::default();
         assert!(book.learn(listing(1, 3, "leader:7000")));
         book.replace([]);
         assert_eq!(of(&book, 1).as_deref(), Some("leader:7000"));
@@ -199,7 +200,7 @@ mod tests {
 
     #[test]
     fn a_node_that_the_state_lacks_is_not_learnt() {
-        let mut book = Book::default();
+        let mut book = AddressBook::default();
         assert!(
             book.learn(listing(1, 1, "leader:7000")),
             "there is no state"
@@ -211,10 +212,10 @@ mod tests {
 
     #[test]
     fn what_is_learnt_without_a_state_is_bounded() {
-        let mut book = Book::default();
+        let mut book = AddressBook::default();
         for node in 0..1000 {
             book.learn(listing(node, 1, "a:7000"));
         }
-        assert_eq!(book.addresses().len(), MAX_LEARNT);
+        assert_eq!(book.addresses().len(), MAX_LEARNED);
     }
 }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::queue::Bounds;
+use super::queue::QueueLimits;
 use crate::raft::envelope::Lane;
 
 /// Maximum size of a heartbeat or vote message.
@@ -19,12 +19,12 @@ pub(super) const MAX_WIRE_BYTES: usize = MAX_APPEND_BYTES + 1024;
 pub(super) const MAX_NACK_BYTES: usize = 1024;
 
 /// Per-peer capacity of the heartbeat queue: a few seconds of messages.
-pub(super) const HEARTBEAT_QUEUE: Bounds = Bounds {
+pub(super) const HEARTBEAT_QUEUE: QueueLimits = QueueLimits {
     messages: 64,
     bytes: 256 << 10,
 };
 /// Per-peer capacity of the append queue, which matches Raft's in-flight limit.
-pub(super) const APPEND_QUEUE: Bounds = Bounds {
+pub(super) const APPEND_QUEUE: QueueLimits = QueueLimits {
     messages: 256,
     bytes: 8 << 20,
 };
@@ -38,7 +38,7 @@ pub(super) const RECONNECT_MAX: Duration = Duration::from_secs(1);
 /// Timeout for a snapshot transfer, including the connection and the acknowledgment.
 pub(super) const SNAPSHOT_DEADLINE: Duration = Duration::from_secs(30);
 /// Minimum interval between reports of one kind about one peer. Equal to the heartbeat interval.
-pub(super) const REPORT_EVERY: Duration = Duration::from_millis(100);
+pub(super) const REPORT_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Returns the maximum message size of `lane`.
 #[must_use]

@@ -20,7 +20,7 @@ pub(super) const CONNECTION_WINDOW_BYTES: u32 = 1 << 20;
 pub(super) const MAX_HEADER_LIST_BYTES: u32 = 16 << 10;
 /// Keepalive ping interval. A frozen or partitioned peer sends no reset. Raft detects the failure sooner, but the pings
 /// close the dead connection so that a new one can be opened.
-pub(super) const KEEPALIVE_EVERY: Duration = Duration::from_secs(1);
+pub(super) const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(1);
 /// Timeout for a keepalive ping.
 pub(super) const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -37,7 +37,7 @@ pub(super) async fn connect(
         .initial_stream_window_size(STREAM_WINDOW_BYTES)
         .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
         .http2_max_header_list_size(MAX_HEADER_LIST_BYTES)
-        .http2_keep_alive_interval(KEEPALIVE_EVERY)
+        .http2_keep_alive_interval(KEEPALIVE_INTERVAL)
         .keep_alive_timeout(KEEPALIVE_TIMEOUT)
         .keep_alive_while_idle(true);
     let (target, caller) = (address.clone(), from.clone());

@@ -13,10 +13,10 @@ use tokio::time::{Instant, sleep, timeout};
 use tonic::Streaming;
 
 use super::book::Address;
-use super::bounds::{OPEN_TIMEOUT, RECONNECT_MAX, RECONNECT_MIN, REPORT_EVERY};
+use super::bounds::{OPEN_TIMEOUT, RECONNECT_MAX, RECONNECT_MIN, REPORT_INTERVAL};
 use super::connect::connect;
-use super::local::Local;
-use super::metrics::{Lost, label};
+use super::local::LocalNode;
+use super::metrics::{DropReason, label};
 use super::proto;
 use super::queue::{Queue, Reader};
 use super::report::Report;
@@ -27,10 +27,10 @@ use crate::raft::envelope::Lane;
 use crate::shutdown::Shutdown;
 
 /// Maintains the stream of a heartbeat or append lane. Snapshots are sent separately.
-pub(super) struct Keeper {
+pub(super) struct LaneSender {
     pub(super) lane: Lane,
     pub(super) peer: NodeId,
-    pub(super) local: Arc<Local>,
+    pub(super) local: Arc<LocalNode>,
     pub(super) queue: Arc<Queue>,
     pub(super) address: watch::Receiver<Address>,
     /// Notified of every loss.
@@ -38,7 +38,7 @@ pub(super) struct Keeper {
 }
 
 /// How a stream ended.
-enum Ended {
+enum StreamEnd {
     /// The stream could not be opened. Queued messages would become stale.
     Unopened(String),
     /// The stream broke after this duration. Messages in flight may be lost.
@@ -47,63 +47,63 @@ enum Ended {
     Moved,
 }
 
-impl Keeper {
+impl LaneSender {
     /// Streams queued messages until shutdown, reconnecting with backoff.
     pub(super) async fn run(self, shutdown: Shutdown) {
-        let mut pause = RECONNECT_MIN;
+        let mut backoff = RECONNECT_MIN;
         let mut is_reachable = true;
         loop {
             let ended = tokio::select! {
                 // Check shutdown first, so that a peer stopping at the same time is not logged as unreachable.
                 biased;
                 () = shutdown.begun() => break,
-                ended = self.converse(&mut is_reachable) => ended,
+                ended = self.run_stream(&mut is_reachable) => ended,
             };
             // The HTTP/2 library retains an abandoned request stream, so end it explicitly.
             self.queue.end_reading();
             match ended {
-                Ended::Moved => {
-                    pause = RECONNECT_MIN;
+                StreamEnd::Moved => {
+                    backoff = RECONNECT_MIN;
                     // Messages in flight on the old connection may be lost.
                     self.loss.notify_one();
                     continue;
                 }
-                Ended::Unopened(reason) => {
-                    self.lose_all();
-                    self.show_unreachable(&mut is_reachable, &reason);
+                StreamEnd::Unopened(reason) => {
+                    self.discard_queued();
+                    self.log_unreachable(&mut is_reachable, &reason);
                 }
-                Ended::Broken(reason, lasted) => {
+                StreamEnd::Broken(reason, lasted) => {
                     self.loss.notify_one();
-                    self.show_unreachable(&mut is_reachable, &reason);
+                    self.log_unreachable(&mut is_reachable, &reason);
                     // Reset the backoff after a long-lived stream.
                     if lasted > RECONNECT_MAX {
-                        pause = RECONNECT_MIN;
+                        backoff = RECONNECT_MIN;
                     }
                 }
             }
             tokio::select! {
-                () = sleep(jittered(pause)) => {}
+                () = sleep(jittered(backoff)) => {}
                 () = shutdown.begun() => break,
             }
-            pause = (pause * 2).min(RECONNECT_MAX);
+            backoff = (backoff * 2).min(RECONNECT_MAX);
         }
         self.queue.end_reading();
     }
 
     /// Waits for a queued message, then opens a stream and runs it until it ends.
-    async fn converse(&self, is_reachable: &mut bool) -> Ended {
+    async fn run_stream(&self, is_reachable: &mut bool) -> StreamEnd {
         self.queue.filled().await;
         let mut address = self.address.clone();
         let to = address.borrow_and_update().clone();
         let opened = tokio::select! {
             opened = timeout(OPEN_TIMEOUT, self.open(&to)) => opened,
-            _ = address.changed() => return Ended::Moved,
+            _ = address.changed() => return StreamEnd::Moved,
         };
         let (inbound, expiry) = match opened {
             Ok(Ok(opened)) => opened,
-            Ok(Err(reason)) => return Ended::Unopened(reason),
+            Ok(Err(reason)) => return StreamEnd::Unopened(reason),
             Err(_) => {
-                return Ended::Unopened(format!(
+                return StreamEnd::Unopened(format!(
                     "timed out opening a stream after {OPEN_TIMEOUT:?}"
                 ));
             }
@@ -116,23 +116,23 @@ impl Keeper {
         let _open = self.local.metrics.lane(self.lane).opened();
         let began = Instant::now();
         let reason = tokio::select! {
-            reason = listen(&self.local, self.peer, inbound) => reason,
-            _ = address.changed() => return Ended::Moved,
+            reason = receive_refusals(&self.local, self.peer, inbound) => reason,
+            _ = address.changed() => return StreamEnd::Moved,
             // Reconnect with renewed certificates.
-            () = expiry.due() => return Ended::Moved,
+            () = expiry.due() => return StreamEnd::Moved,
         };
-        Ended::Broken(reason, began.elapsed())
+        StreamEnd::Broken(reason, began.elapsed())
     }
 
     /// Connects, opens the stream and waits for the response headers. They prove that the peer is running, whereas the
     /// kernel accepts connections even for a frozen process.
     async fn open(&self, address: &Address) -> Result<(Streaming<proto::Nack>, Expiry), String> {
         let (mut client, expiry) = connect(address, &self.local.from).await?;
-        let sending = Sending {
+        let sending = RequestStream {
             reader: self.queue.read(),
             lane: self.lane,
             local: Arc::clone(&self.local),
-            is_begun: false,
+            has_sent_address: false,
         };
         let opened = match self.lane {
             Lane::Heartbeat => client.heartbeats(sending).await,
@@ -145,14 +145,14 @@ impl Keeper {
     }
 
     /// Discards the queue after a failed connection attempt. Raft will send newer messages.
-    fn lose_all(&self) {
+    fn discard_queued(&self) {
         let lost = self.queue.drain();
         let counts = self.local.metrics.lane(self.lane);
-        counts.lost(Lost::Unreachable, lost);
+        counts.lost(DropReason::Unreachable, lost);
         self.loss.notify_one();
     }
 
-    fn show_unreachable(&self, is_reachable: &mut bool, reason: &str) {
+    fn log_unreachable(&self, is_reachable: &mut bool, reason: &str) {
         let (peer, lane) = (self.peer, label(self.lane));
         let address = self.address.borrow().clone();
         if std::mem::replace(is_reachable, false) {
@@ -164,7 +164,11 @@ impl Keeper {
 }
 
 /// Receives rejections until the stream ends, and returns the reason for the end.
-async fn listen(local: &Local, peer: NodeId, mut inbound: Streaming<proto::Nack>) -> String {
+async fn receive_refusals(
+    local: &LocalNode,
+    peer: NodeId,
+    mut inbound: Streaming<proto::Nack>,
+) -> String {
     let mut last: Option<Instant> = None;
     loop {
         let refusal = match inbound.message().await {
@@ -172,9 +176,9 @@ async fn listen(local: &Local, peer: NodeId, mut inbound: Streaming<proto::Nack>
             Ok(None) => return "the peer closed the stream".into(),
             Err(status) => return format!("{:?}: {}", status.code(), status.message()),
         };
-        local.metrics.heard(refusal);
+        local.metrics.received_refusal(refusal);
         // The peer rejects every message, so rate-limit the reports.
-        if last.is_none_or(|last| last.elapsed() >= REPORT_EVERY) {
+        if last.is_none_or(|last| last.elapsed() >= REPORT_INTERVAL) {
             last = Some(Instant::now());
             (local.report)(Report::Refused { by: peer, refusal });
         }
@@ -182,15 +186,15 @@ async fn listen(local: &Local, peer: NodeId, mut inbound: Streaming<proto::Nack>
 }
 
 /// Adapts the queue to a gRPC request stream.
-struct Sending {
+struct RequestStream {
     reader: Reader,
     lane: Lane,
-    local: Arc<Local>,
+    local: Arc<LocalNode>,
     /// Whether the first envelope, which carries this node's address, has been sent.
-    is_begun: bool,
+    has_sent_address: bool,
 }
 
-impl Stream for Sending {
+impl Stream for RequestStream {
     type Item = proto::Envelope;
 
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<proto::Envelope>> {
@@ -200,7 +204,7 @@ impl Stream for Sending {
             let counts = self.local.metrics.lane(self.lane);
             counts.sent.increment(1);
             counts.sent_bytes.increment(envelope.message.len() as u64);
-            let is_first = !std::mem::replace(&mut self.is_begun, true);
+            let is_first = !std::mem::replace(&mut self.has_sent_address, true);
             let address = self.local.address.as_ref().filter(|_| is_first);
             Some(encode(envelope, address))
         })

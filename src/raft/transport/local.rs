@@ -6,7 +6,7 @@ use super::report::Reporter;
 use crate::net::Caller;
 
 /// Context shared by the sender tasks of all peers.
-pub(super) struct Local {
+pub(super) struct LocalNode {
     pub(super) report: Reporter,
     pub(super) metrics: Metrics,
     /// Source address and credentials for outgoing connections.

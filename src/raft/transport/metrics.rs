@@ -8,7 +8,7 @@ use crate::raft::envelope::Lane;
 
 /// The reason why a message was dropped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Lost {
+pub(super) enum DropReason {
     /// The peer's send queue was full.
     QueueFull,
     /// No connection to the peer could be made.
@@ -25,7 +25,7 @@ pub(super) enum Lost {
     Interrupted,
 }
 
-impl Lost {
+impl DropReason {
     const ALL: [(Self, &'static str); 7] = [
         (Self::QueueFull, "queue-full"),
         (Self::Unreachable, "unreachable"),
@@ -52,17 +52,17 @@ pub(super) fn label(lane: Lane) -> &'static str {
 }
 
 /// Metrics of one lane.
-pub(super) struct OfLane {
+pub(super) struct LaneMetrics {
     pub(super) sent: Counter,
     pub(super) sent_bytes: Counter,
     pub(super) received: Counter,
     pub(super) received_bytes: Counter,
     connects: Counter,
     open: Gauge,
-    lost: [Counter; Lost::ALL.len()],
+    lost: [Counter; DropReason::ALL.len()],
 }
 
-impl OfLane {
+impl LaneMetrics {
     fn register(registry: &Registry, lane: Lane) -> Self {
         let lane = [("lane", label(lane))];
         let counter = |name| registry.counter(name, &lane);
@@ -73,7 +73,7 @@ impl OfLane {
             received_bytes: counter("gcache_raft_received_bytes_total"),
             connects: counter("gcache_raft_connects_total"),
             open: registry.gauge("gcache_raft_connected_peers", &lane),
-            lost: Lost::ALL.map(|(_, reason)| {
+            lost: DropReason::ALL.map(|(_, reason)| {
                 registry.counter(
                     "gcache_raft_dropped_messages_total",
                     &[lane[0], ("reason", reason)],
@@ -83,33 +83,33 @@ impl OfLane {
     }
 
     /// Counts a stream as open until the returned guard is dropped.
-    pub(super) fn opened(&self) -> Opened<'_> {
+    pub(super) fn opened(&self) -> OpenStreamGuard<'_> {
         self.connects.increment(1);
         self.open.increment(1.0);
-        Opened(&self.open)
+        OpenStreamGuard(&self.open)
     }
 
     /// Counts `count` messages lost for `reason`.
-    pub(super) fn lost(&self, reason: Lost, count: usize) {
+    pub(super) fn lost(&self, reason: DropReason, count: usize) {
         self.lost[reason as usize].increment(count as u64);
     }
 }
 
 /// Decrements the gauge of open streams on drop.
-pub(super) struct Opened<'a>(&'a Gauge);
+pub(super) struct OpenStreamGuard<'a>(&'a Gauge);
 
-impl Drop for Opened<'_> {
+impl Drop for OpenStreamGuard<'_> {
     fn drop(&mut self) {
         self.0.decrement(1.0);
     }
 }
 
 pub(super) struct Metrics {
-    heartbeat: OfLane,
-    append: OfLane,
-    snapshot: OfLane,
+    heartbeat: LaneMetrics,
+    append: LaneMetrics,
+    snapshot: LaneMetrics,
     sent: [Counter; Refusal::ALL.len()],
-    heard: [Counter; Refusal::ALL.len()],
+    received: [Counter; Refusal::ALL.len()],
 }
 
 impl Metrics {
@@ -123,15 +123,15 @@ impl Metrics {
             })
         };
         Self {
-            heartbeat: OfLane::register(registry, Lane::Heartbeat),
-            append: OfLane::register(registry, Lane::Append),
-            snapshot: OfLane::register(registry, Lane::Snapshot),
+            heartbeat: LaneMetrics::register(registry, Lane::Heartbeat),
+            append: LaneMetrics::register(registry, Lane::Append),
+            snapshot: LaneMetrics::register(registry, Lane::Snapshot),
             sent: refusals("told"),
-            heard: refusals("heard"),
+            received: refusals("heard"),
         }
     }
 
-    pub(super) fn lane(&self, lane: Lane) -> &OfLane {
+    pub(super) fn lane(&self, lane: Lane) -> &LaneMetrics {
         match lane {
             Lane::Heartbeat => &self.heartbeat,
             Lane::Append => &self.append,
@@ -145,8 +145,8 @@ impl Metrics {
     }
 
     /// Counts a rejection received from a peer.
-    pub(super) fn heard(&self, refusal: Refusal) {
-        self.heard[refusal as usize].increment(1);
+    pub(super) fn received_refusal(&self, refusal: Refusal) {
+        self.received[refusal as usize].increment(1);
     }
 }
 
@@ -156,11 +156,11 @@ mod tests {
 
     #[test]
     fn every_reason_finds_its_own_label() {
-        for (place, (reason, label)) in Lost::ALL.iter().enumerate() {
-            assert_eq!((*reason as usize, reason.label()), (place, *label));
+        for (index, (reason, label)) in DropReason::ALL.iter().enumerate() {
+            assert_eq!((*reason as usize, reason.label()), (index, *label));
         }
-        for (place, (refusal, _)) in Refusal::ALL.iter().enumerate() {
-            assert_eq!(*refusal as usize, place);
+        for (index, (refusal, _)) in Refusal::ALL.iter().enumerate() {
+            assert_eq!(*refusal as usize, index);
         }
     }
 }

@@ -13,7 +13,7 @@
 //! | snapshot | state for a joining or lagging peer | chunked, one connection each | one snapshot |
 //!
 //! **Losses.** Any message may be lost, because Raft retransmits. Detected losses are reported as
-//! [`Report::Unreachable`], immediately and then at most once per `REPORT_EVERY`. Every snapshot gets exactly one
+//! [`Report::Unreachable`], immediately and then at most once per `REPORT_INTERVAL`. Every snapshot gets exactly one
 //! [`Report::SnapshotSent`], even if it is dropped locally or its peer is removed. When a connection attempt fails,
 //! queued messages are discarded as stale.
 //!
@@ -60,10 +60,10 @@ use tokio::runtime::Handle;
 
 use self::book::{Address, Listing};
 pub use self::bounds::max_bytes;
-use self::local::Local;
+use self::local::LocalNode;
 use self::metrics::Metrics;
 pub use self::report::{Full, Inbox, Report, Reporter};
-use self::shared::Shared;
+use self::shared::TransportState;
 pub use self::wire::Refusal;
 use super::envelope::{Envelope, Lane, Sender};
 use crate::ids::{ClusterId, NodeId};
@@ -96,21 +96,21 @@ pub struct Parts {
 /// Exchanges Raft messages with peers. Clones share the same transport.
 #[derive(Clone)]
 pub struct Transport {
-    shared: Arc<Shared>,
+    shared: Arc<TransportState>,
 }
 
 impl Transport {
     /// Starts the transport and its server. Must be called within a Tokio runtime.
     #[must_use]
     pub fn start(parts: Parts, registry: &Registry) -> Self {
-        let local = Local {
+        let local = LocalNode {
             report: parts.report,
             metrics: Metrics::register(registry),
             from: parts.from,
             address: parts.address,
         };
         let shutdown = parts.shutdown;
-        let shared = Arc::new(Shared {
+        let shared = Arc::new(TransportState {
             cluster: parts.cluster,
             node: parts.node,
             local: Arc::new(local),
@@ -144,7 +144,7 @@ impl Transport {
     pub fn send(&self, lane: Lane, envelope: Envelope) {
         let peer = self.shared.peers.read().get(&envelope.to).cloned();
         let Some(peer) = peer else {
-            self.shared.lose(lane, envelope.to);
+            self.shared.report_no_address(lane, envelope.to);
             return;
         };
         peer.send(lane, envelope);
@@ -155,7 +155,7 @@ impl Transport {
     pub fn set_addresses(&self, listings: impl IntoIterator<Item = Listing>) {
         let mut book = self.shared.book.lock();
         book.replace(listings);
-        self.shared.follow(&book);
+        self.shared.reconcile_peers(&book);
     }
 
     /// Sets the node names from the replicated state. A sender whose certificate has a different name is rejected. Can

@@ -7,13 +7,13 @@ use tokio::sync::{Notify, mpsc, watch};
 use tokio::time::sleep;
 
 use super::book::Address;
-use super::bounds::{APPEND_QUEUE, HEARTBEAT_QUEUE, REPORT_EVERY, max_bytes};
-use super::lane::Keeper;
-use super::local::Local;
-use super::metrics::Lost;
-use super::queue::{Bounds, Queue};
+use super::bounds::{APPEND_QUEUE, HEARTBEAT_QUEUE, REPORT_INTERVAL, max_bytes};
+use super::lane::LaneSender;
+use super::local::LocalNode;
+use super::metrics::DropReason;
+use super::queue::{Queue, QueueLimits};
 use super::report::Report;
-use super::snapshot::{self, Owed};
+use super::snapshot::{self, SnapshotGuard};
 use crate::ids::NodeId;
 use crate::raft::envelope::{Envelope, Lane};
 use crate::shutdown::Shutdown;
@@ -21,10 +21,10 @@ use crate::shutdown::Shutdown;
 /// The sending side for one peer. Dropping it stops its tasks and discards queued messages.
 pub(super) struct Peer {
     node: NodeId,
-    local: Arc<Local>,
+    local: Arc<LocalNode>,
     heartbeats: Arc<Queue>,
     appends: Arc<Queue>,
-    snapshots: mpsc::Sender<(Owed, Envelope)>,
+    snapshots: mpsc::Sender<(SnapshotGuard, Envelope)>,
     address: watch::Sender<Address>,
     loss: Arc<Notify>,
     shutdown: Shutdown,
@@ -35,10 +35,10 @@ impl Peer {
     pub(super) fn start(
         node: NodeId,
         address: Address,
-        local: Arc<Local>,
+        local: Arc<LocalNode>,
         shutdown: Shutdown,
     ) -> Self {
-        let queue = |bounds: Bounds| Arc::new(Queue::new(bounds));
+        let queue = |limits: QueueLimits| Arc::new(Queue::new(limits));
         // One snapshot in flight and one queued.
         let (snapshots, waiting) = mpsc::channel(1);
         let peer = Self {
@@ -55,7 +55,7 @@ impl Peer {
             (Lane::Heartbeat, &peer.heartbeats),
             (Lane::Append, &peer.appends),
         ] {
-            let keeper = Keeper {
+            let lane_sender = LaneSender {
                 lane,
                 peer: node,
                 local: Arc::clone(&local),
@@ -63,9 +63,9 @@ impl Peer {
                 address: peer.address.subscribe(),
                 loss: Arc::clone(&peer.loss),
             };
-            let keeping = keeper.run(peer.shutdown.clone());
+            let lane_task = lane_sender.run(peer.shutdown.clone());
             peer.shutdown
-                .spawn_critical("Raft peer connection", keeping);
+                .spawn_critical("Raft peer connection", lane_task);
         }
         let (address, shutdown) = (peer.address.subscribe(), peer.shutdown.clone());
         let sending = snapshot::run(Arc::clone(&local), waiting, address, shutdown);
@@ -94,12 +94,14 @@ impl Peer {
     pub(super) fn send(&self, lane: Lane, envelope: Envelope) {
         let is_too_large = envelope.message.len() > max_bytes(lane);
         if lane == Lane::Snapshot {
-            let owed = Owed::new(Arc::clone(&self.local), self.node);
+            let report_guard = SnapshotGuard::new(Arc::clone(&self.local), self.node);
             if is_too_large {
-                return owed.lost(Lost::TooLarge);
+                return report_guard.lost(DropReason::TooLarge);
             }
-            match self.snapshots.try_send((owed, envelope)) {
-                Err(TrySendError::Full((owed, _))) => owed.lost(Lost::QueueFull),
+            match self.snapshots.try_send((report_guard, envelope)) {
+                Err(TrySendError::Full((report_guard, _))) => {
+                    report_guard.lost(DropReason::QueueFull)
+                }
                 // If the sender task has stopped, dropping the guard reports the failure.
                 Ok(()) | Err(TrySendError::Closed(_)) => {}
             }
@@ -112,11 +114,11 @@ impl Peer {
         let reason = if is_too_large {
             let bytes = envelope.message.len();
             tracing::error!(peer = %self.node, bytes, "raft message too large to send");
-            Lost::TooLarge
+            DropReason::TooLarge
         } else if queue.push(envelope) {
             return;
         } else {
-            Lost::QueueFull
+            DropReason::QueueFull
         };
         self.local.metrics.lane(lane).lost(reason, 1);
         self.loss.notify_one();
@@ -130,12 +132,12 @@ impl Drop for Peer {
 }
 
 /// Reports the first loss immediately, and coalesces later ones into one report per interval.
-async fn report_losses(node: NodeId, local: Arc<Local>, loss: Arc<Notify>, shutdown: Shutdown) {
+async fn report_losses(node: NodeId, local: Arc<LocalNode>, loss: Arc<Notify>, shutdown: Shutdown) {
     let reports = async {
         loop {
             loss.notified().await;
             (local.report)(Report::Unreachable(node));
-            sleep(REPORT_EVERY).await;
+            sleep(REPORT_INTERVAL).await;
         }
     };
     tokio::select! {

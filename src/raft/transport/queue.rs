@@ -16,7 +16,7 @@ const ENVELOPE_BYTES: usize = 64;
 
 /// The capacity of a queue.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Bounds {
+pub(super) struct QueueLimits {
     pub(super) messages: usize,
     pub(super) bytes: usize,
 }
@@ -24,7 +24,7 @@ pub(super) struct Bounds {
 /// A bounded envelope queue. Pushing never blocks.
 #[derive(Debug)]
 pub(super) struct Queue {
-    bounds: Bounds,
+    limits: QueueLimits,
     state: Mutex<State>,
 }
 
@@ -41,9 +41,9 @@ struct State {
 }
 
 impl Queue {
-    pub(super) fn new(bounds: Bounds) -> Self {
+    pub(super) fn new(limits: QueueLimits) -> Self {
         Self {
-            bounds,
+            limits,
             state: Mutex::default(),
         }
     }
@@ -52,7 +52,7 @@ impl Queue {
     pub(super) fn push(&self, envelope: Envelope) -> bool {
         let mut state = self.state.lock();
         let bytes = state.bytes + weight(&envelope);
-        if state.waiting.len() >= self.bounds.messages || bytes > self.bounds.bytes {
+        if state.waiting.len() >= self.limits.messages || bytes > self.limits.bytes {
             return false;
         }
         state.bytes = bytes;
@@ -164,7 +164,7 @@ mod tests {
     }
 
     fn queue() -> Arc<Queue> {
-        Arc::new(Queue::new(Bounds {
+        Arc::new(Queue::new(QueueLimits {
             messages: 3,
             bytes: 1000,
         }))
@@ -191,7 +191,7 @@ mod tests {
         assert_eq!(next(&reader), Poll::Ready(Some(1)));
         assert!(queue.push(envelope(700)));
         assert_eq!(queue.drain(), 3);
-        assert!(queue.push(envelope(900)), "draining gives the bytes back");
+        assert!(queue.push(envelope(900)), "draining frees the capacity");
     }
 
     #[test]

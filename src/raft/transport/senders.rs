@@ -28,7 +28,10 @@ impl Senders {
     /// Reports the refusal to `sender` on each of its streams; false if it has none.
     pub(super) fn refuse(&self, sender: Sender, refusal: Refusal) -> bool {
         let table = self.0.lock();
-        let streams = table.open.values().filter(|(who, _)| *who == sender);
+        let streams = table
+            .open
+            .values()
+            .filter(|(stream_sender, _)| *stream_sender == sender);
         // If the channel is full, rejections are already pending.
         streams.fold(false, |_, (_, nacks)| {
             let _ = nacks.try_send(Ok(refusal.into()));
@@ -37,12 +40,12 @@ impl Senders {
     }
 
     /// Registers a stream of `sender` until the returned guard is dropped.
-    pub(super) fn enter(self: &Arc<Self>, sender: Sender, nacks: Nacks) -> Entered {
+    pub(super) fn register(self: &Arc<Self>, sender: Sender, nacks: Nacks) -> Registration {
         let mut table = self.0.lock();
         table.next += 1;
         let number = table.next;
         table.open.insert(number, (sender, nacks));
-        Entered {
+        Registration {
             senders: Arc::clone(self),
             number,
         }
@@ -50,12 +53,12 @@ impl Senders {
 }
 
 /// Unregisters a stream on drop.
-pub(super) struct Entered {
+pub(super) struct Registration {
     senders: Arc<Senders>,
     number: u64,
 }
 
-impl Drop for Entered {
+impl Drop for Registration {
     fn drop(&mut self) {
         self.senders.0.lock().open.remove(&self.number);
     }

@@ -19,15 +19,15 @@ use super::bounds::{
     MAX_NACK_BYTES, MAX_SNAPSHOT_BYTES, MAX_WIRE_BYTES, SNAPSHOT_DEADLINE, max_bytes,
 };
 use super::connect::{
-    CONNECTION_WINDOW_BYTES, KEEPALIVE_EVERY, KEEPALIVE_TIMEOUT, MAX_HEADER_LIST_BYTES,
+    CONNECTION_WINDOW_BYTES, KEEPALIVE_INTERVAL, KEEPALIVE_TIMEOUT, MAX_HEADER_LIST_BYTES,
     STREAM_WINDOW_BYTES,
 };
-use super::metrics::{Lost, label};
+use super::metrics::{DropReason, label};
 use super::proto;
 use super::proto::raft_server::{Raft, RaftServer};
 use super::report::{Full, Inbox};
-use super::senders::{Entered, Nacks};
-use super::shared::Shared;
+use super::senders::{Nacks, Registration};
+use super::shared::TransportState;
 use super::wire::{Malformed, decode};
 use crate::net::{Gate, PerConnection, Unknown, incoming, secured, speaks_for};
 use crate::raft::envelope::{Envelope, Lane, Sender};
@@ -40,18 +40,18 @@ const MAX_CONNECTIONS: usize = 1024;
 /// Maximum concurrent streams per connection. A peer needs one.
 const MAX_STREAMS: u32 = 4;
 /// Capacity of a stream's rejection queue. Overflow is harmless, because rejections repeat.
-const NACKS: usize = 4;
+const NACK_QUEUE_CAPACITY: usize = 4;
 /// Maximum concurrent incoming snapshots. Each is buffered entirely in memory.
 const MAX_INCOMING_SNAPSHOTS: usize = 2;
 /// Grace period for connections to close at shutdown.
-const STOP_PATIENCE: Duration = Duration::from_millis(500);
+const SHUTDOWN_GRACE: Duration = Duration::from_millis(500);
 
 /// Serves `listener` until shutdown, then waits up to the grace period for connections to close.
 pub(super) async fn serve(
     listener: TcpListener,
     gate: Gate,
     inbox: Inbox,
-    shared: Arc<Shared>,
+    shared: Arc<TransportState>,
     shutdown: Shutdown,
 ) {
     let service = Service {
@@ -62,13 +62,13 @@ pub(super) async fn serve(
     };
     let security = service.shared.local.from.security.clone();
     let stopping = shutdown.clone();
-    let bounds = PerConnection {
+    let limits = PerConnection {
         streams: MAX_STREAMS,
         header_bytes: MAX_HEADER_LIST_BYTES,
         window_bytes: (STREAM_WINDOW_BYTES, CONNECTION_WINDOW_BYTES),
-        keepalive: (KEEPALIVE_EVERY, KEEPALIVE_TIMEOUT),
+        keepalive: (KEEPALIVE_INTERVAL, KEEPALIVE_TIMEOUT),
     };
-    let serving = bounds
+    let serving = limits
         .server()
         .add_service(InterceptedService::new(
             RaftServer::new(service)
@@ -84,15 +84,15 @@ pub(super) async fn serve(
             ),
             async move { stopping.begun().await },
         );
-    let patience = async {
+    let grace_period = async {
         shutdown.begun().await;
-        tokio::time::sleep(STOP_PATIENCE).await;
+        tokio::time::sleep(SHUTDOWN_GRACE).await;
     };
     tokio::select! {
         served = serving => if let Err(error) = served {
             tracing::error!(%error, "raft server failed");
         },
-        () = patience => tracing::debug!("raft connections still open at shutdown"),
+        () = grace_period => tracing::debug!("raft connections still open at shutdown"),
     }
 }
 
@@ -100,7 +100,7 @@ pub(super) async fn serve(
 #[derive(Clone)]
 struct Service {
     inbox: Inbox,
-    shared: Arc<Shared>,
+    shared: Arc<TransportState>,
     snapshots: Arc<Semaphore>,
     shutdown: Shutdown,
 }
@@ -131,7 +131,7 @@ impl Raft for Service {
         request: Request<Streaming<proto::SnapshotChunk>>,
     ) -> Result<Response<proto::SnapshotReply>, Status> {
         let received = tokio::select! {
-            received = timeout(SNAPSHOT_DEADLINE, self.take_snapshot(request)) => received,
+            received = timeout(SNAPSHOT_DEADLINE, self.receive_snapshot(request)) => received,
             () = self.shutdown.begun() => Ok(Err(Status::unavailable("shutdown"))),
         };
         let outcome = received.unwrap_or_else(|_| {
@@ -153,7 +153,7 @@ impl Service {
         lane: Lane,
         inbound: Request<Streaming<proto::Envelope>>,
     ) -> Response<NackStream> {
-        let (nacks, answers) = mpsc::channel(NACKS);
+        let (nacks, responses) = mpsc::channel(NACK_QUEUE_CAPACITY);
         let (service, shutdown) = (self.clone(), self.shutdown.clone());
         self.shutdown.spawn(async move {
             let ended = tokio::select! {
@@ -166,7 +166,7 @@ impl Service {
                 let _ = nacks.try_send(Err(status));
             }
         });
-        Response::new(Box::pin(ReceiverStream::new(answers)))
+        Response::new(Box::pin(ReceiverStream::new(responses)))
     }
 
     /// Reads envelopes until the sender closes the stream or violates the protocol.
@@ -177,42 +177,45 @@ impl Service {
         nacks: &Nacks,
     ) -> Result<(), Status> {
         let (_, connection, mut inbound) = inbound.into_parts();
-        let mut place: Option<(Envelope, Entered)> = None;
+        let mut registration: Option<(Envelope, Registration)> = None;
         loop {
-            let message = inbound.message().await.map_err(|s| self.unread(lane, s))?;
+            let message = inbound
+                .message()
+                .await
+                .map_err(|s| self.record_read_error(lane, s))?;
             let Some(mut message) = message else {
                 return Ok(());
             };
             let address = std::mem::take(&mut message.address);
             let envelope = decode(message).map_err(|error| self.malformed(lane, &error))?;
-            if place.is_none() {
+            if registration.is_none() {
                 self.check_sender(lane, &envelope, &connection)?;
             }
-            let (first, _) = place.get_or_insert_with(|| {
+            let (first, _) = registration.get_or_insert_with(|| {
                 let sender = Sender::from(&envelope);
                 self.learn(&envelope, &address);
                 let head = Envelope {
                     message: bytes::Bytes::new(),
                     ..envelope.clone()
                 };
-                (head, self.shared.senders.enter(sender, nacks.clone()))
+                (head, self.shared.senders.register(sender, nacks.clone()))
             });
             if Sender::from(&*first) != Sender::from(&envelope) || first.to != envelope.to {
                 return Err(self.malformed(lane, &Malformed::Mixed));
             }
             // A dropped message does not end the stream, because Raft retransmits.
-            let _ = self.hand_over(lane, envelope);
+            let _ = self.deliver(lane, envelope);
         }
     }
 
     /// Checks the lane's size limit, passes the envelope to Raft, and records the result in the metrics.
-    fn hand_over(&self, lane: Lane, envelope: Envelope) -> Result<(), Lost> {
+    fn deliver(&self, lane: Lane, envelope: Envelope) -> Result<(), DropReason> {
         let counts = self.shared.local.metrics.lane(lane);
         let bytes = envelope.message.len();
         let outcome = if bytes > max_bytes(lane) {
-            Err(Lost::TooLarge)
+            Err(DropReason::TooLarge)
         } else {
-            (self.inbox)(envelope).map_err(|Full| Lost::InboxFull)
+            (self.inbox)(envelope).map_err(|Full| DropReason::InboxFull)
         };
         match outcome {
             Ok(()) => {
@@ -243,7 +246,7 @@ impl Service {
     }
 
     /// Reassembles a snapshot from its chunks and passes it to Raft.
-    async fn take_snapshot(
+    async fn receive_snapshot(
         &self,
         inbound: Request<Streaming<proto::SnapshotChunk>>,
     ) -> Result<(), Status> {
@@ -257,9 +260,13 @@ impl Service {
         let mut total = 0;
         // Do not preallocate from the announced size, which is untrusted.
         let mut data = BytesMut::new();
-        while let Some(chunk) = inbound.message().await.map_err(|s| self.unread(lane, s))? {
+        while let Some(chunk) = inbound
+            .message()
+            .await
+            .map_err(|s| self.record_read_error(lane, s))?
+        {
             if head.is_none() {
-                let first = chunk.head.ok_or(Malformed::Headless);
+                let first = chunk.head.ok_or(Malformed::MissingHeader);
                 let first = first.and_then(decode);
                 let first = first.map_err(|error| self.malformed(lane, &error))?;
                 self.check_sender(lane, &first, &connection)?;
@@ -268,20 +275,20 @@ impl Service {
             }
             data.extend_from_slice(&chunk.data);
             if total.max(data.len() as u64) > MAX_SNAPSHOT_BYTES as u64 {
-                counts.lost(Lost::TooLarge, 1);
+                counts.lost(DropReason::TooLarge, 1);
                 return Err(Status::out_of_range("the snapshot exceeds the size limit"));
             }
         }
-        let head = head.ok_or_else(|| self.malformed(lane, &Malformed::Headless))?;
+        let head = head.ok_or_else(|| self.malformed(lane, &Malformed::MissingHeader))?;
         if data.len() as u64 != total {
-            counts.lost(Lost::Interrupted, 1);
+            counts.lost(DropReason::Interrupted, 1);
             return Err(Status::data_loss("the snapshot is incomplete"));
         }
         let whole = Envelope {
             message: data.freeze(),
             ..head
         };
-        match self.hand_over(lane, whole) {
+        match self.deliver(lane, whole) {
             Ok(()) => Ok(()),
             Err(_) => Err(Status::resource_exhausted(
                 "Raft is not accepting messages right now",
@@ -300,8 +307,10 @@ impl Service {
         let name = self.shared.names.read().get(&envelope.from).cloned();
         match name {
             Some(name) if !speaks_for(connection, &name) => {
-                let _counted = self.malformed(lane, &Malformed::Impostor);
-                Err(Status::permission_denied(Malformed::Impostor.to_string()))
+                let _counted = self.malformed(lane, &Malformed::IdentityMismatch);
+                Err(Status::permission_denied(
+                    Malformed::IdentityMismatch.to_string(),
+                ))
             }
             _ => Ok(()),
         }
@@ -309,17 +318,17 @@ impl Service {
 
     fn malformed(&self, lane: Lane, error: &Malformed) -> Status {
         let counts = self.shared.local.metrics.lane(lane);
-        counts.lost(Lost::Malformed, 1);
+        counts.lost(DropReason::Malformed, 1);
         Status::invalid_argument(error.to_string())
     }
 
     /// Counts a read error as a dropped message. A broken connection counts only for snapshots.
-    fn unread(&self, lane: Lane, status: Status) -> Status {
+    fn record_read_error(&self, lane: Lane, status: Status) -> Status {
         let counts = self.shared.local.metrics.lane(lane);
         match status.code() {
-            Code::OutOfRange => counts.lost(Lost::TooLarge, 1),
-            Code::Internal | Code::InvalidArgument => counts.lost(Lost::Malformed, 1),
-            _ if lane == Lane::Snapshot => counts.lost(Lost::Interrupted, 1),
+            Code::OutOfRange => counts.lost(DropReason::TooLarge, 1),
+            Code::Internal | Code::InvalidArgument => counts.lost(DropReason::Malformed, 1),
+            _ if lane == Lane::Snapshot => counts.lost(DropReason::Interrupted, 1),
             _ => {}
         }
         status

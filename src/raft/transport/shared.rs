@@ -6,25 +6,25 @@ use std::sync::Arc;
 use parking_lot::{Mutex, RwLock};
 use tokio::runtime::Handle;
 
-use super::book::{Book, Listing};
-use super::local::Local;
-use super::metrics::Lost;
+use super::book::{AddressBook, Listing};
+use super::local::LocalNode;
+use super::metrics::DropReason;
 use super::peer::Peer;
 use super::report::Report;
 use super::senders::Senders;
-use super::snapshot::Owed;
+use super::snapshot::SnapshotGuard;
 use crate::ids::{ClusterId, NodeId};
 use crate::raft::envelope::Lane;
 use crate::shutdown::Shutdown;
 
 /// State shared by the transport's handle and its server.
-pub(super) struct Shared {
+pub(super) struct TransportState {
     pub(super) cluster: ClusterId,
     pub(super) node: NodeId,
-    pub(super) local: Arc<Local>,
+    pub(super) local: Arc<LocalNode>,
     pub(super) senders: Arc<Senders>,
     /// Held while `peers` is reconciled with it.
-    pub(super) book: Mutex<Book>,
+    pub(super) book: Mutex<AddressBook>,
     /// Node names from the state, which certificates must match.
     pub(super) names: RwLock<BTreeMap<NodeId, Arc<str>>>,
     pub(super) peers: RwLock<BTreeMap<NodeId, Arc<Peer>>>,
@@ -33,19 +33,19 @@ pub(super) struct Shared {
     pub(super) runtime: Handle,
 }
 
-impl Shared {
+impl TransportState {
     /// Records an announced address, unless it is stale.
     pub(super) fn learn(&self, listing: Listing) {
         let mut book = self.book.lock();
         let (peer, address) = (listing.node, listing.address.to_string());
         if peer != self.node && book.learn(listing) {
             tracing::info!(%peer, address, "raft peer announced its address");
-            self.follow(&book);
+            self.reconcile_peers(&book);
         }
     }
 
     /// Starts, updates and drops peers to match the address book.
-    pub(super) fn follow(&self, book: &Book) {
+    pub(super) fn reconcile_peers(&self, book: &AddressBook) {
         let _context = self.runtime.enter();
         let mut addresses = book.addresses();
         addresses.remove(&self.node);
@@ -67,11 +67,11 @@ impl Shared {
     }
 
     /// Reports the loss of a message to a node whose address is unknown.
-    pub(super) fn lose(&self, lane: Lane, to: NodeId) {
+    pub(super) fn report_no_address(&self, lane: Lane, to: NodeId) {
         if lane == Lane::Snapshot {
-            Owed::new(Arc::clone(&self.local), to).lost(Lost::NoAddress);
+            SnapshotGuard::new(Arc::clone(&self.local), to).lost(DropReason::NoAddress);
         } else {
-            self.local.metrics.lane(lane).lost(Lost::NoAddress, 1);
+            self.local.metrics.lane(lane).lost(DropReason::NoAddress, 1);
             (self.local.report)(Report::Unreachable(to));
         }
     }

@@ -1,7 +1,7 @@
 //! Sends snapshots in chunks, each over its own connection.
 //!
-//! Raft pauses replication to a peer until the snapshot's outcome is reported. Dropping an [`Owed`] sends that report,
-//! so it cannot be missed.
+//! Raft pauses replication to a peer until the snapshot's outcome is reported. Dropping a [`SnapshotGuard`] sends that
+//! report, so it cannot be missed.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,8 +14,8 @@ use tokio_util::sync::CancellationToken;
 use super::book::Address;
 use super::bounds::{OPEN_TIMEOUT, SNAPSHOT_DEADLINE};
 use super::connect::connect;
-use super::local::Local;
-use super::metrics::Lost;
+use super::local::LocalNode;
+use super::metrics::DropReason;
 use super::report::Report;
 use super::wire::chunks;
 use crate::ids::NodeId;
@@ -23,19 +23,19 @@ use crate::raft::envelope::{Envelope, Lane};
 use crate::shutdown::Shutdown;
 
 /// Reports the outcome of a snapshot transfer on drop.
-pub(super) struct Owed {
-    local: Arc<Local>,
+pub(super) struct SnapshotGuard {
+    local: Arc<LocalNode>,
     to: NodeId,
-    outcome: Result<usize, Lost>,
+    outcome: Result<usize, DropReason>,
 }
 
-impl Owed {
+impl SnapshotGuard {
     /// Creates a guard whose default outcome is failure.
-    pub(super) fn new(local: Arc<Local>, to: NodeId) -> Self {
+    pub(super) fn new(local: Arc<LocalNode>, to: NodeId) -> Self {
         Self {
             local,
             to,
-            outcome: Err(Lost::Interrupted),
+            outcome: Err(DropReason::Interrupted),
         }
     }
 
@@ -45,12 +45,12 @@ impl Owed {
     }
 
     /// Reports a failed transfer.
-    pub(super) fn lost(mut self, reason: Lost) {
+    pub(super) fn lost(mut self, reason: DropReason) {
         self.outcome = Err(reason);
     }
 }
 
-impl Drop for Owed {
+impl Drop for SnapshotGuard {
     fn drop(&mut self) {
         let counts = self.local.metrics.lane(Lane::Snapshot);
         match self.outcome {
@@ -73,13 +73,13 @@ impl Drop for Owed {
 
 /// Sends one peer's snapshots, one after the other, until shutdown.
 pub(super) async fn run(
-    local: Arc<Local>,
-    mut waiting: mpsc::Receiver<(Owed, Envelope)>,
+    local: Arc<LocalNode>,
+    mut waiting: mpsc::Receiver<(SnapshotGuard, Envelope)>,
     address: watch::Receiver<Address>,
     shutdown: Shutdown,
 ) {
     loop {
-        let (owed, envelope) = tokio::select! {
+        let (report_guard, envelope) = tokio::select! {
             next = waiting.recv() => match next {
                 Some(next) => next,
                 None => return,
@@ -93,43 +93,47 @@ pub(super) async fn run(
             () = shutdown.begun() => return,
         };
         match sent {
-            Ok(Ok(())) => owed.delivered(bytes),
+            Ok(Ok(())) => report_guard.delivered(bytes),
             Ok(Err((reason, text))) => {
                 tracing::debug!(%peer, reason = text, "raft snapshot request failed");
-                owed.lost(reason);
+                report_guard.lost(reason);
             }
-            Err(_) => owed.lost(Lost::Interrupted),
+            Err(_) => report_guard.lost(DropReason::Interrupted),
         }
     }
 }
 
 /// Sends one snapshot over a new connection, and waits for the acknowledgment.
-async fn send(local: &Local, to: &Address, envelope: Envelope) -> Result<(), (Lost, String)> {
-    let late = |_| (Lost::Unreachable, patience(OPEN_TIMEOUT));
+async fn send(
+    local: &LocalNode,
+    to: &Address,
+    envelope: Envelope,
+) -> Result<(), (DropReason, String)> {
+    let late = |_| (DropReason::Unreachable, timeout_message(OPEN_TIMEOUT));
     let (mut client, _) = timeout(OPEN_TIMEOUT, connect(to, &local.from))
         .await
         .map_err(late)?
-        .map_err(|reason| (Lost::Unreachable, reason))?;
+        .map_err(|reason| (DropReason::Unreachable, reason))?;
     let _open = local.metrics.lane(Lane::Snapshot).opened();
     // The HTTP/2 library would keep sending the body after this future is dropped.
-    let given_up = CancellationToken::new();
-    let _guard = given_up.clone().drop_guard();
-    let body = stream::iter(chunks(envelope)).take_until(given_up.cancelled_owned());
+    let cancel = CancellationToken::new();
+    let _guard = cancel.clone().drop_guard();
+    let body = stream::iter(chunks(envelope)).take_until(cancel.cancelled_owned());
     match client.snapshot(body).await {
         Ok(_) => Ok(()),
         Err(status) => Err((reason(status.code()), status.to_string())),
     }
 }
 
-fn patience(bound: Duration) -> String {
-    format!("connection timed out after {bound:?}")
+fn timeout_message(limit: Duration) -> String {
+    format!("connection timed out after {limit:?}")
 }
 
-fn reason(code: tonic::Code) -> Lost {
+fn reason(code: tonic::Code) -> DropReason {
     match code {
-        tonic::Code::ResourceExhausted => Lost::InboxFull,
-        tonic::Code::OutOfRange => Lost::TooLarge,
-        tonic::Code::InvalidArgument => Lost::Malformed,
-        _ => Lost::Interrupted,
+        tonic::Code::ResourceExhausted => DropReason::InboxFull,
+        tonic::Code::OutOfRange => DropReason::TooLarge,
+        tonic::Code::InvalidArgument => DropReason::Malformed,
+        _ => DropReason::Interrupted,
     }
 }

@@ -81,9 +81,9 @@ pub(super) enum Malformed {
     #[error("all messages in a stream must have the same sender and recipient")]
     Mixed,
     #[error("the first snapshot chunk has no header")]
-    Headless,
+    MissingHeader,
     #[error("the sender's certificate belongs to a different node than it claims to be")]
-    Impostor,
+    IdentityMismatch,
 }
 
 /// Encodes an envelope. `address` is set only for the first envelope of a stream.
@@ -167,9 +167,9 @@ mod tests {
         let mut cluster = encode(envelope(5), None);
         cluster.cluster = Bytes::from_static(b"abc");
         assert_eq!(decode(cluster), Err(Malformed::Cluster(3)));
-        let mut nobody = encode(envelope(5), None);
-        nobody.from = 0;
-        assert_eq!(decode(nobody), Err(Malformed::NoNode));
+        let mut no_sender = encode(envelope(5), None);
+        no_sender.from = 0;
+        assert_eq!(decode(no_sender), Err(Malformed::NoNode));
     }
 
     #[test]

@@ -21,13 +21,13 @@ pub(super) const CLUSTER: ClusterId = ClusterId(77);
 
 /// An event in a node's ordered journal of writes, sends and election wins.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Seen {
+pub(super) enum JournalEvent {
     Wrote { is_synced: bool },
     Sent(MessageType),
     Led { term: u64 },
 }
 
-pub(super) type Journal = Arc<Mutex<Vec<Seen>>>;
+pub(super) type Journal = Arc<Mutex<Vec<JournalEvent>>>;
 
 #[derive(Default)]
 struct Content {
@@ -72,7 +72,7 @@ impl Disk for MemoryDisk {
                     .retain(|(of, key), _| of != column || key < from || key >= to),
             }
         }
-        self.journal.lock().push(Seen::Wrote { is_synced });
+        self.journal.lock().push(JournalEvent::Wrote { is_synced });
         Ok(())
     }
 }
@@ -113,21 +113,21 @@ pub(super) struct Cluster {
     pub(super) diverged: Vec<(NodeId, u64)>,
     pub(super) queue: VecDeque<Envelope>,
     /// Partitioned nodes. Messages to and from them are dropped.
-    pub(super) cut: Vec<NodeId>,
+    pub(super) isolated: Vec<NodeId>,
     pub(super) settings: Settings,
     next_request: u64,
 }
 
 impl Cluster {
     /// A single-node cluster whose bootstrap node is the leader.
-    pub(super) fn founded() -> Self {
+    pub(super) fn bootstrapped() -> Self {
         let mut cluster = Self {
             drivers: BTreeMap::new(),
             disks: BTreeMap::new(),
             outcomes: BTreeMap::new(),
             diverged: Vec::new(),
             queue: VecDeque::new(),
-            cut: Vec::new(),
+            isolated: Vec::new(),
             settings: Settings::default(),
             next_request: 0,
         };
@@ -147,7 +147,7 @@ impl Cluster {
 
     /// A cluster of three voters, led by the first.
     pub(super) fn of_three() -> Self {
-        let mut cluster = Self::founded();
+        let mut cluster = Self::bootstrapped();
         for name in ["n2", "n3"] {
             cluster.join(name);
         }
@@ -170,7 +170,7 @@ impl Cluster {
         let request = self.request(1, |id| Event::Propose(id, command.clone()));
         self.settle();
         let Change::Joined(node) = self.committed(request) else {
-            panic!("a join gives an id");
+            panic!("a join must assign an ID");
         };
         let mut disk = MemoryDisk::default();
         Driver::join(&mut disk, CLUSTER, node).unwrap();
@@ -213,7 +213,7 @@ impl Cluster {
         let journal = self.disks[&id].journal.clone();
         let mut effects = |effect| match effect {
             Effect::Send(_, envelope) => {
-                journal.lock().push(Seen::Sent(kind(&envelope)));
+                journal.lock().push(JournalEvent::Sent(kind(&envelope)));
                 self.queue.push_back(envelope);
             }
             Effect::Resolved(request, outcome) => {
@@ -221,7 +221,7 @@ impl Cluster {
             }
             Effect::Diverged(peer, index) => self.diverged.push((peer, index)),
             Effect::Role(role) if role.is_leader => {
-                journal.lock().push(Seen::Led { term: role.term });
+                journal.lock().push(JournalEvent::Led { term: role.term });
             }
             Effect::Applied(_) | Effect::Role(_) | Effect::Refused(..) => {}
         };
@@ -229,7 +229,7 @@ impl Cluster {
     }
 
     /// Returns and clears a node's journal.
-    pub(super) fn journal(&self, node: u64) -> Vec<Seen> {
+    pub(super) fn journal(&self, node: u64) -> Vec<JournalEvent> {
         std::mem::take(&mut *self.disk(node).journal.lock())
     }
 
@@ -250,9 +250,9 @@ impl Cluster {
             return false;
         };
         let (from, to) = (envelope.from, envelope.to);
-        let is_cut = self.cut.contains(&from) || self.cut.contains(&to);
+        let is_isolated = self.isolated.contains(&from) || self.isolated.contains(&to);
         let is_snapshot = kind(&envelope) == MessageType::MsgSnapshot;
-        let is_delivered = !is_cut && self.drivers.contains_key(&to);
+        let is_delivered = !is_isolated && self.drivers.contains_key(&to);
         if is_delivered {
             self.turn(to.0, vec![Event::Receive(envelope)]).unwrap();
         }
@@ -270,7 +270,7 @@ impl Cluster {
                 return;
             }
         }
-        panic!("the messages never end");
+        panic!("the message queue never drained");
     }
 
     pub(super) fn tick(&mut self, node: u64) {
@@ -294,7 +294,7 @@ impl Cluster {
                 return;
             }
         }
-        panic!("node {node} never leads");
+        panic!("node {node} was never elected");
     }
 
     /// Ticks all nodes until a reachable one is the leader in a term above `term`.
@@ -302,19 +302,19 @@ impl Cluster {
         for _ in 0..200 {
             self.tick_all();
             let leader = self.drivers.iter().find(|(id, driver)| {
-                driver.role().is_leader && driver.term() > term && !self.cut.contains(id)
+                driver.role().is_leader && driver.term() > term && !self.isolated.contains(id)
             });
             if let Some((id, _)) = leader {
                 return id.0;
             }
         }
-        panic!("nobody leads");
+        panic!("no leader was elected");
     }
 
     /// Returns the change made by a request, which must have been committed and accepted.
     pub(super) fn committed(&self, request: RequestId) -> Change {
         match &self.outcomes[&request] {
-            Outcome::Applied { result, .. } => result.clone().expect("it is accepted"),
+            Outcome::Applied { result, .. } => result.clone().expect("the command is accepted"),
             other => panic!("not committed: {other:?}"),
         }
     }

@@ -4,14 +4,14 @@ use bytes::Bytes;
 use prost_for_raft::Message as _;
 use raft::eraftpb::{Message, MessageType};
 
-use super::cluster::{Cluster, Seen};
+use super::cluster::{Cluster, JournalEvent};
 use crate::ids::NodeId;
 use crate::raft::driver::{Fatal, Settings};
 use crate::raft::event::{Event, RequestId};
 
-fn place(journal: &[Seen], wanted: impl Fn(&Seen) -> bool) -> usize {
+fn index_of(journal: &[JournalEvent], wanted: impl Fn(&JournalEvent) -> bool) -> usize {
     let found = journal.iter().position(wanted);
-    found.unwrap_or_else(|| panic!("it is missing in {journal:?}"))
+    found.unwrap_or_else(|| panic!("event not found in {journal:?}"))
 }
 
 #[test]
@@ -20,8 +20,12 @@ fn a_leader_sends_entries_before_it_writes_them() {
     cluster.journal(1);
     cluster.propose(1);
     let journal = cluster.journal(1);
-    let sent = place(&journal, |seen| *seen == Seen::Sent(MessageType::MsgAppend));
-    let wrote = place(&journal, |seen| *seen == Seen::Wrote { is_synced: true });
+    let sent = index_of(&journal, |seen| {
+        *seen == JournalEvent::Sent(MessageType::MsgAppend)
+    });
+    let wrote = index_of(&journal, |seen| {
+        *seen == JournalEvent::Wrote { is_synced: true }
+    });
     assert!(sent < wrote, "{journal:?}");
 }
 
@@ -32,36 +36,38 @@ fn an_acknowledgement_leaves_after_its_entries_are_synced() {
     cluster.journal(2);
     cluster.settle();
     let journal = cluster.journal(2);
-    let ack = |seen: &Seen| *seen == Seen::Sent(MessageType::MsgAppendResponse);
-    let wrote = place(&journal, |seen| *seen == Seen::Wrote { is_synced: true });
-    assert!(wrote < place(&journal, ack), "{journal:?}");
+    let ack = |seen: &JournalEvent| *seen == JournalEvent::Sent(MessageType::MsgAppendResponse);
+    let wrote = index_of(&journal, |seen| {
+        *seen == JournalEvent::Wrote { is_synced: true }
+    });
+    assert!(wrote < index_of(&journal, ack), "{journal:?}");
 }
 
 #[test]
 fn a_vote_leaves_after_it_is_synced() {
     let mut cluster = Cluster::of_three();
-    cluster.cut.push(NodeId(1));
+    cluster.isolated.push(NodeId(1));
     for node in [2, 3] {
         cluster.journal(node);
     }
     let leader = cluster.tick_until_other_leader(cluster.driver(2).term());
     let journal = cluster.journal(5 - leader);
-    let vote = place(&journal, |seen| {
-        *seen == Seen::Sent(MessageType::MsgRequestVoteResponse)
+    let vote = index_of(&journal, |seen| {
+        *seen == JournalEvent::Sent(MessageType::MsgRequestVoteResponse)
     });
-    let synced = Seen::Wrote { is_synced: true };
+    let synced = JournalEvent::Wrote { is_synced: true };
     assert!(journal[..vote].contains(&synced), "{journal:?}");
     let journal = cluster.journal(leader);
-    let asked = place(&journal, |seen| {
-        *seen == Seen::Sent(MessageType::MsgRequestVote)
+    let requested = index_of(&journal, |seen| {
+        *seen == JournalEvent::Sent(MessageType::MsgRequestVote)
     });
-    assert!(journal[..asked].contains(&synced), "{journal:?}");
+    assert!(journal[..requested].contains(&synced), "{journal:?}");
 }
 
 /// A sole voter becomes leader in the step in which it campaigns, and raft-rs releases its messages immediately.
 #[test]
 fn a_lone_voter_says_nothing_before_its_vote_is_synced() {
-    let mut cluster = Cluster::founded();
+    let mut cluster = Cluster::bootstrapped();
     let learner = cluster.join("n2");
     cluster.start(1);
     cluster.journal(1);
@@ -70,11 +76,13 @@ fn a_lone_voter_says_nothing_before_its_vote_is_synced() {
     }
     assert!(cluster.queue.iter().any(|sent| sent.to == learner));
     let journal = cluster.journal(1);
-    let synced = place(&journal, |seen| *seen == Seen::Wrote { is_synced: true });
-    let spoken = place(&journal, |seen| {
-        matches!(seen, Seen::Sent(_) | Seen::Led { .. })
+    let synced = index_of(&journal, |seen| {
+        *seen == JournalEvent::Wrote { is_synced: true }
     });
-    assert!(synced < spoken, "{journal:?}");
+    let first_output = index_of(&journal, |seen| {
+        matches!(seen, JournalEvent::Sent(_) | JournalEvent::Led { .. })
+    });
+    assert!(synced < first_output, "{journal:?}");
 }
 
 #[test]
@@ -113,11 +121,11 @@ fn a_disk_that_fails_ends_the_driver_and_nothing_is_promised() {
 /// Delivers a committed entry containing `command` to node 2, and returns the result of its turn.
 fn receives(cluster: &mut Cluster, command: Vec<u8>) -> Result<(), Fatal> {
     cluster.propose(1);
-    let place = cluster
+    let index = cluster
         .queue
         .iter()
         .position(|envelope| envelope.to == NodeId(2));
-    let mut envelope = cluster.queue[place.unwrap()].clone();
+    let mut envelope = cluster.queue[index.unwrap()].clone();
     let mut message = Message::decode(&envelope.message[..]).unwrap();
     message.mut_entries()[0].data = command;
     message.commit = message.get_entries()[0].index;
@@ -205,7 +213,7 @@ fn a_node_that_is_set_to_wait_longer_keeps_its_leader_for_longer() {
     }
     cluster.tick_until_leader(1);
     let term = cluster.driver(1).term();
-    cluster.cut.push(NodeId(1));
+    cluster.isolated.push(NodeId(1));
     for _ in 0..29 {
         cluster.tick_all();
     }

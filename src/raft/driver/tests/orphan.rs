@@ -69,7 +69,7 @@ fn who_looks_writes_nothing_and_counts_no_start() {
 
 #[test]
 fn a_joiner_that_heard_nothing_knows_nobody_and_an_empty_disk_is_no_log() {
-    let cluster = Cluster::founded();
+    let cluster = Cluster::bootstrapped();
     let mut disk = MemoryDisk::default();
     let empty = Orphan::read(disk.clone()).unwrap_err();
     assert_eq!(empty, OpenError::Empty);

@@ -68,7 +68,7 @@ fn a_new_leader_leaves_the_joint_configuration_of_the_old_one() {
         assert!(cluster.deliver());
     }
     cluster.queue.clear();
-    cluster.cut.push(NodeId(1));
+    cluster.isolated.push(NodeId(1));
     let term = cluster.driver(1).term();
     let leader = cluster.tick_until_other_leader(term);
     for _ in 0..40 {
@@ -105,18 +105,18 @@ fn a_voter_that_is_elected_to_commit_its_own_removal_steps_down() {
     cluster.queue.retain(|sent| sent.to == NodeId(3));
     cluster.deliver();
     cluster.queue.clear();
-    cluster.cut.push(NodeId(1));
+    cluster.isolated.push(NodeId(1));
     let term = cluster.driver(1).term();
-    let is_there = |cluster: &Cluster| cluster.driver(2).state().quorum().contains(NodeId(3));
+    let is_member = |cluster: &Cluster| cluster.driver(2).state().quorum().contains(NodeId(3));
     for _ in 0..200 {
         cluster.tick_all();
-        if !is_there(&cluster) {
+        if !is_member(&cluster) {
             break;
         }
     }
-    assert!(!is_there(&cluster) && cluster.driver(2).term() > term);
+    assert!(!is_member(&cluster) && cluster.driver(2).term() > term);
     assert!(!cluster.driver(3).role().is_leader);
-    cluster.cut.clear();
+    cluster.isolated.clear();
     let leader = cluster.tick_until_other_leader(term);
     assert_ne!(leader, 3);
     let request = cluster.propose(leader);
@@ -130,7 +130,7 @@ fn a_voter_that_is_elected_to_commit_its_own_removal_steps_down() {
 #[test]
 fn the_quorum_is_not_given_to_the_silent() {
     let mut cluster = Cluster::of_three();
-    cluster.cut.push(NodeId(3));
+    cluster.isolated.push(NodeId(3));
     for _ in 0..25 {
         cluster.tick_all();
     }

@@ -20,7 +20,7 @@ fn eager() -> Settings {
     }
 }
 
-fn assert_alike(cluster: &Cluster) {
+fn assert_converged(cluster: &Cluster) {
     let first = cluster.driver(1);
     for driver in cluster.drivers.values() {
         assert_eq!(driver.applied(), first.applied());
@@ -39,7 +39,7 @@ fn a_cluster_begins_with_a_snapshot_and_a_joiner_gets_one_with_itself_in_it() {
         assert!(driver.state().quorum().contains(NodeId(3)));
         assert_eq!(driver.state().cluster(), CLUSTER);
     }
-    assert_alike(&cluster);
+    assert_converged(&cluster);
 }
 
 #[test]
@@ -65,7 +65,7 @@ fn a_node_that_starts_again_has_the_state_that_it_had() {
     }
     cluster.tick_until_other_leader(0);
     cluster.tick_all();
-    assert_alike(&cluster);
+    assert_converged(&cluster);
 }
 
 #[test]
@@ -117,7 +117,7 @@ fn the_log_is_compacted_and_keeps_a_tail() {
     }
     cluster.start(2);
     cluster.tick_all();
-    assert_alike(&cluster);
+    assert_converged(&cluster);
 }
 
 #[test]
@@ -129,19 +129,19 @@ fn whoever_lags_behind_the_log_gets_a_snapshot_of_what_is_applied() {
     }
     let leader = cluster.tick_until_other_leader(0);
     let lagging = leader % 3 + 1;
-    cluster.cut.push(NodeId(lagging));
+    cluster.isolated.push(NodeId(lagging));
     for _ in 0..40 {
         cluster.propose(leader);
         cluster.settle();
     }
     let behind = cluster.driver(lagging).applied();
     assert!(behind < cluster.driver(leader).first_index());
-    cluster.cut.clear();
+    cluster.isolated.clear();
     for _ in 0..30 {
         cluster.tick_all();
     }
     assert!(cluster.driver(lagging).first_index() > behind + 1);
-    assert_alike(&cluster);
+    assert_converged(&cluster);
 }
 
 #[test]
@@ -164,7 +164,7 @@ fn a_peer_with_another_state_at_the_same_index_is_found_out() {
 
 #[test]
 fn large_entries_are_compacted_early_and_not_kept() {
-    let mut cluster = Cluster::founded();
+    let mut cluster = Cluster::bootstrapped();
     cluster.settings.log_bytes = 2_000;
     cluster.start(1);
     cluster.tick_until_leader(1);
@@ -207,7 +207,7 @@ fn a_snapshot_that_could_not_be_written_is_not_said_to_be_taken() {
 
 #[test]
 fn who_votes_alone_leads_at_its_first_tick_and_no_other_does() {
-    let mut alone = Cluster::founded();
+    let mut alone = Cluster::bootstrapped();
     let term = alone.driver(1).term();
     alone.start(1);
     assert!(!alone.driver(1).role().is_leader);

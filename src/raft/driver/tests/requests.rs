@@ -33,14 +33,14 @@ fn only_a_leader_takes_a_proposal_or_a_read() {
 #[test]
 fn a_proposal_whose_index_another_leader_took_is_lost_for_certain() {
     let mut cluster = Cluster::of_three();
-    cluster.cut.push(NodeId(1));
+    cluster.isolated.push(NodeId(1));
     let request = cluster.propose(1);
     cluster.settle();
     let leader = cluster.tick_until_other_leader(cluster.driver(1).term());
     cluster.propose(leader);
     cluster.settle();
     assert!(!cluster.outcomes.contains_key(&request));
-    cluster.cut.clear();
+    cluster.isolated.clear();
     for _ in 0..5 {
         cluster.tick_all();
     }
@@ -60,14 +60,14 @@ fn a_proposal_that_a_snapshot_skipped_is_unknown() {
         cluster.start(node);
     }
     cluster.tick_all();
-    cluster.cut.push(NodeId(1));
+    cluster.isolated.push(NodeId(1));
     let request = cluster.propose(1);
     let leader = cluster.tick_until_other_leader(cluster.driver(1).term());
     for _ in 0..20 {
         cluster.propose(leader);
         cluster.settle();
     }
-    cluster.cut.clear();
+    cluster.isolated.clear();
     for _ in 0..30 {
         cluster.tick_all();
     }
@@ -87,7 +87,7 @@ fn a_read_is_answered_after_a_quorum_was_asked() {
 #[test]
 fn a_leader_that_is_cut_off_answers_no_read() {
     let mut cluster = Cluster::of_three();
-    cluster.cut.push(NodeId(1));
+    cluster.isolated.push(NodeId(1));
     let request = cluster.request(1, Event::Read);
     cluster.settle();
     assert!(!cluster.outcomes.contains_key(&request));
@@ -118,12 +118,12 @@ fn the_answer_to_an_old_question_confirms_no_new_one() {
         late.iter()
             .all(|sent| kind(sent) == MessageType::MsgHeartbeatResponse)
     );
-    cluster.cut.push(NodeId(1));
+    cluster.isolated.push(NodeId(1));
     let second = cluster.request(1, Event::Read);
-    for answer in late.iter().chain(&late).cloned() {
-        let context = Message::decode(&answer.message[..]).unwrap().context;
+    for response in late.iter().chain(&late).cloned() {
+        let context = Message::decode(&response.message[..]).unwrap().context;
         assert!(!context.is_empty());
-        cluster.turn(1, vec![Event::Receive(answer)]).unwrap();
+        cluster.turn(1, vec![Event::Receive(response)]).unwrap();
     }
     assert!(matches!(cluster.outcomes[&first], Outcome::Readable(_)));
     assert!(!cluster.outcomes.contains_key(&second));
@@ -132,7 +132,7 @@ fn the_answer_to_an_old_question_confirms_no_new_one() {
 #[test]
 fn a_leader_without_a_commit_of_its_own_answers_no_read() {
     let mut cluster = Cluster::of_three();
-    cluster.cut.push(NodeId(1));
+    cluster.isolated.push(NodeId(1));
     let term = cluster.driver(2).term();
     while !cluster.driver(2).role().is_leader && !cluster.driver(3).role().is_leader {
         for node in [2, 3] {
@@ -168,12 +168,12 @@ fn a_learner_that_is_cut_off_forgets_who_leads() {
     let mut cluster = Cluster::of_three();
     let learner = cluster.join("n4").0;
     assert_eq!(cluster.driver(learner).role().leader, Some(NodeId(1)));
-    cluster.cut.push(NodeId(learner));
+    cluster.isolated.push(NodeId(learner));
     for _ in 0..25 {
         cluster.tick_all();
     }
     assert_eq!(cluster.driver(learner).role().leader, None);
-    cluster.cut.clear();
+    cluster.isolated.clear();
     cluster.tick_all();
     assert_eq!(cluster.driver(learner).role().leader, Some(NodeId(1)));
 }
@@ -189,7 +189,7 @@ fn requests_are_bounded() {
         cluster.settle();
     }
     assert!(cluster.driver(1).role().is_leader);
-    cluster.cut.push(NodeId(1));
+    cluster.isolated.push(NodeId(1));
     let proposals: Vec<_> = (0..3).map(|_| cluster.propose(1)).collect();
     assert!(matches!(
         cluster.outcomes.get(&proposals[2]),

@@ -106,9 +106,9 @@ async fn a_full_append_queue_does_not_delay_heartbeats() {
     let server = tokio::spawn(serving);
 
     let mut one = Node::start(1);
-    one.knows(&[(2, address)]);
+    one.set_peers(&[(2, address)]);
     one.send(Lane::Append, 2, pattern(MAX_APPEND_BYTES));
-    let _unread = in_time("a stream", stalled.recv()).await.unwrap();
+    let _unread = with_timeout("a stream", stalled.recv()).await.unwrap();
     // Fill the socket buffers, the flow control windows and the queue.
     until("a full queue", || {
         one.send(Lane::Append, 2, pattern(MAX_APPEND_BYTES / 4));
@@ -118,7 +118,7 @@ async fn a_full_append_queue_does_not_delay_heartbeats() {
     assert_eq!(one.next_report().await, Report::Unreachable(NodeId(2)));
     for number in 0..20 {
         one.send(Lane::Heartbeat, 2, format!("{number}"));
-        let beat = in_time("a heartbeat", beats.recv()).await.unwrap();
+        let beat = with_timeout("a heartbeat", beats.recv()).await.unwrap();
         assert_eq!(beat, number.to_string());
         one.send(Lane::Append, 2, pattern(MAX_APPEND_BYTES));
     }
@@ -153,15 +153,15 @@ async fn a_full_inbox_loses_messages_and_not_the_stream() {
 #[tokio::test]
 async fn a_refused_sender_learns_why_and_no_other_does() {
     let (mut one, mut two) = pair();
-    let mut namesake = Node::start(1);
-    namesake.knows(&[(2, two.address)]);
+    let mut same_id = Node::start(1);
+    same_id.set_peers(&[(2, two.address)]);
     one.send(Lane::Heartbeat, 2, "ours");
     two.next().await;
     let foreign = Envelope {
         cluster: ClusterId(0xbad),
         ..envelope(1, 2, "theirs")
     };
-    namesake.transport.send(Lane::Append, foreign.clone());
+    same_id.transport.send(Lane::Append, foreign.clone());
     let sender = Sender::from(&two.next().await);
     assert_eq!(sender, Sender::from(&foreign));
 
@@ -170,13 +170,13 @@ async fn a_refused_sender_learns_why_and_no_other_does() {
         by: NodeId(2),
         refusal,
     };
-    assert_eq!(namesake.next_report().await, refused(Refusal::WrongCluster));
+    assert_eq!(same_id.next_report().await, refused(Refusal::WrongCluster));
     // The other sender's first report must be its own rejection.
     let ours = Sender::from(&envelope(1, 2, ""));
     assert!(two.transport.refuse(ours, Refusal::Removed));
     assert_eq!(one.next_report().await, refused(Refusal::Removed));
-    let heard = r#"gcache_raft_refusals_total{side="heard",reason="removed"}"#;
-    assert_eq!(one.count(heard), 1);
+    let received_refusal = r#"gcache_raft_refusals_total{side="heard",reason="removed"}"#;
+    assert_eq!(one.count(received_refusal), 1);
 
     let gone = Sender {
         incarnation: Incarnation(9),

@@ -21,7 +21,7 @@ use crate::ids::Incarnation;
 use crate::net::{BACKLOG, listen};
 
 /// Long enough for an overloaded machine. Only a failing test reaches it.
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 const CLUSTER: ClusterId = ClusterId(0xc1);
 const LOOPBACK: Ipv4Addr = Ipv4Addr::LOCALHOST;
@@ -84,7 +84,7 @@ impl Node {
     }
 
     /// Sets the peers' addresses.
-    fn knows(&self, others: &[(u64, SocketAddr)]) {
+    fn set_peers(&self, others: &[(u64, SocketAddr)]) {
         let listing = |&(id, address): &(u64, SocketAddr)| listing(id, 1, address);
         self.transport.set_addresses(others.iter().map(listing));
     }
@@ -94,7 +94,9 @@ impl Node {
     }
 
     async fn next(&mut self) -> Envelope {
-        in_time("a message", self.received.recv()).await.unwrap()
+        with_timeout("a message", self.received.recv())
+            .await
+            .unwrap()
     }
 
     async fn next_text(&mut self) -> String {
@@ -103,7 +105,7 @@ impl Node {
     }
 
     async fn next_report(&mut self) -> Report {
-        in_time("a report", self.reports.recv()).await.unwrap()
+        with_timeout("a report", self.reports.recv()).await.unwrap()
     }
 
     /// The value of the metric whose line begins with `name`; 0 if there is none.
@@ -119,15 +121,15 @@ impl Node {
     }
 
     async fn stop(&self) {
-        assert!(self.shutdown.finish(PATIENCE).await, "tasks are left");
+        assert!(self.shutdown.finish(TIMEOUT).await, "tasks are left");
     }
 }
 
 /// Two nodes that know each other: 1 and 2.
 fn pair() -> (Node, Node) {
     let (one, two) = (Node::start(1), Node::start(2));
-    one.knows(&[(2, two.address)]);
-    two.knows(&[(1, one.address)]);
+    one.set_peers(&[(2, two.address)]);
+    two.set_peers(&[(1, one.address)]);
     (one, two)
 }
 
@@ -155,57 +157,57 @@ fn pattern(len: usize) -> Bytes {
     (0..len).map(|i| (i % 251) as u8).collect()
 }
 
-async fn in_time<T>(claim: &str, what: impl Future<Output = T>) -> T {
-    match timeout(PATIENCE, what).await {
+async fn with_timeout<T>(description: &str, what: impl Future<Output = T>) -> T {
+    match timeout(TIMEOUT, what).await {
         Ok(value) => value,
-        Err(_) => panic!("not within {PATIENCE:?}: {claim}"),
+        Err(_) => panic!("not within {TIMEOUT:?}: {description}"),
     }
 }
 
-/// Polls every few milliseconds until `look` returns true.
-async fn until(claim: &str, mut look: impl FnMut() -> bool) {
-    let looking = async {
-        while !look() {
+/// Polls every few milliseconds until `condition` returns true.
+async fn until(description: &str, mut condition: impl FnMut() -> bool) {
+    let polling = async {
+        while !condition() {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     };
-    in_time(claim, looking).await;
+    with_timeout(description, polling).await;
 }
 
 /// A TCP proxy with fault injection.
 #[derive(Clone)]
-struct Wire {
+struct Proxy {
     address: SocketAddr,
     /// Drops all data in both directions.
     is_stalled: Arc<AtomicBool>,
     /// Connections accepted while this is set drop all data permanently.
-    swallows_new: Arc<AtomicBool>,
+    blackholes_new: Arc<AtomicBool>,
     connections: mpsc::Sender<()>,
 }
 
-impl Wire {
+impl Proxy {
     /// Starts a proxy to `target` that closes each connection after `limit` bytes from the client.
     async fn to(target: SocketAddr, limit: usize) -> (Self, mpsc::Receiver<()>) {
         let listener = TcpListener::bind((LOOPBACK, 0)).await.unwrap();
         let (connections, made) = mpsc::channel(64);
-        let wire = Self {
+        let proxy = Self {
             address: listener.local_addr().unwrap(),
             is_stalled: Arc::default(),
-            swallows_new: Arc::default(),
+            blackholes_new: Arc::default(),
             connections,
         };
-        let this = wire.clone();
+        let this = proxy.clone();
         tokio::spawn(async move {
             while let Ok((caller, _)) = listener.accept().await {
                 let _ = this.connections.try_send(());
-                let mut wire = this.clone();
-                if wire.swallows_new.load(Ordering::SeqCst) {
-                    wire.is_stalled = Arc::new(AtomicBool::new(true));
+                let mut proxy = this.clone();
+                if proxy.blackholes_new.load(Ordering::SeqCst) {
+                    proxy.is_stalled = Arc::new(AtomicBool::new(true));
                 }
-                tokio::spawn(wire.forward(caller, target, limit));
+                tokio::spawn(proxy.forward(caller, target, limit));
             }
         });
-        (wire, made)
+        (proxy, made)
     }
 
     async fn forward(self, caller: TcpStream, target: SocketAddr, limit: usize) {

@@ -3,13 +3,13 @@
 use super::*;
 
 /// Returns an address without a listener.
-fn nowhere() -> SocketAddr {
+fn unused_address() -> SocketAddr {
     let listener = listen((LOOPBACK, 0).into(), "Raft", BACKLOG).unwrap();
     listener.local_addr().unwrap()
 }
 
 /// Sends messages until one arrives.
-async fn until_heard(from: &Node, to: &mut Node) {
+async fn send_until_delivered(from: &Node, to: &mut Node) {
     until("a message", || {
         from.send(Lane::Append, to.id.0, "a");
         to.received.try_recv().is_ok()
@@ -19,22 +19,22 @@ async fn until_heard(from: &Node, to: &mut Node) {
 
 #[tokio::test]
 async fn a_peer_that_is_down_is_reported_and_found_when_it_is_back() {
-    let (mut one, address) = (Node::start(1), nowhere());
-    one.knows(&[(2, address)]);
+    let (mut one, address) = (Node::start(1), unused_address());
+    one.set_peers(&[(2, address)]);
     one.send(Lane::Heartbeat, 2, "a");
     assert_eq!(one.next_report().await, Report::Unreachable(NodeId(2)));
     assert_eq!(one.dropped("heartbeat", "unreachable"), 1);
 
     let mut two = Node::start_at(2, address);
-    until_heard(&one, &mut two).await;
+    send_until_delivered(&one, &mut two).await;
     two.stop().await;
     drop(two);
     let began = tokio::time::Instant::now();
     until("another report", || one.reports.try_recv().is_ok()).await;
 
     let mut two = Node::start_at(2, address);
-    until_heard(&one, &mut two).await;
-    assert!(began.elapsed() < PATIENCE);
+    send_until_delivered(&one, &mut two).await;
+    assert!(began.elapsed() < TIMEOUT);
 }
 
 #[tokio::test]
@@ -52,51 +52,51 @@ async fn a_peer_that_moved_is_connected_to_anew() {
     assert_eq!(two.next_text().await, "here");
 
     let mut elsewhere = Node::start(2);
-    one.knows(&[(2, elsewhere.address)]);
-    until_heard(&one, &mut elsewhere).await;
+    one.set_peers(&[(2, elsewhere.address)]);
+    send_until_delivered(&one, &mut elsewhere).await;
     assert!(
         two.received.try_recv().is_err(),
-        "the old address is left alone"
+        "the old address is no longer used"
     );
 }
 
 #[tokio::test]
 async fn a_restarted_peer_announces_its_new_address_by_itself() {
     let mut one = Node::start(1);
-    one.knows(&[(2, nowhere())]);
+    one.set_peers(&[(2, unused_address())]);
     let mut two = Node::start(2);
-    two.knows(&[(1, one.address)]);
+    two.set_peers(&[(1, one.address)]);
     let restarted = Envelope {
         incarnation: Incarnation(2),
         ..envelope(2, 1, "back")
     };
     two.transport.send(Lane::Heartbeat, restarted);
     assert_eq!(one.next_text().await, "back");
-    until_heard(&one, &mut two).await;
+    send_until_delivered(&one, &mut two).await;
 }
 
 #[tokio::test]
 async fn an_address_from_another_cluster_is_not_believed() {
     let (mut one, mut two) = pair();
-    let mut stranger = Node::start(2);
-    stranger.knows(&[(1, one.address)]);
+    let mut foreign_node = Node::start(2);
+    foreign_node.set_peers(&[(1, one.address)]);
     let foreign = Envelope {
         cluster: ClusterId(0xbad),
         incarnation: Incarnation(9),
         ..envelope(2, 1, "foreign")
     };
-    stranger.transport.send(Lane::Heartbeat, foreign);
+    foreign_node.transport.send(Lane::Heartbeat, foreign);
     assert_eq!(one.next_text().await, "foreign");
     one.send(Lane::Append, 2, "to two");
     assert_eq!(two.next_text().await, "to two");
-    assert!(stranger.received.try_recv().is_err());
+    assert!(foreign_node.received.try_recv().is_err());
 }
 
 #[tokio::test]
 async fn a_node_that_the_state_lacks_is_sent_nothing_more() {
     let (mut one, mut two) = pair();
-    until_heard(&one, &mut two).await;
-    one.knows(&[]);
+    send_until_delivered(&one, &mut two).await;
+    one.set_peers(&[]);
     one.send(Lane::Append, 2, "a");
     until("a report", || {
         one.reports.try_recv() == Ok(Report::Unreachable(NodeId(2)))
@@ -104,7 +104,7 @@ async fn a_node_that_the_state_lacks_is_sent_nothing_more() {
     .await;
     assert_eq!(one.dropped("append", "no-address"), 1);
     let open = r#"gcache_raft_connected_peers{lane="append"}"#;
-    until("its stream has ended", || one.count(open) == 0).await;
+    until("the stream closes", || one.count(open) == 0).await;
 }
 
 #[tokio::test]
@@ -112,7 +112,7 @@ async fn a_peer_that_accepts_and_says_nothing_is_unreachable() {
     // The kernel completes the TCP handshake, but no server responds.
     let silent = listen((LOOPBACK, 0).into(), "Raft", BACKLOG).unwrap();
     let mut one = Node::start(1);
-    one.knows(&[(2, silent.local_addr().unwrap())]);
+    one.set_peers(&[(2, silent.local_addr().unwrap())]);
     one.send(Lane::Append, 2, "a");
     assert_eq!(one.next_report().await, Report::Unreachable(NodeId(2)));
     assert_eq!(one.dropped("append", "unreachable"), 1);
@@ -121,21 +121,21 @@ async fn a_peer_that_accepts_and_says_nothing_is_unreachable() {
 #[tokio::test]
 async fn a_peer_that_falls_silent_is_noticed_by_its_pings() {
     let (mut one, mut two) = pair();
-    let (wire, _made) = Wire::to(two.address, usize::MAX).await;
-    one.knows(&[(2, wire.address)]);
-    until_heard(&one, &mut two).await;
+    let (proxy, _made) = Proxy::to(two.address, usize::MAX).await;
+    one.set_peers(&[(2, proxy.address)]);
+    send_until_delivered(&one, &mut two).await;
     while one.reports.try_recv().is_ok() {}
-    wire.is_stalled.store(true, Ordering::SeqCst);
+    proxy.is_stalled.store(true, Ordering::SeqCst);
     // No messages are sent, so only a keepalive ping can detect the stall.
     assert_eq!(one.next_report().await, Report::Unreachable(NodeId(2)));
-    wire.is_stalled.store(false, Ordering::SeqCst);
-    until_heard(&one, &mut two).await;
+    proxy.is_stalled.store(false, Ordering::SeqCst);
+    send_until_delivered(&one, &mut two).await;
 }
 
 #[tokio::test]
 async fn losses_in_quick_succession_are_few_reports() {
     let mut one = Node::start(1);
-    one.knows(&[(2, nowhere())]);
+    one.set_peers(&[(2, unused_address())]);
     let began = tokio::time::Instant::now();
     let mut sent = 0;
     until("losses", || {
@@ -150,9 +150,9 @@ async fn losses_in_quick_succession_are_few_reports() {
     while one.reports.try_recv().is_ok() {
         reports += 1;
     }
-    let most = began.elapsed().as_millis() / REPORT_EVERY.as_millis() + 1;
+    let max_reports = began.elapsed().as_millis() / REPORT_INTERVAL.as_millis() + 1;
     assert!(
-        reports >= 1 && reports <= most,
+        reports >= 1 && reports <= max_reports,
         "{reports} reports of {sent} losses"
     );
 }
@@ -177,23 +177,23 @@ async fn connections_leave_from_the_nodes_own_address() {
 async fn shutdown_ends_all_tasks() {
     let (one, mut two) = pair();
     let silent = listen((LOOPBACK, 0).into(), "Raft", BACKLOG).unwrap();
-    one.knows(&[
+    one.set_peers(&[
         (2, two.address),
         (3, silent.local_addr().unwrap()),
-        (4, nowhere()),
+        (4, unused_address()),
     ]);
-    two.knows(&[(1, one.address)]);
-    until_heard(&one, &mut two).await;
+    two.set_peers(&[(1, one.address)]);
+    send_until_delivered(&one, &mut two).await;
     for (to, lane) in [(3, Lane::Append), (3, Lane::Snapshot), (4, Lane::Heartbeat)] {
         one.send(lane, to, "a");
     }
     // An idle inbound connection must not block shutdown either.
     let _idle = TcpStream::connect(one.address).await.unwrap();
-    in_time("its tasks end", one.stop()).await;
-    in_time("its tasks end", two.stop()).await;
-    one.knows(&[(2, two.address)]);
+    with_timeout("all tasks stop", one.stop()).await;
+    with_timeout("all tasks stop", two.stop()).await;
+    one.set_peers(&[(2, two.address)]);
     assert!(
         one.transport.shared.peers.read().is_empty(),
-        "none is started again"
+        "no peer starts after shutdown"
     );
 }

@@ -25,18 +25,18 @@ async fn a_large_snapshot_arrives_whole_and_is_reported() {
 #[tokio::test]
 async fn an_interrupted_snapshot_is_reported_as_failed() {
     let (mut one, mut two) = pair();
-    let (wire, _made) = Wire::to(two.address, MIB).await;
-    one.knows(&[(2, wire.address)]);
+    let (proxy, _made) = Proxy::to(two.address, MIB).await;
+    one.set_peers(&[(2, proxy.address)]);
     one.send(Lane::Snapshot, 2, pattern(5 * MIB));
     assert_eq!(one.next_report().await, sent(2, false));
     assert_eq!(one.dropped("snapshot", "interrupted"), 1);
-    until("its end is noticed", || {
+    until("the interruption is counted", || {
         two.dropped("snapshot", "interrupted") == 1
     })
     .await;
-    assert!(two.received.try_recv().is_err(), "a part is nothing");
+    assert!(two.received.try_recv().is_err(), "no partial delivery");
     // The failed transfer does not block the next one, which bypasses the proxy.
-    one.knows(&[(2, two.address)]);
+    one.set_peers(&[(2, two.address)]);
     one.send(Lane::Snapshot, 2, pattern(MIB));
     assert_eq!(two.next().await.message, pattern(MIB));
     assert_eq!(one.next_report().await, sent(2, true));
@@ -49,8 +49,8 @@ async fn a_snapshot_that_cannot_be_sent_is_reported_as_failed() {
     assert_eq!(one.next_report().await, sent(7, false));
     one.send(Lane::Snapshot, 2, pattern(MAX_SNAPSHOT_BYTES + 1));
     assert_eq!(one.next_report().await, sent(2, false));
-    one.knows(&[(3, (LOOPBACK, 1).into())]);
-    one.send(Lane::Snapshot, 3, "nobody listens");
+    one.set_peers(&[(3, (LOOPBACK, 1).into())]);
+    one.send(Lane::Snapshot, 3, "no listener");
     assert_eq!(one.next_report().await, sent(3, false));
     for reason in ["no-address", "too-large", "unreachable"] {
         assert_eq!(one.dropped("snapshot", reason), 1, "{reason}");
@@ -70,17 +70,17 @@ async fn a_snapshot_that_raft_does_not_take_is_reported_as_failed() {
 #[tokio::test]
 async fn every_snapshot_to_a_stalled_peer_has_one_outcome() {
     let (mut one, two) = pair();
-    let (wire, mut made) = Wire::to(two.address, usize::MAX).await;
-    wire.is_stalled.store(true, Ordering::SeqCst);
-    one.knows(&[(2, wire.address)]);
+    let (proxy, mut made) = Proxy::to(two.address, usize::MAX).await;
+    proxy.is_stalled.store(true, Ordering::SeqCst);
+    one.set_peers(&[(2, proxy.address)]);
     one.send(Lane::Snapshot, 2, pattern(MIB));
-    in_time("it is under way", made.recv()).await;
+    with_timeout("the transfer starts", made.recv()).await;
     one.send(Lane::Snapshot, 2, "waits");
     one.send(Lane::Snapshot, 2, "one too many");
     assert_eq!(one.next_report().await, sent(2, false));
     assert_eq!(one.dropped("snapshot", "queue-full"), 1);
     // Removing the peer fails the two remaining snapshots.
-    one.knows(&[]);
+    one.set_peers(&[]);
     assert_eq!(one.next_report().await, sent(2, false));
     assert_eq!(one.next_report().await, sent(2, false));
     one.stop().await;
@@ -90,16 +90,16 @@ async fn every_snapshot_to_a_stalled_peer_has_one_outcome() {
 #[tokio::test]
 async fn a_stalled_snapshot_does_not_delay_messages() {
     let (one, mut two) = pair();
-    let (wire, mut made) = Wire::to(two.address, usize::MAX).await;
-    one.knows(&[(2, wire.address)]);
+    let (proxy, mut made) = Proxy::to(two.address, usize::MAX).await;
+    one.set_peers(&[(2, proxy.address)]);
     for lane in [Lane::Heartbeat, Lane::Append] {
         one.send(lane, 2, "before");
         assert_eq!(two.next_text().await, "before");
-        in_time("its connection", made.recv()).await;
+        with_timeout("a lane connection", made.recv()).await;
     }
-    wire.swallows_new.store(true, Ordering::SeqCst);
+    proxy.blackholes_new.store(true, Ordering::SeqCst);
     one.send(Lane::Snapshot, 2, pattern(MAX_SNAPSHOT_BYTES));
-    in_time("a connection of its own", made.recv()).await;
+    with_timeout("a snapshot connection", made.recv()).await;
     for lane in [Lane::Heartbeat, Lane::Append] {
         one.send(lane, 2, "meanwhile");
         assert_eq!(two.next_text().await, "meanwhile");

@@ -17,11 +17,11 @@ async fn client(node: &Node) -> RaftClient<Channel> {
 /// Sends appends on a new stream, and returns its final error code, if any.
 async fn appends(node: &Node, envelopes: Vec<proto::Envelope>) -> Option<Code> {
     let stream = client(node).await.appends(stream::iter(envelopes)).await;
-    let mut answers = match stream {
-        Ok(answers) => answers.into_inner(),
+    let mut responses = match stream {
+        Ok(responses) => responses.into_inner(),
         Err(status) => return Some(status.code()),
     };
-    match in_time("an end", answers.message()).await {
+    match with_timeout("the stream ends", responses.message()).await {
         Ok(None) => None,
         Ok(Some(nack)) => panic!("{nack:?}"),
         Err(status) => Some(status.code()),
@@ -42,7 +42,7 @@ async fn garbage_on_the_port_harms_nobody() {
         // The server may close the connection before the write completes.
         let _ = stream.write_all(&garbage).await;
         let mut rest = Vec::new();
-        let _ = in_time("it is cut off", stream.read_to_end(&mut rest)).await;
+        let _ = with_timeout("the server closes", stream.read_to_end(&mut rest)).await;
     }
     let _silent = TcpStream::connect(two.address).await.unwrap();
     one.send(Lane::Append, 2, "after");
@@ -53,21 +53,21 @@ async fn garbage_on_the_port_harms_nobody() {
 #[tokio::test]
 async fn what_is_no_envelope_ends_its_stream() {
     let mut two = Node::start(2);
-    let sound = || encode(envelope(1, 2, "sound"), None);
+    let valid = || encode(envelope(1, 2, "sound"), None);
     let no_cluster = proto::Envelope {
         cluster: Bytes::from_static(b"abc"),
-        ..sound()
+        ..valid()
     };
-    let other_sender = proto::Envelope { from: 3, ..sound() };
-    let other_addressee = proto::Envelope { to: 3, ..sound() };
+    let other_sender = proto::Envelope { from: 3, ..valid() };
+    let other_addressee = proto::Envelope { to: 3, ..valid() };
     for wrong in [no_cluster, other_sender, other_addressee] {
-        let ended = appends(&two, vec![sound(), wrong]).await;
+        let ended = appends(&two, vec![valid(), wrong]).await;
         assert_eq!(ended, Some(Code::InvalidArgument));
-        assert_eq!(two.next_text().await, "sound", "what came before counts");
+        assert_eq!(two.next_text().await, "sound", "earlier messages arrive");
     }
     assert_eq!(two.dropped("append", "malformed"), 3);
-    assert_eq!(appends(&two, vec![sound()]).await, None);
-    until("nobody is left among the senders", || {
+    assert_eq!(appends(&two, vec![valid()]).await, None);
+    until("all streams are unregistered", || {
         !two.transport
             .refuse(Sender::from(&envelope(1, 2, "")), Refusal::Removed)
     })
@@ -132,10 +132,10 @@ async fn only_so_many_snapshots_are_received_at_once() {
         let mut call = Box::pin(async move { client.snapshot(stalled()).await });
         // An accepted call stays open.
         match timeout(Duration::from_millis(200), &mut call).await {
-            Ok(answer) => refused = Some(answer.unwrap_err().code()),
+            Ok(response) => refused = Some(response.unwrap_err().code()),
             Err(_) => open.push(call),
         }
-        assert!(open.len() < 20, "no bound");
+        assert!(open.len() < 20, "no limit was enforced");
     }
     assert_eq!(refused, Some(Code::ResourceExhausted));
 }
