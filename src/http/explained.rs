@@ -24,39 +24,39 @@ const HTTP_1_1_REQUIRED: &[u8] = &[
 ];
 
 /// Upper bound on the size of hyper's built-in error responses.
-const BARE_MAX: usize = 512;
+const MAX_BUILTIN_RESPONSE_BYTES: usize = 512;
 
-/// A connection that replaces hyper's built-in error responses with those returned by `refuse`.
-pub(super) struct Explained<T, R> {
+/// A connection that replaces hyper's built-in error responses with those returned by `error_response`.
+pub(super) struct ParseErrorStream<T, R> {
     inner: T,
-    refuse: R,
+    error_response: R,
     /// Number of HTTP/2 preface bytes matched so far. `None` once matching has ended.
     preface: Option<usize>,
     /// Whether all output has been flushed, so that the next write starts a response.
-    is_between: bool,
+    is_response_start: bool,
     /// The unsent part of the replacement response.
-    instead: Bytes,
+    replacement: Bytes,
 }
 
-impl<T, R: Fn(StatusCode) -> Reply> Explained<T, R> {
-    pub(super) fn new(inner: T, refuse: R) -> Self {
+impl<T, R: Fn(StatusCode) -> Reply> ParseErrorStream<T, R> {
+    pub(super) fn new(inner: T, error_response: R) -> Self {
         Self {
             inner,
-            refuse,
+            error_response,
             preface: Some(0),
-            is_between: true,
-            instead: Bytes::new(),
+            is_response_start: true,
+            replacement: Bytes::new(),
         }
     }
 
     /// If `buf` is a built-in error response, queues its replacement and returns true.
-    fn takes(&mut self, buf: &[u8]) -> bool {
+    fn intercept(&mut self, buf: &[u8]) -> bool {
         // A cached value may look like an error response, but it is always preceded by its own headers.
-        let begins = std::mem::replace(&mut self.is_between, false);
+        let begins = std::mem::replace(&mut self.is_response_start, false);
         let Some(status) = refusal(buf).filter(|_| begins) else {
             return false;
         };
-        self.instead = written(&(self.refuse)(status));
+        self.replacement = serialize(&(self.error_response)(status));
         true
     }
 }
@@ -64,7 +64,7 @@ impl<T, R: Fn(StatusCode) -> Reply> Explained<T, R> {
 /// Returns the status if `buf` is a built-in error response of hyper. Unlike ours, those have no content type.
 fn refusal(buf: &[u8]) -> Option<StatusCode> {
     let rest = buf.strip_prefix(b"HTTP/1.1 4")?;
-    if buf.len() > BARE_MAX {
+    if buf.len() > MAX_BUILTIN_RESPONSE_BYTES {
         return None;
     }
     let head = buf.strip_suffix(b"\r\n\r\n")?.to_ascii_lowercase();
@@ -75,7 +75,7 @@ fn refusal(buf: &[u8]) -> Option<StatusCode> {
 }
 
 /// Serializes a response, with `Connection: close`.
-fn written(reply: &Reply) -> Bytes {
+fn serialize(reply: &Reply) -> Bytes {
     let body = body(reply.body());
     let mut text = BytesMut::new();
     text.extend_from_slice(format!("HTTP/1.1 {}\r\n", reply.status()).as_bytes());
@@ -108,20 +108,20 @@ fn body(full: &Full<Bytes>) -> Bytes {
     }
 }
 
-impl<T: AsyncWrite + Unpin, R> Explained<T, R> {
-    fn poll_instead(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        while !self.instead.is_empty() {
-            let sent = ready!(Pin::new(&mut self.inner).poll_write(cx, &self.instead))?;
+impl<T: AsyncWrite + Unpin, R> ParseErrorStream<T, R> {
+    fn poll_replacement(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        while !self.replacement.is_empty() {
+            let sent = ready!(Pin::new(&mut self.inner).poll_write(cx, &self.replacement))?;
             if sent == 0 {
                 return Poll::Ready(Err(io::ErrorKind::WriteZero.into()));
             }
-            self.instead.advance(sent);
+            self.replacement.advance(sent);
         }
         Poll::Ready(Ok(()))
     }
 }
 
-impl<T, R> AsyncRead for Explained<T, R>
+impl<T, R> AsyncRead for ParseErrorStream<T, R>
 where
     T: AsyncRead + AsyncWrite + Unpin,
     R: Fn(StatusCode) -> Reply + Unpin,
@@ -134,13 +134,13 @@ where
         let before = buf.filled().len();
         let read = Pin::new(&mut self.inner).poll_read(cx, buf);
         let new = &buf.filled()[before..];
-        if let Some(come) = self.preface {
-            let rest = &PREFACE[come..];
+        if let Some(matched) = self.preface {
+            let rest = &PREFACE[matched..];
             let compared = rest.len().min(new.len());
-            self.preface = (new[..compared] == rest[..compared]).then_some(come + compared);
+            self.preface = (new[..compared] == rest[..compared]).then_some(matched + compared);
             if self.preface == Some(PREFACE.len()) {
                 self.preface = None;
-                (self.refuse)(StatusCode::HTTP_VERSION_NOT_SUPPORTED);
+                (self.error_response)(StatusCode::HTTP_VERSION_NOT_SUPPORTED);
                 // hyper closes the connection next. The send buffer is still empty, so this small write fits.
                 let _ = Pin::new(&mut self.inner).poll_write(cx, HTTP_1_1_REQUIRED);
                 let _ = Pin::new(&mut self.inner).poll_flush(cx);
@@ -150,7 +150,7 @@ where
     }
 }
 
-impl<T, R> AsyncWrite for Explained<T, R>
+impl<T, R> AsyncWrite for ParseErrorStream<T, R>
 where
     T: AsyncWrite + Unpin,
     R: Fn(StatusCode) -> Reply + Unpin,
@@ -160,22 +160,22 @@ where
         cx: &mut Context<'_>,
         buf: &[u8],
     ) -> Poll<io::Result<usize>> {
-        ready!(self.poll_instead(cx))?;
-        match self.takes(buf) {
+        ready!(self.poll_replacement(cx))?;
+        match self.intercept(buf) {
             true => Poll::Ready(Ok(buf.len())),
             false => Pin::new(&mut self.inner).poll_write(cx, buf),
         }
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        ready!(self.poll_instead(cx))?;
+        ready!(self.poll_replacement(cx))?;
         ready!(Pin::new(&mut self.inner).poll_flush(cx))?;
-        self.is_between = true;
+        self.is_response_start = true;
         Poll::Ready(Ok(()))
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        ready!(self.poll_instead(cx))?;
+        ready!(self.poll_replacement(cx))?;
         Pin::new(&mut self.inner).poll_shutdown(cx)
     }
 
@@ -184,11 +184,11 @@ where
         cx: &mut Context<'_>,
         bufs: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        ready!(self.poll_instead(cx))?;
+        ready!(self.poll_replacement(cx))?;
         match bufs {
-            [only] if self.takes(only) => Poll::Ready(Ok(only.len())),
+            [only] if self.intercept(only) => Poll::Ready(Ok(only.len())),
             _ => {
-                self.is_between = false;
+                self.is_response_start = false;
                 Pin::new(&mut self.inner).poll_write_vectored(cx, bufs)
             }
         }
@@ -213,7 +213,7 @@ mod tests {
 
         let bare = b"HTTP/1.1 400 Bad Request\r\ncontent-length: 0\r\n\r\n";
         let (mut client, server) = tokio::io::duplex(4096);
-        let mut server = Explained::new(server, ours);
+        let mut server = ParseErrorStream::new(server, ours);
         // Simulate a partial write of only the headers.
         let head = b"HTTP/1.1 200 OK\r\ncontent-length: 47\r\n\r\n";
         server.write_all(head).await.unwrap();
@@ -237,16 +237,16 @@ mod tests {
         use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
         let (mut client, server) = tokio::io::duplex(4096);
-        let mut server = Explained::new(server, ours);
+        let mut server = ParseErrorStream::new(server, ours);
         let mut buf = [0; 64];
         for part in PREFACE.chunks(10) {
             client.write_all(part).await.unwrap();
             let _ = server.read(&mut buf).await.unwrap();
         }
         drop(server);
-        let mut said = Vec::new();
-        client.read_to_end(&mut said).await.unwrap();
-        assert_eq!(said, HTTP_1_1_REQUIRED);
+        let mut received = Vec::new();
+        client.read_to_end(&mut received).await.unwrap();
+        assert_eq!(received, HTTP_1_1_REQUIRED);
     }
 
     #[test]

@@ -8,8 +8,8 @@ use std::time::Duration;
 use futures_util::FutureExt;
 use tokio::io::{AsyncReadExt, AsyncWrite, AsyncWriteExt, join};
 
-use super::explained::Explained;
-use super::patience::{Patience, Patient};
+use super::explained::ParseErrorStream;
+use super::patience::{TimeoutStream, Timeouts};
 use crate::property::{Property, take};
 
 pub(crate) const PROPERTIES: &[Property] = &[Property {
@@ -85,13 +85,13 @@ fn exchange(input: &[u8], read_bytes: usize, write_bytes: usize) -> Vec<u8> {
         limit: write_bytes,
     };
     let hour = Duration::from_hours(1);
-    let timeouts = Patience {
+    let timeouts = Timeouts {
         idle: hour,
         head: hour,
         write: hour,
     };
-    let (socket, _) = Patient::new(join(input, writer), timeouts);
-    let mut socket = Explained::new(socket, |status| super::text(status, "reason"));
+    let (socket, _) = TimeoutStream::new(join(input, writer), timeouts);
+    let mut socket = ParseErrorStream::new(socket, |status| super::text(status, "reason"));
     let run = async move {
         let (mut read, mut buffer) = (Vec::new(), vec![0; read_bytes]);
         while let count @ 1.. = socket.read(&mut buffer).await? {

@@ -19,9 +19,9 @@ use super::timer::LazyTimer;
 
 /// Counts the beginnings and ends of a connection's requests: odd while one is being handled.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Turns(Arc<AtomicU64>);
+pub(super) struct RequestCounter(Arc<AtomicU64>);
 
-impl Turns {
+impl RequestCounter {
     /// Marks the start or end of a request.
     pub(super) fn next(&self) {
         // The connection's task is the only writer.
@@ -35,7 +35,7 @@ impl Turns {
 
 /// The timeouts of one connection.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Patience {
+pub(super) struct Timeouts {
     /// From the accept or the end of a request until the first byte of the next request.
     pub(super) idle: Duration,
     /// From a request's first byte until it reaches its handler.
@@ -45,10 +45,10 @@ pub(super) struct Patience {
 }
 
 /// A connection whose I/O fails when a timeout expires.
-pub(super) struct Patient<T> {
+pub(super) struct TimeoutStream<T> {
     inner: T,
-    turns: Turns,
-    patience: Patience,
+    requests: RequestCounter,
+    timeouts: Timeouts,
     wait: Wait,
     read: LazyTimer,
     /// Runs while a write is blocked.
@@ -58,7 +58,7 @@ pub(super) struct Patient<T> {
 /// The wait for one request.
 struct Wait {
     /// The even value of the request counter that precedes the request.
-    turn: u64,
+    sequence: u64,
     /// Whether a byte of the request has arrived.
     has_begun: bool,
     /// The end of the idle timeout, or of the header timeout if the request has begun. It is computed on first use,
@@ -67,19 +67,19 @@ struct Wait {
 }
 
 impl Wait {
-    fn new(turn: u64, has_begun: bool) -> Self {
+    fn new(sequence: u64, has_begun: bool) -> Self {
         Self {
-            turn,
+            sequence,
             has_begun,
             deadline: None,
         }
     }
 
-    fn deadline(&mut self, patience: &Patience) -> Instant {
+    fn deadline(&mut self, timeouts: &Timeouts) -> Instant {
         let timeout = if self.has_begun {
-            patience.head
+            timeouts.head
         } else {
-            patience.idle
+            timeouts.idle
         };
         *self
             .deadline
@@ -93,43 +93,43 @@ fn timer(after: Duration) -> Timer {
     Box::pin(sleep_until(Instant::now() + after))
 }
 
-fn too_slow(what: &'static str) -> io::Error {
+fn timed_out(what: &'static str) -> io::Error {
     io::Error::new(io::ErrorKind::TimedOut, what)
 }
 
-impl<T> Patient<T> {
-    pub(super) fn new(inner: T, patience: Patience) -> (Self, Turns) {
-        let turns = Turns::default();
-        let patient = Self {
+impl<T> TimeoutStream<T> {
+    pub(super) fn new(inner: T, timeouts: Timeouts) -> (Self, RequestCounter) {
+        let requests = RequestCounter::default();
+        let stream = Self {
             inner,
-            turns: turns.clone(),
-            patience,
+            requests: requests.clone(),
+            timeouts,
             wait: Wait::new(0, false),
             read: LazyTimer::default(),
             write: None,
         };
-        (patient, turns)
+        (stream, requests)
     }
 
     /// Whether the read deadline has passed. If not, the task is woken by then.
-    fn is_out_of_time(&mut self, cx: &mut Context<'_>) -> bool {
-        let deadline = self.wait.deadline(&self.patience);
+    fn is_read_timed_out(&mut self, cx: &mut Context<'_>) -> bool {
+        let deadline = self.wait.deadline(&self.timeouts);
         self.read.poll_until(deadline, cx).is_ready()
     }
 
     /// Starts the idle timeout if a response has just been sent. hyper does not read again until it is woken.
     fn start_idle_timeout(&mut self, cx: &mut Context<'_>) {
-        let turn = self.turns.now();
-        if turn.is_multiple_of(2) && turn != self.wait.turn {
-            self.wait = Wait::new(turn, false);
-            if self.is_out_of_time(cx) {
+        let sequence = self.requests.now();
+        if sequence.is_multiple_of(2) && sequence != self.wait.sequence {
+            self.wait = Wait::new(sequence, false);
+            if self.is_read_timed_out(cx) {
                 cx.waker().wake_by_ref();
             }
         }
     }
 
     /// Applies the write timeout to the result of a poll.
-    fn bounded<R>(
+    fn with_write_timeout<R>(
         &mut self,
         cx: &mut Context<'_>,
         done: Poll<io::Result<R>>,
@@ -138,10 +138,10 @@ impl<T> Patient<T> {
             self.write = None;
             return done;
         }
-        let after = self.patience.write;
+        let after = self.timeouts.write;
         let waiting = self.write.get_or_insert_with(|| timer(after));
         if waiting.as_mut().poll(cx).is_ready() {
-            return Poll::Ready(Err(too_slow(
+            return Poll::Ready(Err(timed_out(
                 "the client is reading the response too slowly",
             )));
         }
@@ -149,7 +149,7 @@ impl<T> Patient<T> {
     }
 }
 
-impl<T: AsyncRead + Unpin> AsyncRead for Patient<T> {
+impl<T: AsyncRead + Unpin> AsyncRead for TimeoutStream<T> {
     fn poll_read(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -157,39 +157,39 @@ impl<T: AsyncRead + Unpin> AsyncRead for Patient<T> {
     ) -> Poll<io::Result<()>> {
         let before = buf.filled().len();
         let read = Pin::new(&mut self.inner).poll_read(cx, buf);
-        let turn = self.turns.now();
-        if turn % 2 == 1 {
+        let sequence = self.requests.now();
+        if sequence % 2 == 1 {
             return read;
         }
-        let has_come = buf.filled().len() > before;
+        let has_data = buf.filled().len() > before;
         let this = &mut *self;
-        let is_late = if this.wait.turn != turn || (has_come && !this.wait.has_begun) {
-            this.wait = Wait::new(turn, has_come);
+        let is_late = if this.wait.sequence != sequence || (has_data && !this.wait.has_begun) {
+            this.wait = Wait::new(sequence, has_data);
             false
         } else {
             // Check the deadline on successful reads too, in case the client never lets a read block.
-            has_come && Instant::now() >= this.wait.deadline(&this.patience)
+            has_data && Instant::now() >= this.wait.deadline(&this.timeouts)
         };
-        if is_late || (read.is_pending() && self.is_out_of_time(cx)) {
+        if is_late || (read.is_pending() && self.is_read_timed_out(cx)) {
             let what = if self.wait.has_begun {
                 "timed out reading the request headers"
             } else {
                 "idle connection timed out"
             };
-            return Poll::Ready(Err(too_slow(what)));
+            return Poll::Ready(Err(timed_out(what)));
         }
         read
     }
 }
 
-impl<T: AsyncWrite + Unpin> AsyncWrite for Patient<T> {
+impl<T: AsyncWrite + Unpin> AsyncWrite for TimeoutStream<T> {
     fn poll_write(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
         buf: &[u8],
     ) -> Poll<io::Result<usize>> {
         let written = Pin::new(&mut self.inner).poll_write(cx, buf);
-        self.bounded(cx, written)
+        self.with_write_timeout(cx, written)
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
@@ -197,12 +197,12 @@ impl<T: AsyncWrite + Unpin> AsyncWrite for Patient<T> {
         if flushed.is_ready() {
             self.start_idle_timeout(cx);
         }
-        self.bounded(cx, flushed)
+        self.with_write_timeout(cx, flushed)
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         let ended = Pin::new(&mut self.inner).poll_shutdown(cx);
-        self.bounded(cx, ended)
+        self.with_write_timeout(cx, ended)
     }
 
     fn poll_write_vectored(
@@ -211,7 +211,7 @@ impl<T: AsyncWrite + Unpin> AsyncWrite for Patient<T> {
         bufs: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
         let written = Pin::new(&mut self.inner).poll_write_vectored(cx, bufs);
-        self.bounded(cx, written)
+        self.with_write_timeout(cx, written)
     }
 
     fn is_write_vectored(&self) -> bool {
@@ -226,29 +226,29 @@ mod tests {
 
     use super::*;
 
-    const PATIENCE: Patience = Patience {
+    const TIMEOUTS: Timeouts = Timeouts {
         idle: Duration::from_secs(75),
         head: Duration::from_secs(10),
         write: Duration::from_secs(30),
     };
 
-    fn pair() -> (DuplexStream, Patient<DuplexStream>, Turns) {
+    fn pair() -> (DuplexStream, TimeoutStream<DuplexStream>, RequestCounter) {
         let (client, server) = duplex(64);
-        let (patient, turns) = Patient::new(server, PATIENCE);
-        (client, patient, turns)
+        let (stream, requests) = TimeoutStream::new(server, TIMEOUTS);
+        (client, stream, requests)
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_head_that_trickles_is_cut_off_and_a_silent_client_is_not() {
-        let (mut client, mut patient, _turns) = pair();
+        let (mut client, mut stream, _requests) = pair();
         let mut byte = [0];
-        let idle = timeout(Duration::from_secs(60), patient.read_exact(&mut byte)).await;
-        assert!(idle.is_err(), "an idle connection has its own, longer time");
+        let idle = timeout(Duration::from_secs(60), stream.read_exact(&mut byte)).await;
+        assert!(idle.is_err(), "the longer idle timeout applies");
         let mut sent = 0;
         let error = loop {
             client.write_all(b"G").await.unwrap();
             sent += 1;
-            match patient.read_exact(&mut byte).await {
+            match stream.read_exact(&mut byte).await {
                 Ok(_) => advance(Duration::from_secs(1)).await,
                 Err(error) => break error,
             }
@@ -259,18 +259,18 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn an_idle_connection_is_closed_after_its_time_and_each_request_renews_it() {
-        let (mut client, mut patient, turns) = pair();
+        let (mut client, mut stream, requests) = pair();
         let mut byte = [0];
         for _ in 0..5 {
             client.write_all(b"G").await.unwrap();
-            patient.read_exact(&mut byte).await.unwrap();
-            turns.next();
-            turns.next();
-            let silent = timeout(Duration::from_secs(70), patient.read_exact(&mut byte)).await;
-            assert!(silent.is_err(), "within its time");
+            stream.read_exact(&mut byte).await.unwrap();
+            requests.next();
+            requests.next();
+            let silent = timeout(Duration::from_secs(70), stream.read_exact(&mut byte)).await;
+            assert!(silent.is_err(), "still within the idle timeout");
         }
         let began = Instant::now();
-        let error = patient.read_exact(&mut byte).await.unwrap_err();
+        let error = stream.read_exact(&mut byte).await.unwrap_err();
         assert_eq!(error.kind(), io::ErrorKind::TimedOut);
         assert!(
             (4..=6).contains(&began.elapsed().as_secs()),
@@ -281,54 +281,54 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn the_idle_timeout_starts_when_a_response_is_flushed_not_at_the_next_read() {
-        let (_client, mut patient, turns) = pair();
-        turns.next();
-        turns.next();
-        patient.flush().await.unwrap();
+        let (_client, mut stream, requests) = pair();
+        requests.next();
+        requests.next();
+        stream.flush().await.unwrap();
         let flushed = Instant::now();
         advance(Duration::from_secs(70)).await;
-        patient.flush().await.unwrap();
-        let error = patient.read_exact(&mut [0]).await.unwrap_err();
+        stream.flush().await.unwrap();
+        let error = stream.read_exact(&mut [0]).await.unwrap_err();
         assert_eq!(error.kind(), io::ErrorKind::TimedOut);
-        assert_eq!(flushed.elapsed(), PATIENCE.idle);
+        assert_eq!(flushed.elapsed(), TIMEOUTS.idle);
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_slow_handler_is_not_a_slow_head() {
-        let (mut client, mut patient, turns) = pair();
+        let (mut client, mut stream, requests) = pair();
         let mut byte = [0];
         client.write_all(b"G").await.unwrap();
-        patient.read_exact(&mut byte).await.unwrap();
-        turns.next();
-        let waited = timeout(Duration::from_secs(60), patient.read_exact(&mut byte)).await;
+        stream.read_exact(&mut byte).await.unwrap();
+        requests.next();
+        let waited = timeout(Duration::from_secs(60), stream.read_exact(&mut byte)).await;
         assert!(waited.is_err());
     }
 
     #[tokio::test(start_paused = true)]
     async fn every_head_has_its_own_time_however_many_follow_one_another() {
-        let (mut client, mut patient, turns) = pair();
+        let (mut client, mut stream, requests) = pair();
         let mut byte = [0];
         for _ in 0..20 {
             client.write_all(b"G").await.unwrap();
-            patient.read_exact(&mut byte).await.unwrap();
+            stream.read_exact(&mut byte).await.unwrap();
             // hyper handles an already buffered request without another read.
-            turns.next();
-            turns.next();
+            requests.next();
+            requests.next();
             advance(Duration::from_secs(5)).await;
         }
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_client_that_stops_reading_is_cut_off_and_a_slow_one_is_not() {
-        let (mut client, mut patient, _turns) = pair();
+        let (mut client, mut stream, _requests) = pair();
         let mut chunk = [0; 64];
         for _ in 0..5 {
-            patient.write_all(&[7; 64]).await.unwrap();
+            stream.write_all(&[7; 64]).await.unwrap();
             advance(Duration::from_secs(20)).await;
             client.read_exact(&mut chunk).await.unwrap();
         }
         let began = Instant::now();
-        let error = patient.write_all(&[7; 65]).await.unwrap_err();
+        let error = stream.write_all(&[7; 65]).await.unwrap_err();
         assert_eq!(error.kind(), io::ErrorKind::TimedOut);
         assert!((30..32).contains(&began.elapsed().as_secs()));
     }

@@ -21,8 +21,8 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::timeout;
 
-use super::explained::Explained;
-use super::patience::{Patience, Patient};
+use super::explained::ParseErrorStream;
+use super::patience::{TimeoutStream, Timeouts};
 use super::{Limits, MIN_HEADER_BYTES, Reply, RequestTimer, text};
 use crate::net::{Affinity, Cores, MobileStream, Passed, open_file_limit};
 use crate::security::{Front, Stream};
@@ -40,7 +40,7 @@ const SEND_BUFFER_BYTES: usize = 256 << 10;
 const PARKED_CONNECTIONS: usize = 1024;
 
 /// Maximum file descriptors reserved for parked connections, other ports, connections to nodes and files.
-const OTHER_FILES: usize = 3_072;
+const RESERVED_FILES: usize = 3_072;
 
 /// Describes the parse error for which hyper returns `status`.
 #[must_use]
@@ -134,7 +134,7 @@ pub struct Port {
 }
 
 /// State shared by the connections of a port.
-struct Common<S> {
+struct ListenerState<S> {
     limits: Limits,
     front: Option<Front>,
     is_draining: Arc<AtomicBool>,
@@ -147,14 +147,14 @@ struct Common<S> {
 ///
 /// Resolves when accepting has stopped; the connections' tasks belong to `shutdown`.
 pub async fn serve<S: Service>(port: Port, shutdown: Shutdown, service: impl Fn(usize) -> S) {
-    let places = Places::of(&port);
-    serve_within(port, places, shutdown, service).await;
+    let slots = Places::of(&port);
+    serve_within(port, slots, shutdown, service).await;
 }
 
-/// As [`serve`], with `places` that another listener may share.
+/// As [`serve`], with `slots` that another listener may share.
 pub(crate) async fn serve_within<S: Service>(
     port: Port,
-    places: Places,
+    slots: Places,
     shutdown: Shutdown,
     service: impl Fn(usize) -> S,
 ) {
@@ -166,7 +166,7 @@ pub(crate) async fn serve_within<S: Service>(
         is_draining,
         ..
     } = port;
-    let common = Arc::new(Common {
+    let state = Arc::new(ListenerState {
         limits,
         front,
         is_draining,
@@ -174,17 +174,17 @@ pub(crate) async fn serve_within<S: Service>(
     });
     loop {
         let accepted = tokio::select! {
-            accepted = accept(&listener, &places) => accepted,
+            accepted = accept(&listener, &slots) => accepted,
             () = shutdown.begun() => return,
         };
         match accepted {
-            Ok((stream, place)) => {
+            Ok((stream, slot)) => {
                 let affinity = Affinity::assign(&cores);
                 match affinity.core().take(stream) {
                     Ok(passed) => {
-                        let (common, stop) = (Arc::clone(&common), shutdown.clone());
-                        let conversation = converse(passed, affinity.clone(), place, common, stop);
-                        affinity.spawn(shutdown.track(conversation));
+                        let (state, stop) = (Arc::clone(&state), shutdown.clone());
+                        let task = handle_connection(passed, affinity.clone(), slot, state, stop);
+                        affinity.spawn(shutdown.track(task));
                     }
                     Err(error) => tracing::debug!(%error, "failed to dispatch a connection"),
                 }
@@ -199,111 +199,118 @@ pub(crate) async fn serve_within<S: Service>(
 
 /// Enforces the limits on active and parked connections.
 pub(crate) struct Places {
-    usual: Arc<Semaphore>,
+    active: Arc<Semaphore>,
     parked: Arc<Semaphore>,
     /// Limits the parked connections that wait for an active slot, so that others stay free for health checks.
     waiting: Arc<Semaphore>,
-    taken: Gauge,
+    open_connections: Gauge,
 }
 
 /// One connection's slot, active or parked.
-struct Place {
-    usual: Arc<Semaphore>,
+struct ConnectionSlot {
+    active: Arc<Semaphore>,
     waiting: Arc<Semaphore>,
-    slot: Mutex<OwnedSemaphorePermit>,
+    permit: Mutex<OwnedSemaphorePermit>,
     /// Whether the connection may serve only health checks.
     is_parked: AtomicBool,
     /// The number of active slots in use.
-    taken: Gauge,
+    open_connections: Gauge,
 }
 
-const OPEN: &str = "the places are there as long as the port";
+const NEVER_CLOSED: &str = "the semaphores are never closed";
 
 impl Places {
     /// Creates the slots for the limits of `port`.
     pub(crate) fn of(port: &Port) -> Self {
-        let taken = port.connections.clone();
-        Self::new(port.limits.max_connections, open_file_limit(), taken)
+        let open_connections = port.connections.clone();
+        Self::new(
+            port.limits.max_connections,
+            open_file_limit(),
+            open_connections,
+        )
     }
 
     /// The permits of `max_connections`, for another listener under the same limit.
     pub(crate) fn permits(&self) -> Arc<Semaphore> {
-        Arc::clone(&self.usual)
+        Arc::clone(&self.active)
     }
 
     /// Creates `max_connections` active slots, or fewer if that many would exhaust `open_files` file descriptors.
-    fn new(max_connections: usize, open_files: usize, taken: Gauge) -> Self {
-        let usual = max_connections.min(open_files - OTHER_FILES.min(open_files / 2));
-        if usual < max_connections {
+    fn new(max_connections: usize, open_files: usize, open_connections: Gauge) -> Self {
+        let active = max_connections.min(open_files - RESERVED_FILES.min(open_files / 2));
+        if active < max_connections {
             tracing::warn!(
                 open_files,
-                limit = usual,
+                limit = active,
                 "lowering the HTTP connection limit to fit the open file limit; raise the hard limit (ulimit -Hn)"
             );
         }
         let parked = PARKED_CONNECTIONS.min(open_files.div_ceil(8));
         Self {
-            usual: Arc::new(Semaphore::new(usual)),
+            active: Arc::new(Semaphore::new(active)),
             parked: Arc::new(Semaphore::new(parked)),
             waiting: Arc::new(Semaphore::new(parked - parked / 8)),
-            taken,
+            open_connections,
         }
     }
 
     /// Waits for a parked permit, which is needed to accept a connection.
     async fn free(&self) -> OwnedSemaphorePermit {
         let parked = Arc::clone(&self.parked).acquire_owned().await;
-        parked.expect(OPEN)
+        parked.expect(NEVER_CLOSED)
     }
 
     /// Assigns a slot to an accepted connection: active if one is free, otherwise parked.
-    fn place(&self, parked: OwnedSemaphorePermit) -> Place {
-        let place = Place {
-            usual: Arc::clone(&self.usual),
+    fn slot(&self, parked: OwnedSemaphorePermit) -> ConnectionSlot {
+        let slot = ConnectionSlot {
+            active: Arc::clone(&self.active),
             waiting: Arc::clone(&self.waiting),
-            slot: Mutex::new(parked),
+            permit: Mutex::new(parked),
             is_parked: AtomicBool::new(true),
-            taken: self.taken.clone(),
+            open_connections: self.open_connections.clone(),
         };
-        if let Ok(usual) = Arc::clone(&self.usual).try_acquire_owned() {
-            place.is_usual(usual);
+        if let Ok(active) = Arc::clone(&self.active).try_acquire_owned() {
+            slot.activate(active);
         }
-        place
+        slot
     }
 }
 
-impl Place {
+impl ConnectionSlot {
     /// Waits for an active slot if parked. Returns false if too many connections are already waiting. Cancel-safe.
     async fn upgrade(&self) -> bool {
         if self.is_parked.load(Ordering::Relaxed) {
             let Ok(_waiting) = self.waiting.try_acquire() else {
                 return false;
             };
-            let usual = Arc::clone(&self.usual).acquire_owned().await;
-            self.is_usual(usual.expect(OPEN));
+            let active = Arc::clone(&self.active).acquire_owned().await;
+            self.activate(active.expect(NEVER_CLOSED));
         }
         true
     }
 
-    fn is_usual(&self, slot: OwnedSemaphorePermit) {
-        *self.slot.lock() = slot;
+    fn activate(&self, permit: OwnedSemaphorePermit) {
+        *self.permit.lock() = permit;
         self.is_parked.store(false, Ordering::Relaxed);
-        self.taken.increment(1.0);
+        self.open_connections.increment(1.0);
     }
 }
 
-impl Drop for Place {
+impl Drop for ConnectionSlot {
     fn drop(&mut self) {
         if !self.is_parked.load(Ordering::Relaxed) {
-            self.taken.decrement(1.0);
+            self.open_connections.decrement(1.0);
         }
     }
 }
 
-async fn accept(listener: &TcpListener, places: &Places) -> std::io::Result<(TcpStream, Place)> {
-    let free = places.free().await;
+async fn accept(
+    listener: &TcpListener,
+    slots: &Places,
+) -> std::io::Result<(TcpStream, ConnectionSlot)> {
+    let free = slots.free().await;
     let (stream, _) = listener.accept().await?;
-    Ok((stream, places.place(free)))
+    Ok((stream, slots.slot(free)))
 }
 
 /// Sets the socket options, and performs the TLS handshake if TLS is configured.
@@ -325,11 +332,11 @@ pub(crate) async fn set_up(
 }
 
 /// Returns the timeouts of a connection.
-fn patience(limits: &Limits, place: &Place) -> Patience {
-    Patience {
+fn timeouts(limits: &Limits, slot: &ConnectionSlot) -> Timeouts {
+    Timeouts {
         head: limits.header_timeout,
         // An idle parked connection must release its slot quickly.
-        idle: match place.is_parked.load(Ordering::Relaxed) {
+        idle: match slot.is_parked.load(Ordering::Relaxed) {
             true => limits.header_timeout,
             false => limits.idle_timeout,
         },
@@ -338,53 +345,53 @@ fn patience(limits: &Limits, place: &Place) -> Patience {
 }
 
 /// Handles a request on a parked connection, if it gets an active slot within `wait`.
-async fn answer_parked<S: Service>(
+async fn respond_parked<S: Service>(
     service: &S,
-    place: &Place,
+    slot: &ConnectionSlot,
     wait: Duration,
     request: Request<Incoming>,
     client: Client,
 ) -> Reply {
-    if timeout(wait, place.upgrade()).await == Ok(true) {
+    if timeout(wait, slot.upgrade()).await == Ok(true) {
         service.clone().answer(request, client).await
     } else {
         service.full()
     }
 }
 
-async fn converse<S: Service>(
+async fn handle_connection<S: Service>(
     passed: Passed,
     affinity: Affinity,
-    place: Place,
-    common: Arc<Common<S>>,
+    slot: ConnectionSlot,
+    state: Arc<ListenerState<S>>,
     shutdown: Shutdown,
 ) {
-    let stream = match set_up(passed, &affinity, common.front.as_ref()).await {
+    let stream = match set_up(passed, &affinity, state.front.as_ref()).await {
         Ok(begun) => begun,
         Err(error) => return tracing::debug!(%error, "failed to set up the connection"),
     };
-    let limits = &common.limits;
+    let limits = &state.limits;
     let client = Client {
         address: stream.peer().address,
     };
-    let (stream, turns) = Patient::new(stream, patience(limits, &place));
+    let (stream, requests) = TimeoutStream::new(stream, timeouts(limits, &slot));
     // A connection that starts out parked keeps the short idle timeout, so close it after one response.
-    let was_parked = place.is_parked.load(Ordering::Relaxed);
+    let was_parked = slot.is_parked.load(Ordering::Relaxed);
     let timer = RequestTimer::default();
-    let (common, place, turns, timer) = (&*common, &place, &turns, &timer);
+    let (state, slot, requests, timer) = (&*state, &slot, &requests, &timer);
     let affinity = &affinity;
     let handler = service_fn(move |request| {
-        turns.next();
-        let is_last = was_parked || common.is_draining.load(Ordering::Relaxed);
-        let service = &common.services[affinity.worker()];
-        let reply = if place.is_parked.load(Ordering::Relaxed) && !S::is_urgent(&request) {
-            let wait = common.limits.header_timeout;
-            Box::pin(answer_parked(service, place, wait, request, client)).left_future()
+        requests.next();
+        let is_last = was_parked || state.is_draining.load(Ordering::Relaxed);
+        let service = &state.services[affinity.worker()];
+        let reply = if slot.is_parked.load(Ordering::Relaxed) && !S::is_urgent(&request) {
+            let wait = state.limits.header_timeout;
+            Box::pin(respond_parked(service, slot, wait, request, client)).left_future()
         } else {
             service.respond(request, client, timer).right_future()
         };
         reply.map(move |mut reply| {
-            turns.next();
+            requests.next();
             if is_last {
                 let close = HeaderValue::from_static("close");
                 reply.headers_mut().insert(header::CONNECTION, close);
@@ -392,8 +399,8 @@ async fn converse<S: Service>(
             Ok::<_, Infallible>(reply)
         })
     });
-    let stream = Explained::new(stream, |status| {
-        common.services[affinity.worker()].refused(status)
+    let stream = ParseErrorStream::new(stream, |status| {
+        state.services[affinity.worker()].refused(status)
     });
     // Keep the default of 100 headers. With a custom limit, hyper reinitializes its header arrays for every request.
     let connection = http1::Builder::new()
@@ -424,15 +431,15 @@ mod tests {
 
     #[test]
     fn clients_cannot_exhaust_the_file_descriptors() {
-        for (open_files, usual, parked) in [
+        for (open_files, active, parked) in [
             (1_024, 512, 128),
             (4_096, 2_048, 512),
             (65_535, 16_384, 1_024),
         ] {
-            let places = Places::new(16_384, open_files, Gauge::noop());
-            assert_eq!(places.usual.available_permits(), usual);
-            assert_eq!(places.parked.available_permits(), parked);
-            assert!(places.waiting.available_permits() < parked);
+            let slots = Places::new(16_384, open_files, Gauge::noop());
+            assert_eq!(slots.active.available_permits(), active);
+            assert_eq!(slots.parked.available_permits(), parked);
+            assert!(slots.waiting.available_permits() < parked);
         }
     }
 }

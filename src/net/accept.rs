@@ -39,7 +39,7 @@ pub fn incoming(
             let slot = Arc::clone(&slots)
                 .acquire_owned()
                 .await
-                .expect("nobody closes the semaphore");
+                .expect("the semaphore is never closed");
             let accepted = match listener.accept().await {
                 Ok((stream, _)) => stream
                     .set_nodelay(true)
@@ -58,9 +58,9 @@ pub fn incoming(
 /// An accepted connection, which holds a permit of the connection limit.
 pub struct Accepted {
     stream: Encrypted,
-    _place: Place,
+    _permit: ConnectionPermit,
     /// Runs until the preface arrives. HTTP/2 keepalive cannot detect a dead client before that.
-    silence: Option<Pin<Box<Sleep>>>,
+    preface_timeout: Option<Pin<Box<Sleep>>>,
     received: usize,
     /// Set if the connection moves between workers.
     affinity: Option<Affinity>,
@@ -73,7 +73,7 @@ impl std::fmt::Debug for Accepted {
 }
 
 /// Counts a connection toward the limit and the gauge until dropped.
-struct Place {
+struct ConnectionPermit {
     _slot: OwnedSemaphorePermit,
     open: Gauge,
     /// Counts the connection in its core's load, once it has been handed to one.
@@ -83,25 +83,25 @@ struct Place {
 /// A connection being handed over to the core that will serve it.
 pub struct Passing {
     stream: Passed,
-    place: Place,
+    permit: ConnectionPermit,
 }
 
 impl Accepted {
     fn new(stream: TcpStream, slot: OwnedSemaphorePermit, open: Gauge) -> Self {
         open.increment(1.0);
-        let place = Place {
+        let permit = ConnectionPermit {
             _slot: slot,
             open,
             _seat: None,
         };
-        Self::at(place, Encrypted::plain(stream))
+        Self::with_permit(permit, Encrypted::plain(stream))
     }
 
-    fn at(place: Place, stream: Encrypted) -> Self {
+    fn with_permit(permit: ConnectionPermit, stream: Encrypted) -> Self {
         Self {
             stream,
-            _place: place,
-            silence: Some(Box::pin(sleep(FIRST_BYTES_TIMEOUT))),
+            _permit: permit,
+            preface_timeout: Some(Box::pin(sleep(FIRST_BYTES_TIMEOUT))),
             received: 0,
             affinity: None,
         }
@@ -120,14 +120,14 @@ impl Accepted {
     pub fn pass(self, core: &Core) -> std::io::Result<Passing> {
         let Self {
             stream,
-            _place: place,
+            _permit: permit,
             ..
         } = self;
         let stream = stream.into_plain();
         let stream = stream.map_err(|_| std::io::ErrorKind::InvalidInput)?;
         Ok(Passing {
             stream: core.take(stream)?,
-            place,
+            permit,
         })
     }
 
@@ -137,20 +137,20 @@ impl Accepted {
     }
 
     /// Upgrades a plaintext connection with `make`, keeping its permit.
-    pub(super) async fn over<E>(
+    pub(super) async fn upgrade<E>(
         self,
         make: impl AsyncFnOnce(TcpStream) -> Result<Encrypted, E>,
     ) -> Result<Self, E> {
         let Self {
             stream,
-            _place: place,
+            _permit: permit,
             ..
         } = self;
         let stream = match stream.into_plain() {
             Ok(stream) => make(stream).await?,
             Err(stream) => stream,
         };
-        Ok(Self::at(place, stream))
+        Ok(Self::with_permit(permit, stream))
     }
 
     /// Unwraps a plaintext socket, releasing the permit and canceling the preface timeout.
@@ -165,14 +165,14 @@ impl Passing {
     /// # Errors
     /// The socket cannot be registered with the core's runtime.
     pub fn arrive(self) -> std::io::Result<Accepted> {
-        let Self { stream, mut place } = self;
+        let Self { stream, mut permit } = self;
         let (stream, seat) = stream.arrive()?;
-        place._seat = Some(seat);
-        Ok(Accepted::at(place, Encrypted::plain(stream)))
+        permit._seat = Some(seat);
+        Ok(Accepted::with_permit(permit, Encrypted::plain(stream)))
     }
 }
 
-impl Drop for Place {
+impl Drop for ConnectionPermit {
     fn drop(&mut self) {
         self.open.decrement(1.0);
     }
@@ -194,16 +194,16 @@ impl AsyncRead for Accepted {
     ) -> Poll<std::io::Result<()>> {
         let this = &mut *self;
         if let Some(affinity) = &this.affinity {
-            affinity.follow(&mut this.stream);
+            affinity.migrate_if_needed(&mut this.stream);
         }
         let before = buf.filled().len();
         let read = Pin::new(&mut self.stream).poll_read(cx, buf);
         self.received += buf.filled().len() - before;
         if self.received >= FIRST_BYTES {
-            self.silence = None;
+            self.preface_timeout = None;
         }
-        if let Some(silence) = &mut self.silence
-            && silence.as_mut().poll(cx).is_ready()
+        if let Some(preface_timeout) = &mut self.preface_timeout
+            && preface_timeout.as_mut().poll(cx).is_ready()
         {
             return Poll::Ready(Err(std::io::ErrorKind::TimedOut.into()));
         }

@@ -139,7 +139,7 @@ impl Affinity {
 
     /// Moves the connection if a new generation has begun. Call it before each read, from a task of [`Self::spawn`]: a
     /// move drops the socket's wakers, and the task registers them again when it is polled on the new worker.
-    pub(super) fn follow(&self, stream: &mut Stream) {
+    pub(super) fn migrate_if_needed(&self, stream: &mut Stream) {
         if let Some(placement) = self.0.cores.placement() {
             let generation = placement.generation();
             if generation != self.0.generation.load(Ordering::Relaxed) {
@@ -236,7 +236,7 @@ impl AsyncRead for MobileStream {
         buf: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         let this = self.get_mut();
-        this.affinity.follow(&mut this.stream);
+        this.affinity.migrate_if_needed(&mut this.stream);
         Pin::new(&mut this.stream).poll_read(cx, buf)
     }
 }

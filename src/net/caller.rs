@@ -119,7 +119,7 @@ pub enum Whom {
 }
 
 impl Whom {
-    fn admits(self, role: Role) -> bool {
+    fn allows(self, role: Role) -> bool {
         match self {
             Self::All => true,
             Self::Nodes => role == Role::Node,
@@ -136,7 +136,7 @@ impl Whom {
         let peer = connection.get::<Peer>();
         let identity = peer.and_then(|peer| peer.identity.as_deref());
         match identity {
-            Some(identity) if !self.admits(identity.role) => {
+            Some(identity) if !self.allows(identity.role) => {
                 Err(Status::permission_denied(format!(
                     "{identity} is not authorized for this request: its role is {}",
                     identity.role.word()
@@ -193,9 +193,9 @@ impl Gate {
     ///
     /// # Errors
     /// The cluster name does not match, or the role is not allowed.
-    pub fn admit<T>(&self, request: &Request<T>, whom: Whom) -> Result<(), Status> {
+    pub fn admit<T>(&self, request: &Request<T>, allowed: Whom) -> Result<(), Status> {
         self.check(request.metadata())?;
-        whom.check(request.extensions())
+        allowed.check(request.extensions())
     }
 
     /// Checks the headers of a request.
@@ -255,14 +255,18 @@ mod tests {
 
     #[test]
     fn a_caller_may_ask_for_what_its_role_may_and_speaks_for_itself() {
-        for (role, may) in [
+        for (role, expected) in [
             (Role::Node, [true, true, true, true]),
             (Role::Frontend, [true, false, true, false]),
             (Role::Operator, [true, false, false, true]),
         ] {
             let caller = connection(Some(Identity::new("east", role, "a")));
             let all = [Whom::All, Whom::Nodes, Whom::Servers, Whom::Operators];
-            assert_eq!(all.map(|whom| whom.check(&caller).is_ok()), may, "{role:?}");
+            assert_eq!(
+                all.map(|allowed| allowed.check(&caller).is_ok()),
+                expected,
+                "{role:?}"
+            );
             assert!(speaks_for(&caller, "a") && !speaks_for(&caller, "b"));
         }
         let unknown = connection(None);

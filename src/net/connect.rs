@@ -22,7 +22,7 @@ const ATTEMPT_DELAY: Duration = Duration::from_millis(250);
 pub async fn dial(host: &str, port: u16, from: &Caller) -> io::Result<Stream> {
     let stream = open(host, port, from.address).await?;
     match from.security.connect(stream).await {
-        Err(error) if from.security.is_migrating() && speaks_plain(&error) => {
+        Err(error) if from.security.is_migrating() && is_plaintext_peer(&error) => {
             let stream = open(host, port, from.address).await?;
             Ok(Stream::plain(stream))
         }
@@ -31,7 +31,7 @@ pub async fn dial(host: &str, port: u16, from: &Caller) -> io::Result<Stream> {
 }
 
 /// Whether a handshake error indicates a plaintext peer, which closes the connection or sends non-TLS data.
-fn speaks_plain(error: &io::Error) -> bool {
+fn is_plaintext_peer(error: &io::Error) -> bool {
     let source = error.get_ref().and_then(|source| source.downcast_ref());
     match source {
         Some(rustls::Error::InvalidMessage(_)) => true,

@@ -22,10 +22,10 @@ use super::affinity::Placement;
 use crate::shutdown::Shutdown;
 
 /// The weight of a pipeline when a core is chosen, in ordinary connections.
-const PIPELINE_WEIGHS: usize = 64;
+const PIPELINE_WEIGHT: usize = 64;
 
 /// A core may exceed the least loaded core's pipeline count by one, plus that count divided by this number.
-const SLACK: usize = 4;
+const IMBALANCE_DIVISOR: usize = 4;
 
 /// A process's workers, at least one. Clones share the threads.
 #[derive(Clone, Debug)]
@@ -38,10 +38,10 @@ pub struct Cores {
 
 /// A handle to one worker. The default has no dedicated thread, and uses the caller's runtime.
 #[derive(Clone, Debug, Default)]
-pub struct Core(Arc<Shared>);
+pub struct Core(Arc<CoreState>);
 
 #[derive(Debug)]
-struct Shared {
+struct CoreState {
     number: usize,
     runtime: Option<Handle>,
     /// The load of every core, by number.
@@ -60,7 +60,7 @@ impl Load {
     }
 }
 
-impl Default for Shared {
+impl Default for CoreState {
     fn default() -> Self {
         Self {
             number: 0,
@@ -137,9 +137,9 @@ impl Cores {
     #[must_use]
     pub fn everywhere(&self, shutdown: &Shutdown) -> Arc<[Shutdown]> {
         let has_threads = self.first().0.runtime.is_some();
-        let beside = has_threads.then(|| shutdown.clone());
+        let main = has_threads.then(|| shutdown.clone());
         let cores = self.iter().map(|core| core.of(shutdown));
-        cores.chain(beside).collect()
+        cores.chain(main).collect()
     }
 
     /// Returns the least loaded core.
@@ -147,16 +147,16 @@ impl Cores {
     pub fn freest(&self) -> &Core {
         let freest = self.iter().min_by_key(|core| {
             let load = core.load();
-            PIPELINE_WEIGHS * load.pipelines() + load.connections.load(Ordering::Relaxed)
+            PIPELINE_WEIGHT * load.pipelines() + load.connections.load(Ordering::Relaxed)
         });
-        freest.expect("there is at least one")
+        freest.expect("there is at least one core")
     }
 }
 
 impl Core {
     fn start(number: usize, loads: Arc<[Load]>, end: &CancellationToken) -> io::Result<Self> {
         let runtime = Builder::new_current_thread().enable_all().build()?;
-        let core = Shared {
+        let core = CoreState {
             number,
             runtime: Some(runtime.handle().clone()),
             loads,
@@ -208,7 +208,7 @@ impl Core {
     pub fn is_crowded(&self) -> bool {
         let fewest = self.0.loads.iter().map(Load::pipelines).min();
         let fewest = fewest.unwrap_or_default();
-        self.load().pipelines() > fewest + 1 + fewest / SLACK
+        self.load().pipelines() > fewest + 1 + fewest / IMBALANCE_DIVISOR
     }
 
     /// Starts handing an accepted connection over to this core, and counts it in the core's load.
@@ -220,7 +220,7 @@ impl Core {
         let seat = Seat(self.clone());
         let stream = match self.0.runtime {
             Some(_) => Io::Passed(stream.into_std()?),
-            None => Io::Stays(stream),
+            None => Io::SameRuntime(stream),
         };
         Ok(Passed { stream, seat })
     }
@@ -235,7 +235,7 @@ pub struct Passed {
 
 #[derive(Debug)]
 enum Io {
-    Stays(TcpStream),
+    SameRuntime(TcpStream),
     Passed(std::net::TcpStream),
 }
 
@@ -266,7 +266,7 @@ impl Passed {
     /// The socket cannot be registered with the core's runtime.
     pub fn arrive(self) -> io::Result<(TcpStream, Seat)> {
         let stream = match self.stream {
-            Io::Stays(stream) => stream,
+            Io::SameRuntime(stream) => stream,
             Io::Passed(stream) => TcpStream::from_std(stream)?,
         };
         Ok((stream, self.seat))
@@ -313,13 +313,13 @@ mod tests {
         let cores = Cores::start(2).unwrap();
         let (one, other) = (cores.first(), cores.iter().last().unwrap());
         let mut carried = vec![one.pipeline()];
-        assert!(!one.is_crowded(), "another would be as crowded");
+        assert!(!one.is_crowded(), "a move would not help");
         carried.push(one.pipeline());
         assert!(one.is_crowded() && !other.is_crowded());
         assert_eq!(cores.freest().number(), other.number());
         carried.extend((0..8).map(|_| other.pipeline()));
         carried.extend((0..8).map(|_| one.pipeline()));
-        assert!(!one.is_crowded(), "ten beside eight");
+        assert!(!one.is_crowded(), "10 versus 8 is within tolerance");
         drop(carried);
         assert_eq!(cores.freest().number(), 0);
         assert!(!Core::default().is_crowded());

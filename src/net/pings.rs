@@ -21,13 +21,13 @@ use super::accept::{Accepted, FIRST_BYTES_TIMEOUT};
 pub const PING: u8 = b'?';
 
 /// Maximum number of pings echoed per system call. A peer normally has one outstanding.
-const AT_ONCE: usize = 16;
+const BATCH_SIZE: usize = 16;
 
 /// Idle timeout of a ping connection. Peers ping every 20 seconds.
-const IDLE: Duration = Duration::from_secs(60);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Capacity of the connection queue to the ping thread.
-const QUEUE: usize = 64;
+const QUEUE_CAPACITY: usize = 64;
 
 /// Returns the gRPC connections of `incoming`, and serves up to `max` ping connections on a dedicated thread.
 ///
@@ -46,21 +46,21 @@ pub(crate) fn answering_pings_of(
     peers: usize,
     max: usize,
 ) -> impl Stream<Item = io::Result<Accepted>> + Send {
-    let (pinged, taken) = mpsc::channel(QUEUE);
+    let (ping_sender, ping_receiver) = mpsc::channel(QUEUE_CAPACITY);
     let thread = std::thread::Builder::new().name("pings".into());
-    if let Err(error) = thread.spawn(move || answer(taken, peers)) {
+    if let Err(error) = thread.spawn(move || serve_pings(ping_receiver, peers)) {
         tracing::warn!(%error, "failed to start the ping thread, ping connections will be closed");
     }
     incoming
-        .map(move |accepted| sort(accepted, pinged.clone()))
+        .map(move |accepted| dispatch(accepted, ping_sender.clone()))
         .buffer_unordered(max)
         .filter_map(std::future::ready)
 }
 
 /// Dispatches a connection by its first byte. Returns `None` for a ping connection, or if no byte arrives.
-async fn sort(
+async fn dispatch(
     accepted: io::Result<Accepted>,
-    pinged: mpsc::Sender<Accepted>,
+    ping_sender: mpsc::Sender<Accepted>,
 ) -> Option<io::Result<Accepted>> {
     let accepted = match accepted {
         Ok(accepted) => accepted,
@@ -75,12 +75,12 @@ async fn sort(
         return Some(Ok(accepted));
     }
     // The connection is closed if the queue is full or the thread is not running.
-    let _closed = pinged.try_send(accepted);
+    let _closed = ping_sender.try_send(accepted);
     None
 }
 
 /// Runs the ping thread, which serves at most `max` connections.
-fn answer(mut taken: mpsc::Receiver<Accepted>, max: usize) {
+fn serve_pings(mut ping_receiver: mpsc::Receiver<Accepted>, max: usize) {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build();
@@ -92,7 +92,7 @@ fn answer(mut taken: mpsc::Receiver<Accepted>, max: usize) {
     };
     runtime.block_on(async {
         let mut open = JoinSet::new();
-        while let Some(accepted) = taken.recv().await {
+        while let Some(accepted) = ping_receiver.recv().await {
             while open.try_join_next().is_some() {}
             // The task ends when the peer disconnects. An error is treated as a disconnect.
             if open.len() < max {
@@ -110,9 +110,9 @@ async fn echo(accepted: Accepted) -> io::Result<()> {
         return Ok(());
     };
     let mut stream = TcpStream::from_std(stream.into_std()?)?;
-    let mut pings = [0; AT_ONCE];
+    let mut pings = [0; BATCH_SIZE];
     loop {
-        let read = timeout(IDLE, stream.read(&mut pings)).await??;
+        let read = timeout(IDLE_TIMEOUT, stream.read(&mut pings)).await??;
         if read == 0 {
             return Ok(());
         }
@@ -139,9 +139,9 @@ mod tests {
         pinging.write_all(&[PING]).await.unwrap();
         calling.write_all(b"PRI * HTTP/2.0").await.unwrap();
         let mut other = accepted.next().await.unwrap().unwrap();
-        let mut said = [0; 14];
-        other.read_exact(&mut said).await.unwrap();
-        assert_eq!(&said, b"PRI * HTTP/2.0", "nothing is taken from it");
+        let mut received = [0; 14];
+        other.read_exact(&mut received).await.unwrap();
+        assert_eq!(&received, b"PRI * HTTP/2.0", "dispatch consumes no bytes");
         assert_eq!(pinging.read_u8().await.unwrap(), PING);
         // From here on this thread, which is the whole runtime, is blocked.
         let mut pinging = pinging.into_std().unwrap();

@@ -8,7 +8,7 @@ use futures_util::stream::{FuturesUnordered, StreamExt};
 use tokio::time::sleep;
 
 /// Maximum concurrent attempts, which limits the extra load on servers that are already overloaded.
-const OPENING_MAX: usize = 6;
+const MAX_CONCURRENT_ATTEMPTS: usize = 6;
 
 /// Tries `targets` in order, and returns the first success ("Happy Eyeballs", RFC 8305, section 5).
 ///
@@ -29,19 +29,19 @@ where
     let mut opening = FuturesUnordered::new();
     let mut failures = Vec::new();
     loop {
-        if opening.len() < OPENING_MAX
+        if opening.len() < MAX_CONCURRENT_ATTEMPTS
             && let Some(target) = waiting.next()
         {
             opening.push(open(target));
         }
-        let has_room = opening.len() < OPENING_MAX && waiting.peek().is_some();
+        let can_start_next = opening.len() < MAX_CONCURRENT_ATTEMPTS && waiting.peek().is_some();
         tokio::select! {
             opened = opening.next() => match opened {
                 Some(Ok(opened)) => return Ok(opened),
                 Some(Err(error)) => failures.push(error),
                 None => return Err(failures),
             },
-            () = sleep(stagger), if has_room => {}
+            () = sleep(stagger), if can_start_next => {}
         }
     }
 }
@@ -59,10 +59,10 @@ mod tests {
     /// Returns the result of a race, the elapsed milliseconds and the number of attempts. The target "silent" hangs,
     /// "refuses" fails immediately, "gone" fails after a second, and any other succeeds after 30 ms.
     async fn run(targets: &[&'static str]) -> (Result<&'static str, Vec<String>>, u128, usize) {
-        let asked = RefCell::new(0);
+        let attempts = RefCell::new(0);
         let begun = Instant::now();
         let opened = race(targets.iter().copied(), STAGGER, async |target| {
-            *asked.borrow_mut() += 1;
+            *attempts.borrow_mut() += 1;
             match target {
                 "silent" => std::future::pending().await,
                 "refuses" => Err(target.to_owned()),
@@ -77,7 +77,7 @@ mod tests {
             }
         })
         .await;
-        (opened, begun.elapsed().as_millis(), asked.into_inner())
+        (opened, begun.elapsed().as_millis(), attempts.into_inner())
     }
 
     #[tokio::test(start_paused = true)]

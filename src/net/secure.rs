@@ -17,7 +17,7 @@ const HANDSHAKE: u8 = 0x16;
 
 /// Maximum unauthenticated connections per source address, so that one host cannot exhaust the connection limit. A
 /// frontend opens one per core at once.
-const UNKNOWN_PER_ADDRESS: u32 = 256;
+const MAX_HANDSHAKES_PER_ADDRESS: u32 = 256;
 
 /// Performs up to `max` concurrent handshakes on `incoming`, and yields the connections that are accepted for `port`.
 pub fn secured(
@@ -39,19 +39,19 @@ pub fn secured(
 pub struct Unknown(Arc<Mutex<HashMap<IpAddr, u32>>>);
 
 /// Counts one unauthenticated connection until dropped.
-struct Counted {
+struct HandshakeGuard {
     all: Unknown,
     from: IpAddr,
 }
 
 impl Unknown {
     /// Registers a connection, or returns `None` if its address is at the limit.
-    fn enter(&self, from: IpAddr) -> Option<Counted> {
+    fn enter(&self, from: IpAddr) -> Option<HandshakeGuard> {
         let mut all = self.0.lock();
         let count = all.entry(from).or_default();
-        (*count < UNKNOWN_PER_ADDRESS).then(|| {
+        (*count < MAX_HANDSHAKES_PER_ADDRESS).then(|| {
             *count += 1;
-            Counted {
+            HandshakeGuard {
                 all: self.clone(),
                 from,
             }
@@ -59,7 +59,7 @@ impl Unknown {
     }
 }
 
-impl Drop for Counted {
+impl Drop for HandshakeGuard {
     fn drop(&mut self) {
         let mut all = self.all.0.lock();
         if let Some(count) = all.get_mut(&self.from) {
@@ -82,16 +82,16 @@ async fn secure(
         plain => return Some(plain),
     };
     let plain = accepted.plain()?;
-    let _counted = unknown.enter(plain.peer_addr().ok()?.ip())?;
+    let _guard = unknown.enter(plain.peer_addr().ok()?.ip())?;
     let mut first = [0];
     if !matches!(plain.peek(&mut first).await, Ok(1)) {
         return None;
     }
     if first != [HANDSHAKE] {
-        let is_admitted = security.admits_plain(plain, port);
-        return is_admitted.then_some(Ok(accepted));
+        let is_allowed = security.admits_plain(plain, port);
+        return is_allowed.then_some(Ok(accepted));
     }
-    let accepted = accepted.over(async |stream| security.accept(stream, port).await);
+    let accepted = accepted.upgrade(async |stream| security.accept(stream, port).await);
     accepted.await.ok().map(Ok)
 }
 
@@ -103,7 +103,7 @@ mod tests {
     fn one_address_has_so_many_unknown_connections_and_no_more() {
         let unknown = Unknown::default();
         let (one, other) = ([10, 0, 0, 1].into(), [10, 0, 0, 2].into());
-        let mut all: Vec<_> = (0..UNKNOWN_PER_ADDRESS)
+        let mut all: Vec<_> = (0..MAX_HANDSHAKES_PER_ADDRESS)
             .map(|_| unknown.enter(one).unwrap())
             .collect();
         assert!(unknown.enter(one).is_none() && unknown.enter(other).is_some());

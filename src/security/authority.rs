@@ -15,7 +15,7 @@ use time::OffsetDateTime;
 use super::identity::{Identity, Scope};
 
 /// Certificates are backdated by this much to tolerate clock skew.
-const BACKDATED: Duration = Duration::from_secs(10 * 60);
+const CLOCK_SKEW_MARGIN: Duration = Duration::from_secs(10 * 60);
 
 /// A CA with its private key.
 #[derive(Debug)]
@@ -49,7 +49,7 @@ fn subject(scope: &Scope) -> DistinguishedName {
 /// Returns the common certificate parameters, with a backdated start.
 fn params(subject: DistinguishedName, now: SystemTime, until: SystemTime) -> CertificateParams {
     let mut params = CertificateParams::default();
-    params.not_before = OffsetDateTime::from(now - BACKDATED);
+    params.not_before = OffsetDateTime::from(now - CLOCK_SKEW_MARGIN);
     params.not_after = OffsetDateTime::from(until);
     params.distinguished_name = subject;
     params

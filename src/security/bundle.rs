@@ -14,7 +14,7 @@ use super::SecurityError;
 use super::authority::Authority;
 use super::identity::{Identity, Role, Scope};
 use super::roots::validity;
-use super::source::{pem_error, without_marks};
+use super::source::{pem_error, strip_boms};
 use super::trust::scope_of;
 
 /// Maximum bundle size: several hundred certificates.
@@ -54,7 +54,7 @@ impl Bundle {
             own: Vec::new(),
             others: Vec::new(),
         };
-        let text = without_marks(text);
+        let text = strip_boms(text);
         for section in <(SectionKind, Vec<u8>)>::pem_slice_iter(text.as_bytes()) {
             match section.map_err(|error| malformed(pem_error(&error)))? {
                 (SectionKind::Certificate, der) => bundle.others.push(der.into()),
@@ -158,13 +158,13 @@ pub fn new_bundles(
         Authority::new(Scope { cluster, role }, None, now, valid)
     });
     let authorities: Result<Vec<_>, _> = authorities.into_iter().collect();
-    Ok(written(
+    Ok(encode_bundles(
         authorities?.into_iter().map(|one| vec![one]).collect(),
     ))
 }
 
 /// Encodes a bundle for each role, from CAs grouped by role.
-fn written(by_role: Vec<Vec<Authority>>) -> Bundles {
+fn encode_bundles(by_role: Vec<Vec<Authority>>) -> Bundles {
     let certificates: Vec<Vec<_>> = by_role
         .iter()
         .map(|own| own.iter().map(|own| own.certificate.clone()).collect())
@@ -255,7 +255,7 @@ pub fn rotate(
             Step::Retire => own.truncate(1),
         }
     }
-    Ok((step, written(own)))
+    Ok((step, encode_bundles(own)))
 }
 
 fn begins(authority: &Authority) -> Option<SystemTime> {
@@ -352,7 +352,7 @@ mod tests {
             let new = || Authority::new(scope.clone(), None, now, DAY).unwrap();
             vec![new(), new()]
         });
-        assert_rotation_completes(written(tied.into()), now);
+        assert_rotation_completes(encode_bundles(tied.into()), now);
     }
 
     #[test]

@@ -17,8 +17,8 @@ use webpki::KeyUsage;
 use super::bundle::Bundle;
 use super::identity::{Identity, Role};
 use super::roots::validity;
-use super::source::{Texts, pem_error};
-use super::trust::{Admitting, Refusal, Trust, Verified, identity_in, unix_now};
+use super::source::{PemInput, pem_error};
+use super::trust::{Refusal, RoleVerifier, Trust, Verified, identity_in, unix_now};
 use super::{Port, SecurityError};
 
 /// The ALPN identifier of HTTP/2.
@@ -26,15 +26,15 @@ const HTTP_2: &[u8] = b"h2";
 
 /// A certificate issued from a bundle is renewed after its lifetime divided by this number, so that its connections can
 /// be replaced long before it expires.
-const RENEWED_AFTER: u32 = 3;
+const RENEWAL_DIVISOR: u32 = 3;
 
 /// An immutable snapshot of a process's certificate and trusted CAs.
 pub(super) struct Credentials {
     /// The PEM input, kept to detect changes.
-    pub(super) texts: Texts,
+    pub(super) texts: PemInput,
     /// The configuration for outgoing connections to nodes.
-    pub(super) connecting: Arc<ClientConfig>,
-    accepting: [Arc<ServerConfig>; Port::ALL.len()],
+    pub(super) client_config: Arc<ClientConfig>,
+    server_config: [Arc<ServerConfig>; Port::ALL.len()],
     /// The trusted CAs.
     pub(super) trust: Arc<Trust>,
     /// The validity period of the process's certificate, capped at that of its CA.
@@ -46,7 +46,7 @@ pub(super) struct Credentials {
 }
 
 /// The process's certificate chain and private key.
-struct Own {
+struct LocalCertificate {
     chain: Vec<CertificateDer<'static>>,
     key: PrivateKeyDer<'static>,
     renewed_at: Option<SystemTime>,
@@ -55,18 +55,18 @@ struct Own {
 impl Credentials {
     /// Builds the credentials of `identity`. For a bundle, this issues a certificate that is valid for `lifetime`.
     pub(super) fn new(
-        texts: Texts,
+        texts: PemInput,
         identity: &Identity,
         lifetime: Duration,
         now: SystemTime,
     ) -> Result<Self, SecurityError> {
         let (own, trust) = match &texts {
-            Texts::Bundle(text) => of_bundle(text, identity, lifetime, now)?,
-            Texts::Files {
+            PemInput::Bundle(text) => from_bundle(text, identity, lifetime, now)?,
+            PemInput::Files {
                 certificate,
                 key,
                 authorities,
-            } => of_files((certificate, key, authorities), identity)?,
+            } => from_files((certificate, key, authorities), identity)?,
         };
         let own_ca_expires = check(&own, &trust, identity)?;
         let (begins, ends) = validity(&own.chain[0]).ok_or_else(|| {
@@ -78,12 +78,12 @@ impl Credentials {
             .fold(own_ca_expires, SystemTime::min);
         let trust = Arc::new(trust);
         let fail = |error: rustls::Error| SecurityError::Own(error.to_string());
-        let connecting = connecting(&own, &trust).map_err(fail)?;
-        let accepting = Port::ALL.map(|port| accepting(&own, &trust, port).map_err(fail));
-        let [raft, grpc] = accepting;
+        let client_config = client_config(&own, &trust).map_err(fail)?;
+        let server_config = Port::ALL.map(|port| server_config(&own, &trust, port).map_err(fail));
+        let [raft, grpc] = server_config;
         Ok(Self {
-            connecting: Arc::new(connecting),
-            accepting: [Arc::new(raft?), Arc::new(grpc?)],
+            client_config: Arc::new(client_config),
+            server_config: [Arc::new(raft?), Arc::new(grpc?)],
             trust,
             life: (begins, ends.min(own_ca_expires)),
             ca_expires,
@@ -93,19 +93,19 @@ impl Credentials {
     }
 
     /// The configuration for incoming connections on `port`.
-    pub(super) fn accepting(&self, port: Port) -> Arc<ServerConfig> {
-        Arc::clone(&self.accepting[port as usize])
+    pub(super) fn server_config(&self, port: Port) -> Arc<ServerConfig> {
+        Arc::clone(&self.server_config[port as usize])
     }
 }
 
 /// Returns the role of a bundle, or the role and name of a certificate.
-pub(super) fn named(texts: &Texts) -> Option<(Role, Option<String>)> {
+pub(super) fn named(texts: &PemInput) -> Option<(Role, Option<String>)> {
     match texts {
-        Texts::Bundle(text) => {
+        PemInput::Bundle(text) => {
             let bundle = Bundle::read(text).ok()?;
             Some((bundle.own.first()?.scope.role, None))
         }
-        Texts::Files { certificate, .. } => {
+        PemInput::Files { certificate, .. } => {
             let certificate = CertificateDer::from_pem_slice(certificate.as_bytes()).ok()?;
             let Identity { role, name, .. } = identity_in(&certificate)?;
             Some((role, Some(name)))
@@ -113,12 +113,12 @@ pub(super) fn named(texts: &Texts) -> Option<(Role, Option<String>)> {
     }
 }
 
-fn of_bundle(
+fn from_bundle(
     text: &str,
     identity: &Identity,
     lifetime: Duration,
     now: SystemTime,
-) -> Result<(Own, Trust), SecurityError> {
+) -> Result<(LocalCertificate, Trust), SecurityError> {
     let bundle = Bundle::read(text)?;
     let (authority, ends) = bundle.signer(now)?;
     if authority.scope.role != identity.role {
@@ -129,18 +129,18 @@ fn of_bundle(
     }
     let trust = Trust::new(&identity.cluster, bundle.trusted())?;
     let issued = authority.issue(identity, now, ends.min(now + lifetime))?;
-    let own = Own {
+    let own = LocalCertificate {
         chain: vec![issued.certificate],
         key: issued.key,
-        renewed_at: Some(ends.min(now + lifetime / RENEWED_AFTER)),
+        renewed_at: Some(ends.min(now + lifetime / RENEWAL_DIVISOR)),
     };
     Ok((own, trust))
 }
 
-fn of_files(
+fn from_files(
     (certificate, key, authorities): (&str, &str, &str),
     identity: &Identity,
-) -> Result<(Own, Trust), SecurityError> {
+) -> Result<(LocalCertificate, Trust), SecurityError> {
     let read = |setting: &str, text: &str| {
         let read: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(text.as_bytes()).collect();
         match read {
@@ -158,7 +158,7 @@ fn of_files(
     let key = PrivateKeyDer::from_pem_slice(key.as_bytes())
         .map_err(|error| SecurityError::Own(format!("tls.key: {}", pem_error(&error))))?;
     let trust = Trust::new(&identity.cluster, &read("tls.ca", authorities)?)?;
-    let own = Own {
+    let own = LocalCertificate {
         chain,
         key,
         renewed_at: None,
@@ -167,8 +167,12 @@ fn of_files(
 }
 
 /// Checks that peers would accept this process's certificate. Returns when its CA expires.
-fn check(own: &Own, trust: &Trust, identity: &Identity) -> Result<SystemTime, SecurityError> {
-    let (certificate, intermediates) = own.chain.split_first().expect("read or made above");
+fn check(
+    own: &LocalCertificate,
+    trust: &Trust,
+    identity: &Identity,
+) -> Result<SystemTime, SecurityError> {
+    let (certificate, intermediates) = own.chain.split_first().expect("the chain is not empty");
     let fail = |why: String| SecurityError::Own(why);
     let verified = trust.verify(
         (certificate, intermediates),
@@ -218,8 +222,11 @@ fn provider() -> Arc<CryptoProvider> {
 }
 
 /// Builds the client configuration. Session resumption is disabled, so every handshake verifies both certificates.
-fn connecting(own: &Own, trust: &Arc<Trust>) -> Result<ClientConfig, rustls::Error> {
-    let verifier = Admitting {
+fn client_config(
+    own: &LocalCertificate,
+    trust: &Arc<Trust>,
+) -> Result<ClientConfig, rustls::Error> {
+    let verifier = RoleVerifier {
         trust: Arc::clone(trust),
         roles: &[Role::Node],
     };
@@ -235,10 +242,14 @@ fn connecting(own: &Own, trust: &Arc<Trust>) -> Result<ClientConfig, rustls::Err
 }
 
 /// Builds the server configuration for `port`.
-fn accepting(own: &Own, trust: &Arc<Trust>, port: Port) -> Result<ServerConfig, rustls::Error> {
-    let verifier = Admitting {
+fn server_config(
+    own: &LocalCertificate,
+    trust: &Arc<Trust>,
+    port: Port,
+) -> Result<ServerConfig, rustls::Error> {
+    let verifier = RoleVerifier {
         trust: Arc::clone(trust),
-        roles: port.admits(),
+        roles: port.allowed_roles(),
     };
     let mut config = ServerConfig::builder_with_provider(provider())
         .with_protocol_versions(&[&TLS13])?

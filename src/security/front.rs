@@ -18,7 +18,7 @@ use super::{HANDSHAKE_TIMEOUT, SecurityError, Stream};
 use crate::shutdown::Shutdown;
 
 /// Interval between checks of the files for changes.
-const LOOK_EVERY: Duration = Duration::from_secs(10);
+const RELOAD_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The ALPN identifier of HTTP/1.1.
 const HTTP_1: &[u8] = b"http/1.1";
@@ -89,15 +89,15 @@ impl Front {
         let (front, stop) = (self.clone(), shutdown.clone());
         shutdown.spawn_critical("HTTPS certificate reloader", async move {
             tokio::select! {
-                () = front.look() => {}
+                () = front.reload_loop() => {}
                 () = stop.begun() => {}
             }
         });
     }
 
-    async fn look(self) {
+    async fn reload_loop(self) {
         loop {
-            sleep(LOOK_EVERY).await;
+            sleep(RELOAD_INTERVAL).await;
             let (certificate, key) = (self.certificate.clone(), self.key.clone());
             let read = tokio::task::spawn_blocking(move || Current::read(&certificate, &key));
             match read.await {

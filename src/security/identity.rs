@@ -103,8 +103,8 @@ impl FromStr for Identity {
         let rest = uri.strip_prefix(SCHEME).ok_or(NotAnIdentity)?;
         let (scope, name) = rest.rsplit_once('/').ok_or(NotAnIdentity)?;
         let Scope { cluster, role } = Scope::read(scope).ok_or(NotAnIdentity)?;
-        let is_sound = name == ANY || is_name(name);
-        is_sound
+        let is_valid = name == ANY || is_name(name);
+        is_valid
             .then(|| Self {
                 cluster,
                 role,

@@ -7,19 +7,19 @@ use tokio::time::sleep;
 
 use super::credentials::Credentials;
 use super::metrics::Metrics;
-use super::{Security, SecurityError, Shared};
+use super::{Security, SecurityError, TlsState};
 use crate::clock::calendar;
 use crate::metrics::Registry;
 use crate::shutdown::Shutdown;
 
 /// Maximum interval between checks of the files.
-const LOOK_EVERY: Duration = Duration::from_secs(10);
+const RELOAD_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Number of checks per lifetime of a short-lived certificate.
-const LOOKS: u32 = 30;
+const CHECKS_PER_LIFETIME: u32 = 30;
 
 /// Upper limit for sleeps, because timers have a limited range.
-pub(super) const LONGEST_SLEEP: Duration = Duration::from_secs(24 * 60 * 60);
+pub(super) const MAX_SLEEP: Duration = Duration::from_secs(24 * 60 * 60);
 
 impl Security {
     /// Registers the TLS metrics, and spawns a task that renews and reloads the certificate until `shutdown`.
@@ -49,21 +49,22 @@ impl Security {
         let stop = shutdown.clone();
         shutdown.spawn_critical("mTLS certificate renewal", async move {
             tokio::select! {
-                () = keep(&shared) => {}
+                () = refresh_loop(&shared) => {}
                 () = stop.begun() => {}
             }
         });
     }
 }
 
-async fn keep(shared: &Arc<Shared>) {
-    let pause = (shared.lifetime / LOOKS).clamp(Duration::from_millis(100), LOOK_EVERY);
+async fn refresh_loop(shared: &Arc<TlsState>) {
+    let pause =
+        (shared.lifetime / CHECKS_PER_LIFETIME).clamp(Duration::from_millis(100), RELOAD_INTERVAL);
     loop {
         sleep(pause).await;
-        let looked = Arc::clone(shared);
+        let state = Arc::clone(shared);
         // File I/O can block.
-        let looked = tokio::task::spawn_blocking(move || look(&looked)).await;
-        let failed = match looked {
+        let result = tokio::task::spawn_blocking(move || refresh(&state)).await;
+        let failed = match result {
             Ok(Ok(())) => None,
             Ok(Err(error)) => Some(error.to_string()),
             Err(error) => Some(error.to_string()),
@@ -82,7 +83,7 @@ async fn keep(shared: &Arc<Shared>) {
 
 /// Reloads the source if it has changed, and renews the certificate when due. If the source has become unusable,
 /// renewal uses its previous contents.
-pub(super) fn look(shared: &Shared) -> Result<(), SecurityError> {
+pub(super) fn refresh(shared: &TlsState) -> Result<(), SecurityError> {
     let now = calendar();
     let make = |texts| Credentials::new(texts, &shared.identity, shared.lifetime, now);
     let (before, renewed_at) = {

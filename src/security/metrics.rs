@@ -12,7 +12,7 @@ use super::trust::Refusal;
 use crate::metrics::Registry;
 
 /// Minimum interval between logged rejections, so that a port scan cannot flood the logs.
-const TOLD_EVERY: Duration = Duration::from_secs(10);
+const LOG_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Metrics of incoming cluster connections and of the process's certificate.
 pub(super) struct Metrics {
@@ -24,7 +24,7 @@ pub(super) struct Metrics {
     pub(super) left: Gauge,
     /// Failed renewals.
     pub(super) failed: Counter,
-    told: Mutex<Option<Instant>>,
+    last_logged: Mutex<Option<Instant>>,
 }
 
 impl Metrics {
@@ -41,7 +41,7 @@ impl Metrics {
             valid: registry.gauge("gcache_tls_certificate_valid_seconds", &[]),
             left: registry.gauge("gcache_tls_certificate_left_ratio", &[]),
             failed: registry.counter("gcache_tls_failed_renewals_total", &[]),
-            told: Mutex::new(None),
+            last_logged: Mutex::new(None),
         }
     }
 
@@ -55,9 +55,9 @@ impl Metrics {
             .registry
             .counter("gcache_tls_refused_connections_total", &labels);
         counter.increment(1);
-        let mut told = self.told.lock();
-        if told.is_none_or(|told| told.elapsed() >= TOLD_EVERY) {
-            *told = Some(Instant::now());
+        let mut last_logged = self.last_logged.lock();
+        if last_logged.is_none_or(|last_logged| last_logged.elapsed() >= LOG_INTERVAL) {
+            *last_logged = Some(Instant::now());
             let from = from.map(|from| from.ip().to_string()).unwrap_or_default();
             tracing::warn!(from, port = port.label(), reason = %refusal, "incoming connection rejected");
         }

@@ -58,10 +58,10 @@ use crate::config::{Tls, TlsMode};
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Connections are replaced within this time after the CA or certificate files change.
-const REPLACED_WITHIN: Duration = Duration::from_secs(5);
+const RECONNECT_WINDOW: Duration = Duration::from_secs(5);
 
 /// After a renewal, reconnects are spread over the certificate's lifetime divided by this number.
-const SPREAD: u32 = 20;
+const RECONNECT_SPREAD_DIVISOR: u32 = 20;
 
 /// A TLS configuration error that the operator must correct.
 #[derive(Debug, thiserror::Error)]
@@ -130,7 +130,7 @@ pub enum Port {
 impl Port {
     const ALL: [Self; 2] = [Self::Raft, Self::Grpc];
 
-    fn admits(self) -> &'static [Role] {
+    fn allowed_roles(self) -> &'static [Role] {
         match self {
             Self::Raft => &[Role::Node],
             Self::Grpc => &Role::ALL,
@@ -147,9 +147,9 @@ impl Port {
 
 /// A process's mTLS certificate and trusted CAs, shared between clones. The default is plaintext.
 #[derive(Clone, Default)]
-pub struct Security(Option<Arc<Shared>>);
+pub struct Security(Option<Arc<TlsState>>);
 
-struct Shared {
+struct TlsState {
     is_migrating: bool,
     source: Source,
     identity: Identity,
@@ -191,7 +191,7 @@ impl Security {
             (mode, Some(source)) => (source, mode == TlsMode::Migrate),
         };
         let credentials = Credentials::new(source.read()?, &identity, tls.lifetime, calendar())?;
-        Ok(Self(Some(Arc::new(Shared {
+        Ok(Self(Some(Arc::new(TlsState {
             is_migrating,
             source,
             identity,
@@ -256,9 +256,9 @@ impl Security {
         let Some(shared) = &self.0 else {
             return Ok(Stream::plain(stream));
         };
-        let config = Arc::clone(&shared.current.borrow().connecting);
+        let config = Arc::clone(&shared.current.borrow().client_config);
         // The server name is a placeholder. The peer is verified by the identity in its certificate.
-        let name = ServerName::try_from("gcache").expect("a name that DNS could have");
+        let name = ServerName::try_from("gcache").expect("a valid DNS name");
         let handshake = TlsConnector::from(config).connect(name, stream);
         let stream = timeout(HANDSHAKE_TIMEOUT, handshake).await??;
         Stream::encrypted(stream.into(), shared.current.subscribe())
@@ -271,7 +271,7 @@ impl Security {
     pub async fn accept(&self, stream: TcpStream, port: Port) -> Result<Stream, Refusal> {
         let shared = self.0.as_ref().ok_or(Refusal::Failed)?;
         let from = stream.peer_addr().ok();
-        let config = shared.current.borrow().accepting(port);
+        let config = shared.current.borrow().server_config(port);
         let handshake = TlsAcceptor::from(config).accept(stream);
         let accepted = match timeout(HANDSHAKE_TIMEOUT, handshake).await {
             Ok(Ok(stream)) => {
@@ -314,15 +314,17 @@ impl Security {
         let mut current = shared.current.subscribe();
         let before = Arc::clone(&current.borrow());
         let left = until.map(|until| until.duration_since(calendar()).unwrap_or_default());
-        let left = left.unwrap_or(keeper::LONGEST_SLEEP);
+        let left = left.unwrap_or(keeper::MAX_SLEEP);
         tokio::select! {
             _ = current.changed() => {}
-            () = sleep((left - left / 10).min(keeper::LONGEST_SLEEP)) => {}
+            () = sleep((left - left / 10).min(keeper::MAX_SLEEP)) => {}
         }
         let spread = match current.borrow().texts == before.texts {
-            true => (shared.lifetime / SPREAD).min(left / SPREAD),
+            true => {
+                (shared.lifetime / RECONNECT_SPREAD_DIVISOR).min(left / RECONNECT_SPREAD_DIVISOR)
+            }
             // The connection's certificates may soon stop being trusted.
-            false => REPLACED_WITHIN,
+            false => RECONNECT_WINDOW,
         };
         sleep(spread.mul_f64(fastrand::f64())).await;
     }

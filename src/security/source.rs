@@ -23,7 +23,7 @@ pub(super) enum Source {
 
 /// The PEM text read from a source.
 #[derive(Clone, PartialEq, Eq)]
-pub(super) enum Texts {
+pub(super) enum PemInput {
     Bundle(String),
     Files {
         certificate: String,
@@ -46,23 +46,23 @@ impl Source {
     }
 
     /// Reads the source. Blocks, so it must not run on an async worker thread.
-    pub(super) fn read(&self) -> Result<Texts, SecurityError> {
+    pub(super) fn read(&self) -> Result<PemInput, SecurityError> {
         Ok(match self {
-            Self::Bundle(TextSource::File(path)) => Texts::Bundle(file("tls.bundle", path)?),
+            Self::Bundle(TextSource::File(path)) => PemInput::Bundle(file("tls.bundle", path)?),
             Self::Bundle(TextSource::Variable(name)) => {
                 let text = read_variable(name).map_err(|reason| SecurityError::Unreadable {
                     setting: "tls.bundle",
                     place: format!("environment variable {}", redact_variable(name)),
                     reason: reason.to_owned(),
                 })?;
-                Texts::Bundle(text)
+                PemInput::Bundle(text)
             }
-            Self::Bundle(TextSource::Here(secret)) => Texts::Bundle(secret.expose().to_owned()),
+            Self::Bundle(TextSource::Here(secret)) => PemInput::Bundle(secret.expose().to_owned()),
             Self::Files {
                 certificate,
                 key,
                 authorities,
-            } => Texts::Files {
+            } => PemInput::Files {
                 certificate: file("tls.certificate", certificate)?,
                 key: file("tls.key", key)?,
                 authorities: file("tls.ca", authorities)?,
@@ -106,17 +106,17 @@ pub(super) fn file(setting: &'static str, path: &Path) -> Result<String, Securit
 pub(crate) fn pem_text(bytes: Vec<u8>) -> io::Result<String> {
     let lossy = String::from_utf8_lossy(&bytes);
     if lossy.contains("-----BEGIN ") {
-        return Ok(without_marks(&lossy));
+        return Ok(strip_boms(&lossy));
     }
     // DER starts with the tag of a sequence and a length in the long form.
     if let [0x30, 0x81..=0x84, ..] = bytes[..] {
         let reason = "the file is in a binary format (DER or PKCS #12); convert it to PEM";
         return Err(io::Error::new(io::ErrorKind::InvalidData, reason));
     }
-    decode(bytes).map(|text| without_marks(&text))
+    decode(bytes).map(|text| strip_boms(&text))
 }
 
 /// Removes byte order marks, which concatenated files have on any line. The parser would skip the section after one.
-pub(super) fn without_marks(pem: &str) -> String {
+pub(super) fn strip_boms(pem: &str) -> String {
     pem.replace('\u{feff}', "")
 }

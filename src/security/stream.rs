@@ -19,16 +19,16 @@ use webpki::KeyUsage;
 
 use super::credentials::Credentials;
 use super::identity::Identity;
-use super::keeper::LONGEST_SLEEP;
+use super::keeper::MAX_SLEEP;
 use super::roots::validity;
 use super::trust::{Trust, unix_now};
 use crate::clock::calendar;
 
 /// Grace period for a connection whose peer's CA has been retired.
 #[cfg(not(test))]
-const FAREWELL: Duration = Duration::from_secs(30);
+const RETIRED_CA_GRACE: Duration = Duration::from_secs(30);
 #[cfg(test)]
-const FAREWELL: Duration = Duration::from_millis(100);
+const RETIRED_CA_GRACE: Duration = Duration::from_millis(100);
 
 /// The remote end of a connection.
 #[derive(Clone, Debug)]
@@ -103,11 +103,11 @@ impl Stream {
             TlsStream::Server(_) => KeyUsage::client_auth,
         };
         let trust = Arc::clone(&current.borrow().trust);
-        let unread = || io::Error::from(io::ErrorKind::InvalidData);
-        let (certificate, intermediates) = chain.split_first().ok_or_else(unread)?;
+        let invalid = || io::Error::from(io::ErrorKind::InvalidData);
+        let (certificate, intermediates) = chain.split_first().ok_or_else(invalid)?;
         let verified = trust.verify((certificate, intermediates), unix_now(), usage());
         let verified = verified.map_err(io::Error::other)?;
-        let (_, expires) = validity(certificate).ok_or_else(unread)?;
+        let (_, expires) = validity(certificate).ok_or_else(invalid)?;
         let until = expires.min(verified.ca_expires);
         let end: End = Box::pin(end(chain, usage, until, current));
         Ok(Self {
@@ -186,7 +186,7 @@ async fn end(
             return "the peer's certificate or its CA has expired";
         }
         let is_changed = tokio::select! {
-            () = sleep(left.min(LONGEST_SLEEP)) => false,
+            () = sleep(left.min(MAX_SLEEP)) => false,
             changed = current.changed() => match changed {
                 Ok(()) => true,
                 // The process is shutting down.
@@ -194,16 +194,16 @@ async fn end(
             },
         };
         if is_changed {
-            let is_believed = |trust: &Trust| {
+            let is_trusted = |trust: &Trust| {
                 let verified = trust.verify((&chain[0], &chain[1..]), unix_now(), usage());
                 verified.is_ok()
             };
-            if is_believed(&latest(&mut current)) {
+            if is_trusted(&latest(&mut current)) {
                 continue;
             }
             // Give both ends time to switch to a new connection.
-            sleep(left.min(FAREWELL)).await;
-            if !is_believed(&latest(&mut current)) {
+            sleep(left.min(RETIRED_CA_GRACE)).await;
+            if !is_trusted(&latest(&mut current)) {
                 return "the peer's CA is no longer trusted";
             }
         }

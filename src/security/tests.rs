@@ -51,7 +51,7 @@ impl Files {
 }
 
 /// Connects `client` to `port` of `server` and echoes one byte. Returns the server's authentication result.
-async fn meet(client: &Security, server: &Security, port: Port) -> Result<Identity, Refusal> {
+async fn handshake(client: &Security, server: &Security, port: Port) -> Result<Identity, Refusal> {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
     let calling = async {
@@ -67,8 +67,8 @@ async fn meet(client: &Security, server: &Security, port: Port) -> Result<Identi
         stream.write_all(&[byte]).await.unwrap();
         Ok(stream.peer().identity.as_deref().unwrap().clone())
     };
-    let (answer, served) = tokio::join!(calling, serving);
-    assert_eq!(answer.is_ok(), served.is_ok(), "{answer:?} {served:?}");
+    let (response, served) = tokio::join!(calling, serving);
+    assert_eq!(response.is_ok(), served.is_ok(), "{response:?} {served:?}");
     served
 }
 
@@ -76,7 +76,7 @@ async fn meet(client: &Security, server: &Security, port: Port) -> Result<Identi
 async fn a_port_admits_its_roles_and_nobody_else() {
     let (east, west) = (Files::new("east"), Files::new("west"));
     let node = east.open("east", Role::Node);
-    let stranger = Files::new("east");
+    let untrusted = Files::new("east");
     for (client, port, outcome) in [
         (east.open("east", Role::Node), Port::Raft, Ok(Role::Node)),
         (
@@ -100,17 +100,20 @@ async fn a_port_admits_its_roles_and_nobody_else() {
             Err(Refusal::WrongRole),
         ),
     ] {
-        let met = meet(&client, &node, port)
+        let result = handshake(&client, &node, port)
             .await
             .map(|identity| identity.role);
-        assert_eq!(met, outcome);
+        assert_eq!(result, outcome);
     }
     // These clients reject the server's certificate first, so the server sees only an aborted handshake.
     for other in [
         west.open("west", Role::Node),
-        stranger.open("east", Role::Node),
+        untrusted.open("east", Role::Node),
     ] {
-        assert_eq!(meet(&other, &node, Port::Grpc).await, Err(Refusal::Failed));
+        assert_eq!(
+            handshake(&other, &node, Port::Grpc).await,
+            Err(Refusal::Failed)
+        );
     }
 }
 
@@ -179,7 +182,7 @@ async fn a_connection_ends_with_the_trust_in_its_peer_and_outlives_a_rotation() 
             tokio::join!(client.connect(called), server.accept(accepted, Port::Grpc));
         (called.unwrap(), accepted.unwrap())
     };
-    let renew = |security: &Security| keeper::look(security.0.as_ref().unwrap()).unwrap();
+    let renew = |security: &Security| keeper::refresh(security.0.as_ref().unwrap()).unwrap();
     let mut bundles: Bundles = Role::ALL
         .map(|role| (role, std::fs::read_to_string(files.at(role)).unwrap()))
         .into();

@@ -209,12 +209,12 @@ pub(super) fn unix_now() -> UnixTime {
 
 /// A rustls verifier that accepts trusted peers with one of `roles`.
 #[derive(Debug)]
-pub(super) struct Admitting {
+pub(super) struct RoleVerifier {
     pub(super) trust: std::sync::Arc<Trust>,
     pub(super) roles: &'static [Role],
 }
 
-impl Admitting {
+impl RoleVerifier {
     fn check(
         &self,
         chain: (&CertificateDer<'_>, &[CertificateDer<'_>]),
@@ -231,7 +231,7 @@ impl Admitting {
         }
     }
 
-    fn signed(
+    fn verify_signature(
         &self,
         message: &[u8],
         certificate: &CertificateDer<'_>,
@@ -241,12 +241,12 @@ impl Admitting {
     }
 
     /// Rejects TLS 1.2.
-    fn old() -> Result<HandshakeSignatureValid, Error> {
+    fn reject_tls12() -> Result<HandshakeSignatureValid, Error> {
         Err(Error::General("TLS 1.3 is required".to_owned()))
     }
 }
 
-impl ServerCertVerifier for Admitting {
+impl ServerCertVerifier for RoleVerifier {
     fn verify_server_cert(
         &self,
         certificate: &CertificateDer<'_>,
@@ -265,7 +265,7 @@ impl ServerCertVerifier for Admitting {
         _certificate: &CertificateDer<'_>,
         _signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        Self::old()
+        Self::reject_tls12()
     }
 
     fn verify_tls13_signature(
@@ -274,7 +274,7 @@ impl ServerCertVerifier for Admitting {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.signed(message, certificate, signature)
+        self.verify_signature(message, certificate, signature)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
@@ -282,7 +282,7 @@ impl ServerCertVerifier for Admitting {
     }
 }
 
-impl ClientCertVerifier for Admitting {
+impl ClientCertVerifier for RoleVerifier {
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
         &[]
     }
@@ -303,7 +303,7 @@ impl ClientCertVerifier for Admitting {
         _certificate: &CertificateDer<'_>,
         _signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        Self::old()
+        Self::reject_tls12()
     }
 
     fn verify_tls13_signature(
@@ -312,7 +312,7 @@ impl ClientCertVerifier for Admitting {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.signed(message, certificate, signature)
+        self.verify_signature(message, certificate, signature)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
