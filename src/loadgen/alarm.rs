@@ -1,8 +1,8 @@
-//! A thread that rings when a request is due.
+//! A high-resolution timer thread that wakes a worker when a request is due.
 //!
-//! tokio's timers have whole milliseconds, and a cache answers in a tenth of one: they would be most of
-//! every latency. A parked thread wakes within a few tens of microseconds. Busy waiting would be
-//! more exact, and take a core from the cluster that is measured.
+//! Tokio's timers have millisecond resolution and a cache hit takes about 0.1 ms, so timer error would dominate the
+//! measured latency. A parked thread wakes within a few tens of microseconds. Busy waiting would be more precise, but
+//! would take a core from the cluster under test.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,17 +13,17 @@ use tokio::time::Instant;
 use super::pace::Due;
 use crate::shutdown::Shutdown;
 
-/// How much later than asked Linux wakes a thread, so that it may wake several at once.
+/// Linux's default timer slack, by which it delays wakeups to coalesce them.
 const TIMER_SLACK: Duration = Duration::from_micros(50);
 
-/// The longest time without a look at the shutdown.
+/// The maximum interval between shutdown checks.
 const LONGEST_PARK: Duration = Duration::from_millis(100);
 
-/// Less is not worth parking for.
+/// Shorter waits yield instead of parking.
 const SHORTEST_PARK: Duration = Duration::from_micros(5);
 
-/// Rings `bell` whenever one or several of `times`, counted from `start`, have come. Blocks until the
-/// last has, or shutdown begins.
+/// Notifies `bell` whenever one or more of `times`, relative to `start`, become due. Blocks until the last is due or
+/// shutdown begins.
 pub(super) fn ring(
     times: impl Iterator<Item = Due>,
     start: Instant,

@@ -1,6 +1,6 @@
-//! The closed loop: each connection sends its next request, or its next pipeline, when the previous one is answered.
+//! Closed-loop load: each connection sends its next request or pipeline when the previous one completes.
 //!
-//! A stall of the server stops the requests that would have met it: what is measured is service time.
+//! A server stall also delays sending (coordinated omission), so this measures service time.
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -11,7 +11,7 @@ use tokio::time::sleep;
 use super::connection::{Cause, Connection};
 use super::share::Share;
 
-/// After a failure to connect. Without it a server that is gone is asked as fast as it can refuse.
+/// The delay after a failed connection attempt, which prevents a busy loop while the server is down.
 pub(super) const RECONNECT_PAUSE: Duration = Duration::from_millis(10);
 
 /// Runs this worker's share of `connections` until the end of the plan or an interrupt.

@@ -44,7 +44,7 @@ pub(crate) struct FailureCount {
     pub(crate) last_start_unix_ms: Option<u64>,
 }
 
-/// What failover did.
+/// Counts of failover events.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct FailoverCounts {
     /// Attempts started because the previous one was slow.
@@ -53,7 +53,7 @@ pub(crate) struct FailoverCounts {
     pub(crate) retries: u64,
     /// Requests for which the retry budget delayed or prevented an attempt.
     pub(crate) denied: u64,
-    /// First attempts that were still unanswered when a later attempt answered.
+    /// First attempts that were still pending when a later attempt got a response.
     pub(crate) overtaken: u64,
 }
 

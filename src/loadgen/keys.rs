@@ -1,7 +1,7 @@
-//! Which key a request asks for, and how it is written. Pure.
+//! Key selection and formatting. Pure.
 //!
-//! A request's key is a function of the seed, its stream and its number in the stream: the sequence
-//! does not depend on how many workers share it, and no worker keeps another's state.
+//! A request's key is a function of the seed, its stream and its number in the stream. The sequence is therefore
+//! independent of the worker count, and workers share no state.
 
 use std::fmt::Write;
 
@@ -14,7 +14,7 @@ use rand_distr::Zipf;
 use super::plan::{Distribution, Plan, Target};
 use crate::client::{escape, key_url};
 
-/// The chunk that paths are cut from: one allocation for about a thousand requests.
+/// The size of a path buffer, which amortizes one allocation over about a thousand requests.
 const PATHS_CHUNK_BYTES: usize = 32 << 10;
 
 /// The key space of a plan.
@@ -22,10 +22,10 @@ const PATHS_CHUNK_BYTES: usize = 32 << 10;
 pub(super) struct Keys {
     sample: Sample,
     seed: u64,
-    /// Unescaped: what the origin is asked for.
+    /// The unescaped parts of a key before and after the index.
     before: String,
     after: String,
-    /// Escaped: what stands after the index in a path.
+    /// The percent-encoded part of a path after the index.
     path_end: String,
 }
 
@@ -36,7 +36,7 @@ enum Sample {
 }
 
 impl Keys {
-    /// The keys of a checked plan.
+    /// Creates the key space of a validated plan.
     pub(super) fn new(plan: &Plan) -> Self {
         let even = |keys| {
             let range = Uniform::new_inclusive(1, keys);
@@ -60,13 +60,13 @@ impl Keys {
         }
     }
 
-    /// The index, from 1, of the key that this request asks for.
+    /// The 1-based key index for this request.
     pub(super) fn index(&self, stream: u64, request: u64) -> u64 {
         let seed = mix(mix(self.seed ^ mix(stream)).wrapping_add(request));
         let mut random = SmallRng::seed_from_u64(seed);
         match &self.sample {
             Sample::Zipf { ranks, scatter } => {
-                // Ranks are whole numbers from 1 to the number of keys.
+                // Ranks are integers from 1 to the number of keys.
                 let rank = ranks.sample(&mut random) as u64;
                 scatter.place(rank - 1) + 1
             }
@@ -80,18 +80,18 @@ impl Keys {
         (bits >> 11) as f64 / (1_u64 << 53) as f64
     }
 
-    /// The key with this index, as the origin knows it.
+    /// The unescaped key with this index.
     pub(super) fn key(&self, index: u64) -> Bytes {
         format!("{}{index}{}", self.before, self.after).into()
     }
 
-    /// Returns what stands before the index in a path of this target.
+    /// Returns the part of a path before the index.
     pub(super) fn path_start(&self, target: &Target, group: &str) -> String {
         key_url(&target.base, group, self.before.as_bytes())
     }
 }
 
-/// Cuts paths from a chunk, so that a request's path costs no allocation of its own.
+/// Builds paths in a shared buffer, to avoid an allocation per request.
 #[derive(Debug)]
 pub(super) struct Paths {
     start: String,
@@ -99,7 +99,7 @@ pub(super) struct Paths {
 }
 
 impl Paths {
-    /// Paths that begin with `start`.
+    /// Creates a builder for paths with the prefix `start`.
     pub(super) fn new(start: String) -> Self {
         Self {
             start,
@@ -122,12 +122,11 @@ impl Paths {
     }
 }
 
-/// A bijection of `0..keys` onto itself without pattern: ranks that are neighbours, the hottest, are
-/// none in the table, as rows that are asked for together seldom are.
+/// A pseudorandom permutation of `0..keys`. It keeps the hottest keys from being adjacent rows, which would give the
+/// origin unrealistic locality.
 ///
-/// Rounds of what is invertible on the next power of two (add, multiply by an odd number, fold the
-/// upper half into the lower); a result outside of the key space goes through again, on average
-/// less than once.
+/// Each round is invertible modulo the next power of two: add, multiply by an odd number, and xorshift. A result
+/// outside the key space is permuted again (cycle walking), on average less than once.
 #[derive(Debug)]
 struct Scatter {
     keys: u64,
@@ -153,7 +152,7 @@ impl Scatter {
         }
     }
 
-    /// Returns where this rank, from 0, lies.
+    /// Maps a 0-based rank to its position.
     fn place(&self, rank: u64) -> u64 {
         let mut place = rank;
         loop {
@@ -168,7 +167,7 @@ impl Scatter {
     }
 }
 
-/// SplitMix64: a bijection of 64 bits in which every input bit moves every output bit.
+/// SplitMix64: a 64-bit bijection with full avalanche.
 fn mix(value: u64) -> u64 {
     let mut z = value.wrapping_add(0x9e37_79b9_7f4a_7c15);
     z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
@@ -233,7 +232,7 @@ mod tests {
         let drawn: Vec<_> = (0..DRAWS).map(|n| keys.index(0, n)).collect();
         assert!(drawn.iter().all(|index| (1..=1000).contains(index)));
         let hot = drawn.iter().filter(|index| **index == hottest).count() as f64;
-        // The first of 1000 ranks has 1 / H(1000) = 13.4 % of them.
+        // The first of 1000 ranks gets 1 / H(1000) = 13.4% of the draws.
         let expected = DRAWS as f64 * 0.1336;
         assert!((hot - expected).abs() < expected * 0.1, "{hot} {expected}");
     }

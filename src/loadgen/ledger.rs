@@ -1,6 +1,6 @@
-//! What every key was answered with, as hashes, to be compared with the origin after the run.
+//! Records a hash of each key's last response, for comparison with the origin after the run.
 //!
-//! 13 bytes per key, written by all workers without a lock.
+//! Uses 13 bytes per key. All workers write to it without locking.
 
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 
@@ -9,23 +9,23 @@ use http::StatusCode;
 use super::connection::Reply;
 use super::workload::Request;
 
-/// The key was not asked for.
+/// The sentinel for a key with no recorded response.
 const UNSEEN: u64 = 0;
 
-/// There is no such key.
+/// The sentinel for a key that was not found.
 const ABSENT: u64 = 1;
 
 /// The last reply for every key of the key space.
 #[derive(Debug)]
 pub(super) struct Ledger {
-    /// [`UNSEEN`], [`ABSENT`] or a body's hash, which is made to be neither.
+    /// [`UNSEEN`], [`ABSENT`] or a body's hash, remapped to avoid these sentinels.
     hashes: Vec<AtomicU64>,
     lengths: Vec<AtomicU32>,
-    /// Whether replies differed.
+    /// Whether the key's responses differed during the run.
     changed: Vec<AtomicBool>,
 }
 
-/// What a key was answered with.
+/// The digest of a key's response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Seen {
     Absent,
@@ -33,7 +33,7 @@ pub(super) enum Seen {
 }
 
 impl Seen {
-    /// Returns what a body, or none, would have been noted as.
+    /// Computes the digest of a body, or of a missing key.
     pub(super) fn of(body: Option<&[u8]>) -> Self {
         body.map_or(Self::Absent, |body| Self::Body {
             hash: tame(xxhash_rust::xxh3::xxh3_64(body)),
@@ -42,13 +42,13 @@ impl Seen {
     }
 }
 
-/// Keeps a hash clear of the two marks.
+/// Remaps a hash that collides with a sentinel.
 fn tame(hash: u64) -> u64 {
     if hash <= ABSENT { !hash } else { hash }
 }
 
 impl Ledger {
-    /// For keys with the indexes from 1 to `keys`.
+    /// Creates a ledger for the key indexes from 1 to `keys`.
     pub(super) fn new(keys: u64) -> Self {
         let keys = usize::try_from(keys).expect("a bounded number of keys");
         Self {
@@ -58,7 +58,7 @@ impl Ledger {
         }
     }
 
-    /// Notes the values that a request has read.
+    /// Records the values that a request has read.
     pub(super) fn note_request(&self, request: &Request, reply: &Reply) {
         match request {
             Request::Read(index) | Request::Get(index) => self.note(*index, reply),
@@ -74,7 +74,7 @@ impl Ledger {
         }
     }
 
-    /// Notes a reply for the key with this index. Of errors there is nothing to note.
+    /// Records a reply for the key with this index. Errors are ignored.
     pub(super) fn note(&self, index: u64, reply: &Reply) {
         let (mark, length) = if reply.status == StatusCode::OK.as_u16() {
             (tame(reply.body_hash), reply.body_bytes)
@@ -98,7 +98,7 @@ impl Ledger {
         }
     }
 
-    /// The indexes of all keys that were asked for, with the last reply.
+    /// The index and last reply of every recorded key.
     pub(super) fn seen(&self) -> impl Iterator<Item = (u64, Seen)> {
         let replies = self.hashes.iter().zip(&self.lengths);
         (1..).zip(replies).filter_map(|(index, (hash, length))| {
@@ -114,7 +114,7 @@ impl Ledger {
         })
     }
 
-    /// Returns how many keys were answered in different ways.
+    /// Returns the number of keys whose responses changed during the run.
     pub(super) fn changed(&self) -> u64 {
         let changed = self.changed.iter();
         changed

@@ -1,12 +1,12 @@
-//! The load generator: asks frontends for keys at a set pace, and reports how they answered.
+//! The load generator: sends requests to frontends and reports throughput, latency and errors.
 //!
 //! ```text
 //! plan ─ keys, pace ─► open | closed | failover ─► connection ─► record, ledger ─► report ─ table
 //!                      (in workers)                              (once a second)   verify, timeline
 //! ```
 //!
-//! Called by `cli`. It is an HTTP or RESP client like any other: of the cluster it knows the URLs only. With
-//! [`Truth`] it also compares what was served with the origin.
+//! Called by `cli`. It is an ordinary HTTP or RESP client that needs only the frontends' URLs. With [`Truth`], it also
+//! compares the responses with the origin.
 
 mod alarm;
 mod closed;
@@ -68,19 +68,19 @@ use crate::clock::unix_ms;
 use crate::security::Visitor;
 use crate::shutdown::Shutdown;
 
-/// More threads than this would only take turns.
+/// More worker threads would only compete for CPU.
 const MAX_WORKERS: usize = 4;
 
-/// What one worker sends in an open loop with ease; a higher rate gets another worker.
+/// The open-loop rate that one worker sustains with headroom. Higher rates use more workers.
 const RATE_PER_WORKER: f64 = 20_000.0;
 
-/// How long workers have to be ready when the first request is due.
+/// The delay before the first request, which lets the workers start.
 const LEAD: Duration = Duration::from_millis(50);
 
 /// Snapshots per worker that may wait for the collector.
 const WAITING_SNAPSHOTS: usize = 4;
 
-/// So many addresses of one host are asked at most.
+/// The maximum number of resolved addresses used per host.
 const ADDRESSES_MAX: usize = 64;
 
 /// How long the first connection may take.
@@ -111,12 +111,10 @@ impl Run {
     }
 }
 
-/// Carries out a plan, until its end or until `shutdown` begins. What each second came to goes into
-/// `timeline` on the way.
+/// Runs a plan until it ends or `shutdown` begins, writing per-second results to `timeline`.
 ///
 /// # Errors
-/// If no frontend can be reached at all, or this machine has no threads left. Failed requests are no
-/// error: see [`Report::failure`].
+/// No frontend is reachable, or a worker cannot be started. Failed requests are not an error; see [`Report::failure`].
 pub async fn run(
     (plan, visitor): (Plan, Visitor),
     truth: Option<Truth>,
@@ -127,7 +125,7 @@ pub async fn run(
     run_part((plan, visitor), truth, (timeline, progress), shutdown).await
 }
 
-/// The same, with a progress of the caller's.
+/// Like [`run`], with a caller-supplied progress display.
 async fn run_part(
     (plan, visitor): (Plan, Visitor),
     truth: Option<Truth>,
@@ -146,7 +144,7 @@ async fn run_part(
     Ok(execute(run, progress).await?.report)
 }
 
-/// Carries out a run and shows its progress. Fails as [`run`] does.
+/// Executes a run and shows its progress. Fails as [`run`] does.
 async fn execute(run: Run, progress: Progress) -> anyhow::Result<Outcome> {
     let Run {
         plan,
@@ -210,10 +208,10 @@ async fn execute(run: Run, progress: Progress) -> anyhow::Result<Outcome> {
     })
 }
 
-/// Writes a report's JSON to a file, which is complete or not there.
+/// Writes a report's JSON to a file atomically.
 ///
 /// # Errors
-/// If the file or its neighbour with `.tmp` behind its name cannot be written.
+/// The temporary file, `path` with the suffix `.tmp`, cannot be written or renamed.
 pub fn save(report: &Report, path: &Path) -> anyhow::Result<()> {
     save_json(report, path)
 }
@@ -240,7 +238,7 @@ fn workers(plan: &Plan) -> usize {
     useful.min(cores).clamp(1, MAX_WORKERS)
 }
 
-/// Starts a thread per worker, in an open loop with another that rings its bell.
+/// Starts a thread per worker and, in an open loop, a timer thread for each.
 fn start_workers(work: Work) -> JoinSet<std::io::Result<()>> {
     let mut threads = JoinSet::new();
     for number in 0..work.workers {
@@ -269,7 +267,7 @@ fn start_workers(work: Work) -> JoinSet<std::io::Result<()>> {
     threads
 }
 
-/// Adds up what the workers count, and shows it second by second, until they end.
+/// Merges the workers' snapshots and reports each second, until all workers have exited.
 async fn collect(
     mut collected: mpsc::Receiver<Snapshot>,
     workers: usize,
@@ -308,8 +306,8 @@ async fn collect(
     total
 }
 
-/// The ways to the frontends: to each address of each URL's host that lets itself be connected to, and to the first where
-/// none does. At least one must.
+/// Returns a route to each reachable address of each URL, or to a URL's first address if none is reachable. Fails if no
+/// URL is reachable.
 async fn routes(
     plan: &Plan,
     visitor: &Visitor,

@@ -1,8 +1,8 @@
-//! The open loop: requests are sent when they are due, whatever became of the earlier ones.
+//! Open-loop load: requests are sent on schedule, whether or not earlier ones have completed.
 //!
-//! A bell rings when a request is due. It goes to the connection that was idle for the shortest time,
-//! else to a new one; at the bound it waits, in no queue but the sequence of times itself, until a
-//! connection is free and takes it. Its latency counts from when it was due all the same.
+//! A timer thread signals when a request is due. The request uses the most recently idle connection, or opens a new
+//! one. At the connection limit it stays in the schedule until a connection is free, so no queue is needed. Latency is
+//! always measured from the scheduled time, which avoids coordinated omission.
 
 use std::cell::{Cell, RefCell};
 use std::iter::Peekable;
@@ -18,15 +18,15 @@ use super::pace::{Due, Pace};
 use super::plan::Arrivals;
 use super::share::Share;
 
-/// How long after the end of the plan requests that are overdue are still sent.
+/// How long overdue requests are still sent after the end of the plan.
 pub(super) const DRAIN: Duration = Duration::from_secs(1);
 
-/// Connections of one worker that are being opened at once. Opening one costs more than a request: as
-/// many as there are requests to send would keep both sides from sending any.
+/// The limit on a worker's concurrent connection attempts. Connecting costs more than a request, so a connection storm
+/// would starve requests on both client and server.
 const MAX_OPENING: usize = 16;
 
-/// Keys of an open loop are one sequence, whichever connection asks for them. It is none of a closed loop's,
-/// which are numbered by connection: one can warm up for the other without being repeated.
+/// The key stream that all open-loop connections share. It differs from the per-connection streams of a closed loop, so
+/// one mode can warm the cache for the other without replaying the same sequence.
 pub(super) const STREAM: u64 = u64::MAX;
 
 /// Runs this worker's share of the requests until the end of the plan or an interrupt.
@@ -67,32 +67,32 @@ pub(super) async fn run(
     share.unsent(times.by_ref().take_while(|due| due.at <= ended));
 }
 
-/// Returns what one of `workers` gets of `whole`.
+/// Splits `whole` evenly among `workers`, and returns the part of worker `number`.
 pub(super) fn share_of(whole: usize, number: usize, workers: usize) -> usize {
     whole / workers + usize::from(number < whole % workers)
 }
 
-/// A connection's place to wait for its next request.
+/// The mailbox through which an idle connection receives its next request.
 #[derive(Debug, Default)]
 struct Seat {
     next: Cell<Option<Due>>,
     called: Notify,
 }
 
-/// The requests to come and the connections that wait for them.
+/// The remaining schedule and the idle connections.
 struct Pool<T: Iterator<Item = Due>> {
     times: RefCell<Peekable<T>>,
-    /// By target, the one that became idle last at the end.
+    /// Idle connections by target, the most recently used last.
     idle: RefCell<Vec<Vec<Rc<Seat>>>>,
     /// How many more connections may be opened.
     room: Cell<usize>,
-    /// How many are being opened.
+    /// The number of connection attempts in progress.
     opening: Cell<usize>,
     is_closed: Cell<bool>,
 }
 
 impl<T: Iterator<Item = Due> + 'static> Pool<T> {
-    /// Gives every request that is due to a connection, while there is one.
+    /// Dispatches due requests while connections are available.
     fn send_due(self: &Rc<Self>, share: &Rc<Share>, tasks: &mut JoinSet<()>) {
         let now = share.work.start.elapsed();
         while let Some(due) = self.next_due(now) {
@@ -117,13 +117,13 @@ impl<T: Iterator<Item = Due> + 'static> Pool<T> {
         self.room.get() > 0 && self.opening.get() < MAX_OPENING
     }
 
-    /// Requests go to the targets in turn.
+    /// Assigns requests to targets round-robin.
     fn target(&self, due: Due) -> usize {
         let targets = self.idle.borrow().len() as u64;
         usize::try_from(due.number % targets).expect("fewer than targets")
     }
 
-    /// An idle connection: to this target if there is one or one may be opened, else to any.
+    /// Takes an idle connection to `target`. Falls back to other targets only if no connection may be opened.
     fn idle_seat(&self, target: usize) -> Option<Rc<Seat>> {
         let mut idle = self.idle.borrow_mut();
         if let Some(seat) = idle[target].pop() {
@@ -140,19 +140,19 @@ impl<T: Iterator<Item = Due> + 'static> Pool<T> {
         times.peek().copied().filter(|due| due.at <= now)
     }
 
-    /// The next request for a connection that is free; none once the run is over.
+    /// Waits for an idle connection's next request. Returns `None` once the run has ended.
     async fn next(&self, share: &Share, seat: &Rc<Seat>, target: usize) -> Option<Due> {
         if self.is_closed.get() {
             return None;
         }
-        // The bell rings for those that are not for this connection and may have another.
+        // Leave requests for other targets to the dispatcher while it can open connections.
         let is_mine = |due: &Due| !self.may_open() || self.target(*due) == target;
         let due = self.next_due(share.work.start.elapsed());
         if let Some(due) = due.filter(is_mine) {
             let mut times = self.times.borrow_mut();
             times.next();
             if times.peek().is_none() {
-                // Nothing else would wake the loop when all is sent.
+                // Wake the dispatcher, which would otherwise miss the end of the schedule.
                 share.work.bell.notify_one();
             }
             return Some(due);
@@ -162,7 +162,7 @@ impl<T: Iterator<Item = Due> + 'static> Pool<T> {
         seat.next.take()
     }
 
-    /// Lets connections end after what they are doing.
+    /// Stops each connection after its current request.
     fn close(&self) {
         self.is_closed.set(true);
         for seat in self.idle.borrow_mut().iter_mut().flat_map(std::mem::take) {
@@ -183,7 +183,7 @@ where
     share.began();
     let is_open = connection.open().await;
     pool.opening.set(pool.opening.get() - 1);
-    // Requests may wait for their turn to open one.
+    // Wake the dispatcher, which may be waiting because of `MAX_OPENING`.
     work.bell.notify_one();
     let mut asked = if is_open {
         connection.send(&work.keys, &request).await

@@ -1,5 +1,4 @@
-//! When requests are to be sent: a sequence of times from the start, the same for everybody who
-//! computes it. Pure.
+//! The open-loop send schedule. It is deterministic, so each thread can compute its own copy. Pure.
 
 use std::time::Duration;
 
@@ -8,14 +7,14 @@ use rand::{RngExt, SeedableRng};
 
 use super::plan::Arrivals;
 
-/// A request's number in the run and when it is due, from the start.
+/// A request's sequence number and scheduled offset from the start of the run.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) struct Due {
     pub(super) number: u64,
     pub(super) at: Duration,
 }
 
-/// Intended send times, in order, until the end.
+/// An iterator over the scheduled send times.
 #[derive(Clone, Debug)]
 pub(super) struct Pace {
     gap_seconds: f64,
@@ -26,7 +25,7 @@ pub(super) struct Pace {
 }
 
 impl Pace {
-    /// `rate_per_second` requests until `end`; the first of even arrivals is due at once.
+    /// Schedules `rate_per_second` requests until `end`. With even arrivals, the first is due immediately.
     pub(super) fn new(rate_per_second: f64, arrivals: Arrivals, end: Duration, seed: u64) -> Self {
         Self {
             gap_seconds: rate_per_second.recip(),
@@ -40,7 +39,7 @@ impl Pace {
         }
     }
 
-    /// Every `stride`th, from `first`: one of `stride` workers' share.
+    /// The schedule of worker `first` of `stride`: every `stride`th request.
     pub(super) fn share(self, first: usize, stride: usize) -> impl Iterator<Item = Due> {
         self.skip(first).step_by(stride)
     }
@@ -51,7 +50,7 @@ impl Iterator for Pace {
 
     fn next(&mut self) -> Option<Due> {
         let at_seconds = match &mut self.random {
-            // By multiplication: a sum of gaps would drift over millions of them.
+            // Multiply, because summing millions of gaps would accumulate rounding error.
             None => self.number as f64 * self.gap_seconds,
             Some(random) => {
                 // From 0 inclusive to 1 exclusive, so that the logarithm is finite.

@@ -1,5 +1,4 @@
-//! What a run is to do, checked before anything is sent: every mistake at once, with what would be
-//! right. Pure.
+//! Validates the load generator's options into a plan. Reports all errors together, with the expected values. Pure.
 
 use std::fmt;
 use std::str::FromStr;
@@ -10,28 +9,28 @@ use http::Uri;
 use crate::config::{redact, show_duration};
 use crate::hash::MAX_KEY_BYTES;
 
-/// What an open loop sends per second if neither a rate nor connections are given.
+/// The open-loop rate if neither a rate nor a connection count is given.
 pub const DEFAULT_RATE_PER_SECOND: f64 = 1000.0;
 
 /// How many connections an open loop may open by default.
 pub const DEFAULT_MAX_CONNECTIONS: usize = 1024;
 
-/// Each connection is a file descriptor, here and in the frontend.
+/// The maximum connection count. Each connection uses a file descriptor here and in the frontend.
 pub const MAX_CONNECTIONS: usize = 16_384;
 
-/// More than one generator can send.
+/// The maximum request rate, which exceeds the capacity of one generator.
 pub const MAX_RATE_PER_SECOND: f64 = 1_000_000.0;
 
 /// The largest key space: a Zipf sample needs no table, but 64-bit floats must distinguish the ranks.
 pub const MAX_KEYS: u64 = 1_000_000_000;
 
-/// The largest key space of a run that verifies: it keeps 13 bytes per key.
+/// The largest key space with verification, which stores 13 bytes per key.
 pub const MAX_VERIFIED_KEYS: u64 = 10_000_000;
 
-/// How many frontends one run asks.
+/// The maximum number of frontend URLs.
 const MAX_URLS: usize = 64;
 
-/// Beyond it nearly every request is for one key.
+/// The maximum Zipf exponent. Above it, nearly every request is for the same key.
 const MAX_EXPONENT: f64 = 10.0;
 
 const MIN_DURATION: Duration = Duration::from_millis(100);
@@ -42,17 +41,17 @@ const MAX_TIMEOUT: Duration = Duration::from_mins(10);
 /// The default port of `redis://` and `rediss://` URLs, as in every Redis client.
 const REDIS_PORT: u16 = 6379;
 
-/// Where the index of a key stands in a key's format.
+/// The placeholder for the index in a key format.
 const PLACE: &str = "{}";
 
-/// Which keys are asked for how often.
+/// The distribution of key popularity.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Distribution {
-    /// The key of rank r is asked for in proportion to r to the power of minus this exponent.
+    /// Zipfian with this exponent `s`: the probability of rank `r` is proportional to `r^-s`.
     Zipf(f64),
-    /// All keys alike.
+    /// Uniform over all keys.
     Uniform,
-    /// The first keys, this many, alike, and no other.
+    /// Uniform over this number of keys at the start of the key space.
     Hot(u64),
 }
 
@@ -92,9 +91,9 @@ impl fmt::Display for Distribution {
 /// How an open loop spaces its requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Arrivals {
-    /// One after the other at equal distances.
+    /// Constant intervals.
     Even,
-    /// At random, as many independent callers would.
+    /// Exponentially distributed intervals, which model many independent callers.
     Poisson,
 }
 
@@ -119,37 +118,37 @@ impl fmt::Display for Arrivals {
     }
 }
 
-/// What decides when a request is sent.
+/// The load model, which determines when requests are sent.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Pacing {
-    /// The clock: a stall delays no later request's intended time, so that none of it is hidden.
+    /// Open loop: requests follow a fixed schedule, so stalls show in the latency.
     Open {
         /// Requests per second.
         rate_per_second: f64,
-        /// Their spacing.
+        /// The arrival process.
         arrivals: Arrivals,
-        /// The bound on connections; at it, requests wait for one.
+        /// The connection limit. Further requests wait for a free connection.
         max_connections: usize,
     },
-    /// The answers: each connection sends the next request when its answer is in.
+    /// Closed loop: each connection sends its next request after the previous response.
     Closed {
-        /// How many.
+        /// The number of connections.
         connections: usize,
     },
 }
 
-/// A frontend to ask.
+/// A parsed frontend URL.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Target {
-    /// As it was given.
+    /// The original URL.
     pub url: String,
-    /// A name or an address.
+    /// The host name or IP address.
     pub host: String,
-    /// Whether it speaks TLS.
+    /// Whether the scheme uses TLS.
     pub is_tls: bool,
     /// The URL's port, or the default of its scheme: 80, 443 or 6379.
     pub port: u16,
-    /// What stands before `/v1/`, usually nothing.
+    /// The path prefix before `/v1/`; usually empty.
     pub base: String,
 }
 
@@ -165,7 +164,7 @@ pub(crate) fn is_resp_url(url: &str) -> bool {
     scheme.eq_ignore_ascii_case("redis") || scheme.eq_ignore_ascii_case("rediss")
 }
 
-/// What was asked for, before it is checked.
+/// The options of a run, before validation.
 #[derive(Clone, Debug)]
 pub struct Options {
     /// Base URLs of frontends.
@@ -174,65 +173,65 @@ pub struct Options {
     pub group: String,
     /// The size of the key space.
     pub keys: u64,
-    /// How an index becomes a key.
+    /// The key template, in which `{}` stands for the index.
     pub key_format: String,
-    /// Which keys how often.
+    /// The distribution of key popularity.
     pub distribution: Distribution,
-    /// For an open loop.
+    /// The request rate of an open loop.
     pub rate_per_second: Option<f64>,
-    /// For an open loop.
+    /// The arrival process of an open loop.
     pub arrivals: Option<Arrivals>,
-    /// For an open loop.
+    /// The connection limit of an open loop.
     pub max_connections: Option<usize>,
-    /// For a closed loop.
+    /// The connection count of a closed loop.
     pub connections: Option<usize>,
-    /// How long requests are recorded.
+    /// The duration of the measurement.
     pub duration: Duration,
-    /// How long requests are sent before that.
+    /// The duration of the unmeasured warm-up.
     pub warmup: Duration,
-    /// How long one request may take.
+    /// The request timeout.
     pub timeout: Duration,
-    /// Decides the sequence of keys.
+    /// The seed of the key sequence.
     pub seed: u64,
     /// Whether every body is compared with the origin.
     pub verifies: bool,
 }
 
-/// A checked plan.
+/// The validated options of a run.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Plan {
-    /// At least one.
+    /// The frontends; never empty.
     pub targets: Vec<Target>,
     /// The cache group.
     pub group: String,
     /// The size of the key space.
     pub keys: u64,
-    /// How an index becomes a key.
+    /// The key template, in which `{}` stands for the index.
     pub key_format: String,
-    /// Which keys how often.
+    /// The distribution of key popularity.
     pub distribution: Distribution,
-    /// When requests are sent.
+    /// The load model.
     pub pacing: Pacing,
-    /// How long requests are recorded.
+    /// The duration of the measurement.
     pub duration: Duration,
-    /// How long requests are sent before that.
+    /// The duration of the unmeasured warm-up.
     pub warmup: Duration,
-    /// How long one request may take.
+    /// The request timeout.
     pub timeout: Duration,
-    /// Decides the sequence of keys.
+    /// The seed of the key sequence.
     pub seed: u64,
 }
 
-/// The plan cannot be carried out. One line per mistake.
+/// The options are invalid. Displays one line per error.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{}", .0.join("\n"))]
 pub struct PlanError(Vec<String>);
 
 impl Plan {
-    /// Checks what was asked for.
+    /// Validates `options`.
     ///
     /// # Errors
-    /// Every mistake, with what would be right.
+    /// Lists every invalid option with its expected values.
     pub fn new(options: Options) -> Result<Self, PlanError> {
         let mut mistakes = Vec::new();
         let targets = targets(&options.urls, &mut mistakes);
@@ -256,13 +255,13 @@ impl Plan {
         })
     }
 
-    /// Returns when the last request is due, from the start.
+    /// Returns the total duration, including the warm-up.
     #[must_use]
     pub fn end(&self) -> Duration {
         self.warmup + self.duration
     }
 
-    /// Returns what stands before and after the index in a key.
+    /// Returns the parts of a key before and after the index.
     #[must_use]
     pub fn key_parts(&self) -> (&str, &str) {
         self.key_format
@@ -408,7 +407,7 @@ fn pacing(options: &Options, mistakes: &mut Vec<String>) -> Pacing {
         return Pacing::Closed { connections };
     }
     let rate_per_second = options.rate_per_second.unwrap_or(DEFAULT_RATE_PER_SECOND);
-    // Written so that NaN is a mistake too.
+    // The negation also rejects NaN.
     if !(rate_per_second > 0.0 && rate_per_second <= MAX_RATE_PER_SECOND) {
         mistakes.push(format!(
             "--rate is {rate_per_second}; expected more than 0 and at most {MAX_RATE_PER_SECOND} per second"

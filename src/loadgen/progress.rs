@@ -1,5 +1,4 @@
-//! How a run goes, on stderr: on a terminal one line that is written anew each second, else a line
-//! every ten seconds.
+//! Progress output on stderr: one line redrawn every second on a terminal, otherwise a new line every 10 s.
 
 use std::io::{IsTerminal, Write};
 use std::sync::Arc;
@@ -11,10 +10,10 @@ use super::record::Record;
 use super::table::Micros;
 use super::worker::SNAPSHOT_INTERVAL;
 
-/// Where nobody watches, every so many snapshots are one line.
+/// The number of snapshots between lines when stderr is not a terminal.
 const SNAPSHOTS_PER_LINE: u64 = 10;
 
-/// What a run is part of, which changes while it goes on.
+/// A label that the caller updates during the run.
 pub(super) type Caption = Arc<Mutex<String>>;
 
 /// Shows the progress of one run.
@@ -26,16 +25,16 @@ pub(super) struct Progress {
 
 #[derive(Debug)]
 enum Until {
-    /// So long after its start.
+    /// Shows the elapsed time out of this total.
     Ends(Duration),
-    /// Nobody wants to know.
+    /// Prints nothing.
     Silent,
-    /// Whoever has begun it ends it, and says meanwhile how far it is.
+    /// Shows the caller's label, for a run without a fixed duration.
     Told(Caption),
 }
 
 impl Progress {
-    /// For a run that is to end so long after its start.
+    /// Creates a display for a run of duration `end`.
     pub(super) fn new(end: Duration) -> Self {
         Self {
             is_terminal: std::io::stderr().is_terminal(),
@@ -43,7 +42,7 @@ impl Progress {
         }
     }
 
-    /// For a run that is part of something.
+    /// Creates a display for a run within an experiment.
     pub(super) fn of_part(caption: Caption) -> Self {
         Self {
             until: Until::Told(caption),
@@ -51,7 +50,7 @@ impl Progress {
         }
     }
 
-    /// For a run that says nothing.
+    /// Creates a display that prints nothing.
     pub(super) fn silent() -> Self {
         Self {
             is_terminal: false,
@@ -59,7 +58,7 @@ impl Progress {
         }
     }
 
-    /// Reports one second, given what it and all so far have brought.
+    /// Shows the results of the last second and the running totals.
     pub(super) fn report(&self, second: u64, last: &Record, total: &Record) {
         let is_due = second.is_multiple_of(SNAPSHOTS_PER_LINE);
         let is_due = is_due && !matches!(self.until, Until::Silent);
@@ -70,7 +69,7 @@ impl Progress {
         }
     }
 
-    /// Leaves the line to whatever comes next.
+    /// Clears the progress line.
     pub(super) fn end(&self) {
         if self.is_terminal {
             write("\r\x1b[K");
@@ -104,7 +103,7 @@ impl Progress {
     }
 }
 
-/// Writes to stderr, or loses it: `eprint!` would panic where nobody reads.
+/// Writes to stderr and ignores errors. `eprint!` would panic on a closed pipe.
 fn write(text: &str) {
     let _lost = std::io::stderr().lock().write_all(text.as_bytes());
 }

@@ -1,5 +1,4 @@
-//! What a worker has seen in the last second. Each worker has its own, so that counting takes no lock;
-//! the collector adds them up.
+//! Request statistics. Each worker records its own without locking, and the collector merges them every second.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -11,22 +10,22 @@ use super::connection::{Asked, Cause};
 use super::failures::Tally;
 use super::replies::Replies;
 
-/// Latencies above it are recorded as it: longer than any request may take and wait.
+/// The histogram's upper limit, to which larger latencies are clamped. It exceeds any request timeout.
 const HIGHEST_LATENCY_US: u64 = 3600 * 1_000_000;
 
-/// Latencies are distinguished in steps of a thousandth.
+/// The histogram's precision, in significant digits.
 const DIGITS: u8 = 3;
 
-/// A request that is sent this long after its time is late. Timers and a busy machine make it less.
+/// The send lag above which a request counts as late. Ordinary timer and scheduling jitter is smaller.
 pub(super) const LATE: Duration = Duration::from_millis(1);
 
 /// The number of distinct RESP errors that are counted by name. The statuses count all of them.
 const MAX_ERROR_NAMES: usize = 32;
 
-/// Counts and latencies of requests, those of the warm-up aside.
+/// Request counts and latencies, excluding the warm-up.
 #[derive(Clone, Debug)]
 pub(super) struct Record {
-    /// Of answered requests, in microseconds.
+    /// The latency of requests that got a response, in microseconds.
     pub(super) latency: Histogram<u64>,
     pub(super) statuses: BTreeMap<u16, u64>,
     pub(super) failures: BTreeMap<Cause, u64>,
@@ -41,12 +40,12 @@ pub(super) struct Record {
     pub(super) greatest_lag: Duration,
     /// Requests of the warm-up, which are counted nowhere else.
     pub(super) warmup: u64,
-    /// Never sent: no connection was free in time.
+    /// Requests never sent because no connection was free in time.
     pub(super) unsent: u64,
-    /// Sent, and cut off by an interrupt.
+    /// Requests cancelled in flight by an interrupt.
     pub(super) unfinished: u64,
     pub(super) connects: u64,
-    /// When the last answer or failure came.
+    /// When the last request completed or failed.
     pub(super) last: Option<Instant>,
 }
 
@@ -72,8 +71,7 @@ impl Record {
         }
     }
 
-    /// Counts a request. Its latency is counted from `due`, none in a closed loop: then from when it
-    /// was sent.
+    /// Counts a request. Latency is measured from `due`, or from the send time in a closed loop, where `due` is `None`.
     pub(super) fn count(&mut self, asked: &Asked, due: Option<Instant>) {
         self.last = self.last.max(Some(asked.ended));
         if let (Some(due), Some(sent)) = (due, asked.sent) {
@@ -109,7 +107,7 @@ impl Record {
         }
     }
 
-    /// Adds what another has counted.
+    /// Merges another record.
     pub(super) fn add(&mut self, other: &Self) {
         self.latency
             .add(&other.latency)
@@ -136,17 +134,17 @@ impl Record {
         self.last = self.last.max(other.last);
     }
 
-    /// Requests that were answered, whatever the status.
+    /// Requests that got a response with any status.
     pub(super) fn answered(&self) -> u64 {
         self.statuses.values().sum()
     }
 
-    /// Requests without an answer.
+    /// Requests that got no response.
     pub(super) fn failed(&self) -> u64 {
         self.failures.values().sum()
     }
 
-    /// Counts what no caller wants: requests without an answer, and answers that blame the server.
+    /// Requests that got no response or a 5xx status.
     pub(super) fn errors(&self) -> u64 {
         let of_servers = self.statuses.range(500..).map(|(_, count)| count);
         self.failed() + of_servers.sum::<u64>()

@@ -1,32 +1,32 @@
-//! How a reply came about, as its `Cache-Status` says. Pure.
+//! Classifies responses by their `Cache-Status` header. Pure.
 //!
-//! Reads what `frontend/request/marks` writes: `gcache; hit; ttl=59`, `gcache; fwd=miss; ttl=59; stored;
-//! collapsed; detail=standby`. What it does not know it passes over.
+//! Parses the output of `frontend/request/marks`, such as `gcache; fwd=miss; ttl=59; stored; detail=standby`. Unknown
+//! parameters are ignored.
 
 use serde::Serialize;
 
-/// Replies by how they came about. The first five add up to all replies; the others say more of some.
+/// Response counts by cache status. The first five are disjoint and sum to the total; the others count attributes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct Replies {
-    /// From the cache, fresh.
+    /// Fresh hits.
     pub hit: u64,
-    /// From the cache, past its time, while it was refreshed.
+    /// Stale hits, served during a refresh.
     pub stale: u64,
-    /// Loaded: there was no entry.
+    /// Misses without a cached entry.
     pub miss: u64,
-    /// Loaded, or the load failed: the entry was too old.
+    /// Misses on an expired entry, whether or not the reload succeeded.
     pub expired: u64,
-    /// Without `Cache-Status`, as refusals are.
+    /// Responses without `Cache-Status`, such as rejections.
     pub untold: u64,
-    /// Kept for the next caller.
+    /// Responses whose value was stored in the cache.
     pub stored: u64,
-    /// Shared a load that another caller had begun.
+    /// Requests coalesced with a load in flight.
     pub collapsed: u64,
-    /// Answered by the owner's standby.
+    /// Responses from the standby.
     pub standby: u64,
-    /// Answered by a third node.
+    /// Responses from the last-resort node.
     pub last_resort: u64,
-    /// An older value, because the origin failed.
+    /// Stale values served because the origin failed.
     pub stale_if_error: u64,
 }
 
@@ -61,7 +61,7 @@ impl Replies {
         is_replica_read
     }
 
-    /// Adds what another has counted.
+    /// Adds the counts of `other`.
     pub(super) fn add(&mut self, other: &Self) {
         self.hit += other.hit;
         self.stale += other.stale;
@@ -82,7 +82,7 @@ impl Replies {
         (replies > 0).then(|| from_cache as f64 / replies as f64)
     }
 
-    /// Returns what was counted, with the words of the report.
+    /// Returns the counts with their labels in the report.
     pub(super) fn named(&self) -> [(&'static str, u64); 10] {
         [
             ("hit", self.hit),

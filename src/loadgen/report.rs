@@ -1,4 +1,4 @@
-//! What a run came to: for programs as JSON, whose field names stand here; for people in `table`. Pure.
+//! The results of a run and their JSON format. `table` renders them as text. Pure.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -13,52 +13,52 @@ use super::replies::Replies;
 use super::verify::Verification;
 use super::workload::Workload;
 
-/// What a run came to. Its JSON has these names.
+/// The results of a run. The field names are also the JSON keys.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub struct Report {
-    /// What was asked for.
+    /// The run's parameters.
     pub plan: Planned,
-    /// From the end of the warm-up to the last answer, or to the end of the plan if that came later.
+    /// The time from the end of the warm-up to the last response or the end of the plan, whichever is later.
     pub measured_seconds: f64,
     /// Whether a signal ended the run early.
     pub interrupted: bool,
-    /// All that were due, the warm-up's aside: answered, failed, unsent and unfinished ones.
+    /// All requests after the warm-up: completed, failed, unsent and unfinished.
     pub requests: u64,
-    /// Requests with an answer, whatever its status.
+    /// Requests that got a response with any status.
     pub answered_requests: u64,
-    /// Requests without an answer.
+    /// Requests that got no response.
     pub failed_requests: u64,
-    /// Never sent: no connection was free until a second after the end.
+    /// Requests never sent because no connection became free within 1 s after the end.
     pub unsent_requests: u64,
-    /// Sent, and cut off by the signal.
+    /// Requests cancelled in flight by a signal.
     pub unfinished_requests: u64,
     /// Requests of the warm-up, which no other number includes.
     pub warmup_requests: u64,
-    /// Answers per second measured.
+    /// Responses per second of measured time.
     pub answered_per_second: f64,
-    /// Sent more than 1 ms after they were due; always 0 in a closed loop.
+    /// Requests sent more than 1 ms after they were due; always 0 in a closed loop.
     pub late_requests: u64,
-    /// The longest that one was sent after it was due.
+    /// The maximum delay between a request's scheduled and actual send time.
     pub greatest_lag_us: u64,
-    /// Connections opened, also those opened again.
+    /// Connection attempts, including reconnects.
     pub connects: u64,
-    /// Of all bodies.
+    /// The total size of the response bodies.
     pub body_bytes: u64,
-    /// What latencies count from: `intended_send`, or `send` in a closed loop.
+    /// The start of a latency measurement: `intended_send`, or `send` in a closed loop.
     pub latency_from: &'static str,
-    /// Of answered requests; none if there is none.
+    /// Response latency; `None` without responses.
     pub latency_us: Option<Latency>,
-    /// Answers by status.
+    /// Responses by status.
     pub statuses: BTreeMap<u16, u64>,
-    /// Requests without an answer by cause: `connect`, `timeout`, `closed`, `protocol`.
+    /// Requests without a response, by cause: `connect`, `timeout`, `closed`, `protocol`.
     pub failures: BTreeMap<&'static str, u64>,
-    /// Answers by how they came about.
+    /// Responses by cache status.
     pub replies: Replies,
-    /// Answers that did not wait for the origin, of all answers.
+    /// The fraction of responses that did not wait for the origin.
     pub hit_ratio: Option<f64>,
-    /// The comparison with the origin, if one was asked for.
+    /// The comparison with the origin, if requested.
     pub verification: Option<Verification>,
-    /// Why the timeline is not complete, if one was asked for and it is not.
+    /// The write error that left the timeline incomplete, if any.
     pub timeline_failure: Option<String>,
 }
 
@@ -79,7 +79,7 @@ pub(crate) struct Outcome {
     pub(crate) resp_errors: BTreeMap<Box<str>, u64>,
 }
 
-/// What was planned.
+/// The parameters of a run, as reported.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub struct Planned {
     /// Base URLs of the frontends.
@@ -88,49 +88,49 @@ pub struct Planned {
     pub group: String,
     /// The size of the key space.
     pub keys: u64,
-    /// How an index becomes a key.
+    /// The key template, in which `{}` stands for the index.
     pub key_format: String,
-    /// Which keys how often.
+    /// The distribution of key popularity.
     pub distribution: String,
-    /// Decides the sequence of keys.
+    /// The seed of the key sequence.
     pub seed: u64,
     /// `open` or `closed`.
     pub pacing: &'static str,
-    /// Of an open loop.
+    /// The request rate of an open loop.
     pub rate_per_second: Option<f64>,
-    /// Of an open loop: `even` or `poisson`.
+    /// The arrival process of an open loop: `even` or `poisson`.
     pub arrivals: Option<String>,
-    /// Of a closed loop; in an open loop the bound.
+    /// The connection count of a closed loop, or the limit of an open loop.
     pub connections: usize,
-    /// How long requests were to be recorded.
+    /// The planned duration of the measurement.
     pub duration_seconds: f64,
-    /// How long requests were to be sent before that.
+    /// The planned duration of the warm-up.
     pub warmup_seconds: f64,
-    /// How long one request may take.
+    /// The request timeout.
     pub timeout_seconds: f64,
 }
 
-/// Latencies of answered requests, in microseconds.
+/// Response latency statistics, in microseconds.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize)]
 pub struct Latency {
-    /// The shortest.
+    /// The minimum.
     pub min: u64,
-    /// Half of them are at most as long.
+    /// The median.
     pub p50: u64,
-    /// 90 % are at most as long.
+    /// The 90th percentile.
     pub p90: u64,
-    /// 99 % are at most as long.
+    /// The 99th percentile.
     pub p99: u64,
-    /// 99.9 % are at most as long.
+    /// The 99.9th percentile.
     pub p99_9: u64,
-    /// The longest.
+    /// The maximum.
     pub max: u64,
     /// The mean.
     pub mean: f64,
 }
 
 impl Report {
-    /// The report of a run that was `measured` for this long.
+    /// Builds the report of a run whose measurement lasted `measured`.
     pub(super) fn new(plan: &Plan, record: &Record, measured: Duration, interrupted: bool) -> Self {
         let (answered, failed) = (record.answered(), record.failed());
         let measured_seconds = measured.as_secs_f64();
@@ -167,8 +167,7 @@ impl Report {
         }
     }
 
-    /// Returns what makes the run a failure, if anything: nothing was answered, or what was answered is
-    /// wrong, or what was to be written was not.
+    /// Returns the reason if the run failed: no responses, a failed verification, or an incomplete timeline.
     #[must_use]
     pub fn failure(&self) -> Option<String> {
         if self.answered_requests + self.warmup_requests == 0 {
@@ -181,7 +180,7 @@ impl Report {
         })
     }
 
-    /// The report as JSON, with a line's end.
+    /// The report as JSON, with a trailing newline.
     #[must_use]
     pub fn json(&self) -> String {
         json(self)
@@ -227,7 +226,7 @@ impl Planned {
     }
 }
 
-/// Returns what a comparison with the origin found wrong.
+/// Describes a failed verification; `None` if it passed.
 fn wrong(found: &Verification) -> Option<String> {
     if found.is_clean() {
         return None;
@@ -247,7 +246,7 @@ fn wrong(found: &Verification) -> Option<String> {
     })
 }
 
-/// Requests without an answer by every cause there is.
+/// Requests without a response, by cause, including causes with a zero count.
 pub(super) fn failures(record: &Record) -> BTreeMap<&'static str, u64> {
     let count = |cause: &Cause| record.failures.get(cause).copied().unwrap_or(0);
     let causes = Cause::ALL.iter();
@@ -280,7 +279,7 @@ pub(super) mod tests {
     use super::super::verify::Difference;
     use super::*;
 
-    /// An open loop that had a bit of everything.
+    /// An open-loop report with errors, late requests and a failed verification.
     pub(in crate::loadgen) fn eventful() -> Report {
         let mut record = Record::new();
         for latency_us in 1..=1000 {

@@ -1,6 +1,6 @@
-//! What the tasks of one worker share: their work, and what they have counted of it.
+//! The parameters and statistics shared by the tasks of one worker.
 //!
-//! Made by `worker`; `closed` and `open` count in it.
+//! Created by `worker`, and updated by `closed`, `open` and `failover`.
 
 use std::cell::{Cell, RefCell};
 use std::sync::Arc;
@@ -23,23 +23,23 @@ use crate::shutdown::Shutdown;
 /// How long requests may still take after an interrupt.
 const INTERRUPT_GRACE: Duration = Duration::from_secs(1);
 
-/// What all workers of a run work on.
+/// The inputs of a worker.
 #[derive(Clone, Debug)]
 pub(super) struct Work {
     pub(super) plan: Arc<Plan>,
     pub(super) client: Client,
     pub(super) workload: Workload,
     pub(super) keys: Arc<Keys>,
-    /// One per target.
+    /// One route per target address.
     pub(super) routes: Arc<[Route]>,
     pub(super) ledger: Option<Arc<Ledger>>,
     pub(super) start: Instant,
     pub(super) shutdown: Shutdown,
     pub(super) snapshots: mpsc::Sender<Snapshot>,
-    /// Which worker this is, of how many.
+    /// This worker's index, in `0..workers`.
     pub(super) number: usize,
     pub(super) workers: usize,
-    /// Rung when a request of this worker is due; an open loop's only.
+    /// Notified when one of this worker's requests is due. Used only in an open loop.
     pub(super) bell: Arc<Notify>,
 }
 
@@ -50,15 +50,15 @@ impl Work {
     }
 }
 
-/// What a worker has counted since its last snapshot.
+/// A worker's statistics since its last snapshot.
 #[derive(Debug)]
 pub(super) struct Snapshot {
-    /// The seconds since the start, none for what came after the last whole one.
+    /// Seconds since the start; `None` for the final partial second.
     pub(super) second: Option<u64>,
     pub(super) record: Record,
 }
 
-/// What the tasks of one worker share.
+/// The state shared by the tasks of one worker.
 #[derive(Debug)]
 pub(super) struct Share {
     pub(super) work: Work,
@@ -75,18 +75,17 @@ impl Share {
         }
     }
 
-    /// Changes what was counted. `change` must not call back.
+    /// Updates the statistics. `change` must not reenter this method.
     pub(super) fn record(&self, change: impl FnOnce(&mut Record)) {
         change(&mut self.record.borrow_mut());
     }
 
-    /// A request has begun; [`Share::ended`] follows, unless it is cut off.
+    /// Counts a request as in flight until [`Share::ended`]. Cancelled requests stay counted.
     pub(super) fn began(&self) {
         self.in_flight.set(self.in_flight.get() + 1);
     }
 
-    /// Counts a request that began or was due `at`. In a closed loop
-    /// `is_paced` is false: nobody said when it was due.
+    /// Records a completed request. `at` is its scheduled time if `is_paced` (open loop), and otherwise its start.
     pub(super) fn ended(&self, asked: &Asked, request: &Request, at: Duration, is_paced: bool) {
         self.in_flight.set(self.in_flight.get() - 1);
         if let (Some(ledger), Ok(reply)) = (&self.work.ledger, &asked.result) {
@@ -114,7 +113,7 @@ impl Share {
         });
     }
 
-    /// Waits for the tasks that send requests; after an interrupt, not for long.
+    /// Waits for the request tasks. After an interrupt, aborts them once [`INTERRUPT_GRACE`] has elapsed.
     pub(super) async fn finish(&self, mut tasks: JoinSet<()>) {
         let interrupted = async {
             self.work.shutdown.begun().await;
@@ -128,10 +127,10 @@ impl Share {
         tasks.shutdown().await;
     }
 
-    /// Hands over what was counted since the last snapshot.
+    /// Sends the statistics to the collector and resets them.
     pub(super) async fn snapshot(&self, second: Option<u64>) {
         let record = self.record.replace(Record::new());
-        // The collector outlives the workers, unless the process is ending: then nobody asks.
+        // Sending fails only if the process is exiting, when the results are no longer needed.
         let _sent = self.work.snapshots.send(Snapshot { second, record }).await;
     }
 }

@@ -1,4 +1,4 @@
-//! The report for people. Pure.
+//! Renders a report as human-readable text. Pure.
 
 use std::fmt::{self, Display, Formatter};
 
@@ -192,7 +192,7 @@ fn latencies(f: &mut Formatter<'_>, latency: &Latency) -> fmt::Result {
     Ok(())
 }
 
-/// Lists what there is some of, with how many.
+/// Lists the nonzero counts with their names.
 fn counts<N: Display>(all: impl Iterator<Item = (N, impl std::borrow::Borrow<u64>)>) -> String {
     let some = all.filter(|(_, count)| *count.borrow() > 0);
     let words: Vec<_> = some
@@ -240,7 +240,7 @@ fn verification(f: &mut Formatter<'_>, found: &Verification) -> fmt::Result {
     }
 }
 
-/// Microseconds, as milliseconds once there are some.
+/// A duration in microseconds, displayed in µs, ms or s.
 pub(super) struct Micros(pub(super) u64);
 
 impl Display for Micros {

@@ -1,7 +1,7 @@
-//! The timeline of a run: what each second came to, written while the run goes on, a line of JSON each.
+//! The timeline of a run: per-second results, streamed as JSON Lines.
 //!
-//! To watch a cluster through a change takes more than a run's sums: windows of any length can be made of
-//! these lines, and the times say which of them saw the change. Called by `loadgen::run`.
+//! The lines can be merged into windows of any length, and their timestamps correlate them with cluster changes. Called
+//! by `loadgen::run`.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -19,43 +19,43 @@ use super::replies::Replies;
 use super::report::{Latency, failures};
 use super::worker::SNAPSHOT_INTERVAL;
 
-/// A line of the timeline. Its JSON has these names. A request belongs to the second in which it ended.
+/// A line of the timeline, covering the requests that ended in one second. The field names are also the JSON keys.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub struct Second {
-    /// Which second since the start, from 1; none for what came after the last whole one.
+    /// The second's number, from 1; `None` for the final partial second.
     pub second: Option<u64>,
-    /// When it ended, in milliseconds of Unix time; of the last line, when it was written.
+    /// The end of the second, in milliseconds of Unix time. On the last line, the time of writing.
     pub ended_unix_ms: u64,
-    /// Requests that ended, the warm-up's aside: answered, failed, unsent and unfinished ones.
+    /// All requests except the warm-up: completed, failed, unsent and unfinished.
     pub requests: u64,
-    /// Requests with an answer, whatever its status.
+    /// Requests that got a response with any status.
     pub answered_requests: u64,
-    /// Requests without an answer.
+    /// Requests that got no response.
     pub failed_requests: u64,
-    /// Never sent; on the last line only.
+    /// Requests that were never sent; on the last line only.
     pub unsent_requests: u64,
-    /// Sent, and cut off by a signal; on the last line only.
+    /// Requests cancelled in flight by a signal; on the last line only.
     pub unfinished_requests: u64,
     /// Requests of the warm-up, which no other number includes.
     pub warmup_requests: u64,
-    /// Sent more than 1 ms after they were due.
+    /// Requests sent more than 1 ms after they were due.
     pub late_requests: u64,
-    /// Answers by status.
+    /// Responses by status.
     pub statuses: BTreeMap<u16, u64>,
-    /// Requests without an answer by cause, as in the report.
+    /// Requests without a response, by cause, as in the report.
     pub failures: BTreeMap<&'static str, u64>,
-    /// Answers by how they came about.
+    /// Responses by cache status.
     pub replies: Replies,
-    /// Answers that did not wait for the origin, of all answers.
+    /// The fraction of responses that did not wait for the origin.
     pub hit_ratio: Option<f64>,
-    /// Of answered requests; none if there is none.
+    /// Response latency; `None` without responses.
     pub latency_us: Option<Latency>,
-    /// All latencies, so that percentiles of longer windows can be had: pairs of microseconds and how many
-    /// answers took so long, to a thousandth. Ascending.
+    /// The latency histogram, for computing percentiles over longer windows: ascending pairs of microseconds (to three
+    /// significant digits) and counts.
     pub latency_counts: Vec<(u64, u64)>,
 }
 
-/// A line as it is written.
+/// The serialized form of a line.
 #[derive(Serialize)]
 struct Line {
     #[serde(flatten)]
@@ -69,7 +69,7 @@ struct Line {
     replica_reads: u64,
 }
 
-/// Where lines go as they come.
+/// Writes timeline lines to a file or to memory.
 #[derive(Debug)]
 pub struct Timeline {
     to: To,
@@ -79,7 +79,7 @@ pub struct Timeline {
     failure: Option<String>,
 }
 
-/// Lines of a timeline that no file has.
+/// An in-memory timeline.
 pub(super) type Lines = Arc<Mutex<String>>;
 
 #[derive(Debug)]
@@ -89,7 +89,7 @@ enum To {
 }
 
 impl Timeline {
-    /// One that is kept in `lines`: a line a second, of a kilobyte or so.
+    /// Creates a timeline that appends to `lines`, at about 1 kB per second.
     pub(super) fn kept(lines: &Lines) -> Self {
         Self {
             to: To::Memory(Arc::clone(lines)),
@@ -99,7 +99,7 @@ impl Timeline {
         }
     }
 
-    /// One in this file, which is emptied if it is there.
+    /// Creates or truncates a timeline file.
     ///
     /// # Errors
     /// The file cannot be created.
@@ -112,7 +112,7 @@ impl Timeline {
         })
     }
 
-    /// Notes when the first request is due, and which client sends it.
+    /// Sets the start time and the client type.
     pub(super) fn begin(&mut self, start_unix_ms: u64, client: Client) {
         self.start = UNIX_EPOCH + Duration::from_millis(start_unix_ms);
         self.client = client;
@@ -124,12 +124,12 @@ impl Timeline {
         self.write(Second::new(Some(second), ended, record), record);
     }
 
-    /// Writes what came after the last whole second.
+    /// Writes the final partial second.
     pub(super) fn end(&mut self, rest: &Record) {
         self.write(Second::new(None, now(), rest), rest);
     }
 
-    /// Says why it is not complete, if it is not.
+    /// Returns the write error that left the timeline incomplete, if any.
     pub(super) fn failure(self) -> Option<String> {
         self.failure
     }
@@ -150,7 +150,7 @@ impl Timeline {
             To::File(file, path) => (file, path),
             To::Memory(lines) => return lines.lock().push_str(&(line + "\n")),
         };
-        // In one piece, so that a reader of the file finds no half of a line.
+        // Write the line in one call, so that a concurrent reader sees no partial line.
         if let Err(error) = file.write_all((line + "\n").as_bytes()) {
             let reason = format!("failed to write {}: {error}", path.display());
             self.failure = Some(reason);

@@ -1,4 +1,4 @@
-//! After a run: is what was served what the origin has?
+//! Verifies the responses of a finished run against the origin.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,63 +14,63 @@ use crate::cache::{LoadError, LoadErrorKind};
 use crate::origin::{Origin, Row, load_all};
 use crate::topology::model::group::Group;
 
-/// Keys of one call to the origin.
+/// The number of keys per origin call.
 const BATCH_KEYS: usize = 500;
 
-/// Calls at once: the database may be in use.
+/// The number of concurrent origin calls, kept low because the database may be in production use.
 const CALLS: usize = 4;
 
 /// How long one call may take.
 const CALL_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// After so many calls that failed the origin is not asked again: each may have taken its time.
+/// Verification stops after this many failed calls, because each can take the full timeout.
 const MAX_FAILED_CALLS: usize = 8;
 
-/// Differences that are shown one by one.
+/// The maximum number of differences listed in the report.
 const SHOWN: usize = 10;
 
-/// The longest part of a key that is shown.
+/// The length to which reported keys are truncated.
 const SHOWN_KEY_CHARACTERS: usize = 64;
 
-/// Where the truth is.
+/// The source of truth for verification.
 #[derive(Clone, Debug)]
 pub struct Truth {
     /// The origin of the group.
     pub origin: Arc<dyn Origin>,
-    /// The group that the run asks for.
+    /// The group that the run reads.
     pub group: Group,
 }
 
-/// What the comparison came to.
+/// The result of comparing responses with the origin.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct Verification {
     /// Keys whose last reply was compared with the origin's row.
     pub keys_compared: u64,
-    /// Keys whose reply was something else.
+    /// Keys whose last reply differed from the origin's row.
     pub keys_different: u64,
-    /// Keys that were answered in different ways during the run; no difference by itself.
+    /// Keys whose responses changed during the run. This alone is not a failure.
     pub keys_changed: u64,
-    /// Keys for which the origin gave no answer.
+    /// Keys that could not be loaded from the origin.
     pub keys_failed: u64,
-    /// The first of the differences.
+    /// The first few differences.
     pub differences: Vec<Difference>,
-    /// Why the first of the failed keys failed.
+    /// The first load error.
     pub failure: Option<String>,
 }
 
-/// A key that was answered with something else than the origin has.
+/// A key whose response differed from the origin's value.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Difference {
-    /// The key, shortened.
+    /// The key, truncated.
     pub key: String,
-    /// The length of the last body; none if there was none.
+    /// The length of the last response body; `None` if the key was reported as missing.
     pub served_bytes: Option<u64>,
     /// The length of the value; none if the origin has no such key.
     pub origin_bytes: Option<u64>,
 }
 
 impl Verification {
-    /// Whether something was compared, all of it, and all was the same.
+    /// Whether at least one key was compared, and no key differed or failed to load.
     #[must_use]
     pub fn is_clean(&self) -> bool {
         self.keys_compared > 0 && self.keys_different == 0 && self.keys_failed == 0
@@ -105,7 +105,7 @@ impl Verification {
     }
 }
 
-/// Loads every key that was seen, and compares. Fewer requests than keys cost only what was seen.
+/// Loads each key recorded in `ledger` from the origin and compares it. Keys that were never read are skipped.
 pub(super) async fn verify(truth: &Truth, ledger: &Ledger, keys: &Keys) -> Verification {
     let mut found = Verification {
         keys_changed: ledger.changed(),

@@ -1,6 +1,6 @@
-//! A worker: a thread of its own with a share of the connections, so that nothing it counts is shared.
+//! A worker thread with its own runtime, connections and statistics.
 //!
-//! Called by `loadgen::run`, which collects what workers have counted once a second.
+//! Started by `loadgen::run`, which collects the statistics once per second.
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -13,13 +13,13 @@ use super::plan::Pacing;
 use super::share::{Share, Work};
 use super::{closed, failover, open};
 
-/// Between two snapshots of what a worker has counted.
+/// The interval between snapshots of a worker's statistics.
 pub(super) const SNAPSHOT_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Carries out a worker's share. Blocks until it is done; needs a thread of its own.
+/// Runs a worker's share of the load. Blocks until it ends, so it needs a dedicated thread.
 ///
 /// # Errors
-/// If the thread can have no runtime.
+/// The runtime cannot be created.
 pub(super) fn run(work: Work) -> std::io::Result<()> {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()

@@ -85,7 +85,7 @@ impl Workload {
     /// Checks the workload against the rest of the run.
     ///
     /// # Errors
-    /// One line per mistake.
+    /// Returns one line per invalid option.
     pub(crate) fn check(&self, plan: &Plan, client: Client) -> Result<(), String> {
         let mut mistakes = Vec::new();
         let is_resp = plan.targets.iter().all(Target::is_resp);

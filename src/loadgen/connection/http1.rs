@@ -18,7 +18,7 @@ use crate::loadgen::keys::Paths;
 use crate::loadgen::workload::Request;
 use crate::security::Stream;
 
-/// The largest head of an answer.
+/// The maximum size of a response head.
 const MAX_HEAD_BYTES: usize = 64 << 10;
 
 type Ask = http::Request<Empty<Bytes>>;
@@ -111,7 +111,7 @@ impl Transport {
                     }
                     return Ok((sent, reply));
                 }
-                // The server had closed it while it was idle: nothing was sent, so this is no retry.
+                // The server closed the idle connection. Nothing was sent, so this is not a retry.
                 Err(NoReply::Unsent(back)) if !is_fresh => {
                     self.link = None;
                     request = *back;
@@ -123,16 +123,16 @@ impl Transport {
     }
 }
 
-/// An open connection. The task that asks drives it, so that no request wakes another task.
+/// An open connection. The requesting task polls it, so a request never wakes another task.
 #[derive(Debug)]
 struct Link {
     sender: SendRequest<Empty<Bytes>>,
-    /// None once it has ended.
+    /// `None` once the connection has closed.
     connection: Option<http1::Connection<TokioIo<Stream>, Empty<Bytes>>>,
 }
 
 enum NoReply {
-    /// Not a byte of it was sent.
+    /// No part of the request was sent.
     Unsent(Box<Ask>),
     Failed(Cause),
 }
@@ -171,8 +171,8 @@ impl Link {
         };
         match select(pin!(exchange), connection).await {
             Either::Left((reply, _)) => reply,
-            // It gave the exchange all it had before it ended. What was closed while it was idle keeps a request that it
-            // has not sent until it is dropped.
+            // The connection has delivered all received data. If it was closed while idle, it returns the unsent
+            // request only when it is dropped.
             Either::Right((_, exchange)) => {
                 self.connection = None;
                 exchange.await
@@ -225,7 +225,7 @@ mod tests {
     use crate::loadgen::plan::tests::options;
     use crate::security::Visitor;
 
-    /// Answers one request per connection, then closes it, then takes the next.
+    /// Serves one request per connection and then closes it.
     async fn one_request_each(listener: TcpListener, reply: &'static [u8]) {
         loop {
             let mut stream = BufReader::new(listener.accept().await.unwrap().0);
@@ -267,7 +267,7 @@ mod tests {
             let seen = (reply.status, reply.body_bytes, reply.body_hash);
             assert_eq!(seen, (200, 3, xxhash_rust::xxh3::xxh3_64(b"630")));
             assert_eq!(connection.connects, connects);
-            // When the server has answered this, it has closed the other one, and that was seen here.
+            // The server is sequential, so after this round trip the first connection's close has arrived.
             let mut other = TcpStream::connect(connection.route.address).await.unwrap();
             other.write_all(b"\r\n").await.unwrap();
             other.read_to_end(&mut Vec::new()).await.unwrap();

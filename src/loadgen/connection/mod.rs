@@ -1,6 +1,6 @@
-//! One HTTP/1.1 or RESP connection to a frontend, opened when it is first used and again when it broke.
+//! An HTTP/1.1 or RESP connection to a frontend, opened on first use and reopened after a failure.
 //!
-//! A request that was sent is never sent again: it is answered, or it failed for a [`Cause`].
+//! A sent request is never retried here: it gets a response or fails with a [`Cause`].
 
 mod http1;
 pub(super) mod resp;
@@ -17,24 +17,23 @@ use super::ledger::Seen;
 use super::workload::Request;
 use crate::security::{Stream, Visitor};
 
-/// Why a request has no answer.
+/// The reason that a request got no response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(super) enum Cause {
-    /// There was no connection: refused, or not within the timeout.
+    /// The connection attempt failed or timed out.
     Connect,
-    /// It was sent, and the answer was not complete within the timeout.
+    /// The request was sent, but the response was not complete within the timeout.
     Timeout,
-    /// The connection broke before the answer was complete.
+    /// The connection closed before the response was complete.
     Closed,
     /// The response was not valid in the route's protocol.
     Protocol,
 }
 
 impl Cause {
-    /// Every cause.
     pub(super) const ALL: [Self; 4] = [Self::Connect, Self::Timeout, Self::Closed, Self::Protocol];
 
-    /// Its name in reports.
+    /// The name used in reports.
     pub(super) fn name(self) -> &'static str {
         match self {
             Self::Connect => "connect",
@@ -45,7 +44,7 @@ impl Cause {
     }
 }
 
-/// What is kept of an answer.
+/// The recorded parts of a response.
 #[derive(Debug, Default, PartialEq)]
 pub(super) struct Reply {
     /// For RESP, the equivalent HTTP status.
@@ -62,10 +61,10 @@ pub(super) struct Reply {
     pub(super) error: Option<Box<str>>,
 }
 
-/// What became of a request, and when.
+/// The result and timing of one request attempt.
 #[derive(Debug)]
 pub(super) struct Asked {
-    /// None if there was no connection to send it on.
+    /// `None` if no connection was available.
     pub(super) sent: Option<Instant>,
     pub(super) ended: Instant,
     pub(super) result: Result<Reply, Cause>,
@@ -76,7 +75,7 @@ pub(super) enum Protocol {
     Http {
         /// The value of `Host`.
         host: HeaderValue,
-        /// What paths begin with.
+        /// The prefix of every request path.
         path_start: String,
     },
     Resp {
@@ -84,13 +83,13 @@ pub(super) enum Protocol {
     },
 }
 
-/// Where a connection goes and how it behaves.
+/// A connection's destination and settings.
 #[derive(Clone, Debug)]
 pub(super) struct Route {
     pub(super) address: SocketAddr,
-    /// Whose token it has.
+    /// The client's token and TLS configuration.
     pub(super) visitor: Visitor,
-    /// Whom the frontend must prove to be, if it speaks TLS.
+    /// The name to verify in the frontend's certificate; `None` without TLS.
     pub(super) tls_name: Option<String>,
     pub(super) protocol: Protocol,
     pub(super) timeout: Duration,
@@ -118,7 +117,7 @@ impl Route {
 pub(super) struct Connection {
     route: Route,
     transport: Transport,
-    /// How often it was opened.
+    /// The number of connection attempts.
     pub(super) connects: u64,
 }
 
@@ -133,12 +132,12 @@ struct Exchange<'a> {
     route: &'a Route,
     keys: &'a Keys,
     connects: &'a mut u64,
-    /// When the unanswered requests were sent.
+    /// When the outstanding requests were sent.
     sent: Option<Instant>,
 }
 
 impl Asked {
-    /// Whether it got no response or a 5xx status.
+    /// Whether the attempt got no response or a 5xx status.
     pub(super) fn is_failure(&self) -> bool {
         !matches!(&self.result, Ok(reply) if reply.status < 500)
     }
@@ -154,7 +153,7 @@ impl Asked {
 }
 
 impl Connection {
-    /// One that is not open yet.
+    /// Creates an unopened connection.
     pub(super) fn new(route: Route) -> Self {
         let transport = match route.protocol.clone() {
             Protocol::Http { host, path_start } => {
@@ -169,7 +168,7 @@ impl Connection {
         }
     }
 
-    /// Opens it before the first request. True if that went well.
+    /// Connects ahead of the first request. Returns `true` on success.
     pub(super) async fn open(&mut self) -> bool {
         self.connects += 1;
         let open = async {
@@ -188,7 +187,7 @@ impl Connection {
 
     /// Sends one request.
     ///
-    /// Not cancel-safe: dropped midway, the connection is of no more use.
+    /// Not cancel-safe: the connection is unusable after cancellation.
     pub(super) async fn send(&mut self, keys: &Keys, request: &Request) -> Asked {
         let mut result = None;
         let requests = std::slice::from_ref(request);
@@ -198,7 +197,7 @@ impl Connection {
     }
 
     /// Sends the requests, over RESP all at once, and passes each result to `on_result`, in order. They share one
-    /// timeout, and a failure of the connection fails all that are unanswered. Not cancel-safe.
+    /// timeout, and a connection failure fails all outstanding requests. Not cancel-safe.
     pub(super) async fn pipeline(
         &mut self,
         keys: &Keys,

@@ -1,4 +1,4 @@
-//! Carries out the failover policy over a pool of connections per address.
+//! Executes the failover policy over a pool of connections per address.
 
 use std::cell::RefCell;
 use std::future::poll_fn;
@@ -26,7 +26,7 @@ pub(super) struct FailoverClient {
     max_idle_per_address: usize,
 }
 
-/// The final result of a request, and what it took.
+/// The final result of a request, and its failover counts.
 pub(super) struct Completion {
     pub(super) asked: Asked,
     /// Whether the result is that of the first attempt.

@@ -5,7 +5,7 @@
 use std::cmp::Reverse;
 use std::time::Duration;
 
-/// How long the latest attempt may stay unanswered before the next one starts.
+/// How long the latest attempt may be pending before the next one starts.
 const HEDGE_DELAY: Duration = Duration::from_millis(250);
 
 /// The pause before a retry grows by this much with each attempt. The first retry is immediate.
@@ -29,7 +29,7 @@ const RETRY_RESERVE_TOKENS: u32 = 50;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Reason {
     First,
-    /// The previous attempt is still unanswered.
+    /// The previous attempt is still pending.
     Hedge,
     /// The previous attempt failed.
     Retry,
@@ -46,7 +46,7 @@ pub(super) struct Start {
     pub(super) is_probe: bool,
 }
 
-/// What a request does next.
+/// The next action for a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Step {
     Start(Start),
@@ -65,7 +65,7 @@ struct Attempt {
     is_open: bool,
 }
 
-/// The attempts of one request. None is cancelled before the request ends, because any of them may answer first.
+/// The attempts of one request. None is cancelled before the request ends, because any of them may complete first.
 #[derive(Debug)]
 pub(super) struct Request {
     attempts: Vec<Attempt>,
@@ -184,8 +184,8 @@ impl Policy {
         }
     }
 
-    /// Avoids the address of a failed or slow attempt, unless it has answered another request meanwhile: then the
-    /// fault lies behind the balancer.
+    /// Avoids the address of a failed or slow attempt, unless it has served another request meanwhile: then the fault
+    /// lies behind the balancer.
     fn suspect(&mut self, attempt: Attempt, now: Duration) {
         let health = &mut self.addresses[attempt.address];
         if health.last_success <= Some(attempt.started) {
@@ -217,8 +217,8 @@ impl Policy {
         Step::Start(start)
     }
 
-    /// Prefers addresses that are not avoided, then those that the request has tried least. Healthy addresses take
-    /// turns; among avoided ones, the one that answered last wins.
+    /// Prefers addresses that are not avoided, then those that the request has tried least. Healthy addresses are used
+    /// round-robin; among avoided ones, the one with the latest success wins.
     fn choose(&self, request: &Request, now: Duration) -> usize {
         let rank = |address: &usize| {
             let health = &self.addresses[*address];

@@ -1,8 +1,8 @@
-//! What may be asked of a run, and what is said of what may not.
+//! Tests of option validation and its error messages.
 
 use super::*;
 
-/// Ten seconds of an open loop, as the defaults have it.
+/// The options of a default open-loop run of 10 s.
 pub(in crate::loadgen) fn options() -> Options {
     Options {
         urls: vec!["http://127.0.0.1:9999".into()],

@@ -167,7 +167,7 @@ fn length(text: &[u8]) -> Result<usize, Malformed> {
 
 /// Returns the prefix and problem type of an error, such as `TRYAGAIN deadline`, as printable ASCII.
 fn error_name(text: &[u8]) -> Box<str> {
-    // What follows a colon or a quote is a detail, which may contain keys.
+    // Omit the detail after a colon or quote, which may contain keys.
     let name = text.iter().take_while(|it| !matches!(it, b':' | b'\''));
     let printable = name.filter(|it| it.is_ascii_graphic() || **it == b' ');
     let name: String = printable

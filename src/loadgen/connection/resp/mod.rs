@@ -18,7 +18,7 @@ use crate::loadgen::keys::Keys;
 use crate::loadgen::workload::Request;
 use crate::security::Stream;
 
-/// The least free space in the input buffer before a read.
+/// The minimum free space in the input buffer before a read.
 const READ_BYTES: usize = 4 << 10;
 
 /// A connection that is opened on demand.

@@ -85,7 +85,7 @@ struct Worst {
     value: f64,
 }
 
-/// What [`RunMeasure`]s are computed from. A worst window is `None` if the run has too few requests for a window.
+/// The inputs of the [`RunMeasure`]s. A worst window is `None` if the run has too few requests for a window.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Disruption {
     changes: Vec<Change>,
@@ -199,7 +199,7 @@ impl Disruption {
                 (ratio, format!("at {:.0} s: {detail}", worst.at))
             }
         };
-        // NaN is within every bound.
+        // NaN would pass every threshold check.
         (self.since.requests > 0 && !found.0.is_nan()).then_some(found)
     }
 

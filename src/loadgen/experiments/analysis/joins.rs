@@ -1,11 +1,11 @@
-//! How nodes came into the ring, told in steps from looks at the cluster. Pure.
+//! Derives the timeline of each node join from cluster samples. Pure.
 
 use std::collections::BTreeSet;
 
 use super::record::Join;
 use super::sight::{Look, Node};
 
-/// Tells of all nodes that were not there at `began` and came by `ended`, both in milliseconds of Unix time.
+/// Returns the timelines of the nodes that joined between `began` and `ended`, in milliseconds of Unix time.
 pub(super) fn joins(looks: &[Look], began: f64, ended: f64) -> Vec<Join> {
     let before = looks.iter().rev().find(|look| look.unix_ms < began);
     let names = |look: &Look| -> BTreeSet<String> {
@@ -47,7 +47,7 @@ fn join(name: &str, looks: &[&Look], began: f64) -> Join {
     let started = looks.iter().find_map(|look| of(look)?.figures);
     Join {
         node: name.to_owned(),
-        // The kernel tells the time of its own start in whole seconds.
+        // The boot time has a resolution of one second, so the offset can be negative.
         started: started.map(|figures| seconds(figures.started * 1e3).max(0.0)),
         member: when(&|_, _| true),
         in_ring: when(&|_, node| node.is_up),

@@ -121,7 +121,7 @@ fn threshold(hypothesis: &HypothesisSpec) -> String {
     }
 }
 
-/// Names the worst case, and says what the verdict does not cover.
+/// Describes the worst case and the cases that the verdict does not cover.
 fn explain(
     metric: Metric,
     worst: Option<&(f64, String)>,

@@ -81,7 +81,7 @@ pub(crate) fn detection_floor(fault: ZoneFault) -> (f64, f64) {
     let longest = ALB_INTERVAL_SECONDS * ALB_FAILED_CHECKS;
     let shortest = longest - ALB_INTERVAL_SECONDS;
     match fault {
-        // The frontend answers that it is unready.
+        // The frontend fails the readiness check immediately.
         ZoneFault::Cut | ZoneFault::Mute => (shortest, longest),
         // The check is refused or times out.
         ZoneFault::Lose => (shortest, longest + ALB_TIMEOUT_SECONDS),

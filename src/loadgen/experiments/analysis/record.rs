@@ -1,4 +1,4 @@
-//! What came of an experiment: what is kept as JSON, and what pages are made of. Pure.
+//! Experiment results, which are stored as JSON and rendered as reports. Pure.
 
 use std::collections::BTreeMap;
 
@@ -7,78 +7,78 @@ use serde::{Deserialize, Serialize};
 use super::windows::Sums;
 use crate::loadgen::experiments::scenario::{Keys, Whose};
 
-/// All of an experiment. Its JSON has these names.
+/// The results of an experiment. The field names are also the JSON keys.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Record {
-    /// Which one it was.
+    /// The experiment's name.
     pub experiment: String,
-    /// What it was to find out.
+    /// The question that the experiment investigates.
     pub question: String,
-    /// When it began (RFC 3339).
+    /// The start time (RFC 3339).
     pub began: String,
-    /// How long it took.
+    /// The total duration.
     pub seconds: f64,
     /// The exact command.
     pub command: String,
-    /// What it ran on, by what it is called.
+    /// The test environment, as names and values.
     pub environment: Vec<(String, String)>,
-    /// Whether somebody ended it early.
+    /// Whether the run was interrupted.
     pub is_interrupted: bool,
-    /// What was left out, and why.
+    /// The skipped parts, each with the reason.
     pub skipped: Vec<String>,
-    /// What became of each claim.
+    /// The verdict on each hypothesis.
     pub verdicts: Vec<Verdict>,
-    /// Many callers at once, one wave after the other.
+    /// The results of each wave of concurrent callers, in order.
     pub waves: Vec<Wave>,
-    /// What was there when all waves were over.
+    /// The cluster's state after the last wave.
     pub afterwards: Option<Afterwards>,
-    /// What happened under load, one after the other.
+    /// The results of each phase under load, in order.
     pub steps: Vec<Step>,
-    /// Second by second.
+    /// Per-second measurements.
     pub series: Series,
-    /// What the cluster could serve, and at what price, with one size after the other.
+    /// Throughput and cost for each cluster size.
     pub stages: Vec<Stage>,
-    /// How partitions are shared out among so many members, without any cluster.
+    /// Partition placement by member count, computed without a cluster.
     pub rings: Vec<Ring>,
 }
 
-/// What became of a claim.
+/// The result of testing a hypothesis.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Verdict {
-    /// What is claimed.
+    /// The text of the hypothesis.
     pub hypothesis: String,
-    /// Whose claim it is.
+    /// Whether the hypothesis is a requirement or a stretch target.
     pub of: Whose,
-    /// What was measured; none if it could not be. Of several runs, the one in the middle.
+    /// The measured value, or the median of several runs; `None` if unmeasured or infinite.
     pub value: Option<f64>,
-    /// The least and the most of several runs.
+    /// The minimum and maximum of several runs.
     #[serde(default)]
     pub interval: Option<(f64, f64)>,
-    /// The bound: at most, or at least.
+    /// The upper or lower limit, such as `≤ 1`.
     pub threshold: String,
     /// `held`, `refuted` or `not measured`.
     pub verdict: Ruling,
-    /// Where the value was found, or why there is none.
+    /// The worst case, or the reason that there is no value.
     pub detail: String,
 }
 
-/// Whether a claim has stood the test.
+/// Whether a hypothesis held.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Ruling {
-    /// What was measured is within the bound.
+    /// The measured value meets the threshold.
     #[serde(rename = "held")]
     Held,
-    /// It is not.
+    /// The measured value violates the threshold.
     #[serde(rename = "refuted")]
     Refuted,
-    /// Nothing was measured.
+    /// A required measurement is missing.
     #[serde(rename = "not measured")]
     NotMeasured,
 }
 
 impl Ruling {
-    /// In words, as in the JSON.
+    /// The name used in reports and JSON.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
@@ -89,107 +89,107 @@ impl Ruling {
     }
 }
 
-/// What became of a wave, or of several of a kind.
+/// The results of a wave, over all its rounds.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Wave {
-    /// In words.
+    /// The wave's description.
     pub what: String,
-    /// How many asked at once.
+    /// The number of concurrent callers.
     pub callers: usize,
-    /// What was done to the cluster while they waited; empty if nothing.
+    /// The fault injected while the callers waited; empty if none.
     pub action: String,
-    /// For how many keys.
+    /// The number of distinct keys per round.
     pub keys: u64,
-    /// What the cache had of these.
+    /// The cache state of the keys before the wave.
     pub state: Keys,
-    /// How often it was done.
+    /// The number of rounds.
     pub times: u64,
-    /// Whether the origin was to answer.
+    /// Whether the origin query was expected to succeed.
     pub is_answered: bool,
-    /// Callers with a value, or with the answer that there is none.
+    /// Callers that received a value or a not-found response.
     pub served: u64,
-    /// Callers whom a bound has turned away.
+    /// Callers rejected by load shedding.
     pub refused: u64,
-    /// Callers with another error, or no answer.
+    /// Callers that received another error or no response.
     pub failed: u64,
-    /// Keys asked of the origin, by nodes that were there before and afterwards.
+    /// Keys loaded from the origin by nodes that ran throughout the wave.
     pub loaded_keys: f64,
-    /// How long a load took, on average.
+    /// The mean duration of a load.
     pub load_ms: f64,
-    /// Half of the callers waited no longer.
+    /// The median latency.
     pub p50_ms: f64,
-    /// 99 % waited no longer.
+    /// The 99th percentile latency.
     pub p99_ms: f64,
-    /// The same, when the same callers asked once more and all of it was there.
+    /// The 99th percentile latency when the wave is repeated with all keys cached.
     pub warm_p99_ms: f64,
-    /// Connections to the origin, of all nodes.
+    /// Open origin connections, summed over all nodes.
     pub connections: f64,
-    /// How many they may have.
+    /// The sum of the nodes' connection limits.
     pub max_connections: f64,
-    /// The longest that a statement waited for its connection, to the bound of a bucket.
+    /// The longest wait for a connection, rounded up to a histogram bucket boundary.
     pub connection_wait_ms: f64,
 }
 
-/// What was there when all waves were over.
+/// The cluster's state after the last wave.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Afterwards {
-    /// Callers that had asked in all.
+    /// The total number of callers.
     pub callers: u64,
-    /// Loads and callers that still waited.
+    /// Loads still in flight, plus their waiting callers.
     pub unfinished: f64,
-    /// How much more memory all nodes had than after the first wave, in per cent.
+    /// The growth of the nodes' total memory since the first wave, in percent.
     pub memory_growth_percent: f64,
     /// Why the memory growth was not measured; none if it was.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) memory_unmeasured: Option<String>,
 }
 
-/// Something that was done under load.
+/// The results of one phase under load.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Step {
-    /// In words.
+    /// The phase's description.
     pub what: String,
-    /// What a driver did; empty if nothing.
+    /// The driver's action; empty if none.
     pub action: String,
-    /// Whether nobody had asked for the keys before: hits say little.
+    /// Whether the cache started cold, which makes the hit ratio unrepresentative.
     pub is_cold: bool,
-    /// When, in seconds since the load began.
+    /// The start time, in seconds since the load started.
     pub at: f64,
-    /// Members in the ring, before and afterwards.
+    /// The number of members that were up before and after the phase.
     pub members: (usize, usize),
-    /// Seconds until every partition had an owner that lives, each its share, and nothing moved.
+    /// Seconds until every partition had a live owner, ownership was balanced and no partition was moving.
     pub settled_seconds: Option<f64>,
-    /// Whether others were to take the place of what was lost.
+    /// Whether lost nodes were expected to be replaced.
     pub is_replaced: bool,
-    /// Seconds until there were as many members as wanted.
+    /// Seconds until the cluster had the desired number of members.
     pub whole_seconds: Option<f64>,
-    /// The longest time in which nobody led.
+    /// The longest period without a Raft leader.
     pub without_leader_seconds: f64,
-    /// Terms in which more than one said that it leads.
+    /// The number of Raft terms in which several nodes reported being the leader.
     pub double_terms: usize,
-    /// Before it was done.
+    /// The baseline before the action.
     pub before: Sums,
     /// The measuring window: from the action until the cluster is stable, plus the phase's `seconds` (at least 13).
     pub since: Sums,
-    /// At the end of it.
+    /// The final seconds of the phase.
     pub after: Sums,
-    /// The least hit ratio of any window.
+    /// The lowest hit ratio of any window.
     pub worst_hit_ratio: f64,
-    /// The failed requests since then by status, or by why there was no answer.
+    /// The failed requests of `since`, by status or transport error.
     pub errors: BTreeMap<String, u64>,
-    /// From the first failed request to the last.
+    /// The time from the first failed request to the last.
     pub failed_seconds: f64,
-    /// How far the worst member was off its share of partitions in the end, in per cent.
+    /// The largest deviation of a member from its share of partitions at the end, in percent.
     pub partitions_off_percent: Option<f64>,
-    /// The same of a million keys.
+    /// The corresponding deviation for a sample of a million keys.
     pub keys_off_percent: Option<f64>,
-    /// What a look-up cost the nodes at the end of it, in microseconds of a processor, beyond what they use at rest.
+    /// Node CPU time per lookup at the end of the phase, in microseconds, excluding idle usage.
     pub cpu_us: Option<f64>,
-    /// What those who were cut off did when they were asked for a change.
+    /// The result of proposing a change to the minority side of a network partition.
     pub minority: Option<Minority>,
-    /// Nodes that came, and when.
+    /// The timelines of the nodes that joined.
     pub joins: Vec<Join>,
     /// The load's client: `no-retries` or `failover`.
     pub client: Option<String>,
@@ -207,127 +207,128 @@ pub struct Step {
     pub evictions: Option<f64>,
 }
 
-/// Members without the others, each of which was asked to commit a change.
+/// The result of proposing a change to each member of an isolated minority.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Minority {
-    /// How many were asked.
+    /// The number of members that were sent a proposal.
     pub asked: usize,
-    /// How many said that they had done it.
+    /// The number of members that reported a commit.
     pub committed: usize,
 }
 
-/// How a node came into the ring: seconds since something was done, to the next look; none: it has not come to that.
+/// The timeline of a node join. Each time is in seconds from the action to the first sample that shows the event, or
+/// `None` if the event did not occur.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Join {
-    /// Its name.
+    /// The node's name.
     pub node: String,
-    /// Its process began.
+    /// The process started.
     pub started: Option<f64>,
-    /// It had found the cluster, and a member's id: it followed the log as a learner.
+    /// The node had a member ID and was replicating the Raft log as a learner.
     pub member: Option<f64>,
-    /// It had caught up with the log, and was promoted: it was in the ring.
+    /// The node had caught up with the Raft log and was promoted to `up`.
     pub in_ring: Option<f64>,
-    /// It owned its first partition.
+    /// The node owned its first partition.
     pub first: Option<f64>,
-    /// It owned its share, and nothing moved.
+    /// The node owned its full share, and no partition was moving.
     pub share: Option<f64>,
-    /// All nodes had applied that.
+    /// All nodes had applied the resulting topology.
     pub known: Option<f64>,
 }
 
-/// A cluster of one size.
+/// The results for one cluster size.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Stage {
-    /// In words.
+    /// The stage's description.
     pub what: String,
-    /// Members in the ring.
+    /// The number of members that were up.
     pub members: usize,
-    /// Its processors, in some unit that all stages share.
+    /// The cluster's CPU capacity, in a unit common to all stages.
     pub power: f64,
-    /// What nodes did that were asked directly.
+    /// The throughput of the nodes when queried directly.
     pub direct: Option<Direct>,
-    /// What clients saw of each workload.
+    /// The client-side results of each workload.
     pub loads: Vec<Served>,
     /// Cores that a node may use per vCPU of its size, if the driver caps them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cores_per_vcpu: Option<f64>,
 }
 
-/// Nodes that were asked directly, as fast as they answered.
+/// The results of querying nodes directly at their maximum rate.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Direct {
-    /// Of all nodes.
+    /// The total throughput of all nodes.
     pub lookups_per_second: f64,
-    /// What one cost them, in microseconds of a processor, beyond what they use at rest.
+    /// CPU time per lookup, in microseconds, excluding idle usage.
     pub cpu_us: f64,
-    /// Processors that each of them used.
+    /// Mean CPU usage per node under load.
     pub cores_per_node: f64,
-    /// The same while nobody asked.
+    /// Mean CPU usage per node while idle.
     pub rest_cores: f64,
 }
 
-/// What clients saw of a workload.
+/// The client-side results of a workload.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Served {
-    /// In words.
+    /// The workload's description.
     pub workload: String,
-    /// All that were due.
+    /// The number of scheduled requests.
     pub requests: u64,
-    /// Without an answer, or with an error.
+    /// Requests that got an error or no response.
     pub failed: u64,
-    /// Answers that did not wait for the origin, of all.
+    /// The fraction of responses that did not wait for the origin.
     pub hit_ratio: f64,
-    /// Half of the answers took no longer.
+    /// The median latency.
     pub p50_ms: f64,
-    /// 99 % took no longer.
+    /// The 99th percentile latency.
     pub p99_ms: f64,
-    /// Keys asked of the origin, for a thousand requests.
+    /// Keys loaded from the origin per 1,000 requests.
     pub loads_per_thousand: f64,
-    /// US dollars an hour for nodes and database, at the rate that the scenario names.
+    /// The hourly cost of nodes and database in US dollars, at the scenario's request rate.
     pub usd_per_hour: f64,
-    /// The same for a million requests.
+    /// The cost per million requests.
     pub usd_per_million: f64,
 }
 
-/// How partitions are shared out among so many members of equal weight.
+/// Placement statistics for a number of equally weighted members.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Ring {
-    /// How many.
+    /// The number of members.
     pub members: usize,
-    /// How far the worst is off its share, in partitions.
+    /// The largest deviation of a member from its share, in partitions.
     pub off_partitions: f64,
-    /// The same of a million keys, in per cent.
+    /// The corresponding deviation for a sample of a million keys, in percent.
     pub keys_off_percent: f64,
-    /// Partitions that move when one more member comes.
+    /// The number of partitions that move when a member joins.
     pub moved: usize,
-    /// How many have to.
+    /// The theoretical minimum of `moved`.
     pub least: usize,
 }
 
-/// Numbers of every second.
+/// Time series of the load and the cluster.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Series {
-    /// When each began, in seconds since the load did.
+    /// The start of each second, relative to the start of the load.
     pub at: Vec<f64>,
-    /// Requests.
+    /// Requests per second.
     pub requests: Vec<f64>,
-    /// Those that failed.
+    /// Failed requests per second.
     pub failed: Vec<f64>,
-    /// Of all answers.
+    /// The hit ratio, in percent.
     pub hit_percent: Vec<f64>,
-    /// Keys asked of the origin.
+    /// Keys loaded from the origin per second.
     pub origin_keys: Vec<f64>,
-    /// Half of the answers took no longer.
+    /// The median latency.
     pub p50_ms: Vec<f64>,
-    /// 99 % took no longer.
+    /// The 99th percentile latency.
     pub p99_ms: Vec<f64>,
-    /// 99.9 % took no longer.
+    /// The 99.9th percentile latency.
     pub p99_9_ms: Vec<f64>,
-    /// When the cluster was looked at.
+    /// The time of each cluster sample.
     pub looked_at: Vec<f64>,
-    /// The version of its topology then.
+    /// The topology epoch in each sample.
     pub epochs: Vec<f64>,
-    /// Look-ups per second, by node.
+    /// Lookups per second, by node.
     pub lookups: Vec<(String, Vec<f64>)>,
 }
 
@@ -347,14 +348,14 @@ impl Record {
             .any(|(name, value)| (name.as_str(), value.as_str()) == DEBUG_BUILD)
     }
 
-    /// Whether a claim was refuted.
+    /// Whether any hypothesis was refuted.
     #[must_use]
     pub fn is_refuted(&self) -> bool {
         let mut verdicts = self.verdicts.iter();
         verdicts.any(|verdict| verdict.verdict == Ruling::Refuted)
     }
 
-    /// Adds what came of one more load, as if it had begun a second after the one before.
+    /// Appends the results of another load, shifted to start one second after the last data point.
     pub(crate) fn go_on(&mut self, mut steps: Vec<Step>, series: Series) {
         let past = self.series.at.last().map_or(0.0, |last| last + 1.0);
         steps.iter_mut().for_each(|step| step.at += past);
@@ -362,7 +363,7 @@ impl Record {
         self.series.go_on(series, past);
     }
 
-    /// The record as JSON, with a line's end.
+    /// The record as JSON, with a trailing newline.
     #[must_use]
     pub fn json(&self) -> String {
         let text = serde_json::to_string_pretty(self).expect("a record has nothing but plain data");
@@ -371,7 +372,7 @@ impl Record {
 }
 
 impl Series {
-    /// Adds another one, so many seconds later. Nodes that only one of them knows have no look-ups in the other.
+    /// Appends `other`, shifted by `past` seconds. Nodes missing from either series are padded with zeros.
     fn go_on(&mut self, other: Self, past: f64) {
         let (looks, more) = (self.looked_at.len(), other.looked_at.len());
         for (name, rates) in &mut self.lookups {

@@ -23,7 +23,7 @@ pub(crate) struct Results {
     pub(crate) disruption: Option<Disruption>,
 }
 
-/// What a verdict is based on.
+/// The measurements behind a verdict.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct Detail {

@@ -1,5 +1,5 @@
-//! The ring alone: how evenly partitions are shared out among ever more members, and how many move when one more comes.
-//! By the product's own placement, without any cluster. Pure.
+//! Placement statistics by cluster size: balance, and the partitions that move when a member joins. Runs the production
+//! placement algorithm without a cluster. Pure.
 
 use super::record::Ring;
 use crate::hash::{KeyHash, PARTITIONS};
@@ -8,13 +8,13 @@ use crate::topology::model::partitions::PartitionTable;
 use crate::topology::placement::place;
 use crate::topology::{Member, MemberStatus, Zone};
 
-/// How many members there are.
+/// The member counts to evaluate.
 const SIZES: [u16; 9] = [3, 5, 7, 9, 12, 30, 100, 300, 1000];
 
-/// Keys that are counted: so many that chance is below a hundredth of a share of few members.
+/// The sample size, which keeps sampling error below 1% of a member's share in small clusters.
 const KEYS: u64 = 1_000_000;
 
-/// How many of a million keys are in each partition.
+/// Counts the keys per partition in a sample of a million keys.
 #[must_use]
 pub fn keys_by_partition() -> Vec<u32> {
     let mut keys = vec![0; PARTITIONS];
@@ -25,7 +25,7 @@ pub fn keys_by_partition() -> Vec<u32> {
     keys
 }
 
-/// Shares partitions out among 3 to 1,000 members of equal weight in three zones, and then among one more.
+/// Places partitions on 3 to 1,000 equally weighted members in three zones, and then adds one member.
 pub(crate) fn rings() -> Vec<Ring> {
     let keys = keys_by_partition();
     let ring = |size: &u16| ring(*size, &keys);
@@ -56,7 +56,7 @@ fn ring(size: u16, keys: &[u32]) -> Ring {
     }
 }
 
-/// Partitions and keys of a member.
+/// The numbers of partitions and keys that `member` owns.
 fn owned(table: &PartitionTable, member: NodeId, keys: &[u32]) -> (f64, f64) {
     let mine = table.iter().zip(keys);
     let mine = mine.filter(|((_, assignment), _)| assignment.owner == Some(member));

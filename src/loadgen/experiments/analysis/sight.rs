@@ -1,4 +1,4 @@
-//! What a cluster shows of itself at one moment. Pure but for [`Cluster`], which asks it.
+//! Samples of a cluster's topology and metrics. Pure, except for implementations of [`Cluster`].
 
 use std::collections::BTreeMap;
 use std::future::Future;
@@ -7,99 +7,99 @@ use super::totals::Counters;
 use crate::net::Caller;
 use crate::topology::view::View;
 
-/// A cluster that can be looked at.
+/// A cluster that an experiment can sample.
 pub trait Cluster: Sync {
-    /// Looks at all that answer, within about a second.
+    /// Samples all nodes that respond within about a second.
     ///
-    /// Errors say why nobody shows anything.
+    /// Fails if no node provides the topology.
     fn look(&self) -> impl Future<Output = Result<Look, String>> + Send;
 
-    /// How many frontends follow it.
+    /// The number of frontends that watch the topology.
     fn frontends(&self) -> impl Future<Output = usize> + Send;
 
-    /// Asks one member alone, by its name, to commit a change that alters nothing. Whether it says that it has.
+    /// Proposes a no-op change to the named member only. Returns whether it reported a commit.
     fn commits(&self, node: &str) -> impl Future<Output = bool> + Send;
 
-    /// The topology by which nodes are asked, and as whom.
+    /// The topology and the client identity for querying nodes directly.
     ///
-    /// Errors say why nobody shows it.
+    /// Fails if no node provides the topology.
     fn view(&self) -> impl Future<Output = Result<(View, Caller), String>> + Send;
 }
 
-/// A cluster at one moment.
+/// A sample of the cluster's state.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Look {
-    /// When, in milliseconds of Unix time.
+    /// The sample time, in milliseconds of Unix time.
     pub unix_ms: f64,
     /// The version of the topology.
     pub epoch: u64,
-    /// Whether partitions are on their way to other members.
+    /// Whether any partition move is in progress.
     pub is_moving: bool,
-    /// All members, those that are down too.
+    /// All members, including those that are down.
     pub nodes: Vec<Node>,
 }
 
-/// A member at one moment.
+/// A sample of one member's state.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Node {
-    /// Unique among members that live.
+    /// The name, which is unique among live members.
     pub name: String,
-    /// Where it runs.
+    /// The availability zone.
     pub zone: String,
-    /// Where it listens for look-ups.
+    /// The host of the gRPC listener.
     pub host: String,
-    /// See `host`.
+    /// The port of the gRPC listener.
     pub port: u16,
-    /// Whether it is in the ring: it has not left, and is not down.
+    /// Whether the member's status is `up`.
     pub is_up: bool,
-    /// Partitions that it owns.
+    /// The number of owned partitions.
     pub owned: usize,
-    /// Partitions that are its share, by its memory.
+    /// The member's fair share of partitions, weighted by memory.
     pub fair: f64,
-    /// Keys that it owns, of a million.
+    /// The number of owned keys in a sample of a million.
     pub keys: f64,
-    /// What it counts; none if it does not answer.
+    /// The node's metrics; `None` if it did not respond.
     pub figures: Option<Figures>,
 }
 
-/// What a node counts.
+/// A node's metrics.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Figures {
-    /// What it has asked the origin, and what it holds.
+    /// Origin and cache counters.
     pub counters: Counters,
-    /// Look-ups.
+    /// The total number of lookups.
     pub lookups: f64,
-    /// Keys asked of the origin, by group.
+    /// Keys loaded from the origin, by group.
     pub loaded_keys: BTreeMap<String, f64>,
-    /// Processor time, in seconds.
+    /// CPU time, in seconds.
     pub cpu_seconds: f64,
-    /// When its process began, in seconds of Unix time.
+    /// The process start time, in seconds of Unix time.
     pub started: f64,
-    /// The version of the topology that it goes by.
+    /// The topology epoch that the node has applied.
     pub epoch: u64,
-    /// Memory that is resident.
+    /// The resident set size.
     pub resident_bytes: f64,
-    /// Loads that run, and callers that wait for them.
+    /// Loads in flight, plus their waiting callers.
     pub unfinished: f64,
-    /// Connections to the origin's primary that are open.
+    /// Open connections to the origin's primary.
     pub connections: f64,
-    /// How many it may have.
+    /// The connection limit.
     pub max_connections: f64,
-    /// How long statements have waited for a connection: upper bounds in seconds, and how many waited no longer.
+    /// The histogram of connection wait times, as upper bounds in seconds and cumulative counts.
     pub waits: Vec<(f64, f64)>,
-    /// The term in which it leads, if it does.
+    /// The Raft term, if the node is the leader.
     pub leads_in: Option<u64>,
-    /// Members that vote, as it knows them, and those that it has just heard of; 0 on others than the leader.
+    /// The numbers of configured and recently active voters; 0 except on the leader.
     pub voters: (f64, f64),
 }
 
 impl Look {
-    /// The members that are in the ring.
+    /// The members that are up.
     pub fn up(&self) -> impl Iterator<Item = &Node> {
         self.nodes.iter().filter(|node| node.is_up)
     }
 
-    /// The names of those who say that they lead, with their terms.
+    /// The name and term of each node that reports being the leader.
     #[must_use]
     pub fn leaders(&self) -> Vec<(&str, u64)> {
         let leads = |node: &Node| node.figures.as_ref()?.leads_in;
@@ -109,8 +109,8 @@ impl Look {
             .collect()
     }
 
-    /// Whether a leader hears of all who vote. A dead voter's vote goes to another only after half a minute, and until
-    /// then the cluster cannot bear the loss of one more.
+    /// Whether a leader is in contact with every voter. A failed voter is replaced only after 30 s, and until then the
+    /// cluster may not tolerate another failure.
     #[must_use]
     pub fn is_heard(&self) -> bool {
         let figures = self.nodes.iter().filter_map(|node| node.figures.as_ref());
@@ -118,13 +118,13 @@ impl Look {
         leaders.any(|leader| leader.voters.0 <= leader.voters.1)
     }
 
-    /// What all nodes that answer count, summed.
+    /// Sums a metric over the nodes that responded.
     pub fn sum(&self, of: impl Fn(&Figures) -> f64) -> f64 {
         let figures = self.nodes.iter().filter_map(|node| node.figures.as_ref());
         figures.map(of).sum()
     }
 
-    /// Whether every partition has an owner that lives, each member has its share, and nothing moves.
+    /// Whether every partition has a live owner, ownership is balanced and no partition is moving.
     #[must_use]
     pub fn has_settled(&self) -> bool {
         let is_fair = |node: &Node| match node.is_up {
@@ -134,7 +134,7 @@ impl Look {
         !self.is_moving && self.up().count() > 0 && self.nodes.iter().all(is_fair)
     }
 
-    /// How far the member that is farthest off its fair share of something is off it, in per cent.
+    /// The largest deviation of a member from its fair share of the quantity `of`, in percent.
     pub fn off(&self, of: impl Fn(&Node) -> f64) -> Option<f64> {
         let up: Vec<_> = self.up().map(|node| (of(node), node.fair)).collect();
         let (all, fair): (f64, f64) = up.iter().fold((0.0, 0.0), |(a, b), (x, y)| (a + x, b + y));
@@ -143,7 +143,7 @@ impl Look {
     }
 }
 
-/// The longest wait since an earlier look, by the bounds of the histogram; 0 if nobody waited.
+/// The longest connection wait between two samples, as a histogram bucket boundary; 0 if none was recorded.
 #[must_use]
 pub fn longest_wait(before: &Figures, after: &Figures) -> f64 {
     let earlier = |bound: f64| {
@@ -165,7 +165,7 @@ pub fn longest_wait(before: &Figures, after: &Figures) -> f64 {
 pub(crate) mod tests {
     use super::*;
 
-    /// Members that own this much, each with an equal share.
+    /// A sample of equally weighted members that own these numbers of partitions.
     pub(in crate::loadgen) fn look(owned: &[usize]) -> Look {
         let fair = owned.iter().sum::<usize>() as f64 / owned.len() as f64;
         let node = |(index, owned): (usize, &usize)| Node {

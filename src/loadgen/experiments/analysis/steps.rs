@@ -1,5 +1,4 @@
-//! What became of a load while things were done beside it: its seconds, and looks at the cluster, laid beside each other.
-//! Pure.
+//! Computes the results of each phase from the load's timeline and the cluster samples. Pure.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,13 +8,13 @@ use super::sight::{Figures, Look, Node};
 use super::totals::{Counters, totals};
 use super::windows::{Point, Second, Sums, between, points, windows};
 
-/// A hit ratio counts in windows of so many seconds.
+/// The window length for hit ratios.
 const WINDOW_SECONDS: f64 = 5.0;
 
-/// How long before a step its load is taken for what it was, and at its end for what it is then.
+/// The length of the steady-state periods before a step and at its end.
 const STEADY_SECONDS: f64 = 10.0;
 
-/// Something that was done, and when, in milliseconds of Unix time.
+/// The events of a phase. Timestamps are in milliseconds of Unix time.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Raw {
     pub(crate) what: String,
@@ -24,12 +23,12 @@ pub(crate) struct Raw {
     pub(crate) is_replaced: bool,
     pub(crate) began: f64,
     pub(crate) ended: f64,
-    /// In the ring before.
+    /// The number of members that were up before the action.
     pub(crate) members: usize,
-    /// Seconds from its beginning until it had settled, and until it was whole.
+    /// Seconds from the start until the cluster was rebalanced, and until it had all its members.
     pub(crate) settled: Option<f64>,
     pub(crate) whole: Option<f64>,
-    /// What those who were cut off did.
+    /// The result of proposing a change to the isolated members.
     pub(crate) minority: Option<Minority>,
     pub(crate) zone: Option<String>,
     pub(crate) detection_floor: Option<(f64, f64)>,
@@ -37,16 +36,16 @@ pub(crate) struct Raw {
     pub(crate) fault_began: Option<f64>,
 }
 
-/// What steps are held against.
+/// The baseline for evaluating steps.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Base {
     /// Requests per second.
     pub(crate) rate: f64,
-    /// Cores that a node uses when nobody asks.
+    /// The CPU usage of an idle node.
     pub(crate) rest_cores: f64,
 }
 
-/// Cores that a node uses, on average, over the time of these looks.
+/// The mean CPU usage per node over these samples, in cores.
 pub(crate) fn cores(looks: &[Look]) -> f64 {
     let Some((first, last)) = looks.first().zip(looks.last()) else {
         return 0.0;
@@ -56,7 +55,7 @@ pub(crate) fn cores(looks: &[Look]) -> f64 {
     used / (nodes * seconds).max(1e-3)
 }
 
-/// Processor seconds and look-ups between two looks, of those nodes that answered both times, and how many these are.
+/// Returns the CPU seconds and lookups between two samples, and the node count. Covers only nodes present in both.
 pub(crate) fn spent(first: &Look, last: &Look) -> (f64, f64, f64) {
     let (mut used, mut lookups, mut nodes) = (0.0, 0.0, 0.0);
     for node in &last.nodes {
@@ -71,7 +70,7 @@ pub(crate) fn spent(first: &Look, last: &Look) -> (f64, f64, f64) {
     (used, lookups, nodes)
 }
 
-/// Keys asked of the origin between two looks, by those nodes that answered both times.
+/// Keys loaded from the origin between two samples, by the nodes present in both.
 pub(crate) fn spent_on_origin(first: &Look, last: &Look) -> f64 {
     let keys = |look: &Look, name: &str| {
         let node = look.nodes.iter().find(|node| node.name == name)?;
@@ -82,7 +81,7 @@ pub(crate) fn spent_on_origin(first: &Look, last: &Look) -> f64 {
     grown.sum()
 }
 
-/// Tells steps and seconds.
+/// Computes the results of each step and the time series.
 pub(crate) fn tell_steps(
     raws: &[Raw],
     seconds: &[Second],
@@ -127,7 +126,7 @@ fn counters(look: &Look) -> (f64, BTreeMap<String, Counters>) {
 
 fn tell_step(raw: &Raw, start: f64, points: &[Point], looks: &[Look], base: Base) -> Step {
     let (at, end) = ((raw.began - start) / 1e3, (raw.ended - start) / 1e3);
-    // The second in which it happened belongs to it.
+    // Include the second in which the action started.
     let since = between(points, at - 1.0, end);
     let sums = |from, to| Sums::of(between(points, from, to));
     let requests = (base.rate * WINDOW_SECONDS) as u64;
@@ -184,7 +183,7 @@ fn evictions(looks: &[&Look]) -> Option<f64> {
     Some(sum)
 }
 
-/// Failed requests by status, or by why there was no answer.
+/// Failed requests by status or transport error.
 fn errors(points: &[Point]) -> BTreeMap<String, u64> {
     let mut errors: BTreeMap<String, u64> = BTreeMap::new();
     for (error, count) in points.iter().flat_map(|point| &point.errors) {
@@ -193,8 +192,8 @@ fn errors(points: &[Point]) -> BTreeMap<String, u64> {
     errors
 }
 
-/// The longest time between two looks at which somebody led, if there was one between them at which nobody did. When it
-/// began somebody did.
+/// The longest leaderless period in seconds, measured between the surrounding samples that have a leader. Assumes a
+/// leader at `began`.
 fn without_leader(looks: &[&Look], began: f64) -> f64 {
     let (mut led_at, mut longest) = (began, 0.0_f64);
     let mut is_led = true;
@@ -209,13 +208,13 @@ fn without_leader(looks: &[&Look], began: f64) -> f64 {
         (led_at, is_led) = (look.unix_ms, true);
     }
     match looks.last() {
-        // Nobody does yet.
+        // There is still no leader.
         Some(last) if !is_led => longest.max((last.unix_ms - led_at) / 1e3),
         _ => longest,
     }
 }
 
-/// How many terms more than one node says it has led in.
+/// The number of terms in which several nodes reported being the leader.
 fn double_terms(looks: &[&Look]) -> usize {
     let mut terms: BTreeMap<u64, BTreeSet<&str>> = BTreeMap::new();
     for (name, term) in looks.iter().flat_map(|look| look.leaders()) {
@@ -224,7 +223,7 @@ fn double_terms(looks: &[&Look]) -> usize {
     terms.values().filter(|names| names.len() > 1).count()
 }
 
-/// What a look-up cost the nodes lately, in microseconds of a processor.
+/// Node CPU time per lookup over the last [`STEADY_SECONDS`], in microseconds, excluding idle usage.
 fn cost(looks: &[&Look], rest_cores: f64) -> Option<f64> {
     let last = looks.last()?;
     let recent = |look: &&&Look| look.unix_ms >= last.unix_ms - STEADY_SECONDS * 1e3;
@@ -264,7 +263,7 @@ fn series(points: &[Point], looks: &[Look], start: f64) -> Series {
     series
 }
 
-/// Look-ups per second of a node between two looks; 0 if it did not answer both times.
+/// A node's lookups per second between two samples; 0 if it is missing from either.
 fn rate(name: &str, before: &Look, after: &Look) -> f64 {
     let lookups = |look: &Look| {
         let node = look.nodes.iter().find(|node| node.name == name)?;
@@ -288,7 +287,7 @@ mod tests {
         rest_cores: 0.001,
     };
 
-    /// Half a minute of a hundred requests a second. In seconds 11 and 13 one fails, and half of the others miss.
+    /// 30 s at 100 requests/s. In seconds 11 and 13, one request fails and the hit ratio is 50%.
     fn seconds() -> Vec<Second> {
         let second = |number: u64| {
             let is_bad = number == 11 || number == 13;
@@ -314,7 +313,7 @@ mod tests {
         (1..=30).map(second).collect()
     }
 
-    /// A look each second; nobody leads from 11 s until 14 s, and node 2 leads in a term of node 1 at 20 s.
+    /// One sample per second. There is no leader from 11 s to 14 s, and two leaders share a term at 20 s.
     fn looks() -> Vec<Look> {
         let at = |second: u32| {
             let mut look = look(&[2048, 2048]);
@@ -381,7 +380,7 @@ mod tests {
         assert_eq!(first.without_leader_seconds, 4.0);
         assert_eq!((first.double_terms, second.double_terms), (0, 1));
         assert_eq!((second.since.failed, second.failed_seconds), (0, 0.0));
-        // 5 ms a second for 50 look-ups, of which one is there at rest.
+        // 50 lookups take 5 ms of CPU per second, of which 1 ms is idle usage.
         assert_eq!(second.cpu_us.map(f64::round), Some(80.0));
         assert_eq!((cores(&looks()) * 1e3).round(), 5.0);
         assert_eq!((series.at.len(), series.lookups.len()), (30, 2));

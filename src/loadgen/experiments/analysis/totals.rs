@@ -1,39 +1,39 @@
-//! Counters of processes that start and end on the way, as sums that only grow. Pure.
+//! Sums node counters into monotonic totals, across restarts and membership changes. Pure.
 
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-/// Counters of a node since it started, and gauges.
+/// A node's gauges, and its counters since startup.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Counters {
     /// Calls to the origin.
     pub calls: f64,
-    /// Keys that these asked for.
+    /// Keys loaded from the origin.
     pub keys: f64,
-    /// Seconds that they took.
+    /// The total duration of the origin calls.
     pub call_seconds: f64,
-    /// Entries that went to make room.
+    /// Evicted entries.
     pub evicted: f64,
-    /// Entries that are there.
+    /// The current number of entries.
     pub entries: f64,
 }
 
-/// What all nodes together had counted at a moment, since the first sample.
+/// Cluster-wide totals since the first sample.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub struct Total {
-    /// The moment, in milliseconds of Unix time.
+    /// The sample time, in milliseconds of Unix time.
     pub unix_ms: f64,
     /// Calls to the origin.
     pub calls: f64,
-    /// Keys that these asked for.
+    /// Keys loaded from the origin.
     pub keys: f64,
-    /// Seconds that they took.
+    /// The total duration of the origin calls.
     pub call_seconds: f64,
 }
 
-/// Sums over nodes, of samples in their order. One that was not there counts from 0, one that began anew goes on from
-/// there, and of one that is gone stays what it had counted.
+/// Accumulates chronological samples over all nodes. New and restarted nodes count from 0, and the counts of removed
+/// nodes stay in the total.
 pub fn totals<'a, K: Ord + Clone + 'a>(
     samples: impl IntoIterator<Item = (f64, &'a BTreeMap<K, Counters>)>,
 ) -> Vec<Total> {
@@ -45,7 +45,7 @@ pub fn totals<'a, K: Ord + Clone + 'a>(
         let known = known.get_or_insert_with(|| nodes.clone());
         for (node, now) in nodes {
             let before = known.insert(node.clone(), *now).unwrap_or_default();
-            // All of them began anew if one did.
+            // A decrease indicates a restart, which resets all counters.
             let before = match now.calls < before.calls || now.keys < before.keys {
                 true => Counters::default(),
                 false => before,
@@ -59,7 +59,7 @@ pub fn totals<'a, K: Ord + Clone + 'a>(
     totals
 }
 
-/// The total at a moment: on the line between the two samples around it, and outside of them the nearest.
+/// Interpolates the total at `unix_ms` linearly. Outside the sampled range, returns the nearest sample.
 #[must_use]
 pub fn at(totals: &[Total], unix_ms: f64) -> Total {
     let after = totals.partition_point(|total| total.unix_ms < unix_ms);
@@ -101,12 +101,12 @@ mod tests {
             nodes.iter().map(counters).collect()
         };
         let samples = [
-            // What was counted before the first sample is not of interest.
+            // Counts from before the first sample are ignored.
             (0.0, of(&[(0, 100.0), (1, 50.0)])),
             (1000.0, of(&[(0, 110.0), (1, 60.0)])),
-            // The second is gone, a third one came.
+            // Node 1 is unreachable, and node 2 has joined.
             (2000.0, of(&[(0, 120.0), (2, 5.0)])),
-            // The first began anew, the second answers again.
+            // Node 0 has restarted, and node 1 is reachable again.
             (3000.0, of(&[(0, 3.0), (1, 61.0), (2, 5.0)])),
         ];
         let totals = totals(samples.iter().map(|(at, nodes)| (*at, nodes)));

@@ -1,5 +1,4 @@
-//! Seconds of a run, beside each other: what the load saw and what the origin was asked; and windows of
-//! them. Pure.
+//! Per-second client results and origin load, and sliding windows over them. Pure.
 
 use std::collections::BTreeMap;
 
@@ -7,97 +6,97 @@ use serde::{Deserialize, Serialize};
 
 use super::totals::{Total, at};
 
-/// No shorter window is judged: in a few requests a share says little.
+/// The minimum number of requests in a window. Ratios over fewer requests are too noisy.
 pub const WINDOW_REQUESTS: u64 = 20_000;
 
-/// A line of the load's timeline, what is needed of it.
+/// The fields of a timeline line that the analysis uses.
 #[derive(Clone, Debug, Deserialize)]
 pub struct Second {
-    /// None on the last line, which is no whole second.
+    /// The second's number; `None` on the last line, which covers a partial second.
     pub second: Option<u64>,
-    /// When it ended, in milliseconds of Unix time.
+    /// The end time, in milliseconds of Unix time.
     pub ended_unix_ms: u64,
-    /// Requests with an answer, whatever its status.
+    /// Requests that got a response with any status.
     pub answered_requests: u64,
-    /// Requests without an answer.
+    /// Requests that got no response.
     pub failed_requests: u64,
-    /// Never sent.
+    /// Requests that were never sent.
     pub unsent_requests: u64,
-    /// Sent more than 1 ms after they were due.
+    /// Requests sent more than 1 ms after they were due.
     pub late_requests: u64,
-    /// Answers by status.
+    /// Responses by status.
     pub statuses: BTreeMap<u16, u64>,
-    /// Requests without an answer by cause.
+    /// Requests without a response, by cause.
     #[serde(default)]
     pub failures: BTreeMap<String, u64>,
-    /// Answers by how they came about.
+    /// Responses by cache status.
     pub replies: Replies,
-    /// Microseconds, and how many answers took so long.
+    /// The latency histogram, as microseconds and counts.
     pub latency_counts: Vec<(u64, u64)>,
 }
 
-/// Answers by how they came about, what is needed of them.
+/// Response counts for the cache statuses that the analysis uses.
 #[derive(Clone, Copy, Debug, Default, Deserialize)]
 pub struct Replies {
-    /// From the cache, fresh.
+    /// Fresh hits.
     pub hit: u64,
-    /// From the cache, past its time.
+    /// Stale hits.
     pub stale: u64,
-    /// Answered by the owner's standby.
+    /// Responses from the standby.
     pub standby: u64,
-    /// Answered by a third node.
+    /// Responses from the last-resort node.
     pub last_resort: u64,
 }
 
-/// A second around a change.
+/// The measurements of one second, timed relative to a cluster change.
 #[derive(Clone, Debug, Default)]
 pub struct Point {
-    /// When it began, in seconds since the change.
+    /// The start time, in seconds since the change.
     pub at: f64,
-    /// Answered or failed, whatever the status.
+    /// All requests, including failed ones.
     pub requests: u64,
-    /// Answers that did not wait for the origin.
+    /// Responses that did not wait for the origin.
     pub hits: u64,
-    /// Without an answer, or with another status than 200: every key is there.
+    /// Requests without a 200 response. Every key exists, so 404 is also a failure.
     pub failed: u64,
-    /// The failed ones by status, or by why there was no answer.
+    /// Failed requests by status or transport error.
     pub errors: BTreeMap<String, u64>,
-    /// Sent more than 1 ms after they were due.
+    /// Requests sent more than 1 ms after they were due.
     pub late: u64,
-    /// Answered in place of the owner.
+    /// Responses from a node other than the owner.
     pub substituted: u64,
     /// Calls to the origin.
     pub origin_calls: f64,
-    /// Keys that these asked for.
+    /// Keys loaded from the origin.
     pub origin_keys: f64,
-    /// Microseconds, and how many answers took so long.
+    /// The latency histogram, as microseconds and counts.
     pub latency_counts: Vec<(u64, u64)>,
 }
 
-/// Sums over some seconds.
+/// Aggregates over a window.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Sums {
-    /// How many seconds.
+    /// The window length.
     pub seconds: f64,
-    /// Answered or failed.
+    /// All requests, including failed ones.
     pub requests: u64,
-    /// Without an answer, or with another status than 200.
+    /// Requests without a 200 response.
     pub failed: u64,
-    /// Sent more than 1 ms after they were due.
+    /// Requests sent more than 1 ms after they were due.
     pub late: u64,
-    /// Answered in place of the owner.
+    /// Responses from a node other than the owner.
     pub substituted: u64,
-    /// Of all requests.
+    /// Hits as a fraction of all requests.
     pub hit_ratio: f64,
     /// Calls to the origin.
     pub origin_calls_per_second: f64,
-    /// Keys that these asked for.
+    /// Keys loaded from the origin.
     pub origin_keys_per_second: f64,
-    /// Half of the answers took at most as long.
+    /// The median latency.
     pub p50_us: u64,
-    /// 99 % took at most as long.
+    /// The 99th percentile latency.
     pub p99_us: u64,
-    /// 99.9 % took at most as long.
+    /// The 99.9th percentile latency.
     pub p99_9_us: u64,
 }
 
@@ -149,7 +148,7 @@ pub fn between(points: &[Point], from: f64, to: f64) -> &[Point] {
     &points[first..end.max(first)]
 }
 
-/// Every window of consecutive seconds that has at least `requests` and is no longer than it must be.
+/// For each starting second, the shortest window that contains at least `requests`.
 pub fn windows(points: &[Point], requests: u64) -> impl Iterator<Item = &[Point]> {
     (0..points.len()).filter_map(move |first| {
         let mut seen = 0;
@@ -161,7 +160,7 @@ pub fn windows(points: &[Point], requests: u64) -> impl Iterator<Item = &[Point]
     })
 }
 
-/// The time that this share of latencies is not above; 0 if there are none.
+/// The latency at quantile `share`; 0 for an empty histogram.
 pub fn quantile(counts: impl Iterator<Item = (u64, u64)>, share: f64) -> u64 {
     let mut sums: BTreeMap<u64, u64> = BTreeMap::new();
     for (us, count) in counts {
@@ -178,7 +177,7 @@ pub fn quantile(counts: impl Iterator<Item = (u64, u64)>, share: f64) -> u64 {
 }
 
 impl Sums {
-    /// The sums of these seconds.
+    /// Aggregates `points`.
     #[must_use]
     pub fn of(points: &[Point]) -> Self {
         let seconds = points.len() as f64;
@@ -231,7 +230,7 @@ mod tests {
             .map(|(at, &requests)| point(at as f64, requests, 0))
             .collect();
         let lengths: Vec<_> = windows(&points, 20).map(<[Point]>::len).collect();
-        // The last second alone has too few.
+        // The last second has too few requests for a window.
         assert_eq!(lengths, [2, 3, 2, 1]);
         assert_eq!(windows(&points, 66).count(), 0);
     }

@@ -1,4 +1,4 @@
-//! What is done to a cluster on ECS: by the `aws` command line of whoever runs the experiment.
+//! The ECS driver, which performs actions with the operator's AWS CLI.
 
 use tokio::process::Command;
 
@@ -7,7 +7,7 @@ use crate::loadgen::experiments::analysis::sight::{Look, Node};
 use crate::loadgen::experiments::scenario::action::Action;
 
 impl Driver {
-    /// What does it to the services of `cluster`, as the stacks of `ecs/` name them.
+    /// Returns the commands that perform `action` on `cluster`, using the service names of the stacks in `ecs/`.
     pub(super) fn on_ecs(
         &self,
         cluster: &str,
@@ -50,7 +50,7 @@ impl Driver {
                 Ok(stop.collect())
             }
             Action::Roll => Ok(vec![service("nodes", &["--force-new-deployment"])]),
-            // ECS ends tasks in order, and by force only those that do not end: nobody is lost by that.
+            // ECS stops tasks gracefully and kills them only after a timeout, so it cannot simulate a crash.
             _ => {
                 let reason = format!("the ECS API does not support {action}");
                 Err(Undone::Cannot(reason))
@@ -59,11 +59,11 @@ impl Driver {
     }
 }
 
-/// Runs `aws ecs` with these words.
+/// Runs `aws ecs` with these arguments.
 pub(super) async fn run(words: &[String]) -> Result<(), String> {
     let mut command = Command::new("aws");
     command.arg("ecs").args(words).kill_on_drop(true);
-    // Ctrl-C is for us: it may be undoing something.
+    // Keep Ctrl-C from reaching the child, which may be undoing a fault.
     command.process_group(0);
     let output = command.output().await;
     let output = output.map_err(|error| format!("failed to run aws: {error}"))?;

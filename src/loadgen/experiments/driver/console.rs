@@ -1,12 +1,12 @@
-//! How an experiment goes, on stderr: a line for each thing that happens.
+//! Progress messages of an experiment, on stderr.
 
 use std::io::{IsTerminal, Write as _, stderr};
 
 use crate::telemetry::complain;
 
-/// Tells people who watch.
+/// Prints a progress message.
 pub(crate) fn note(text: &str) {
-    // Load may have left half a line.
+    // Clear the load's unterminated progress line.
     if stderr().is_terminal() {
         let _lost = stderr().write_all(b"\r\x1b[K");
     }

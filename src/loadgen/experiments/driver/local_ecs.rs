@@ -1,4 +1,4 @@
-//! What is done to a local ECS: commands of `just ecs-local`, by the socket at which it listens.
+//! The local ECS driver, which sends `just ecs-local` commands over the control socket.
 
 use std::path::Path;
 use std::time::Duration;
@@ -12,7 +12,7 @@ use super::{Driver, ON_DEMAND};
 use crate::loadgen::experiments::analysis::sight::Node;
 use crate::loadgen::experiments::scenario::action::Action;
 
-/// What a core is worth of one of its machine, where sizes are compared.
+/// Host cores per task vCPU when node sizes are compared.
 const CORE: f64 = 0.05;
 
 /// Services whose tasks an experiment replaces.
@@ -37,7 +37,7 @@ impl Driver {
         self.before.lock().contains_key("core").then_some(CORE)
     }
 
-    /// What does it to a local ECS.
+    /// Returns the commands that perform `action`, and records how to undo them.
     pub(super) fn on_local_ecs(&self, action: Action, targets: &[&Node]) -> Vec<Vec<String>> {
         let first = targets.first().map_or("", |node| node.name.as_str());
         let begin = |what, command| {
@@ -56,7 +56,7 @@ impl Driver {
             }
             Action::Size(cpu, memory) => {
                 let (cpu, memory) = (format!("Cpu={cpu}"), format!("Memory={memory}"));
-                // Many of them find room here if each has an equal part.
+                // Scale CPU limits down uniformly, so that all nodes fit on the host.
                 begin("core", words(&["core"]));
                 begin("size", words(&["reset", "nodes"]));
                 begin("spot size", words(&["reset", "spot-nodes"]));
@@ -83,7 +83,7 @@ impl Driver {
     }
 }
 
-/// Has the local ECS that listens at `socket` do something; what it answers.
+/// Sends a command to the local ECS at `socket` and returns its output.
 pub(super) async fn tell(socket: &Path, words: &[String]) -> Result<String, String> {
     let failed = |error: std::io::Error| format!("{}: {error}", socket.display());
     let mut line = UnixStream::connect(socket).await.map_err(failed)?;
@@ -98,7 +98,7 @@ pub(super) async fn tell(socket: &Path, words: &[String]) -> Result<String, Stri
     }
 }
 
-/// Waits until no service replaces tasks any more.
+/// Waits until every service has finished replacing tasks.
 pub(super) async fn is_steady(socket: &Path) -> Result<(), String> {
     for service in SERVICES {
         while tell(socket, &words(&["is-steady", service])).await? != "yes" {

@@ -1,7 +1,7 @@
-//! What is done to a cluster, and who does it: the local ECS, the operator's `aws`, this process, or the operator by hand.
+//! Drivers inject faults and scale a cluster: through the local ECS, the AWS CLI, signals, or prompts to the operator.
 //!
-//! A driver remembers what it can undo, and undoes it when it is asked to, or when the experiment ends in any way. There is
-//! a file for each that says which commands an action is.
+//! A driver records how to undo its actions, and undoes them on request or when the experiment ends for any reason. The
+//! submodules translate actions into each driver's commands.
 
 mod aws;
 pub(super) mod console;
@@ -21,13 +21,13 @@ use crate::loadgen::experiments::analysis::sight::{Look, Node};
 use crate::loadgen::experiments::scenario::action::Action;
 use crate::loadgen::experiments::scenario::operation::Operation;
 
-/// How long one command may take: a zone's database fails over within it.
+/// The timeout of one command, which allows for a database failover.
 const PATIENCE: Duration = Duration::from_secs(60);
 
-/// How long all that was undone may take until nothing of it goes on: all nodes are replaced once more.
+/// The timeout for services to stabilize after cleanup, which may replace every node.
 const CALM_PATIENCE: Duration = Duration::from_secs(600);
 
-/// What people are asked for. `just experiment` reads it, too.
+/// The prefix of a prompt to the operator. `just experiment` also parses it.
 const DO: &str = "please do now";
 
 /// See [`DO`].
@@ -35,59 +35,59 @@ const UNDO: &str = "please undo now";
 
 const NEEDS_LOCAL_ECS: &str = "requires --driver local and a local ECS (./justw ecs-local up)";
 
-/// Nodes that are never on Spot, in the stacks of `ecs/`.
+/// The number of on-demand nodes in the stacks of `ecs/`.
 const ON_DEMAND: u32 = 3;
 
-/// Who does it.
+/// The mechanism that performs actions.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Kind {
     /// The local ECS that listens at this socket.
     LocalEcs(PathBuf),
-    /// This process, to nodes that are processes of this machine.
+    /// Signals to node processes on this host.
     Processes,
-    /// The `aws` command line, in the cluster of this environment.
+    /// The AWS CLI, acting on the named ECS cluster.
     Ecs(String),
-    /// Whoever reads what is to be done.
+    /// Prompts to the operator.
     Manual,
 }
 
-/// Does things to a cluster.
+/// Performs actions on a cluster and undoes them.
 #[derive(Debug)]
 pub struct Driver {
     kind: Kind,
-    /// What repairs that which was broken, in the order in which it was.
+    /// Commands that undo the injected faults, in order of injection.
     undo: Mutex<Vec<Vec<String>>>,
-    /// What brings back how many there were of something, or how large they were, by what that is.
+    /// Commands that restore the original task counts and sizes, by setting.
     before: Mutex<BTreeMap<&'static str, Vec<String>>>,
     processes: Processes,
 }
 
-/// Something that was done.
+/// The effect of a successful action.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Done {
-    /// Members that cannot belong to the ring any more.
+    /// Members that are expected to leave or go down.
     pub(crate) gone: Vec<String>,
-    /// Whether others take their place by themselves.
+    /// Whether they are replaced automatically.
     pub(crate) is_replaced: bool,
-    /// Whether these others are the same members, in new processes.
+    /// Whether the replacements are the same members, restarted.
     pub(crate) comes_back: bool,
-    /// Whether somebody was asked to do it, and does it when he likes.
+    /// Whether the operator performs the action, at an unknown time.
     pub(crate) is_by_hand: bool,
     /// The zone that a zone fault hit.
     pub(crate) zone: Option<String>,
 }
 
-/// Something that was not done.
+/// The reason that an action was not performed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Undone {
-    /// This driver cannot: that part is left out.
+    /// The driver or cluster does not support the action, so it is skipped.
     Cannot(String),
-    /// It went wrong.
+    /// The action failed.
     Failed(String),
 }
 
 impl Driver {
-    /// One that has done nothing yet.
+    /// Creates a driver with nothing to undo.
     #[must_use]
     pub fn new(kind: Kind) -> Self {
         Self {
@@ -98,7 +98,7 @@ impl Driver {
         }
     }
 
-    /// Whether somebody has to do by hand what is to be done, whenever he likes.
+    /// Whether the operator performs actions manually, so their timing is unknown.
     pub(crate) fn is_manual(&self) -> bool {
         self.kind == Kind::Manual
     }
@@ -119,7 +119,7 @@ impl Driver {
         }
     }
 
-    /// Sends a command to the local ECS and returns its answer.
+    /// Sends a command to the local ECS and returns its output.
     pub(crate) async fn command(&self, words: &[String]) -> Result<String, Undone> {
         let text = words.join(" ");
         let Kind::LocalEcs(socket) = &self.kind else {
@@ -168,7 +168,7 @@ impl Driver {
         for command in commands {
             self.say(&command).await.map_err(Undone::Failed)?;
         }
-        // Nobody begins processes elsewhere while their zone is lost.
+        // Local processes have no scheduler that would replace them in another zone.
         let stays_lost = self.kind == Kind::Processes && action == Action::LoseZone;
         Ok(Done {
             gone: gone.iter().map(|node| node.name.clone()).collect(),
@@ -182,7 +182,7 @@ impl Driver {
         })
     }
 
-    /// Remembers how many nodes somebody has to bring back by hand, as long as there are others.
+    /// Records the original node count for the operator to restore, unless `count` already restores it.
     fn note_count(&self, count: u32, look: &Look) {
         let first = format!("nodes {}", look.up().count());
         let mut before = self.before.lock();
@@ -194,10 +194,10 @@ impl Driver {
         }
     }
 
-    /// Undoes all that it has done, numbers and sizes included. Asked again, it does what was not done yet.
+    /// Undoes all actions, including changes of task counts and sizes. A repeated call runs the remaining steps.
     ///
     /// # Errors
-    /// Something could not be; the rest was undone.
+    /// An undo command failed. The other commands were still run.
     pub async fn end(&self) -> Result<(), String> {
         let repaired = self.restore().await;
         let mut failures: Vec<String> = repaired.err().into_iter().collect();
@@ -215,11 +215,11 @@ impl Driver {
         }
     }
 
-    /// Repairs what it has broken, the last first.
+    /// Undoes the injected faults in reverse order.
     async fn restore(&self) -> Result<(), String> {
         let mut failures = Vec::new();
         loop {
-            // It is forgotten only when it was done: whoever waits for this may be gone before.
+            // For cancellation safety, pop the command only after it has run.
             let last = self.undo.lock().last().cloned();
             let Some(command) = last else {
                 break;
@@ -238,7 +238,7 @@ impl Driver {
         }
     }
 
-    /// Gives one command to whom it is for.
+    /// Executes one command, with a timeout.
     async fn say(&self, words: &[String]) -> Result<(), String> {
         let said = async {
             match &self.kind {
@@ -255,7 +255,7 @@ impl Driver {
         said.unwrap_or_else(|_| Err(format!("driver command timed out after {PATIENCE:?}")))
     }
 
-    /// Waits until a local ECS has done all that it was told: what others do cannot be asked for.
+    /// Waits until the services of a local ECS are steady. Returns immediately for other drivers.
     pub(crate) async fn calm(&self) -> Result<(), String> {
         let Kind::LocalEcs(socket) = &self.kind else {
             return Ok(());
@@ -269,13 +269,13 @@ impl Driver {
     }
 }
 
-/// Whom an action is for, and whether others take their place.
+/// Returns the target nodes of an action, and whether they will be replaced.
 fn targets(action: Action, look: &Look) -> (Vec<&Node>, bool) {
     let leaders = look.leaders();
     let leads = |node: &&Node| leaders.iter().any(|(name, _)| *name == node.name);
     let followers: Vec<&Node> = look.up().filter(|node| !leads(node)).collect();
     let of_zone = || {
-        // Always the same one, so that runs can be compared.
+        // Choose deterministically, so that runs are comparable.
         let zone = followers.iter().map(|node| &node.zone).max();
         let there = look.up().filter(|node| Some(&node.zone) == zone);
         there.collect::<Vec<_>>()

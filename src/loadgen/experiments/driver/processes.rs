@@ -1,7 +1,7 @@
-//! Nodes that are processes of this machine: found by the port at which they listen, ended, held still, and begun again as
-//! they were begun.
+//! The driver for local node processes. It finds them by listening port, kills or suspends them, and restarts them with
+//! their original command line and environment.
 //!
-//! Whoever watches over them, such as systemd, has a moment to do that first.
+//! It waits briefly before a restart, in case a supervisor such as systemd restarts the process.
 
 use std::collections::{BTreeMap, HashMap};
 use std::ffi::OsString;
@@ -28,22 +28,22 @@ use super::{Driver, Undone};
 use crate::loadgen::experiments::analysis::sight::{Look, Node};
 use crate::loadgen::experiments::scenario::action::Action;
 
-/// How long somebody else has to begin a process again.
+/// How long to wait for a supervisor to restart a process.
 const OTHERS_PATIENCE: Duration = Duration::from_secs(3);
 
-/// How long a process may take to end that was asked to: a node may hand over all that it has.
+/// How long to wait for a signaled process to exit. A node may first transfer all its partitions.
 const END_PATIENCE: Duration = Duration::from_secs(150);
 
-/// How long one may take to listen again.
+/// How long to wait for a restarted process to listen.
 const BEGIN_PATIENCE: Duration = Duration::from_secs(60);
 
-/// Between two looks meanwhile.
+/// The polling interval of these waits.
 const LOOK_EVERY: Duration = Duration::from_millis(50);
 
-/// Where a node listens.
+/// A node's listening address.
 type At = (IpAddr, u16);
 
-/// A process, and how it was begun.
+/// A process and the parameters needed to restart it.
 #[derive(Clone, Debug)]
 struct Begun {
     process: i32,
@@ -52,22 +52,22 @@ struct Begun {
     arguments: Vec<OsString>,
     environment: HashMap<OsString, OsString>,
     folder: PathBuf,
-    /// Where it writes, as far as that can be opened once more.
+    /// Its stdout and stderr, if they can be reopened.
     outputs: [Option<Arc<File>>; 2],
 }
 
-/// The processes to which something was done.
+/// The processes that actions have targeted.
 #[derive(Debug, Default)]
 pub(super) struct Processes {
     known: Mutex<BTreeMap<String, Begun>>,
-    /// Those that will be begun again.
+    /// Pending restarts.
     coming: TaskTracker,
-    /// Why some were not.
+    /// The errors of failed restarts.
     failures: Arc<Mutex<Vec<String>>>,
 }
 
 impl Driver {
-    /// What does it to processes of this machine; all nodes of `look` must be there.
+    /// Returns the commands that perform `action` on local processes. All nodes of `look` must run on this host.
     pub(super) fn on_processes(
         &self,
         action: Action,
@@ -98,7 +98,7 @@ impl Driver {
 }
 
 impl Processes {
-    /// Finds out how these nodes were begun.
+    /// Finds the processes of `targets` and records how to restart them.
     fn find(&self, targets: &[&Node], look: &Look) -> Result<(), Undone> {
         let cannot = |node: &Node, why: &str| Undone::Cannot(format!("{}: {why}", node.name));
         for node in targets {
@@ -121,7 +121,7 @@ impl Processes {
         Ok(())
     }
 
-    /// Does one thing to the process of a node.
+    /// Executes a command, given as an action and a node name.
     pub(super) fn say(&self, words: &[String]) -> Result<(), String> {
         let [what, name] = words else {
             return Err("expected an action and a node name".into());
@@ -149,7 +149,7 @@ impl Processes {
         Ok(())
     }
 
-    /// Waits until all are there that are to come again. Cancel-safe: asked again, it waits for the rest.
+    /// Waits for all pending restarts. Cancel-safe.
     pub(super) async fn are_there(&self) -> Result<(), String> {
         self.coming.close();
         self.coming.wait().await;
@@ -163,7 +163,7 @@ impl Processes {
 }
 
 impl Begun {
-    /// None if it could not be begun again as it was.
+    /// Returns `None` if the process cannot be restarted identically.
     fn read(process: &Process, at: At) -> Option<Self> {
         let is_own = process.uid().ok()? == Process::myself().ok()?.uid().ok()?;
         let executable = process.exe().ok()?;
@@ -187,7 +187,7 @@ impl Begun {
         })
     }
 
-    /// Begins it once more, apart from this process: it goes on when this one ends.
+    /// Starts the process again in its own process group, so that it keeps running after the experiment.
     fn begin(&self) -> Result<(), String> {
         let output = |file: &Option<Arc<File>>| {
             let file = file.as_ref().and_then(|file| file.try_clone().ok());
@@ -214,7 +214,7 @@ impl Begun {
     }
 }
 
-/// The arguments of a process, empty ones too.
+/// The arguments of a process, including empty ones.
 fn arguments(process: i32) -> Option<Vec<OsString>> {
     let text = std::fs::read(format!("/proc/{process}/cmdline")).ok()?;
     let words = text.strip_suffix(&[0])?.split(|byte| *byte == 0);
@@ -225,7 +225,7 @@ fn arguments(process: i32) -> Option<Vec<OsString>> {
     )
 }
 
-/// Begins a process again once it has ended, if nobody else does.
+/// Waits for a process to exit and restarts it, unless a supervisor does.
 async fn again(begun: Begun) -> Result<(), String> {
     let ended = until(END_PATIENCE, || has_ended(begun.process)).await;
     if !ended {
@@ -245,7 +245,7 @@ async fn again(begun: Begun) -> Result<(), String> {
     }
 }
 
-/// Whether it comes to that in time.
+/// Polls `is_so` until it holds. Returns `false` on timeout.
 async fn until(patience: Duration, is_so: impl Fn() -> bool) -> bool {
     let found = async {
         while !is_so() {
@@ -255,22 +255,22 @@ async fn until(patience: Duration, is_so: impl Fn() -> bool) -> bool {
     timeout(patience, found).await.is_ok()
 }
 
-/// Whether a process has ended, although its parent may not have heard of it.
+/// Whether a process has exited. A zombie counts as exited.
 fn has_ended(process: i32) -> bool {
     let stat = Process::new(process).and_then(|process| process.stat());
     stat.is_ok_and(|stat| stat.state == 'Z') || Process::new(process).is_err()
 }
 
-/// Where a node says that it listens.
+/// A node's advertised address.
 fn place(node: &Node) -> Option<At> {
     Some((node.host.parse().ok()?, node.port))
 }
 
-/// The process that listens at an address, or at all of the machine's.
+/// Finds the process that listens on this address or on the wildcard address.
 fn listening((address, port): At) -> Option<Process> {
     let sockets = [procfs::net::tcp(), procfs::net::tcp6()];
     let sockets: Vec<TcpNetEntry> = sockets.into_iter().flatten().flatten().collect();
-    // Whoever listens at all addresses does so at those of this machine.
+    // A wildcard listener matches only if the address is local.
     let is_own = UdpSocket::bind((address, 0)).is_ok();
     let is_meant = |socket: &&TcpNetEntry| {
         let at = socket.local_address;

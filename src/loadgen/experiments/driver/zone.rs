@@ -163,7 +163,7 @@ mod tests {
         }
     }
 
-    /// Answers like a local ECS, and records the commands other than queries.
+    /// A mock local ECS that records all commands other than queries.
     async fn serve(listener: &UnixListener, log: &mut Vec<String>) -> io::Result<()> {
         loop {
             let mut stream = BufReader::new(listener.accept().await?.0);

@@ -16,7 +16,7 @@ const GAP: f64 = 45.0;
 const NAMES: f64 = 390.0;
 const NAME: f64 = 98.0;
 
-/// The most entries of a legend. Further lines are named only by their tooltips.
+/// The maximum number of legend entries. Further lines are named only by their tooltips.
 const NAMES_MAX: usize = 5;
 
 /// Series colors that color-blind readers can distinguish (Okabe and Ito, 2008).
@@ -55,14 +55,14 @@ pub struct Panel<'a> {
     pub title: &'a str,
     /// Where the y axis starts.
     pub floor: Floor,
-    /// At least one.
+    /// The panel's lines; must not be empty.
     pub lines: Vec<Line<'a>>,
 }
 
 /// An event.
 #[derive(Clone, Debug)]
 pub struct Mark<'a> {
-    /// Seconds.
+    /// The time, in seconds.
     pub at: f64,
     /// Written beside its line in the first panel; may be empty.
     pub label: String,
@@ -248,7 +248,7 @@ impl Scale<'_> {
 
     fn line(&self, svg: &mut String, line: &Line<'_>, color: &str) {
         let points = line.at.iter().zip(line.values);
-        // In the middle of its second.
+        // Center each point in its interval.
         let points = points
             .map(|(at, value)| format!("{:.1},{:.1}", self.x(at + self.middle), self.y(*value)));
         let points: Vec<_> = points.collect();

@@ -83,7 +83,7 @@ impl<'a> Row<'a> {
         threshold(bound.threshold, self.unit()) + mark
     }
 
-    /// What was measured, where the worst value occurred and how many cases were excluded.
+    /// Describes the measurement, its worst case and the number of excluded cases.
     fn scope(&self, record: &Record) -> String {
         let Some(detail) = self.detail else {
             return sentence(&self.verdict.detail);

@@ -131,7 +131,7 @@ fn failures_note(results: &Results) -> String {
     note
 }
 
-/// Says which run a table shows, if there were several.
+/// A note that identifies the run shown in a table; empty for a single run.
 pub(super) fn last_run_note(results: &Results) -> String {
     match results.runs.len() {
         0 | 1 => String::new(),

@@ -1,9 +1,9 @@
 //! Formatting of numbers and of text from scenario files. Pure.
 
-/// Stands for a value that does not exist.
+/// The placeholder for a missing value.
 pub(super) const NONE: &str = "–";
 
-/// Task ids are long, and differ in their first characters.
+/// The length to which node names are truncated. ECS task IDs are long, but differ in their first characters.
 const NAME_BYTES_MAX: usize = 8;
 
 /// Formats an integer with thousands separators.

@@ -16,7 +16,7 @@ impl Failures {
         percent(self.failed, self.requests)
     }
 
-    /// Such as `38 of 21,430 (0.177%)`.
+    /// Formats the counts, for example as `38 of 21,430 (0.177%)`.
     pub(super) fn text(self) -> String {
         let counts = format!("{} of {}", count(self.failed), count(self.requests));
         match self.failed {

@@ -1,7 +1,7 @@
 //! Phases with a `command`: the process behind the control socket changes the cluster, and the runner times convergence.
 //!
-//! The answer to a command lists the members that must own all partitions afterwards, separated by spaces. After an
-//! empty answer, convergence is not awaited. The runner never undoes a command.
+//! The response to a command lists the members that must own all partitions afterwards, separated by spaces. After an
+//! empty response, convergence is not awaited. The runner never undoes a command.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Many callers who ask at once, each over a connection of its own.
+//! A pool of callers that send requests simultaneously, each on its own connection.
 
 use std::sync::Arc;
 
@@ -13,13 +13,13 @@ use crate::loadgen::connection::{Asked, Connection, Route};
 use crate::loadgen::keys::Keys;
 use crate::loadgen::routes;
 
-/// Connections that are being opened at once.
+/// The maximum number of concurrent connection attempts.
 const OPENING_MAX: usize = 64;
 
-/// Deletes under way.
+/// The maximum number of concurrent deletes.
 const DELETES_MAX: usize = 16;
 
-/// Callers of one group.
+/// The callers for one cache group.
 pub(super) struct Crowd {
     place: Place,
     group: String,
@@ -28,19 +28,19 @@ pub(super) struct Crowd {
     connections: Vec<Connection>,
 }
 
-/// What callers were answered.
+/// The results of a wave's requests.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Answers {
-    /// Of those with a value, or with the answer that there is none: how long they waited, in microseconds.
+    /// The latencies of the 200 and 404 responses, in microseconds.
     pub(super) waits_us: Vec<u64>,
-    /// Whom a bound has turned away.
+    /// Requests rejected with 429 or 503.
     pub(super) refused: u64,
-    /// With another error, or without an answer.
+    /// Requests that got another error or no response.
     pub(super) failed: u64,
 }
 
 impl Crowd {
-    /// Nobody yet.
+    /// Creates an empty pool.
     ///
     /// # Errors
     /// No frontend can be reached.
@@ -56,7 +56,7 @@ impl Crowd {
         })
     }
 
-    /// Opens connections until there are so many. One that cannot be opened is tried again when its caller asks.
+    /// Grows the pool to `callers` connections. A failed connection is retried on its first request.
     pub(super) async fn gather(&mut self, callers: usize) {
         let missing = self.connections.len()..callers;
         let opened = missing.map(|number| {
@@ -70,9 +70,10 @@ impl Crowd {
         self.connections.extend(opened.collect::<Vec<_>>().await);
     }
 
-    /// So many callers ask at once, in turn for one of `keys` keys from `first` on. Their waits count from one moment.
+    /// Sends `callers` concurrent requests, round-robin over `keys` keys starting at `first`. All latencies are
+    /// measured from the same instant.
     ///
-    /// Not cancel-safe: dropped midway, the crowd has lost its connections.
+    /// Not cancel-safe: cancellation drops the pool's connections.
     pub(super) async fn ask(&mut self, callers: usize, first: u64, keys: u64) -> Answers {
         self.gather(callers).await;
         let rest = self.connections.split_off(callers);
@@ -87,7 +88,7 @@ impl Crowd {
         }
         let mut answers = Answers::default();
         while let Some(ended) = asking.join_next().await {
-            // A panic was told by itself.
+            // The panic hook has already reported any panic.
             if let Ok((connection, asked)) = ended {
                 answers.count(begun, &asked);
                 self.connections.push(connection);
@@ -97,17 +98,17 @@ impl Crowd {
         answers
     }
 
-    /// So many callers ask for each of the first `keys` keys once.
+    /// Reads each of the first `keys` keys once, `callers` at a time.
     pub(super) async fn ask_each(&mut self, callers: usize, keys: u64) {
         for first in (1..=keys).step_by(callers) {
             self.ask(callers, first, callers as u64).await;
         }
     }
 
-    /// Deletes keys, or has them refreshed when they are next asked for.
+    /// Deletes keys or, with `is_expired`, marks them for a refresh on the next read.
     ///
     /// # Errors
-    /// One could not be.
+    /// A `DELETE` request failed.
     pub(super) async fn delete(
         &self,
         first: u64,
@@ -144,14 +145,14 @@ impl Answers {
         }
     }
 
-    /// Adds those of another wave.
+    /// Merges the results of another round.
     pub(super) fn add(&mut self, other: Self) {
         self.waits_us.extend(other.waits_us);
         self.refused += other.refused;
         self.failed += other.failed;
     }
 
-    /// The wait that so large a share has not exceeded, in milliseconds; 0 if nobody was served.
+    /// The latency at quantile `share`, in milliseconds; 0 if no request was served.
     pub(super) fn quantile_ms(&mut self, share: f64) -> f64 {
         self.waits_us.sort_unstable();
         let rank = (self.waits_us.len() as f64 * share).ceil() as usize;

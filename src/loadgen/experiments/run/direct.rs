@@ -1,6 +1,6 @@
-//! Asks nodes directly, as frontends do, and as fast as they answer: what they can serve, and what a look-up costs them.
+//! Measures node throughput and CPU time per lookup by saturating nodes over the frontend's pipeline protocol.
 //!
-//! Each node is asked for keys that it owns, by as many callers as every other, so that none waits for another.
+//! Each node receives only keys that it owns, at the same concurrency, so a slow node does not throttle the others.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,26 +23,25 @@ use crate::rpc::proto::Call;
 use crate::shutdown::Shutdown;
 use crate::topology::view::View;
 
-/// Pipelines to each node, as if it had so many frontends.
+/// Pipelines per node, each of which simulates a frontend.
 const LINES: usize = 2;
 
-/// Look-ups in flight on each: a node that gets a twentieth of a core has work enough while it may run, and waits for the
-/// next period of its quota with all of them.
+/// Lookups in flight per pipeline: enough to keep a node capped at 0.05 cores busy for its quota in each CFS period.
 const DEPTH: usize = 512;
 
-/// How long all pipelines may take to be open, and a look-up to be answered.
+/// The timeout for opening all pipelines, and for each lookup.
 const PATIENCE: Duration = Duration::from_secs(10);
 
-/// How long nodes are looked at while nobody asks.
+/// How long idle CPU usage is sampled.
 const REST: Duration = Duration::from_secs(3);
 
-/// How long nodes are asked before it counts.
+/// How long the load runs before measurement starts.
 const WARM_UP: Duration = Duration::from_secs(1);
 
-/// Asks all members for `keys` keys of `group`, which they have already, for so many seconds.
+/// Sends lookups for `keys` of `group` to their owners for `seconds`. The keys must already be cached.
 ///
 /// # Errors
-/// A member cannot be reached, or does not show what it counts.
+/// A member is unreachable, a lookup fails, or the nodes' metrics are unavailable.
 pub(super) async fn drive(
     cluster: &impl Cluster,
     group: &str,
@@ -61,7 +60,7 @@ pub(super) async fn drive(
     let shutdown = Shutdown::new();
     let mut lines = Vec::new();
     for (member, keys) in view.members().iter().zip(&shares) {
-        // Who is down owns nothing.
+        // Members that are down own no keys.
         for _ in 0..if keys.is_empty() { 0 } else { LINES } {
             let metrics = Metrics::register(&Registry::new(), &member.name, true);
             let place = (Target::of(member, &from), Arc::from(view.cluster()));
@@ -103,7 +102,7 @@ pub(super) async fn drive(
     told(&first, &last, rest_cores)
 }
 
-/// What two looks say of the time between them.
+/// Computes throughput and CPU usage between two samples.
 fn told(first: &Look, last: &Look, rest_cores: f64) -> anyhow::Result<Direct> {
     let (used, lookups, nodes) = spent(first, last);
     let seconds = (last.unix_ms - first.unix_ms) / 1e3;
@@ -119,7 +118,7 @@ fn told(first: &Look, last: &Look, rest_cores: f64) -> anyhow::Result<Direct> {
     })
 }
 
-/// The keys that each member owns, parallel to the members.
+/// The keys that each member owns, in member order.
 fn shares(view: &View, group: GroupId, keys: impl Iterator<Item = Bytes>) -> Vec<Arc<[Bytes]>> {
     let mut shares = vec![Vec::new(); view.members().len()];
     for key in keys {
@@ -130,7 +129,7 @@ fn shares(view: &View, group: GroupId, keys: impl Iterator<Item = Bytes>) -> Vec
     shares.into_iter().map(Arc::from).collect()
 }
 
-/// Asks for one key after the other until it is dropped; ends if one has no value.
+/// Looks up random keys until cancelled. Returns the reason if a lookup yields no value.
 async fn ask(line: Pipeline, keys: Arc<[Bytes]>, call: Call) -> String {
     let asked = stream::repeat_with(|| {
         let key = keys[fastrand::usize(..keys.len())].clone();

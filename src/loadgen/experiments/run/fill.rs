@@ -23,7 +23,7 @@ const TIMEOUT: Duration = Duration::from_secs(400);
 /// Their content is then the result of this load.
 ///
 /// # Errors
-/// No frontend responds, or the caches do not get there within [`TIMEOUT`].
+/// No frontend responds, or the warm-up exceeds [`TIMEOUT`].
 pub(super) async fn until_evicting(
     place: &Place,
     group: &str,

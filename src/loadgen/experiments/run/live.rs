@@ -1,5 +1,5 @@
-//! What an experiment shows of itself while it goes on, as metrics: what is broken at the moment, and what came of each
-//! thing that was done. The dashboards "Fault Injection Results" and "Experiment Comparison" are made of them.
+//! Prometheus metrics of a running experiment: the active faults and each step's results. The dashboards "Fault
+//! Injection Results" and "Experiment Comparison" use them.
 
 use std::sync::atomic::{AtomicU32, Ordering};
 
@@ -14,7 +14,7 @@ use crate::loadgen::experiments::scenario::action::Action;
 use crate::loadgen::experiments::scenario::operation::Operation;
 use crate::metrics::Registry;
 
-/// Names of tasks are long, and differ early.
+/// The length to which task names are truncated. They are long, but differ in their first characters.
 const NAME_SHOWN: usize = 8;
 
 /// The metrics of an experiment.
@@ -25,12 +25,12 @@ pub struct Live {
     began: String,
     /// Runs started so far; `--repeat` starts several.
     runs: AtomicU32,
-    /// What was done and is not over yet.
+    /// The gauges of the active faults.
     active: Mutex<Vec<Gauge>>,
 }
 
 impl Live {
-    /// Shows nothing yet. `record` says which experiment it is, and when it began.
+    /// Takes the experiment's name and start time from `record`. Registers no series yet.
     #[must_use]
     pub fn new(registry: Registry, record: &Record) -> Self {
         Self {
@@ -97,7 +97,7 @@ impl Live {
         }
     }
 
-    /// Says that something was done.
+    /// Marks a fault as active.
     pub(super) fn begins(&self, action: impl Into<Operation>, done: &Done) {
         let action = action.into();
         if matches!(
@@ -117,14 +117,14 @@ impl Live {
         self.active.lock().push(gauge);
     }
 
-    /// Says that all that was done is over.
+    /// Marks all faults as inactive.
     pub(super) fn is_over(&self) {
         for gauge in self.active.lock().drain(..) {
             gauge.set(0.0);
         }
     }
 
-    /// Tells what came of something that was done.
+    /// Publishes a step's results.
     pub(super) fn tell(&self, step: &Step) {
         let run = self.run_label();
         let labels = [
@@ -138,7 +138,7 @@ impl Live {
             step.since.failed as f64,
         );
         set("gcache_experiment_disruption_seconds", step.failed_seconds);
-        // The run before may have had one.
+        // NaN overwrites any earlier value.
         let recovery = step.settled_seconds.unwrap_or(f64::NAN);
         set("gcache_experiment_recovery_seconds", recovery);
         let phases = [

@@ -26,24 +26,24 @@ use crate::loadgen::experiments::scenario::Scenario;
 use crate::loadgen::experiments::scenario::spec::Spec;
 use crate::shutdown::Shutdown;
 
-/// Where and how an experiment is carried out.
+/// The environment in which an experiment runs.
 #[derive(Debug)]
 pub struct Setting<'a, C> {
-    /// Where it asks.
+    /// The frontends and client credentials.
     pub place: &'a Place,
-    /// The cluster that it looks at.
+    /// The cluster to sample.
     pub cluster: &'a C,
-    /// Who does what is to be done; without one that is left out.
+    /// The driver for actions. Without one, actions are skipped.
     pub driver: Option<&'a Driver>,
-    /// Where it is shown while it goes on.
+    /// The metrics that are published during the run.
     pub live: &'a Live,
 }
 
-/// Carries an experiment out and judges it: into `record`, which says already what it runs on. After an interrupt or an
-/// error it has what there was by then, and what a driver has done is undone.
+/// Runs an experiment and adds its results and verdicts to `record`, which must already describe the environment. After
+/// an interrupt or an error, `record` has the partial results. The driver's actions are undone in every case.
 ///
 /// # Errors
-/// No frontend answers, no node shows itself, or something could not be undone.
+/// No frontend responds, the cluster cannot be sampled, or an action could not be undone.
 pub async fn run<C: Cluster>(
     scenario: &Scenario,
     setting: &Setting<'_, C>,
@@ -97,11 +97,10 @@ pub(crate) async fn run_spec<C: Cluster>(
     done
 }
 
-/// Waits until all that an experiment has changed is as it was when there were so many members: the next run must not
-/// measure it.
+/// Waits until the cluster is stable with `members` members, so that cleanup does not affect the next run.
 ///
 /// # Errors
-/// It takes too long.
+/// The wait timed out.
 pub async fn calm<C: Cluster>(setting: &Setting<'_, C>, members: usize) -> anyhow::Result<()> {
     if let Some(driver) = setting.driver {
         driver.calm().await.map_err(anyhow::Error::msg)?;

@@ -1,51 +1,51 @@
-//! Where an experiment asks, and as whom.
+//! An experiment's target frontends and credentials, and the load plans built from them.
 
 use std::time::Duration;
 
 use crate::loadgen::plan::{Arrivals, Distribution, MAX_KEYS, Options, Plan};
 use crate::security::Visitor;
 
-/// How long one request may take: longer than any load, any failover, and what frontends allow themselves.
+/// The request timeout, which exceeds any load, failover and frontend deadline.
 pub(super) const TIMEOUT: Duration = Duration::from_secs(12);
 
-/// The skew of keys where nothing else is said: that of caches, as a rule.
+/// The default Zipf exponent, which is typical of cache workloads.
 pub(super) const SKEW: f64 = 0.99;
 
-/// Longer than any experiment.
+/// The duration of an open-ended load, which exceeds that of any experiment.
 const LONGEST: Duration = Duration::from_hours(12);
 
-/// Frontends, and who asks them.
+/// The target of an experiment's requests.
 #[derive(Clone, Debug)]
 pub struct Place {
     /// Base URLs of frontends.
     pub urls: Vec<String>,
-    /// Whose token requests have.
+    /// The client's token and TLS configuration.
     pub visitor: Visitor,
-    /// The group that is asked for where the scenario's own ones could not be made.
+    /// An existing group to use if the scenario's groups could not be created.
     pub group: Option<String>,
-    /// How an index is written as a key.
+    /// The key template, in which `{}` stands for the index.
     pub key_format: String,
 }
 
-/// So many requests a second for so many keys.
+/// The parameters of a constant-rate load.
 pub(super) struct Steady {
     pub(super) rate: f64,
     pub(super) keys: u64,
     /// The exponent of Zipf's law.
     pub(super) skew: f64,
-    /// None: until somebody ends it.
+    /// The duration; `None` runs until stopped.
     pub(super) seconds: Option<u64>,
-    /// So long it goes on before that, and does not count.
+    /// The unmeasured time before `seconds`.
     pub(super) warmup: Duration,
 }
 
 impl Place {
-    /// A plan by which a crowd finds its keys.
+    /// A plan that supplies the routes and key format for waves of callers.
     pub(super) fn plan(&self, group: &str) -> anyhow::Result<Plan> {
         Ok(Plan::new(self.options(group, MAX_KEYS))?)
     }
 
-    /// A steady load.
+    /// An open-loop plan with Poisson arrivals.
     pub(super) fn steady(&self, group: &str, load: &Steady) -> anyhow::Result<Plan> {
         Ok(Plan::new(Options {
             rate_per_second: Some(load.rate),
@@ -57,7 +57,7 @@ impl Place {
         })?)
     }
 
-    /// A load without an end, in which each connection sends its next request when it has a response.
+    /// An open-ended plan in which each connection sends its next request when it has a response.
     pub(super) fn closed_loop(
         &self,
         group: &str,
@@ -70,10 +70,10 @@ impl Place {
         })?)
     }
 
-    /// The same for keys that nobody has asked for yet; none if a group was given, whose keys are what they are.
+    /// A copy that uses uncached keys; `None` for an existing group, whose keys are fixed.
     pub(super) fn unasked(&self) -> Option<Self> {
         self.group.is_none().then(|| Self {
-            // Longer numbers than any that are asked for else, others in each second.
+            // A timestamp prefix makes the keys longer than all others, and unique to this second.
             key_format: format!("{}{{}}", crate::clock::unix_ms() / 1_000),
             ..self.clone()
         })

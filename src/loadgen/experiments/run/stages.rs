@@ -1,4 +1,4 @@
-//! One size of the cluster after the other: what its nodes can serve, and what clients see of each workload.
+//! Runs a scenario's stages, which measure node throughput and each workload at several cluster sizes.
 
 use std::time::Duration;
 
@@ -23,16 +23,16 @@ use crate::loadgen::progress::Progress;
 use crate::loadgen::run_part;
 use crate::shutdown::Shutdown;
 
-/// Callers that ask for each key once, so that what fits is there.
+/// The concurrency of the warm-up, which reads each key once.
 const WARMERS: usize = 64;
 
-/// Keys of the same values for all nodes, which are asked directly.
+/// The number of keys for direct lookups, over all nodes.
 const DIRECT_KEYS: u64 = 5_000;
 
-/// Carries out all stages, and notes in `record` what came of them.
+/// Runs all stages and adds their results to `record`.
 ///
 /// # Errors
-/// No frontend or node answers, or a driver fails.
+/// No frontend or node responds, or the driver fails.
 pub(super) async fn run<C: Cluster>(
     scenario: &Spec,
     setting: &Setting<'_, C>,
@@ -65,7 +65,7 @@ struct Stages<'a, C> {
 }
 
 impl<C: Cluster> Stages<'_, C> {
-    /// None if it was left out.
+    /// Runs one stage. Returns `None` if it was skipped.
     async fn carry_out(
         &self,
         stage: &scenario::Stage,
@@ -109,7 +109,7 @@ impl<C: Cluster> Stages<'_, C> {
         Ok(Some(told))
     }
 
-    /// Does it, and waits until it is over; why it was left out.
+    /// Performs `action` and waits for the cluster to stabilize. Returns the reason if it was skipped.
     async fn act(&self, action: Action, stage: &scenario::Stage) -> anyhow::Result<Option<String>> {
         let Some(driver) = self.setting.driver else {
             return Ok(Some("requires --driver".into()));
@@ -131,7 +131,7 @@ impl<C: Cluster> Stages<'_, C> {
         Ok(None)
     }
 
-    /// Asks as a workload does, first until the cache has what it keeps of it, and then for what clients see.
+    /// Runs a workload to warm the cache, and then measures it.
     async fn serve(&self, workload: &Workload, members: usize) -> anyhow::Result<Served> {
         let group = workload.group.as_str();
         let mut crowd = Crowd::new(self.setting.place, group).await?;
@@ -158,10 +158,10 @@ impl<C: Cluster> Stages<'_, C> {
             look().await
         });
         let (report, before) = (report?, before?);
-        // Nodes count what they were asked for, and the last may be under way.
+        // Let loads in flight finish, so that the nodes' counters include them.
         sleep(super::stampede::LOOK_EVERY).await;
         let loads = spent_on_origin(&before, &look().await?);
-        // Nobody knows which keys a given group has: that there is none is a right answer there.
+        // The keys of an existing group are unknown, so 404 counts as success.
         let right = if self.setting.place.group.is_some() {
             &[200, 404][..]
         } else {

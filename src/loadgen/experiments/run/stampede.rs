@@ -1,4 +1,4 @@
-//! Waves of callers, one after the other, and what each cost the origin.
+//! Runs waves of concurrent callers, and measures the origin load of each.
 
 use std::time::Duration;
 
@@ -13,28 +13,28 @@ use crate::loadgen::experiments::driver::console;
 use crate::loadgen::experiments::scenario::spec::Spec;
 use crate::loadgen::experiments::scenario::{self, Keys};
 
-/// Keys of different runs should differ: nobody has asked for them yet.
+/// The range of the first key index, which is random so that each run uses uncached keys.
 const FIRST_KEYS: std::ops::Range<u64> = 1_000_000..900_000_000;
 
-/// How long callers may be waited for when all is over.
+/// The timeout for loads to drain and for memory usage to stabilize.
 const END_PATIENCE: Duration = Duration::from_secs(15);
 
 /// The interval between memory samples. The allocator returns freed pages after a second.
 const MEMORY_INTERVAL: Duration = Duration::from_secs(3);
 
-/// The most rounds of hits that the latency of a wave is compared with.
+/// The maximum number of rounds of hits in a wave's latency baseline.
 const BASELINE_ROUNDS_MAX: u64 = 20;
 
-/// How long a cluster may take to be whole again.
+/// The timeout for the cluster to regain all members after a fault.
 const WHOLE_PATIENCE: Duration = Duration::from_secs(120);
 
-/// Between two looks meanwhile.
+/// The polling interval of these waits.
 pub(super) const LOOK_EVERY: Duration = Duration::from_millis(200);
 
-/// Carries out all waves, and notes in `record` what came of them.
+/// Runs all waves and adds their results to `record`.
 ///
 /// # Errors
-/// No frontend answers, or no node shows what it counts.
+/// No frontend responds, or the cluster cannot be sampled.
 pub(super) async fn run<C: Cluster>(
     scenario: &Spec,
     setting: &Setting<'_, C>,
@@ -60,7 +60,7 @@ pub(super) async fn run<C: Cluster>(
             continue;
         }
         if wave.action.is_some() && record.afterwards.is_none() {
-            // Whoever takes the place of a node has counted nothing, and has another memory.
+            // Measure before the fault, because a replacement node starts with fresh counters and memory.
             record.afterwards = Some(waves.afterwards(begin.as_ref(), callers).await?);
         }
         match waves.carry_out(wave, group).await? {
@@ -86,7 +86,7 @@ fn memory(look: &Look) -> f64 {
 
 struct Waves<'a, C> {
     setting: &'a Setting<'a, C>,
-    /// The first key that nobody has asked for.
+    /// The first unused key index.
     next: u64,
     crowd: Option<(String, Crowd)>,
 }
@@ -100,7 +100,7 @@ impl<C: Cluster> Waves<'_, C> {
             .map_err(anyhow::Error::msg)
     }
 
-    /// Looks once nobody waits any more, and nothing is refreshed; or after a while.
+    /// Samples the cluster once no loads or callers are pending, or after [`END_PATIENCE`].
     async fn quiet(&self) -> anyhow::Result<Look> {
         let deadline = Instant::now() + END_PATIENCE;
         loop {
@@ -154,7 +154,7 @@ impl<C: Cluster> Waves<'_, C> {
         }
     }
 
-    /// Does to the cluster what a wave wants while its callers wait; why it was not done.
+    /// Injects the wave's fault while its callers wait. Returns the reason if it was skipped.
     async fn act(&self, wave: &scenario::Wave, before: &Look) -> anyhow::Result<Option<String>> {
         let Some(action) = wave.action else {
             return Ok(None);
@@ -193,7 +193,7 @@ impl<C: Cluster> Waves<'_, C> {
         }
     }
 
-    /// The outer error ends the experiment; the inner one is why the wave was left out.
+    /// Runs one wave. The outer error ends the experiment; the inner one is the reason for skipping the wave.
     async fn carry_out(
         &mut self,
         wave: &scenario::Wave,
@@ -251,7 +251,7 @@ impl<C: Cluster> Waves<'_, C> {
     }
 }
 
-/// What became of a wave.
+/// Computes a wave's results.
 fn told(
     wave: &scenario::Wave,
     group: &str,

@@ -33,13 +33,13 @@ use crate::loadgen::timeline::Lines;
 use crate::loadgen::{self, Client, Timeline, execute};
 use crate::shutdown::Shutdown;
 
-/// Callers that ask for each key once, so that all are there.
+/// The concurrency of the warm-up, which reads each key once.
 const WARMERS: usize = 64;
 
-/// How long the nodes are looked at while nobody asks.
+/// How long idle CPU usage is sampled.
 const REST: Duration = Duration::from_secs(6);
 
-/// Requests may end so long after they were sent: what becomes of them belongs to what was done then.
+/// The minimum measuring time after an action. It exceeds the request timeout, so failures count in the right phase.
 const LATEST: u64 = 13;
 
 /// The window of the published series: the scrape interval, so that Prometheus misses no second.
@@ -50,15 +50,15 @@ struct Run<'a, C> {
     setting: &'a Setting<'a, C>,
     watch: Watch<'a, C>,
     phases: &'a [PhaseSpec],
-    /// The seconds of the load.
+    /// The load's timeline.
     lines: Lines,
     base: Base,
     raws: Mutex<Vec<Raw>>,
     changes: Mutex<Vec<Change>>,
     skipped: Mutex<Vec<String>>,
-    /// Whether the cluster did not become whole again: nothing more is broken then.
+    /// Whether the cluster failed to recover, in which case no further faults are injected.
     is_broken: AtomicBool,
-    /// How far it is.
+    /// The text of the progress line.
     caption: Caption,
 }
 
@@ -74,7 +74,7 @@ struct Part<'a> {
 /// Runs all phases and adds their results. After an interrupt, these cover the completed phases.
 ///
 /// # Errors
-/// No frontend answers, the cluster does not stabilize, or the driver fails.
+/// No frontend responds, the cluster does not stabilize, or the driver fails.
 pub(super) async fn run<C: Cluster>(
     scenario: &Spec,
     setting: &Setting<'_, C>,
@@ -172,12 +172,12 @@ async fn measure_idle_cores(cluster: &impl Cluster) -> f64 {
     cores(&watch.take())
 }
 
-/// The seconds of the load.
+/// Parses the load's timeline.
 fn read(text: &str, may_lack_keys: bool) -> anyhow::Result<Vec<Second>> {
     let seconds: Result<Vec<Second>, _> = text.lines().map(serde_json::from_str).collect();
     let mut seconds = seconds.context("failed to parse the load timeline")?;
     if may_lack_keys {
-        // Nobody knows which keys such a group has: that there is none is a right answer.
+        // The keys of an existing group are unknown, so 404 counts as success.
         for second in &mut seconds {
             let absent = second.statuses.remove(&404).unwrap_or(0);
             *second.statuses.entry(200).or_default() += absent;
@@ -186,7 +186,7 @@ fn read(text: &str, may_lack_keys: bool) -> anyhow::Result<Vec<Second>> {
     Ok(seconds)
 }
 
-/// Asks for every key once.
+/// Reads every key once.
 async fn warm_up(place: &Place, group: &str, load: &LoadSpec) -> anyhow::Result<()> {
     console::note(&format!("warming the cache with {} keys", load.keys));
     let mut crowd = Crowd::new(place, group).await?;
@@ -210,7 +210,7 @@ impl<'a, C: Cluster> Run<'a, C> {
         }
     }
 
-    /// Sends the load while all phases are carried out, and notes what came of both.
+    /// Runs all phases under load and adds their results.
     async fn carry_out(
         self,
         part: &Part<'_>,
@@ -229,7 +229,7 @@ impl<'a, C: Cluster> Run<'a, C> {
         };
         let plan = place.steady(group, &steady)?;
         let timeline = Timeline::kept(&self.lines);
-        // The load ends with the phases, and these end with the load.
+        // When either the load or the phases end, stop the other.
         let stop = shutdown.branch();
         let sent = async {
             let progress = Progress::of_part(self.caption.clone());
@@ -329,7 +329,7 @@ impl<'a, C: Cluster> Run<'a, C> {
         Ok(())
     }
 
-    /// Shows what came of the last phase to those who watch the metrics.
+    /// Publishes the results of the last phase as metrics.
     fn show(&self) -> anyhow::Result<()> {
         let raws = self.raws.lock();
         let Some(last) = raws.last().filter(|raw| !raw.action.is_empty()) else {
@@ -399,7 +399,8 @@ impl<'a, C: Cluster> Run<'a, C> {
         matches!(last.action.parse(), Ok(Operation::PrimaryZone(_))).then_some(last)
     }
 
-    /// Waits until the cluster is stable after `operation`, and records how it got there. False if it had no effect.
+    /// Waits until the cluster is stable after `operation`, and records the timings. Returns `false` if it had no
+    /// effect.
     async fn observe(
         &self,
         operation: Operation,
@@ -433,7 +434,7 @@ impl<'a, C: Cluster> Run<'a, C> {
         true
     }
 
-    /// What was done; none if it was left out.
+    /// Performs the phase's action. Returns `None` if it was skipped.
     async fn act(
         &self,
         phase: &PhaseSpec,
@@ -468,7 +469,7 @@ impl<'a, C: Cluster> Run<'a, C> {
         self.skipped.lock().push(skipped);
     }
 
-    /// Asks each of those who are cut off to commit a change.
+    /// Proposes a change to each isolated member, and counts the commits.
     async fn ask_minority(&self, members: &[String]) -> Minority {
         let asked = members
             .iter()

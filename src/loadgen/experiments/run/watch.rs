@@ -1,4 +1,4 @@
-//! Looks at a cluster again and again while something is done to it, and says when that is over.
+//! Samples a cluster periodically, and detects when it has stabilized after an action.
 
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
@@ -11,38 +11,37 @@ use crate::loadgen::experiments::analysis::sight::{Cluster, Look, Node};
 use crate::loadgen::experiments::driver::Done;
 use crate::loadgen::experiments::scenario::action::Action;
 
-/// Between two looks at the cluster.
+/// The interval between samples.
 pub(super) const LOOK_EVERY: Duration = Duration::from_millis(400);
 
-/// How long a cluster may take to settle after something was done.
+/// The timeout for the cluster to stabilize after an action.
 const SETTLE_PATIENCE: Duration = Duration::from_secs(120);
 
-/// The same where all nodes are replaced, one after the other.
+/// The timeout for a rolling replacement of all nodes.
 const REPLACE_PATIENCE: Duration = Duration::from_secs(600);
 
-/// How long somebody may take to do by hand what he is asked for.
+/// The timeout for the operator to perform a manual action.
 const MANUAL_PATIENCE: Duration = Duration::from_secs(600);
 
-/// All looks at a cluster, and how many members it is to have.
+/// The samples of a cluster, and its expected member count.
 pub(super) struct Watch<'a, C> {
     pub(super) cluster: &'a C,
     looks: Mutex<Vec<Look>>,
     members: AtomicUsize,
-    /// Whether nodes are left alone: what they use is measured.
+    /// Whether sampling is paused for a CPU measurement.
     rests: AtomicBool,
 }
 
-/// How many seconds something took after it was done; none: it has not come to that.
+/// Recovery times after an action, in seconds; `None` if the state was not reached.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Settled {
-    /// Until those who are gone owned nothing, and everything had its place.
+    /// Until the lost members owned no partitions and ownership was balanced.
     pub(super) settled: Option<f64>,
-    /// Until there were as many members as wanted, and a leader heard all who vote.
+    /// Until the cluster had the expected member count and a leader in contact with all voters.
     pub(super) whole: Option<f64>,
 }
 
 impl<'a, C: Cluster> Watch<'a, C> {
-    /// Has seen nothing yet.
     pub(super) fn new(cluster: &'a C) -> Self {
         Self {
             cluster,
@@ -52,7 +51,7 @@ impl<'a, C: Cluster> Watch<'a, C> {
         }
     }
 
-    /// Looks at the cluster for ever. A look that fails is left out.
+    /// Samples the cluster until cancelled. Failed samples are skipped.
     pub(super) async fn go_on(&self) {
         loop {
             if !self.rests.load(Ordering::Relaxed)
@@ -64,37 +63,37 @@ impl<'a, C: Cluster> Watch<'a, C> {
         }
     }
 
-    /// Leaves the nodes alone, or looks at them again: to show what they count costs them a hundredth of a core.
+    /// Pauses or resumes sampling, which costs a node about 0.01 cores.
     pub(super) fn rest(&self, rests: bool) {
         self.rests.store(rests, Ordering::Relaxed);
     }
 
-    /// Takes out all looks so far.
+    /// Removes and returns all samples.
     pub(super) fn take(&self) -> Vec<Look> {
         std::mem::take(&mut *self.looks.lock())
     }
 
-    /// Shows all looks so far.
+    /// Passes all samples to a closure, under the lock.
     pub(super) fn with<T>(&self, see: impl FnOnce(&[Look]) -> T) -> T {
         see(&self.looks.lock())
     }
 
-    /// The last look; an empty one if there was none.
+    /// The latest sample, or an empty one if there is none.
     pub(super) fn last(&self) -> Look {
         self.looks.lock().last().cloned().unwrap_or_default()
     }
 
-    /// When it was looked at last before `at`, both in milliseconds of Unix time.
+    /// The time of the last sample before `at`, both in milliseconds of Unix time.
     pub(super) fn before(&self, at: f64) -> Option<f64> {
         let looks = self.looks.lock();
         let mut earlier = looks.iter().rev().map(|look| look.unix_ms);
         earlier.find(|then| *then < at)
     }
 
-    /// Waits until everything has its place; from then on there are to be as many members as there are.
+    /// Waits until ownership is balanced, and then takes the current member count as the expected one.
     ///
     /// # Errors
-    /// It takes too long.
+    /// The wait timed out.
     pub(super) async fn settled(&self) -> anyhow::Result<()> {
         let settled = self.until(REPLACE_PATIENCE, Look::has_settled).await;
         settled.context("timed out waiting for the cluster to stabilize before the experiment")?;
@@ -102,10 +101,10 @@ impl<'a, C: Cluster> Watch<'a, C> {
         Ok(())
     }
 
-    /// Waits until so many members have their places.
+    /// Waits until the cluster is balanced with `members` members.
     ///
     /// # Errors
-    /// It takes too long.
+    /// The wait timed out.
     pub(super) async fn has(&self, members: usize) -> anyhow::Result<()> {
         let is_so = |look: &Look| look.has_settled() && look.up().count() == members;
         let found = self.until(REPLACE_PATIENCE, is_so).await;
@@ -115,13 +114,13 @@ impl<'a, C: Cluster> Watch<'a, C> {
         Ok(())
     }
 
-    /// From now on there are to be as many members as there are.
+    /// Takes the current member count as the expected one.
     fn keep_members(&self) {
         let members = self.last().up().count();
         self.members.store(members, Ordering::Relaxed);
     }
 
-    /// Waits for a look of which this is so; when it was, in milliseconds of Unix time, or none if it did not come.
+    /// Waits for a sample that satisfies `is_so`. Returns its Unix time in milliseconds, or `None` on timeout.
     pub(super) async fn until(
         &self,
         patience: Duration,
@@ -139,8 +138,8 @@ impl<'a, C: Cluster> Watch<'a, C> {
         timeout(patience, found).await.ok()
     }
 
-    /// When that which was asked for at `asked` was done, both in milliseconds of Unix time: by hand it is done once it
-    /// shows. None if nobody has done it.
+    /// Returns the start time of an action requested at `asked`, both in milliseconds of Unix time. For a manual
+    /// action, waits until a sample shows its effect, and returns `None` on timeout.
     pub(super) async fn begun(
         &self,
         action: Action,
@@ -150,7 +149,7 @@ impl<'a, C: Cluster> Watch<'a, C> {
     ) -> Option<f64> {
         let is_there = match action {
             Action::Nodes(count) => before.up().count() == count as usize,
-            // Of frontends nodes say nothing: how many there are is what is waited for.
+            // Samples do not include frontends. `settle` waits for their count instead.
             Action::Frontends(_) => true,
             _ => false,
         };
@@ -159,11 +158,11 @@ impl<'a, C: Cluster> Watch<'a, C> {
         }
         let seen = self.until(MANUAL_PATIENCE, |look| has_begun(look, before));
         let seen = seen.await?;
-        // It happened after the last look that did not show it.
+        // The action happened after the preceding sample.
         Some(self.before(seen).unwrap_or(seen))
     }
 
-    /// Waits until what was done at `began`, in milliseconds of Unix time, is over.
+    /// Waits for the cluster to stabilize after an action that started at `began`, in milliseconds of Unix time.
     pub(super) async fn settle(
         &self,
         action: Action,
@@ -221,7 +220,7 @@ impl<'a, C: Cluster> Watch<'a, C> {
             |look: &Look| is_over(look) && look.up().count() == members && look.is_heard();
         let changed = |look: &Look| look.unix_ms > began && has_begun(look, before);
         let changed = match action {
-            // How long a task takes to start is not the cluster's.
+            // Exclude task startup time, which does not depend on the cluster.
             Action::Nodes(_) => self.until(patience, changed).await,
             _ => None,
         };
@@ -233,7 +232,7 @@ impl<'a, C: Cluster> Watch<'a, C> {
         }
     }
 
-    /// Waits until so many frontends follow the cluster; when, in milliseconds of Unix time.
+    /// Waits until `count` frontends watch the topology. Returns the Unix time in milliseconds, or `None` on timeout.
     async fn frontends(&self, count: usize, patience: Duration) -> Option<f64> {
         let found = async {
             while self.cluster.frontends().await != count {
@@ -245,14 +244,13 @@ impl<'a, C: Cluster> Watch<'a, C> {
     }
 }
 
-/// Whether a node's process is newer than this moment, in milliseconds of Unix time. The kernel tells when it began in whole
-/// seconds.
+/// Whether a node's process started after `at`, in milliseconds of Unix time. Start times have 1 s resolution.
 fn has_begun_since(node: &Node, at: f64) -> bool {
     let figures = node.figures.as_ref();
     figures.is_some_and(|figures| (figures.started + 1.0) * 1e3 > at)
 }
 
-/// Whether something has happened that was to be done: somebody is silent, new or gone.
+/// Whether the epoch or the set of responding nodes has changed since `before`.
 fn has_begun(look: &Look, before: &Look) -> bool {
     let answering = |look: &Look| {
         let nodes = look.nodes.iter().filter(|node| node.figures.is_some());

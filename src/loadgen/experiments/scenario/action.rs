@@ -1,41 +1,40 @@
-//! What a driver does to a cluster, and how scenarios name it. Pure.
+//! Fault injection and scaling actions, and their syntax in scenario files. Pure.
 
 use std::fmt;
 use std::str::FromStr;
 
 use serde::{Deserialize, Deserializer, de};
 
-/// Something that is done to a cluster.
+/// An action that a driver performs on a cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Action {
-    /// From now on there are so many nodes.
+    /// Scales to this number of nodes.
     Nodes(u32),
-    /// From now on there are so many frontends.
+    /// Scales to this number of frontends.
     Frontends(u32),
-    /// All nodes are replaced, one after the other, by such with so many units of a processor (1024 are a core) and so
-    /// many MiB of memory.
+    /// Resizes all nodes in a rolling update, to these CPU units (1024 per core) and MiB of memory.
     Size(u32, u32),
-    /// A node that does not lead ends without a word.
+    /// Kills a Raft follower.
     KillFollower,
-    /// The node that leads ends without a word.
+    /// Kills the Raft leader.
     KillLeader,
-    /// All that runs in one zone ends without a word.
+    /// Kills every process in one zone.
     LoseZone,
-    /// Nothing gets from one zone to the others, nor back.
+    /// Drops all traffic between one zone and the others.
     CutZone,
-    /// Nothing gets from one zone to the others.
+    /// Drops traffic from one zone to the others.
     MuteZone,
-    /// The node that leads does nothing any more, and keeps its connections.
+    /// Suspends the leader's process, leaving its connections open.
     FreezeLeader,
-    /// Undoes all that can be undone: the zone is there again, the links are whole, the node goes on.
+    /// Undoes all reversible faults: restores zones, heals network partitions and resumes suspended nodes.
     Restore,
-    /// Two tasks on Spot are taken away.
+    /// Interrupts two Spot tasks.
     Spot,
-    /// All nodes are replaced, one after the other.
+    /// Replaces all nodes in a rolling update.
     Roll,
 }
 
-/// The actions without a number, as scenarios write them.
+/// The names of the actions without arguments.
 const ACTIONS: [(&str, Action); 9] = [
     ("kill-follower", Action::KillFollower),
     ("kill-leader", Action::KillLeader),
@@ -48,11 +47,11 @@ const ACTIONS: [(&str, Action); 9] = [
     ("roll", Action::Roll),
 ];
 
-/// Those with numbers.
+/// The syntax of the actions with arguments.
 const NUMBERED: &str = "nodes N, frontends N, size UNITS MIB";
 
 impl Action {
-    /// Whether it breaks or replaces something that is there, and so needs a node that it is for.
+    /// Whether the action requires an existing node as its target.
     #[must_use]
     pub fn is_for_nodes(self) -> bool {
         !matches!(self, Self::Nodes(_) | Self::Frontends(_) | Self::Restore)

@@ -5,63 +5,62 @@ use serde::{Deserialize, Deserializer, Serialize, de};
 
 use super::run_measure::RunMeasure;
 
-/// What a claim is held against. Each is the worst of an experiment.
+/// The quantity that a hypothesis tests. Each is the worst value in an experiment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Measure {
-    /// Of the callers of a stampede, how many per cent cost no key asked of the origin.
+    /// The percentage of a stampede's callers that caused no origin load.
     SparedQueriesPercent,
-    /// Keys asked of the origin beyond those that callers asked for.
+    /// Keys loaded from the origin in excess of the distinct keys requested.
     SurplusQueries,
-    /// The 99th percentile of a stampede's waits, in times of what one caller waits alone.
+    /// A stampede's p99 latency, relative to a single caller's latency.
     TimesDirect,
-    /// What the 99th percentile waits beyond the load and beyond the same callers' hits, in times of the load.
+    /// The p99 latency minus the load time and the p99 of hits, relative to the load time.
     WaitBeyondLoad,
-    /// Connections to the origin, of all nodes.
+    /// Open origin connections, summed over all nodes.
     Connections,
-    /// The same, of what they may have, in per cent.
+    /// Open origin connections, as a percentage of the limit.
     ConnectionsPercent,
-    /// The longest wait for a connection, in times of a load.
+    /// The longest wait for a connection, relative to the load time.
     ConnectionWait,
-    /// Loads and waiting callers when all is over.
+    /// Loads and callers still pending after the last wave.
     Unfinished,
-    /// How much memory has grown in the end, in per cent.
+    /// Memory growth since the first wave, in percent.
     MemoryGrowthPercent,
-    /// Failed requests, of all, in per cent.
+    /// The percentage of requests that failed.
     FailedPercent,
-    /// From the first failed request to the last.
+    /// The time from the first failed request to the last.
     FailedSeconds,
-    /// Until every partition had an owner that lives, and nothing moved.
+    /// The time until every partition had a live owner and none was moving.
     SettledSeconds,
-    /// Until there were as many members as before.
+    /// The time until the member count was restored.
     WholeSeconds,
-    /// The longest time in which nobody led.
+    /// The longest period without a Raft leader.
     WithoutLeaderSeconds,
     /// Terms with more than one leader.
     DoubleTerms,
-    /// How much lower the hit ratio was in any window than in the lower one of before and after, in points.
+    /// The worst window's drop in hit ratio, in percentage points, from the lower of the ratios before and after.
     HitDropPoints,
-    /// How much lower it was than before, in per cent of that.
+    /// The worst window's drop in hit ratio, as a percentage of the ratio before the action.
     HitDropPercent,
-    /// How far a member was off its share of the partitions, in per cent.
+    /// A member's deviation from its share of partitions, in percent.
     PartitionsOffPercent,
-    /// The same of keys.
+    /// A member's deviation from its share of keys, in percent.
     KeysOffPercent,
-    /// What a look-up costs nodes that are asked directly, beyond what they use at rest, in the most expensive stage, in
-    /// times of what it costs in the first.
+    /// Node CPU time per direct lookup, excluding idle usage, relative to the first stage.
     CostGrowth,
-    /// What nodes serve that are asked directly, for each processor, in per cent of what they did in the first stage: the
-    /// least. Stages in which whoever asked was busier than they do not count.
+    /// Direct lookup throughput per CPU, as a percentage of the first stage's. Stages in which the load generator did
+    /// not saturate the nodes are excluded.
     LinearPercent,
-    /// Changes that members without the others said they had committed.
+    /// Changes that members of an isolated minority reported as committed.
     MinorityChanges,
-    /// From the beginning of a process until it owned its share of partitions.
+    /// The time from process start until a node owned its share of partitions.
     JoinSeconds,
-    /// Keys that others than a lost node asked of the origin, in times of all that callers asked for.
+    /// Origin loads per distinct requested key, by the surviving nodes, in a wave that loses a node.
     LoadsBesideLoss,
-    /// How far a member of the ring alone is off its share, in partitions.
+    /// A member's deviation from its share in the computed placement, in partitions.
     RingOffPartitions,
-    /// How many more partitions move in it than have to when one member comes.
+    /// Partition moves in excess of the minimum when a member joins the computed placement.
     RingSurplusMoves,
 }
 

@@ -5,19 +5,19 @@ use serde::{Deserialize, Serialize};
 use super::action::Action;
 use crate::config::Prices;
 
-/// A size of the cluster.
+/// A cluster size to measure.
 #[derive(Clone, Debug, PartialEq, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Stage {
-    /// In words, for people.
+    /// The description in reports.
     pub what: String,
-    /// What makes the cluster so.
+    /// The actions that bring the cluster to this size.
     #[serde(default, rename = "do")]
     pub actions: Vec<Action>,
-    /// Its processors, in some unit that all stages share.
+    /// The cluster's CPU capacity, in a unit common to all stages.
     #[serde(default = "one")]
     pub power: f64,
-    /// Whether `--quick` leaves it out.
+    /// Whether `--quick` omits the stage.
     #[serde(default)]
     pub is_long: bool,
 }
@@ -26,34 +26,34 @@ fn one() -> f64 {
     1.0
 }
 
-/// What clients ask for, again and again.
+/// A request pattern that is measured in each stage.
 #[derive(Clone, Debug, PartialEq, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Workload {
-    /// In words, for people.
+    /// The description in reports.
     pub what: String,
-    /// The group, of those of the scenario.
+    /// One of the scenario's groups.
     pub group: String,
     /// Requests per second.
     pub rate: f64,
-    /// How many keys there are to ask for.
+    /// The size of the key space.
     pub keys: u64,
-    /// How much more often the first ones are asked for: the exponent of Zipf's law.
+    /// The Zipf exponent of key popularity.
     pub skew: f64,
-    /// So long they are asked for before it counts, and then again so long.
+    /// The duration of the warm-up, and also of the measurement that follows it.
     #[serde(deserialize_with = "super::durations::seconds")]
     pub seconds: u64,
 }
 
-/// For whom costs are told.
+/// The deployment that cost estimates assume.
 #[derive(Clone, Copy, Debug, PartialEq, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Price {
     /// Requests per second.
     pub rate: f64,
-    /// Cores of a node.
+    /// Cores per node.
     pub cores: f64,
-    /// Its memory, in GiB.
+    /// Memory per node, in GiB.
     pub gib: f64,
 }
 
@@ -68,7 +68,7 @@ impl Default for Price {
 }
 
 impl Price {
-    /// US dollars an hour for so many nodes, and for the database, which is asked for so many keys a request.
+    /// The hourly cost in US dollars of `nodes` nodes and the database, at `loads` origin loads per request.
     #[must_use]
     pub fn hourly(&self, nodes: usize, loads: f64) -> f64 {
         let prices = Prices::ours();
@@ -76,34 +76,34 @@ impl Price {
     }
 }
 
-/// So many callers ask at once, in turn for one of so many keys.
+/// A burst of concurrent requests, distributed round-robin over a set of keys.
 #[derive(Clone, Debug, PartialEq, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Wave {
-    /// In words, for people.
+    /// The description in reports.
     pub what: String,
-    /// How many.
+    /// The number of concurrent callers.
     pub callers: usize,
-    /// For how many keys.
+    /// The number of distinct keys.
     pub keys: u64,
-    /// What the cache has of these keys.
+    /// The cache state of the keys before the wave.
     #[serde(default)]
     pub state: Keys,
-    /// The group, of those of the scenario; else the first.
+    /// One of the scenario's groups. Defaults to the first.
     pub group: Option<String>,
-    /// What is done to the cluster while they wait, this many milliseconds after they have asked.
+    /// A fault to inject while the callers wait.
     #[serde(rename = "do")]
     pub action: Option<Action>,
-    /// See `do`.
+    /// The delay from the start of the wave to the fault.
     #[serde(default, deserialize_with = "super::durations::millis")]
     pub after_ms: u64,
-    /// Whether no value can come.
+    /// Whether the origin query is expected to fail.
     #[serde(default)]
     pub fails: bool,
-    /// So many times, each time for other keys.
+    /// The number of rounds, each with new keys.
     #[serde(default = "once")]
     pub times: u64,
-    /// So many times with `--quick`, which may be 0.
+    /// The number of rounds with `--quick`; 0 omits the wave.
     pub quick_times: Option<u64>,
 }
 
@@ -111,25 +111,25 @@ fn once() -> u64 {
     1
 }
 
-/// What the cache has of the keys that are asked for.
+/// The cache state of a wave's keys.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Keys {
-    /// Nothing: nobody has asked for them yet.
+    /// Never requested before.
     #[default]
     Cold,
-    /// Nothing any more: they have just been deleted.
+    /// Cached, and then deleted.
     Deleted,
-    /// A value that is due for a refresh.
+    /// Cached, but due for a refresh.
     Expired,
 }
 
-/// Whose claim it is.
+/// Whether a hypothesis is a requirement or a stretch target.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Whose {
-    /// As it was claimed first.
+    /// A requirement, as originally stated.
     Literal,
-    /// Ours, which is stricter.
+    /// A stricter stretch target.
     Stricter,
 }

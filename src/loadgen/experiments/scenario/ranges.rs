@@ -9,7 +9,7 @@ use crate::loadgen::plan::{MAX_KEYS, MAX_RATE_PER_SECOND};
 /// One day, as for `--duration`.
 const MAX_SECONDS: u64 = 24 * 60 * 60;
 
-/// The most callers in a wave, and the most repetitions of a wave.
+/// The limit on a wave's callers and on its rounds.
 const MAX_COUNT: u64 = 1_000_000;
 
 /// The largest Zipf exponent, as for `--distribution`.

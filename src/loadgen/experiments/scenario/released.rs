@@ -11,39 +11,39 @@ use super::spec::{ClientSpec, HypothesisSpec, LoadSpec, PhaseSpec, Spec, first_g
 /// The built-in scenarios whose load and actions these types can express.
 const NAMES: [&str; 4] = ["scaling", "stampede", "fault", "cost"];
 
-/// An experiment.
+/// The definition of an experiment.
 #[derive(Clone, Debug, PartialEq, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Scenario {
-    /// What it is asked for by.
+    /// The name that selects the experiment.
     pub name: String,
-    /// What it finds out, as a question.
+    /// The question that the experiment investigates.
     pub question: String,
-    /// A groups file with rows that PostgreSQL makes up for any key; they are there only while the experiment runs.
+    /// A groups file whose queries generate a row for any key. The groups exist only during the experiment.
     pub groups: String,
-    /// The load that goes on beside changes; none if all callers come in waves.
+    /// The background load of the phases; `None` if there are no phases.
     pub load: Option<Load>,
-    /// What happens, one after the other.
+    /// The phases, in order.
     #[serde(default, rename = "phase")]
     pub phases: Vec<Phase>,
-    /// Many callers at once, one wave after the other.
+    /// The waves of concurrent callers, in order.
     #[serde(default, rename = "wave")]
     pub waves: Vec<Wave>,
-    /// One size of the cluster after the other, after all that.
+    /// The cluster sizes to measure after the phases or waves.
     #[serde(default, rename = "stage")]
     pub stages: Vec<Stage>,
-    /// What clients ask for with each of them.
+    /// The workloads to run in each stage.
     #[serde(default, rename = "workload")]
     pub workloads: Vec<Workload>,
-    /// For how many seconds nodes are then asked directly, as fast as they answer; none: they are not.
+    /// How long each stage saturates the nodes with direct lookups; `None` skips this.
     pub direct_seconds: Option<u64>,
-    /// What costs count for.
+    /// The deployment that cost estimates assume.
     #[serde(default)]
     pub price: Price,
-    /// Whether it says how the ring alone shares out partitions.
+    /// Whether the report includes computed placement statistics.
     #[serde(default)]
     pub has_rings: bool,
-    /// What is claimed.
+    /// The hypotheses to test.
     #[serde(rename = "hypothesis")]
     pub hypotheses: Vec<Hypothesis>,
 }
@@ -54,45 +54,45 @@ pub struct Scenario {
 pub struct Load {
     /// Requests per second.
     pub rate: f64,
-    /// How many keys there are to ask for.
+    /// The size of the key space.
     pub keys: u64,
 }
 
-/// Something that is done under load.
+/// A period under load, which may start with an action.
 #[derive(Clone, Debug, PartialEq, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Phase {
-    /// In words, for people.
+    /// The description in reports.
     pub what: String,
-    /// Nothing, or what a driver does.
+    /// The driver's action, if any.
     #[serde(rename = "do")]
     pub action: Option<Action>,
-    /// How long the load goes on afterwards, once the cluster has settled.
+    /// How long the load continues after the cluster has stabilized.
     pub seconds: u64,
-    /// Whether the load is one for keys that nobody had asked for before these phases, which come last.
+    /// Whether the load uses keys that no warm phase has requested. Cold phases must come last.
     #[serde(default)]
     pub is_cold: bool,
-    /// Whether `--quick` leaves it out.
+    /// Whether `--quick` omits the phase.
     #[serde(default)]
     pub is_long: bool,
 }
 
-/// Something that is claimed, with the bound that decides.
+/// A claim and the threshold that decides it.
 #[derive(Clone, Debug, PartialEq, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Hypothesis {
-    /// In words.
+    /// The text of the claim.
     pub claim: String,
-    /// Whose it is.
+    /// Whether the claim is a requirement or a stretch target.
     pub of: Whose,
-    /// What is measured.
+    /// The measured quantity.
     pub measure: Measure,
-    /// After which actions; after all if none is named.
+    /// The actions whose phases count; all actions if empty.
     #[serde(default)]
     pub after: Vec<String>,
-    /// It is refuted above it.
+    /// The inclusive upper limit.
     pub at_most: Option<f64>,
-    /// It is refuted below it.
+    /// The inclusive lower limit.
     pub at_least: Option<f64>,
 }
 

@@ -49,7 +49,7 @@ pub(crate) struct Spec {
     pub(crate) has_rings: bool,
     #[serde(rename = "hypothesis")]
     pub(crate) hypotheses: Vec<HypothesisSpec>,
-    /// What `--quick` and `--without` removed.
+    /// The parts that `--quick` and `--without` removed.
     #[serde(skip)]
     pub(crate) omitted: Vec<Omission>,
 }
@@ -96,7 +96,7 @@ pub(crate) struct PhaseSpec {
     pub(crate) what: String,
     #[serde(rename = "do")]
     pub(crate) operation: Option<Operation>,
-    /// Words for the driver's control socket, instead of `do`.
+    /// A command and its arguments for the driver's control socket, instead of `do`.
     #[serde(default)]
     pub(crate) command: Vec<String>,
     /// The minimum time from the command until `seconds` starts to count.

@@ -10,7 +10,7 @@ const LATENCY: Duration = Duration::from_millis(3);
 /// The gap between requests at 500 requests/s.
 const GAP: Duration = Duration::from_millis(2);
 
-/// What happens to an attempt.
+/// The simulated outcome of an attempt.
 #[derive(Clone, Copy)]
 enum Fate {
     Answer(Duration),
@@ -31,7 +31,7 @@ struct Trace {
     open: Vec<Pending>,
     starts: Vec<Start>,
     ended: Duration,
-    /// The attempt that answered.
+    /// The attempt that got the response.
     winner: Option<usize>,
 }
 

@@ -1,4 +1,4 @@
-//! Each measure on records that are made up.
+//! Tests of each measure on synthetic records.
 
 use super::super::record::{Direct, Minority, Stage, Step, Wave};
 use super::super::windows::Sums;
