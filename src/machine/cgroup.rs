@@ -1,7 +1,7 @@
-//! The cgroup of this process: what it uses and may use, by cgroups of version 1 or 2.
+//! Resource usage and limits of the process's cgroup, for cgroup v1 and v2.
 //!
-//! A container sees its own cgroup as the root of what is mounted, though `/proc/self/cgroup` may name it by its place
-//! on the host: so where there is no such folder, the root is meant. A limit may be set further up: the lowest counts.
+//! In a container, the mount root is the container's own cgroup, but `/proc/self/cgroup` may show the host path. If
+//! that path does not exist, the root is used. Ancestors may also set limits, and the lowest applies.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -9,31 +9,31 @@ use std::time::Duration;
 /// Where cgroups are mounted.
 const MOUNT: &str = "/sys/fs/cgroup";
 
-/// The pressure on the whole machine.
+/// Host-wide pressure stall information (PSI).
 const PRESSURE: &str = "/proc/pressure";
 
-/// Version 1 has no limit where its number is above this: it is rounded down from the largest that there is.
+/// Cgroup v1 reports "unlimited" as `i64::MAX` rounded down, so any value from this one up means no limit.
 const NO_LIMIT: u64 = 1 << 62;
 
 /// The cgroup of a process.
 #[derive(Clone, Debug)]
 pub(super) enum Cgroup {
-    /// Version 1 has a folder for each resource: here those of memory and of processor time.
+    /// Cgroup v1, with a directory per controller.
     V1 {
         memory: PathBuf,
         cpu: PathBuf,
         /// The mount point of the CPU controller.
         cpu_root: PathBuf,
     },
-    /// Version 2 has one.
+    /// Cgroup v2, with a unified hierarchy.
     V2 {
         folder: PathBuf,
-        /// Where it is mounted: no folder above it counts.
+        /// The mount point, where the search for ancestors' limits ends.
         root: PathBuf,
     },
 }
 
-/// The memory of a cgroup in bytes.
+/// The memory usage of a cgroup, in bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Memory {
     pub(super) anon: u64,
@@ -42,13 +42,13 @@ pub(super) struct Memory {
 }
 
 impl Cgroup {
-    /// That of this process.
+    /// The cgroup of this process.
     pub(super) fn own() -> Self {
         let own = std::fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
         Self::find(Path::new(MOUNT), &own)
     }
 
-    /// The one that is named by `lines`, as `/proc/self/cgroup` has them: `number:controllers:path`.
+    /// Locates a cgroup from `lines` in the format of `/proc/self/cgroup`: `number:controllers:path`.
     fn find(mount: &Path, lines: &str) -> Self {
         let lines = || lines.lines().filter_map(|line| line.split_once(':'));
         let path_of = |controller: &str| {
@@ -73,7 +73,7 @@ impl Cgroup {
         }
     }
 
-    /// What it uses.
+    /// The current memory usage.
     pub(super) fn memory(&self) -> Option<Memory> {
         let (path, anon, file, kernel) = match self {
             Self::V1 { memory, .. } => (memory, "total_rss", "total_cache", None),
@@ -92,7 +92,7 @@ impl Cgroup {
         })
     }
 
-    /// How many bytes it may use, if that is limited.
+    /// The memory limit in bytes, if any.
     pub(super) fn memory_limit(&self) -> Option<u64> {
         match self {
             Self::V1 { memory, .. } => {
@@ -108,13 +108,13 @@ impl Cgroup {
         }
     }
 
-    /// How many cores it may use, if that is limited.
+    /// The CPU quota in cores, if any.
     pub(super) fn cores(&self) -> Option<f64> {
         let of = |quota: u64, period: u64| quota as f64 / period.max(1) as f64;
         match self {
             Self::V1 { cpu, cpu_root, .. } => {
                 let quotas = upwards(cpu, cpu_root).filter_map(|folder| {
-                    // -1 is no limit, and no number here.
+                    // -1 means unlimited, and is skipped because it fails to parse.
                     let quota = number(&folder.join("cpu.cfs_quota_us"))?;
                     Some(of(quota, number(&folder.join("cpu.cfs_period_us"))?))
                 });
@@ -131,7 +131,7 @@ impl Cgroup {
         }
     }
 
-    /// For how long its quota of processor time has held it still.
+    /// The total time that the cgroup was throttled by its CPU quota.
     pub(super) fn throttled(&self) -> Option<Duration> {
         match self {
             Self::V1 { cpu, .. } => {
@@ -145,8 +145,8 @@ impl Cgroup {
         }
     }
 
-    /// For how long some task of it has waited for processor, memory and disk. Version 1 does not count that: there it
-    /// is any task of the machine.
+    /// The total time that at least one task stalled on CPU, memory and I/O. Cgroup v1 lacks these counters, so the
+    /// host-wide values are used.
     pub(super) fn pressure(&self) -> Option<[Duration; 3]> {
         let waited = |resource: &str| {
             let text = read(&match self {
@@ -160,7 +160,7 @@ impl Cgroup {
         Some([waited("cpu")?, waited("memory")?, waited("io")?])
     }
 
-    /// How many of its processes the kernel has killed for want of memory.
+    /// The number of OOM kills.
     pub(super) fn oom_kills(&self) -> Option<u64> {
         let path = match self {
             Self::V1 { memory, .. } => memory.join("memory.oom_control"),
@@ -180,12 +180,12 @@ fn read(path: &Path) -> Option<String> {
     std::fs::read_to_string(path).ok()
 }
 
-/// The number in a file; none if there is another word, such as `max`.
+/// Reads a file that holds one integer. Returns `None` for other content, such as `max`.
 fn number(path: &Path) -> Option<u64> {
     read(path)?.trim().parse().ok()
 }
 
-/// The number behind a word at the beginning of a line.
+/// Parses the value of the line `name value`.
 fn field(text: &str, name: &str) -> Option<u64> {
     let mut lines = text.lines().filter_map(|line| line.split_once(' '));
     let (_, value) = lines.find(|(word, _)| *word == name)?;
@@ -196,7 +196,7 @@ fn field(text: &str, name: &str) -> Option<u64> {
 mod tests {
     use super::*;
 
-    /// Files below a folder of their own.
+    /// Creates a temporary directory with these files.
     fn files(files: &[(&str, &str)]) -> tempfile::TempDir {
         let mount = tempfile::tempdir().unwrap();
         for (name, text) in files {

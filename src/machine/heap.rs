@@ -1,24 +1,24 @@
-//! The allocator's memory: how much of it is in use.
+//! Heap statistics and allocator tuning.
 //!
-//! jemalloc gives memory back by slabs of some pages, once nothing in them is in use. The executable and the benchmarks
-//! allocate by it; where something else does, hardly anything is seen here.
+//! jemalloc releases memory in multi-page slabs, and only once a slab is empty. The executable and the benchmarks use
+//! it as the global allocator. With another allocator, these statistics stay near zero.
 
 use tikv_jemalloc_ctl::{background_thread, epoch, stats};
 
-/// What the allocator has, in bytes.
+/// jemalloc's memory statistics, in bytes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Heap {
-    /// What was asked for and is in use, rounded up to the allocator's sizes.
+    /// Live allocations, rounded up to their size classes.
     pub allocated: u64,
-    /// All of the pages in which some of that is.
+    /// The total size of the pages that contain live allocations.
     pub active: u64,
 }
 
 impl Heap {
-    /// Looks. None where there is no such allocator.
+    /// Reads the current statistics. Returns `None` if they are unavailable.
     #[must_use]
     pub fn read() -> Option<Self> {
-        // Its numbers are of the last time that somebody asked for new ones.
+        // jemalloc caches its statistics until the epoch advances.
         epoch::advance().ok()?;
         Some(Self {
             allocated: stats::allocated::read().ok()? as u64,
@@ -26,16 +26,17 @@ impl Heap {
         })
     }
 
-    /// Bytes that nothing uses, in pages that are in use.
+    /// Fragmentation: the unused bytes in active pages.
     #[must_use]
     pub fn wasted(&self) -> u64 {
         self.active.saturating_sub(self.allocated)
     }
 }
 
-/// Has the allocator give back what is free even if nothing is allocated any more, and no huge pages be used: whoever
-/// touches one first waits until all its 2 MiB are zeroed, in the middle of a request. What the machine does not allow is
-/// left out.
+/// Enables jemalloc's background thread and disables transparent huge pages. Failures are ignored.
+///
+/// The thread returns free memory to the OS even while the process is idle. The first access to a huge page would stall
+/// a request while the kernel zeroes 2 MiB.
 pub fn prepare() {
     let _without = background_thread::write(true);
     #[cfg(target_os = "linux")]

@@ -1,7 +1,6 @@
-//! What the kernel tells of this process and of the cgroup that it is in: a task's or a container's. Linux only; what is
-//! not there is not shown.
+//! Operating system metrics of the process and its cgroup. Linux only; unavailable statistics are not exported.
 //!
-//! `cli` and `dev` register it once for each process. `cgroup` reads either version of cgroups.
+//! `cli` and `dev` register them once per process.
 
 mod cgroup;
 pub mod heap;
@@ -22,11 +21,10 @@ use crate::config::CacheMemory;
 use crate::metrics::{Histogram, Registry, SecondsTotal};
 use crate::shutdown::Shutdown;
 
-/// How often a timer is set whose lateness is recorded.
+/// The interval of the timer that measures scheduling delay.
 const WAKE_EVERY: Duration = Duration::from_millis(100);
 
-/// Shows the process and its cgroup whenever somebody scrapes, and records how late timers fire, until shutdown,
-/// on each of these runtimes.
+/// Registers the process and cgroup metrics, and measures timer lag on each of `runtimes` until shutdown.
 pub fn watch(registry: &Registry, runtimes: &[Shutdown]) {
     register(registry);
     for runtime in runtimes {
@@ -46,7 +44,7 @@ fn register(registry: &Registry) {
     });
 }
 
-/// Records how late timers fire: a runtime that starves answers late, too.
+/// Records timer lag, which indicates CPU starvation that also delays responses.
 async fn watch_timers(registry: Registry, shutdown: Shutdown) {
     let late: Histogram = registry.histogram("gcache_process_late_wake_seconds", &[]);
     let mut ticks = interval_at(Instant::now() + WAKE_EVERY, WAKE_EVERY);
@@ -112,7 +110,7 @@ impl OfProcess {
     }
 }
 
-/// Returns how large the cache of this process is to be at this moment.
+/// Returns the cache's memory budget under the current cgroup limit.
 #[must_use]
 pub fn cache_bytes(memory: CacheMemory) -> u64 {
     match memory {
@@ -121,8 +119,8 @@ pub fn cache_bytes(memory: CacheMemory) -> u64 {
     }
 }
 
-/// The same for a process that runs, whose limit may have changed. None if the size is fixed, or no limit can be read: a
-/// cache does not shrink because a file could not be opened.
+/// Recomputes the budget at run time, because the limit may change. Returns `None` if the size is fixed or the limit is
+/// unreadable, so that a read error never shrinks the cache.
 #[must_use]
 pub fn changed_cache_bytes(memory: CacheMemory) -> Option<u64> {
     let CacheMemory::Auto { .. } = memory else {
@@ -132,7 +130,7 @@ pub fn changed_cache_bytes(memory: CacheMemory) -> Option<u64> {
     Some(memory.within(Some(limit)).0)
 }
 
-/// The bytes at which the kernel kills.
+/// The memory limit at which OOM kills occur.
 fn memory_limit(cgroup: &Cgroup) -> Option<u64> {
     let of_machine = || Some(Meminfo::current().ok()?.mem_total);
     cgroup.memory_limit().or_else(of_machine)
@@ -144,7 +142,7 @@ fn cores(cgroup: &Cgroup) -> Option<f64> {
     cgroup.cores().or_else(of_machine)
 }
 
-/// Each is registered where the kernel has it when the process starts.
+/// The cgroup metrics. Each is registered only if the kernel provides it at startup.
 struct OfCgroup {
     memory: Option<[Gauge; 3]>,
     memory_limit: Option<Gauge>,

@@ -80,13 +80,13 @@ pub(super) struct Scaler {
 struct Streaks {
     grow: u32,
     shrink: u32,
-    /// The most workers that a sample of the shrink streak needed.
+    /// The maximum number of workers needed during the shrink streak.
     needed: usize,
     rebalance: u32,
 }
 
 impl Scaler {
-    /// For a process with `workers` threads.
+    /// Creates the policy for a process with `workers` threads.
     pub(super) fn new(workers: usize) -> Self {
         Self {
             workers,
@@ -95,7 +95,7 @@ impl Scaler {
         }
     }
 
-    /// Returns the number of workers over which connections must now be redistributed, if they must.
+    /// Returns the new number of active workers if connections must be redistributed.
     pub(super) fn observe(&mut self, sample: &Sample) -> Option<usize> {
         let active = sample.utilization.len();
         let utilization = || sample.utilization.iter().copied();

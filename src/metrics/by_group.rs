@@ -1,4 +1,4 @@
-//! Handles for each cache group.
+//! Metric handles per cache group, created on first use.
 
 use std::collections::HashMap;
 use std::hash::BuildHasherDefault;
@@ -9,14 +9,14 @@ use parking_lot::RwLock;
 use crate::overload::shares::NumberHasher;
 use crate::topology::model::group::Group;
 
-/// The handles `T` of each group. Clones are the same. Groups come from the topology, so that labels stay a closed set.
+/// The handles `T` of each group. Clones share them. Groups come from the topology, which limits label cardinality.
 ///
-/// A group that is made again under a name has another number, and takes the place of the one before it.
+/// A group that is recreated under the same name has a new ID, and replaces the old entry.
 pub struct ByGroup<T> {
     known: Arc<RwLock<Known<T>>>,
 }
 
-/// By the group's number.
+/// Keyed by group ID.
 type Known<T> = HashMap<u64, OfGroup<T>, BuildHasherDefault<NumberHasher>>;
 
 struct OfGroup<T> {
@@ -41,7 +41,7 @@ impl<T> Default for ByGroup<T> {
 }
 
 impl<T> ByGroup<T> {
-    /// Does something with the handles of `group`, which are made when the group is first seen.
+    /// Calls `act` with the handles of `group`, which `make` creates on first use.
     pub fn with(&self, group: &Group, make: impl FnOnce(&str) -> T, act: impl FnOnce(&T)) {
         let id = u64::from(group.id.0);
         if let Some(known) = self.known.read().get(&id) {

@@ -1,18 +1,18 @@
-//! Series of cache groups that were removed.
+//! Filters the series of removed cache groups out of the exposition.
 //!
-//! The exporter keeps what was registered once. A removed group's gauges would go on showing their last value, and
-//! their sum would exceed the total: so their lines are left out.
+//! The exporter never unregisters a series. A removed group's gauges would keep their last values, and the sum over
+//! groups would exceed the total.
 
 use std::collections::BTreeMap;
 
 use parking_lot::Mutex;
 
-/// The groups that each node has shown, by the value of its label `node`, and whether they are still there.
+/// For each `node` label value, every group seen so far and whether it still exists.
 #[derive(Default)]
 pub(super) struct Groups(Mutex<BTreeMap<String, BTreeMap<String, bool>>>);
 
 impl Groups {
-    /// From now on `node` has these groups and no others.
+    /// Sets the current groups of `node`, and marks its other groups as removed.
     pub(super) fn are<'a>(&self, node: &str, names: impl Iterator<Item = &'a str>) {
         let mut all = self.0.lock();
         let shown = all.entry(node.to_owned()).or_default();
@@ -25,7 +25,7 @@ impl Groups {
         }
     }
 
-    /// Leaves out of an exposition the lines of groups that have gone.
+    /// Drops the lines of removed groups from an exposition.
     pub(super) fn leave_out_gone(&self, text: String) -> String {
         let all = self.0.lock();
         if all.values().all(|shown| shown.values().all(|there| *there)) {
@@ -44,7 +44,7 @@ impl Groups {
     }
 }
 
-/// The value of a label, of which neither groups nor nodes have one with a quote in it.
+/// Extracts a label's value. Escapes are ignored, because group and node names contain no quotes.
 fn label<'a>(line: &'a str, name: &str) -> Option<&'a str> {
     if line.starts_with('#') {
         return None;
@@ -80,7 +80,7 @@ mod tests {
         assert_eq!(left(&groups), [1, 2, 3, 4, 5]);
         groups.are("x", ["b"].into_iter());
         assert_eq!(left(&groups), [1, 3, 4, 5]);
-        // A group of that name is made again.
+        // Recreate a group under the same name.
         groups.are("x", ["a"].into_iter());
         assert_eq!(left(&groups), [1, 2, 4, 5]);
     }

@@ -1,4 +1,4 @@
-//! Distributions and totals of seconds. Recording takes two additions to atomics; nobody has to fold anything later.
+//! Lock-free histograms and duration counters. Recording takes two atomic additions, and needs no later aggregation.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -31,7 +31,7 @@ const LATENCY: [u64; 20] = [
     10_000_000_000,
 ];
 
-/// 0.5 ms to 5 s: for what there is once for each group.
+/// 0.5 ms to 5 s, for per-group histograms.
 const COARSE: [u64; 8] = [
     500_000,
     2_500_000,
@@ -43,7 +43,7 @@ const COARSE: [u64; 8] = [
     5_000_000_000,
 ];
 
-/// A second to a day, as the cache counts ages.
+/// One second to one day, matching the cache's age buckets.
 const AGES: [u64; AGES_MS.len()] = {
     let mut bounds = AGES_MS;
     let mut at = 0;
@@ -57,10 +57,10 @@ const AGES: [u64; AGES_MS.len()] = {
 /// 1 to 1024 in powers of two.
 const BATCH: [u64; 11] = [1, 2, 4, 8, 16, 32, 64, 128, 256, 512, 1024];
 
-/// How many parts a second has.
+/// Nanoseconds per second.
 const NANOS: f64 = 1e9;
 
-/// What is recorded: a duration, or a number of things.
+/// An observation: a duration in nanoseconds, or a count.
 #[derive(Clone, Copy, Debug)]
 pub struct Amount(u64);
 
@@ -76,25 +76,25 @@ impl From<usize> for Amount {
     }
 }
 
-/// A distribution. Clones are the same one.
+/// A histogram with fixed buckets. Clones share the counts.
 #[derive(Clone, Debug)]
 pub struct Histogram(Arc<Cells>);
 
 #[derive(Debug)]
 struct Cells {
-    /// The upper bounds, in nanoseconds or things.
+    /// The buckets' inclusive upper bounds, as nanoseconds or counts.
     bounds: &'static [u64],
     is_seconds: bool,
-    /// One more than bounds: the last is for what is above all of them.
+    /// One count per bound, followed by the `+Inf` bucket.
     counts: Box<[AtomicU64]>,
     sum: AtomicU64,
 }
 
 impl Histogram {
-    /// One of the kind `kind`, which nobody sees unless a registry made it.
+    /// Creates a histogram with the buckets of `kind`. Only histograms created through a registry are exported.
     ///
     /// # Panics
-    /// The kind is no histogram.
+    /// `kind` is not a histogram kind.
     #[must_use]
     pub fn new(kind: Kind) -> Self {
         let (bounds, is_seconds) = match kind {
@@ -113,7 +113,7 @@ impl Histogram {
         }))
     }
 
-    /// Records a duration where the histogram is of seconds, else a number.
+    /// Records a duration or a count, which must match the histogram's unit.
     pub fn record(&self, amount: impl Into<Amount>) {
         self.record_many(amount, 1);
     }
@@ -129,7 +129,7 @@ impl Histogram {
             .fetch_add(amount.saturating_mul(count), Ordering::Relaxed);
     }
 
-    /// Shows what was counted elsewhere: so many `counts` up to each bound, and above all, and their `sum`.
+    /// Overwrites the histogram with externally collected data. `counts` is per bucket, and ends with `+Inf`.
     pub fn absolute(&self, counts: &[u64], sum: impl Into<Amount>) {
         for (cell, count) in self.0.counts.iter().zip(counts) {
             cell.store(*count, Ordering::Relaxed);
@@ -137,7 +137,7 @@ impl Histogram {
         self.0.sum.store(sum.into().0, Ordering::Relaxed);
     }
 
-    /// The upper bounds with how much was recorded up to each, the last for all; and the sum.
+    /// Returns each upper bound (`None` for `+Inf`) with its cumulative count, and the sum.
     pub(super) fn read(&self) -> (Vec<(Option<f64>, u64)>, f64) {
         let parts = if self.0.is_seconds { NANOS } else { 1.0 };
         let bounds = self
@@ -155,12 +155,12 @@ impl Histogram {
     }
 }
 
-/// Seconds that add up. Clones are the same total.
+/// A counter of fractional seconds. Clones share the value.
 #[derive(Clone, Debug, Default)]
 pub struct SecondsTotal(Arc<AtomicU64>);
 
 impl SecondsTotal {
-    /// Shows this much in all.
+    /// Sets the total.
     pub fn absolute(&self, total: Duration) {
         self.0.store(Amount::from(total).0, Ordering::Relaxed);
     }

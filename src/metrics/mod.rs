@@ -1,12 +1,12 @@
-//! Where components register what they count, and how it is shown to Prometheus.
+//! The metrics registry and its Prometheus exposition.
 //!
-//! No statics: a role makes a [`Registry`] and hands it to its components, each of which owns a cloneable
-//! struct of handles. In `dev` several roles share one exposition; each has a registry of its own with a
-//! `node` label, made with [`Registry::labelled`].
+//! There is no global state: a role creates a [`Registry`] and passes it to its components, each of which owns a
+//! cloneable struct of handles. In `dev`, several roles share one exposition, and each adds its own `node` label with
+//! [`Registry::labelled`].
 //!
-//! - `catalogue`: every metric with its type, its labels and its meaning. What is not in it cannot be registered.
-//! - `histogram`: distributions and totals of seconds, cheap enough for the hit path; `text` shows them.
-//! - `by_group`: handles for each cache group; `gone` leaves out those that were removed.
+//! - `catalogue`: the definitions of all metrics. No other metric can be registered.
+//! - `histogram`: histograms and duration counters that are cheap enough for the hit path; `text` renders them.
+//! - `by_group`: handles per cache group. The series of removed groups are filtered out.
 //! - `sample`: parses the metrics of other processes.
 
 mod by_group;
@@ -30,30 +30,28 @@ pub use self::histogram::{Histogram, SecondsTotal};
 use self::text::Families;
 use crate::topology::view::View;
 
-/// Calls of a node, by group and outcome. Named here, as are the three below, because operators' commands
-/// read it too.
+/// Calls to a node, by group and outcome. This name and the public ones below are also used by CLI commands.
 pub const NODE_CALLS: &str = "gcache_node_calls_total";
 
 /// Calls that a node rejected because of a limit. Counted by the read path and by the gRPC port.
 pub(crate) const NODE_REFUSED_CALLS: &str = "gcache_node_refused_calls_total";
 
-/// Charged to a node's entries.
+/// The memory used by a node's cache entries.
 pub const CACHE_MEMORY: &str = "gcache_cache_memory_bytes";
 
-/// A node's entries.
+/// The number of entries in a node's cache.
 pub const CACHE_ENTRIES: &str = "gcache_cache_entries";
 
-/// Keys that a node asked of the origin.
+/// Keys that a node loaded from the origin.
 pub const LOADED_KEYS: &str = "gcache_origin_loaded_keys_total";
 
 /// A label and its value.
 type LabelPair = (&'static str, String);
 
-/// Brings gauges up to date before they are shown. False once there is nothing to show any more: then it is not
-/// asked again.
+/// A callback that updates gauges before each scrape. Returning `false` unregisters it.
 type Look = Box<dyn Fn() -> bool + Send>;
 
-/// Hands out metric handles. Clones and labelled copies feed the same exposition.
+/// Creates metric handles. Clones and labelled copies feed the same exposition.
 #[derive(Clone)]
 pub struct Registry {
     recorder: Arc<PrometheusRecorder>,
@@ -79,7 +77,7 @@ impl Default for Registry {
 }
 
 impl Registry {
-    /// An empty exposition.
+    /// Creates an empty registry.
     #[must_use]
     pub fn new() -> Self {
         let recorder = PrometheusBuilder::new().build_recorder();
@@ -93,7 +91,7 @@ impl Registry {
         }
     }
 
-    /// The same exposition, with one more label on everything registered through the result.
+    /// Returns a registry for the same exposition that adds this label to every series it registers.
     #[must_use]
     pub fn labelled(&self, name: &'static str, value: &str) -> Self {
         let mut labels = self.labels.clone();
@@ -104,17 +102,17 @@ impl Registry {
         }
     }
 
-    /// The name of the process that counts here: the label `node`, if it has one.
+    /// The value of the `node` label, which names the process; empty if unset.
     #[must_use]
     pub fn node(&self) -> &str {
         let named = self.labels.iter().find(|(name, _)| *name == "node");
         named.map_or("", |(_, value)| value)
     }
 
-    /// A count that only grows. It is shown from now on, as 0 at first.
+    /// Registers a counter, which is exported immediately with the value 0.
     ///
     /// # Panics
-    /// The catalogue has no counter of this name with these labels; so do the functions below for their kinds.
+    /// The catalogue has no such counter, or, in debug builds, its labels differ. This applies to all metric kinds.
     pub fn counter(&self, name: &'static str, labels: &[(&'static str, &str)]) -> Counter {
         let metric = known(name, &[Kind::Counter], labels);
         let (name, help) = described(metric);
@@ -123,7 +121,7 @@ impl Registry {
         self.recorder.register_counter(&key, &METADATA)
     }
 
-    /// A value that goes up and down.
+    /// Registers a gauge.
     pub fn gauge(&self, name: &'static str, labels: &[(&'static str, &str)]) -> Gauge {
         let metric = known(name, &[Kind::Gauge], labels);
         let (name, help) = described(metric);
@@ -132,19 +130,19 @@ impl Registry {
         self.recorder.register_gauge(&key, &METADATA)
     }
 
-    /// The epoch of the view that a process routes by: nodes and frontends show theirs.
+    /// Registers the gauge for the epoch of a node's or frontend's topology view.
     pub fn epoch(&self) -> Gauge {
         self.gauge("gcache_topology_epoch", &[])
     }
 
-    /// A distribution, with the buckets that the catalogue says.
+    /// Registers a histogram with the buckets that the catalogue specifies.
     pub fn histogram(&self, name: &'static str, labels: &[(&'static str, &str)]) -> Histogram {
         let metric = known(name, &Kind::HISTOGRAMS, labels);
         let all = self.all_labels(labels);
         self.families.histogram(metric, &all)
     }
 
-    /// Seconds that add up, with their parts.
+    /// Registers a counter of fractional seconds.
     pub fn seconds_total(
         &self,
         name: &'static str,
@@ -155,18 +153,18 @@ impl Registry {
         self.families.seconds_total(metric, &all)
     }
 
-    /// Has `look` bring gauges up to date whenever somebody scrapes, until it returns false. It must not block.
+    /// Calls `look` to update gauges before each scrape, until it returns `false`. It must not block.
     pub fn on_scrape(&self, look: impl Fn() -> bool + Send + 'static) {
         self.looks.lock().push(Box::new(look));
     }
 
-    /// Shows from now on only series of the cache groups in `view`, of what is registered through this registry.
+    /// Hides this node's series of groups that are no longer in `view`.
     pub fn show_groups(&self, view: &View) {
         let names = view.groups().map(|group| &*group.name);
         self.groups.are(self.node(), names);
     }
 
-    /// Says once what this process is, so that a dashboard can join on it.
+    /// Registers `gcache_process_info`, whose labels dashboards join on.
     pub fn describe_process(&self, role: &str, zone: &str, (capacity, tls): (&str, &str)) {
         let labels = &[
             ("role", role),
@@ -208,12 +206,12 @@ impl Registry {
 
 const METADATA: Metadata<'static> = Metadata::new("gcache", Level::INFO, None);
 
-/// The metric of the catalogue that is meant.
+/// Looks up a metric in the catalogue, and asserts that its kind and labels match.
 fn known(name: &str, kinds: &[Kind], labels: &[(&'static str, &str)]) -> &'static Metric {
     let metric = catalogue::find(name);
     let metric = metric.unwrap_or_else(|| panic!("{name} is not in the catalogue of metrics"));
     assert!(kinds.contains(&metric.kind), "{name} is a {}", metric.kind);
-    // What a release counts is worth more than the word for it.
+    // Release builds export a mislabelled series instead of panicking.
     if cfg!(debug_assertions)
         && let Err(why) = metric.takes(labels)
     {
@@ -222,7 +220,7 @@ fn known(name: &str, kinds: &[Kind], labels: &[(&'static str, &str)]) -> &'stati
     metric
 }
 
-/// The name and the help text as the exporter wants them.
+/// The name and help text in the exporter's types.
 fn described(metric: &'static Metric) -> (KeyName, SharedString) {
     let help = SharedString::from_owned(metric.help());
     (KeyName::from_const_str(metric.name), help)

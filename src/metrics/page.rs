@@ -2,7 +2,7 @@
 
 use super::catalogue::{self, Values};
 
-/// What docs/metrics.md says of the metrics.
+/// Renders the metric tables of docs/metrics.md.
 #[must_use]
 pub fn page() -> String {
     let mut page = String::new();
@@ -33,7 +33,7 @@ pub fn page() -> String {
 mod tests {
     use super::*;
 
-    /// The text before the tables, which is written by hand.
+    /// Separates the introduction from the generated tables.
     const MARK: &str = "<!-- generated from src/metrics/catalogue -->\n";
 
     #[test]

@@ -1,4 +1,4 @@
-//! Shows histograms and totals of seconds in Prometheus' text format: counters and gauges are the exporter's.
+//! Renders histograms and duration counters in the Prometheus text format. The exporter renders the other metrics.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -16,7 +16,7 @@ pub(super) struct Families {
     totals: Mutex<BTreeMap<&'static str, Family<SecondsTotal>>>,
 }
 
-/// The series of one metric, by their labels as they are shown.
+/// The series of one metric, keyed by their formatted labels.
 struct Family<T> {
     metric: &'static Metric,
     series: BTreeMap<String, T>,
@@ -40,7 +40,7 @@ impl<T: Clone> Family<T> {
 }
 
 impl Families {
-    /// The histogram with these labels, made if there is none.
+    /// Gets or creates the histogram with these labels.
     pub(super) fn histogram(&self, metric: &'static Metric, labels: &[LabelPair]) -> Histogram {
         let mut families = self.histograms.lock();
         let series = &mut Family::of(&mut families, metric).series;
@@ -48,7 +48,7 @@ impl Families {
         series.entry(shown(labels)).or_insert_with(new).clone()
     }
 
-    /// The total with these labels, made if there is none.
+    /// Gets or creates the duration counter with these labels.
     pub(super) fn seconds_total(
         &self,
         metric: &'static Metric,
@@ -59,7 +59,7 @@ impl Families {
         series.entry(shown(labels)).or_default().clone()
     }
 
-    /// Adds everything to the text.
+    /// Appends all series to `text`.
     pub(super) fn render(&self, text: &mut String) {
         for (name, family) in &*self.totals.lock() {
             family.head(text, "counter");
@@ -85,7 +85,7 @@ impl Families {
     }
 }
 
-/// Labels as they are shown, without braces.
+/// Formats and escapes labels, without braces.
 fn shown(labels: &[LabelPair]) -> String {
     let shown = labels.iter().map(|(name, value)| {
         let value = value.replace('\\', "\\\\").replace('"', "\\\"");
@@ -94,7 +94,7 @@ fn shown(labels: &[LabelPair]) -> String {
     shown.collect::<Vec<_>>().join(",")
 }
 
-/// Labels in braces, with one more behind them; nothing where there are none.
+/// Joins `labels` and `more` in braces. Returns an empty string if both are empty.
 fn braced(labels: &str, more: &str) -> String {
     match (labels.is_empty(), more.is_empty()) {
         (true, true) => String::new(),

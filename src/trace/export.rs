@@ -1,4 +1,4 @@
-//! The way to the collector: a bounded queue, a thread that empties it, and OTLP over gRPC.
+//! Exports spans over OTLP/gRPC, through a bounded queue and a background thread.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -17,17 +17,16 @@ use tonic::transport::Endpoint;
 use crate::config::Config;
 use crate::metrics::Registry;
 
-/// The most spans that wait to be sent. Further ones are lost: a collector that is away costs memory up to here, and no
-/// request ever waits for it.
+/// The queue capacity. Further spans are dropped, so an unavailable collector neither grows memory nor blocks requests.
 const WAITING_MAX: usize = 2_048;
 
-/// How long spans wait for others to go with, at most.
+/// The maximum batching delay.
 const EVERY: Duration = Duration::from_secs(1);
 
-/// How long the collector may take to accept some.
+/// The timeout for connecting, exporting and keepalives.
 const PATIENCE: Duration = Duration::from_secs(5);
 
-/// Spans on their way out.
+/// The queue of spans awaiting export.
 pub(super) struct Queue {
     processor: BatchSpanProcessor,
     waiting: Arc<AtomicUsize>,
@@ -35,7 +34,7 @@ pub(super) struct Queue {
 }
 
 impl Queue {
-    /// Opens the way to the collector that is configured; none if there is none. It connects when there is something to send.
+    /// Creates the queue, which connects lazily. Returns `None` if the endpoint is unset or invalid.
     pub(super) fn open(
         config: &Config,
         role: &'static str,
@@ -81,7 +80,7 @@ impl Queue {
         Some((queue, InstrumentationScope::builder("gcache").build()))
     }
 
-    /// Puts a span in, or loses it. Never waits.
+    /// Enqueues a span, or drops it if the queue is full. Never blocks.
     pub(super) fn push(&self, span: SpanData) {
         if self.waiting.fetch_add(1, Ordering::Relaxed) < WAITING_MAX {
             self.processor.on_end(span);
@@ -91,7 +90,7 @@ impl Queue {
         }
     }
 
-    /// Sends what waits. Blocks for up to `patience`.
+    /// Flushes the queue and shuts it down. Blocks for up to `patience`.
     pub(super) fn finish(&self, patience: Duration) {
         if let Err(error) = self.processor.shutdown_with_timeout(patience) {
             tracing::warn!(%error, "failed to flush traces at shutdown");
@@ -99,7 +98,7 @@ impl Queue {
     }
 }
 
-/// Connects when there is something to send, and again when the connection is dead.
+/// Creates an exporter that connects lazily and reconnects after failures.
 fn exporter(endpoint: &str) -> anyhow::Result<Exporter> {
     let channel = Endpoint::from_shared(endpoint.to_owned())?
         .connect_timeout(PATIENCE)
@@ -113,14 +112,14 @@ fn exporter(endpoint: &str) -> anyhow::Result<Exporter> {
     Ok(exporter.build()?)
 }
 
-/// Counts what the collector accepts.
+/// An exporter wrapper that counts sent and lost spans.
 #[derive(Debug)]
 struct Counted {
     exporter: Exporter,
     waiting: Arc<AtomicUsize>,
     sent: Counter,
     lost: Counter,
-    /// The last ones were not accepted.
+    /// Whether the last export failed.
     is_failing: AtomicBool,
 }
 

@@ -1,12 +1,12 @@
-//! Traces: what became of single requests, sent to an OpenTelemetry collector. Off unless `trace.endpoint` is set.
+//! Distributed tracing with export to an OpenTelemetry collector. Disabled unless `trace.endpoint` is set.
 //!
-//! Whether a request is traced is decided once and before anything is made of it: by its `traceparent`, else by lot. So a
-//! request that is not traced pays for one comparison. Spans are made by hand and recorded as they end; spans of the crate
-//! `tracing` would cost each request a microsecond, traced or not, so they stay out of the data path.
+//! Sampling is head-based: the request's `traceparent` decides, or else a random draw. An unsampled request therefore
+//! costs one comparison. Spans are created explicitly and recorded when they end. The data path avoids the spans of the
+//! `tracing` crate, which would cost a microsecond per request even if unsampled.
 //!
-//! - `parent`: the header by which a trace goes on in another process.
-//! - `span`: a part of the work for a request.
-//! - `export`: the way to the collector.
+//! - `parent`: parses the `traceparent` header.
+//! - `span`: the span type.
+//! - `export`: the queue and the OTLP exporter.
 
 mod export;
 #[cfg(any(test, feature = "fuzz"))]
@@ -32,29 +32,29 @@ use crate::config::Config;
 use crate::ids::SpanContext;
 use crate::metrics::Registry;
 
-/// Traces requests, or does not. Clones are the same.
+/// Samples requests and starts their spans. The default is disabled. Clones share the state.
 #[derive(Clone, Default)]
 pub struct Tracer(Option<Arc<Tracing>>);
 
 struct Tracing {
     queue: Queue,
     scope: InstrumentationScope,
-    /// A request without a `traceparent` is traced if its lot is below this.
+    /// A request without a `traceparent` is sampled if a random `u64` is below this threshold.
     below: u64,
     began: Instant,
     max_per_second: u64,
-    /// The second in which a trace began last, and how many have begun in it.
+    /// The rate limiter's state: the current second and the number of traces started in it.
     lately: AtomicU64,
 }
 
-/// The bits that count traces in [`Tracing::lately`]; those above are the second.
+/// The low bits of [`Tracing::lately`], which hold the count. The high bits hold the second.
 const COUNT_BITS: u32 = 32;
 
 impl Tracer {
-    /// Traces what a process does in the role `role`, as the configuration says; `registry` has the name of the process.
+    /// Creates a tracer with `role` as the service name and the process name from `registry` as the instance ID.
     ///
     /// # Panics
-    /// Outside a tokio runtime, if traces are on.
+    /// Tracing is enabled and there is no Tokio runtime.
     #[must_use]
     pub fn start(config: &Config, role: &'static str, registry: &Registry) -> Self {
         let Some((queue, scope)) = Queue::open(config, role, registry) else {
@@ -78,8 +78,8 @@ impl Tracer {
         self.0.is_some()
     }
 
-    /// Begins the span of a request that comes from outside the cluster, with its `traceparent` if it has one. It is of no
-    /// trace, and costs nothing further, if the request is not to be traced.
+    /// Starts the span of a client request, continuing its `traceparent` if present. Returns a no-op span if the
+    /// request is not sampled.
     #[inline]
     pub fn request(&self, traceparent: Option<&[u8]>) -> Span {
         match &self.0 {
@@ -88,7 +88,7 @@ impl Tracer {
         }
     }
 
-    /// Goes on with a trace that another process of the cluster has begun.
+    /// Continues a trace that another process of the cluster started.
     #[inline]
     pub fn goes_on(&self, parent: Option<SpanContext>, name: &'static str) -> Span {
         match (&self.0, parent) {
@@ -99,12 +99,12 @@ impl Tracer {
         }
     }
 
-    /// Sends what has not been sent, for at most `patience`. Spans that end later are lost.
+    /// Flushes queued spans for at most `patience`. Spans that end later are lost.
     pub async fn finish(&self, patience: Duration) {
         let Some(tracing) = self.0.clone() else {
             return;
         };
-        // The queue has a thread of its own, which is waited for.
+        // Flushing blocks on the exporter's thread.
         let finishing = move || tracing.queue.finish(patience);
         let _ended = tokio::task::spawn_blocking(finishing).await;
     }
@@ -131,12 +131,13 @@ impl Tracing {
             |parent| (parent, true),
         );
         let mut span = Span::begin(tracing, parent, "request", SpanKind::Server);
-        // Until it is done: if the client leaves, nobody will say so.
+        // Completion overwrites this status. If the client disconnects, the span is dropped with it.
         span.fail("request canceled");
         span
     }
 
-    /// Whether another trace may begin in this second: callers can ask for as many as they like.
+    /// Counts a trace against the per-second limit, which is needed because clients can force sampling. Returns `false`
+    /// at the limit.
     fn has_room(&self) -> bool {
         let second = self.began.elapsed().as_secs() << COUNT_BITS;
         let begin = |lately: u64| {
@@ -151,7 +152,7 @@ impl Tracing {
     }
 }
 
-/// The number of a span that begins.
+/// Generates a random span ID.
 fn new_id() -> NonZeroU64 {
     NonZeroU64::new(fastrand::u64(1..)).unwrap_or(NonZeroU64::MIN)
 }

@@ -1,28 +1,28 @@
-//! Reads `traceparent`, by which a trace goes on in another process (W3C Trace Context, level 1). Pure.
+//! Parses the `traceparent` header (W3C Trace Context, level 1). Pure.
 
 use std::num::NonZeroU64;
 
 use crate::ids::SpanContext;
 
-/// What a caller says of the trace that its request is part of.
+/// The caller's trace context and sampling decision.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Parent {
-    /// It is traced, and this is the caller's span.
+    /// Sampled, with the caller's span.
     Traced(SpanContext),
-    /// It is not traced.
+    /// Not sampled.
     NotTraced,
 }
 
-/// Bytes of a header: the version, the trace, the span and flags, in hexadecimal.
+/// The length of a version 00 header: version, trace ID, span ID and flags, in hexadecimal.
 const LENGTH: usize = 55;
 
-/// The flag of a trace that is recorded.
+/// The `sampled` trace flag.
 const SAMPLED: u64 = 1;
 
 impl Parent {
-    /// Reads a header. None if it is not valid: then the request counts as one without it.
+    /// Parses a header. Returns `None` if it is invalid, which callers treat as absent.
     pub(super) fn read(header: &[u8]) -> Option<Self> {
-        // A later version may have more behind another dash.
+        // Later versions may append fields after another dash.
         let (known, rest) = header.split_at_checked(LENGTH)?;
         let [version, trace, span, flags] = parts(known)?;
         let is_longer = version != b"00" && rest.first() == Some(&b'-');
@@ -46,14 +46,14 @@ impl Parent {
     }
 }
 
-/// The four parts between dashes, if each is as long as it should be.
+/// Splits a header into its four fields, and checks their lengths.
 fn parts(header: &[u8]) -> Option<[&[u8]; 4]> {
     let mut parts = header.split(|byte| *byte == b'-');
     let mut next = |length| parts.next().filter(|part| part.len() == length);
     Some([next(2)?, next(32)?, next(16)?, next(2)?])
 }
 
-/// A number in lower-case hexadecimal digits.
+/// Parses lowercase hexadecimal digits.
 fn hex(digits: &[u8]) -> Option<u64> {
     digits.iter().try_fold(0, |number, digit| {
         let digit = match digit {

@@ -1,4 +1,4 @@
-//! A part of the work for a traced request, from its beginning until it is dropped.
+//! Trace spans, which end and are exported when dropped.
 
 use std::borrow::Cow;
 use std::sync::Arc;
@@ -15,12 +15,12 @@ use super::{Tracing, new_id};
 use crate::clock;
 use crate::ids::SpanContext;
 
-/// The most links of a span: callers that wait are many.
+/// The maximum number of links per span. A load can have many more waiters.
 const LINKS_MAX: usize = 128;
 
-/// A part of the work for a request. Most requests are not traced, and theirs are empty: all methods do nothing then.
+/// A timed operation within a request. For an unsampled request, all methods are no-ops.
 ///
-/// It ends when it is dropped, so also when whoever waits for it leaves.
+/// The span ends when it is dropped, including on cancellation.
 #[derive(Default)]
 #[must_use = "it ends when it is dropped"]
 pub struct Span(Option<Box<Open>>);
@@ -39,7 +39,7 @@ struct Open {
 }
 
 impl Span {
-    /// Begins a span below `parent`, which is in another process if the second says so.
+    /// Starts a child of `parent`, given as its context and whether it is remote.
     pub(super) fn begin(
         tracing: &Arc<Tracing>,
         parent: (SpanContext, bool),
@@ -70,14 +70,14 @@ impl Span {
         self.0.is_some()
     }
 
-    /// What later spans, here or elsewhere, name as their parent; none if the request is not traced.
+    /// The context to propagate to child spans; `None` if the request is not sampled.
     #[inline]
     #[must_use]
     pub fn context(&self) -> Option<SpanContext> {
         self.0.as_ref().map(|open| open.context)
     }
 
-    /// Begins a part of this one.
+    /// Starts a child span.
     #[inline]
     pub fn part(&self, name: &'static str, kind: SpanKind) -> Self {
         match &self.0 {
@@ -86,21 +86,21 @@ impl Span {
         }
     }
 
-    /// Calls it something else, once more is known.
+    /// Replaces the span's name.
     pub fn rename(&mut self, name: &'static str) {
         if let Some(open) = &mut self.0 {
             open.name = name;
         }
     }
 
-    /// Notes a fact: never a key, a value or a credential.
+    /// Adds an attribute. It must not contain a cache key, a cached value or a credential.
     pub fn set(&mut self, what: &'static str, value: impl Into<Value>) {
         if let Some(open) = &mut self.0 {
             open.attributes.push(KeyValue::new(what, value));
         }
     }
 
-    /// Notes that it has to do with a span of another trace.
+    /// Adds a link to a span of another trace.
     pub fn link(&mut self, other: SpanContext) {
         if let Some(open) = &mut self.0 {
             if open.links.links.len() < LINKS_MAX {
@@ -112,21 +112,21 @@ impl Span {
         }
     }
 
-    /// Notes that it was carried out to its end.
+    /// Marks the operation as completed, which clears any error status.
     pub fn done(&mut self) {
         if let Some(open) = &mut self.0 {
             open.status = Status::Unset;
         }
     }
 
-    /// Notes that it came to nothing, and why.
+    /// Sets an error status.
     pub fn fail(&mut self, why: impl Into<Cow<'static, str>>) {
         if let Some(open) = &mut self.0 {
             open.status = Status::error(why);
         }
     }
 
-    /// Forgets it: it is not worth a trace.
+    /// Drops the span without exporting it.
     pub fn discard(&mut self) {
         self.0 = None;
     }
@@ -168,7 +168,7 @@ fn span_id(context: SpanContext) -> SpanId {
     SpanId::from_bytes(span.to_be_bytes())
 }
 
-/// As the exporter has it.
+/// Converts a context to the OpenTelemetry type.
 fn context(context: SpanContext, is_remote: bool) -> Context {
     let [high, low] = context.trace.map(u128::from);
     let trace = TraceId::from_bytes((high << 64 | low).to_be_bytes());

@@ -1,9 +1,9 @@
-//! Which requests are traced.
+//! Tests of trace sampling and rate limiting.
 
 use super::*;
 use crate::config::{Layers, Trace, load};
 
-/// A tracer whose collector nobody needs.
+/// A tracer with a placeholder collector endpoint.
 fn tracer(sample_ratio: f64, max_per_second: u32) -> Tracer {
     let mut config = load(&Layers::default()).unwrap().config;
     config.trace = Trace {

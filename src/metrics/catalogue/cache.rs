@@ -1,8 +1,8 @@
-//! The metrics of a node's cache, and of the topology that a process goes by.
+//! The metrics of a node's cache, and of a process's topology view.
 
 use super::{GROUP, Kind, Label, Part, counter, gauge, metric, these};
 
-/// The label of what another amount of memory would do.
+/// The hypothetical memory budget of an estimate, as a multiple of the actual one.
 const SIZE: Label = these("size", &["0.5", "1.5", "2", "4"]);
 
 pub(super) const PART: Part = Part {

@@ -1,7 +1,7 @@
-//! Every metric: its name, its type, its labels and its meaning. Pure.
+//! The name, type, labels and description of every metric, in one file per component. Pure.
 //!
-//! A registry takes what is here and nothing else, `gcache metrics --list` prints it, docs/metrics.md is made from it, and
-//! dashboards are checked against it. There is a file for each part of gcache.
+//! A registry accepts only these metrics. `gcache metrics --list` prints them, docs/metrics.md is generated from them,
+//! and the dashboards are checked against them.
 
 mod cache;
 mod changes;
@@ -15,57 +15,57 @@ mod security;
 
 use std::fmt;
 
-/// A metric.
+/// The definition of a metric.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Metric {
-    /// `gcache_<component>_<thing>_<unit>[_total]`, or `process_…` where Prometheus' clients have agreed on one.
+    /// `gcache_<component>_<thing>_<unit>[_total]`, or a standard Prometheus `process_…` name.
     pub name: &'static str,
-    /// Its type.
+    /// The metric type.
     pub kind: Kind,
-    /// Its labels beside `node`, the name of the process.
+    /// The labels other than `node`, which names the process.
     pub labels: &'static [Label],
-    /// What it counts, as a phrase. Backticks quote.
+    /// The description, without a final period. May contain Markdown code spans.
     pub meaning: &'static str,
 }
 
-/// The type of a metric; of a histogram also how its buckets are cut.
+/// The type of a metric, including a histogram's bucket layout.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
-    /// It only grows.
+    /// A monotonic integer counter.
     Counter,
-    /// It goes up and down.
+    /// A gauge.
     Gauge,
-    /// A counter of seconds, with their parts.
+    /// A counter of fractional seconds.
     Seconds,
     /// Durations from 5 µs to 10 s.
     Latency,
-    /// Durations from 0.5 ms to 5 s, in eight buckets: for what there is once for each group.
+    /// Durations from 0.5 ms to 5 s, in only eight buckets to limit the number of per-group series.
     Coarse,
     /// Durations from a second to a day.
     Ages,
-    /// Numbers from 1 to 1024: how much went together.
+    /// Batch sizes from 1 to 1024.
     Batch,
 }
 
-/// A label.
+/// The definition of a label.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Label {
-    /// Its name.
+    /// The label's name.
     pub name: &'static str,
-    /// Its values.
+    /// The allowed values.
     pub values: Values,
 }
 
 /// The values of a label.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Values {
-    /// One of these.
+    /// A fixed set of values.
     These(&'static [&'static str]),
-    /// Whatever this is: never a key, and never what a client says.
+    /// Values determined at run time, with their description. Never keys or other client input.
     Any(&'static str),
 }
 
-/// The parts, in the order in which a request meets them. Its length is part of the released API, so it lacks the
+/// The components, in the order of the request path. The array's length is part of the released API, so it lacks the
 /// metrics of followed groups, which [`all`] includes.
 pub const PARTS: [Part; 8] = [
     frontend::PART,
@@ -78,18 +78,18 @@ pub const PARTS: [Part; 8] = [
     experiment::PART,
 ];
 
-/// The metrics of one part.
+/// The metrics of one component.
 #[derive(Clone, Copy, Debug)]
 pub struct Part {
-    /// Its name.
+    /// The section title in the documentation.
     pub title: &'static str,
-    /// What its metrics have in common; may be empty.
+    /// The section's introduction; may be empty.
     pub about: &'static str,
-    /// Its metrics.
+    /// The metric definitions.
     pub metrics: &'static [Metric],
 }
 
-/// The methods of the gRPC port by name; others, such as health, are the last.
+/// The values of the gRPC `method` label. Unlisted methods, such as health checks, count as `other`.
 pub const METHODS: [&str; 17] = [
     "CheckGroups",
     "Commit",
@@ -110,16 +110,16 @@ pub const METHODS: [&str; 17] = [
     "other",
 ];
 
-/// The label of what there is for each cache group.
+/// The label of per-group metrics.
 const GROUP: Label = any("group", "cache group name");
 
-/// The label of what crosses zones, or does not.
+/// The label that separates same-zone from cross-zone traffic.
 const ZONE: Label = these("zone", &["same", "other"]);
 
 /// The last label of metrics that count both client protocols. HTTP series omit it.
 const PROTOCOL: Label = these("protocol", &["resp"]);
 
-/// The label of loads.
+/// The label for the cause of a load.
 const LOAD_KIND: Label = these("kind", &["miss", "refresh"]);
 
 const fn these(name: &'static str, values: &'static [&'static str]) -> Label {
@@ -162,7 +162,7 @@ const fn batch(name: &'static str, labels: &'static [Label], meaning: &'static s
     metric(Kind::Batch, name, labels, meaning)
 }
 
-/// [`PARTS`] and the later ones.
+/// All components, including those that [`PARTS`] lacks.
 pub(super) fn parts() -> impl Iterator<Item = &'static Part> {
     PARTS.iter().chain([&changes::PART])
 }
@@ -172,14 +172,14 @@ pub fn all() -> impl Iterator<Item = &'static Metric> {
     parts().flat_map(|part| part.metrics)
 }
 
-/// The metric of this name.
+/// Looks up a metric by name.
 #[must_use]
 pub fn find(name: &str) -> Option<&'static Metric> {
     all().find(|metric| metric.name == name)
 }
 
 impl Kind {
-    /// Those that are histograms.
+    /// The histogram kinds.
     pub const HISTOGRAMS: [Self; 4] = [Self::Latency, Self::Coarse, Self::Ages, Self::Batch];
 }
 
@@ -203,14 +203,14 @@ impl fmt::Display for Label {
 }
 
 impl Metric {
-    /// What its numbers are of: the last word of its name.
+    /// The unit, which is the last word of the name before any `_total`.
     #[must_use]
     pub fn unit(&self) -> &'static str {
         let core = self.name.strip_suffix("_total").unwrap_or(self.name);
         core.rsplit('_').next().unwrap_or(core)
     }
 
-    /// The meaning as a sentence without quotes, for Prometheus' help text.
+    /// The description as a sentence without backticks, for the Prometheus help text.
     #[must_use]
     pub fn help(&self) -> String {
         let text = self.meaning.replace('`', "");
@@ -223,7 +223,7 @@ impl Metric {
     /// Checks the labels of a series. Only `protocol` is optional.
     ///
     /// # Errors
-    /// Which label is missing or too many, or has a value that it never has.
+    /// A label is missing, unexpected or out of order, or has a value outside its fixed set.
     pub fn takes(&self, given: &[(&'static str, &str)]) -> Result<(), String> {
         let names = |labels: &mut dyn Iterator<Item = &'static str>| {
             let labels: Vec<&str> = labels.collect();

@@ -1,4 +1,4 @@
-//! The metrics of connections between processes and of who is let in.
+//! The metrics of mTLS connections and certificates.
 
 use super::{Label, Part, counter, gauge, these};
 
