@@ -1,8 +1,8 @@
-//! Discovery: at which addresses nodes may be found. A hint, never the truth about the members.
+//! Node discovery: resolves seeds to addresses. The results are hints, not authoritative membership.
 //!
-//! A seed that is an IP address stands for itself and causes no traffic. One that is a DNS name, or a service of
-//! AWS Cloud Map, is asked for again and again, and stands for all its addresses. The roles start one each: a node to
-//! find a cluster, a frontend to find its topology. No trait: all kinds come in one list.
+//! An IP address seed is used as is. DNS names and AWS Cloud Map services are resolved periodically to all their
+//! addresses. Nodes use discovery to find a cluster, and frontends to fetch the topology. One seed list can mix all
+//! kinds, so there is no provider trait.
 
 #[cfg(feature = "cloud-map")]
 mod cloud_map;
@@ -31,44 +31,44 @@ use crate::metrics::Registry;
 use crate::net::jittered;
 use crate::shutdown::Shutdown;
 
-/// Between two questions for a name that has addresses, at most; half of it at least.
+/// The refresh interval of a resolved name. Jitter shortens it by up to half.
 const ASK_EVERY: Duration = Duration::from_secs(5);
 
-/// The same for a name that has none yet: somebody waits for it.
+/// The retry interval of an unresolved name, which is shorter because startup may be waiting for it.
 const ASK_FIRST_EVERY: Duration = Duration::from_secs(1);
 
-/// The same where too many ask at once.
+/// The retry interval after throttling.
 const ASK_THROTTLED_EVERY: Duration = Duration::from_secs(20);
 
-/// How long an answer may take before it counts as missing. The question is not asked again while it is
-/// under way: it holds a thread, and the system's resolver gives it up by itself.
+/// The time after which a lookup counts as failed. It is not retried until it returns, because it occupies a blocking
+/// thread and the system resolver has its own timeout.
 const ANSWER_PATIENCE: Duration = Duration::from_secs(3);
 
-/// How long a process that starts waits for the first answers.
+/// How long startup waits for the first lookups.
 const FIRST_PATIENCE: Duration = Duration::from_secs(2);
 
 /// The pauses between a command's attempts to query Cloud Map.
 const RETRY_PAUSES: [Duration; 2] = [Duration::from_millis(500), Duration::from_secs(2)];
 
-/// What discovery can say about an address.
+/// Whether discovery lists an address.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Listed {
-    /// It is one of the seeds, or one of their names has it.
+    /// The address is a seed, or a seed name resolves to it.
     Yes,
-    /// All names have answered of late, for a while now, and none of them has it.
+    /// All names have resolved recently and repeatedly, without this address.
     No,
-    /// Discovery cannot say: there is no name among the seeds, or one does not answer.
+    /// Inconclusive: no seed is a name, or a name's results are insufficient or outdated.
     Unknown,
 }
 
-/// The addresses of a name: what asks DNS, or stands in for that in tests.
+/// The function that resolves a seed, which tests replace.
 type Resolve = Arc<dyn Fn(Seed) -> BoxFuture<'static, io::Result<Vec<IpAddr>>> + Send + Sync>;
 
-/// Where nodes may be found. Clones share what they know.
+/// The discovered node addresses. Clones share the state.
 #[derive(Clone, Debug)]
 pub struct Discovery {
     shared: Arc<Shared>,
-    /// How many names have neither answered nor failed yet.
+    /// The number of names whose first lookup is pending.
     unasked: watch::Receiver<usize>,
 }
 
@@ -82,8 +82,8 @@ struct Shared {
 }
 
 impl Discovery {
-    /// Starts to ask for the names among `seeds`, until shutdown. `from` is the local address that
-    /// connections leave from: of a name with addresses of both families, its family is taken.
+    /// Resolves the names among `seeds` periodically until shutdown. `from` is the source address of outgoing
+    /// connections, and selects the address family of dual-stack names.
     #[must_use]
     pub fn start(seeds: Vec<Seed>, from: IpAddr, registry: &Registry, shutdown: &Shutdown) -> Self {
         let cloud_map = Arc::new(CloudMap::new(registry));
@@ -131,16 +131,15 @@ impl Discovery {
         found
     }
 
-    /// Waits until every name was asked for once, whatever came of it, and 2 s at most. Cancel-safe.
+    /// Waits up to 2 s for the first lookup of every name to succeed or fail. Cancel-safe.
     pub async fn settled(&self) {
         let mut unasked = self.unasked.clone();
         let all = unasked.wait_for(|unasked| *unasked == 0);
-        // A name without an address yet is a hint that is missing, and no reason not to start.
+        // An unresolved name must not prevent startup.
         let _late = timeout(FIRST_PATIENCE, all).await;
     }
 
-    /// Every address that is known now, at most [`ADDRESSES_MAX`], each once: the host of each is an IP
-    /// address as text.
+    /// The distinct known addresses, at most [`ADDRESSES_MAX`]. Every host is an IP address.
     #[must_use]
     pub fn places(&self) -> Vec<NodeAddress> {
         let mut places = Vec::new();
@@ -170,7 +169,7 @@ impl Discovery {
         name.map(|name| name.latest().collect()).unwrap_or_default()
     }
 
-    /// The names that have had no address yet.
+    /// The names that have never resolved to an address.
     #[must_use]
     pub fn unresolved(&self) -> Vec<Seed> {
         let names = self.shared.names.iter().map(|name| name.lock());
@@ -178,8 +177,8 @@ impl Discovery {
         unresolved.map(|name| name.seed.clone()).collect()
     }
 
-    /// What the names among the seeds have said, in words; an error if one of them has not answered its last question.
-    /// None if there is no name.
+    /// Describes the resolution status of the seed names. Returns `Err` if the latest lookup of any name failed, and
+    /// `None` if no seed is a name.
     #[must_use]
     pub fn heard(&self) -> Option<Result<String, String>> {
         let now = Instant::now();
@@ -198,18 +197,18 @@ impl Discovery {
         (!text.is_empty()).then_some(if is_well { Ok(text) } else { Err(text) })
     }
 
-    /// Whether all seeds are addresses, so that everybody with the same seeds knows the same places.
+    /// Whether all seeds are IP addresses, so that processes with the same seeds discover the same nodes.
     #[must_use]
     pub fn is_fixed(&self) -> bool {
         self.shared.names.is_empty()
     }
 
-    /// Whether a node at `host` and `port` (of gRPC) is known to discovery: by that the leader decides
-    /// whether a silent member may come back. A [`Listed::No`] takes about a minute of answers without the
-    /// address, and an answer within the last 30 s.
+    /// Whether discovery lists the node with this host and gRPC port. The leader uses this to decide whether an
+    /// unresponsive member may return. [`Listed::No`] requires about a minute of results without the address, the
+    /// latest within 30 s.
     #[must_use]
     pub fn lists(&self, host: &str, port: u16) -> Listed {
-        // DNS gives addresses: of a member that goes by a name it says nothing.
+        // Lookups return IP addresses, which cannot be matched against a member's host name.
         let Ok(address) = host.parse::<IpAddr>() else {
             return Listed::Unknown;
         };
@@ -233,7 +232,7 @@ impl Discovery {
         listed
     }
 
-    /// Asks for one name again and again.
+    /// Resolves one name periodically.
     async fn ask_for(&self, name: usize, resolve: Resolve, done: Arc<watch::Sender<usize>>) {
         let seed = self.shared.names[name].lock().seed.clone();
         let mut is_first = true;
@@ -255,7 +254,7 @@ impl Discovery {
             let mut is_throttled = false;
             match answer {
                 Ok(addresses) => self.take(name, addresses),
-                // One question fails once.
+                // The timeout was already counted as a failure.
                 Err(_) if is_late => {}
                 Err(error) => {
                     is_throttled = error.kind() == io::ErrorKind::QuotaExceeded;
@@ -313,7 +312,7 @@ fn place(address: IpAddr, port: u16) -> NodeAddress {
     }
 }
 
-/// The address that a seed is; none if it is a name.
+/// The seed's IP address; `None` if it is a name.
 fn literal(seed: &Seed) -> Option<IpAddr> {
     match seed {
         Seed::At(place) => place.host.parse().ok(),
@@ -321,7 +320,7 @@ fn literal(seed: &Seed) -> Option<IpAddr> {
     }
 }
 
-/// Asks the system's resolver, which is DNS or a hosts file, or Cloud Map.
+/// Resolves a seed through the system resolver or Cloud Map.
 async fn look_up(seed: &Seed, cloud_map: &CloudMap) -> io::Result<Vec<IpAddr>> {
     let place = match seed {
         Seed::At(place) => place,
@@ -329,15 +328,16 @@ async fn look_up(seed: &Seed, cloud_map: &CloudMap) -> io::Result<Vec<IpAddr>> {
     };
     let addresses = tokio::net::lookup_host((place.host.as_str(), place.port)).await?;
     let mut addresses: Vec<_> = addresses.map(|address| address.ip()).collect();
-    // Servers turn them round.
+    // DNS servers rotate the order of records.
     addresses.sort_unstable();
     Ok(addresses)
 }
 
-/// Where `seeds` are now, for commands that ask once, from the last one on. DNS names are left to whoever connects.
+/// Resolves `seeds` once, for CLI commands, which try the addresses from last to first. DNS names are returned
+/// unresolved.
 ///
 /// # Errors
-/// The reasons why services of Cloud Map have no address, if nothing else is known.
+/// No address was found. The error gives the reason for each Cloud Map service.
 pub async fn find(seeds: &[Seed]) -> Result<Vec<NodeAddress>, String> {
     let cloud_map = CloudMap::new(&Registry::new());
     let (mut found, mut lacking) = (Vec::new(), Vec::new());
@@ -378,7 +378,6 @@ async fn look_up_with_retries(
     cloud_map.look_up(service).await
 }
 
-/// What discovery counts.
 #[derive(Debug)]
 struct Metrics {
     addresses: Gauge,

@@ -1,8 +1,7 @@
-//! What is known of one name: the addresses of its last answers, and how far they can be trusted.
+//! The resolution state of one seed name: its recent addresses, and whether they are conclusive.
 //!
-//! No I/O and no clock: `discovery` asks, and says what time it is. An answer may be a part of the truth
-//! (some servers name a random few of many addresses), so an address is forgotten only after many answers
-//! in a row without it; a failure or an empty answer forgets nothing.
+//! Performs no I/O and reads no clock. Some DNS servers return only a random subset of the records, so an address
+//! expires only after many consecutive results omit it. Failures and empty results expire nothing.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -12,40 +11,40 @@ use tokio::time::Instant;
 
 use crate::config::Seed;
 
-/// The most addresses that are kept, in all and of one name.
+/// The maximum number of addresses, both per name and in total.
 pub const ADDRESSES_MAX: usize = 256;
 
-/// Answers in a row without an address before it is forgotten: about a minute of them.
+/// The number of consecutive results that must omit an address before it expires, which takes about a minute.
 pub(super) const MISSES_MAX: u32 = 12;
 
-/// How old the last answer may be for its silence about an address to mean anything.
+/// The maximum age of the latest result for the absence of an address to be conclusive.
 pub(super) const FRESH: Duration = Duration::from_secs(30);
 
-/// One name among the seeds: of DNS, or of a service of Cloud Map.
+/// A seed that is a DNS name or a Cloud Map service.
 #[derive(Debug)]
 pub(super) struct Name {
-    /// As it was given, with the port that all its addresses share.
+    /// The configured seed, whose port applies to all its addresses.
     pub(super) seed: Seed,
     kept: Vec<Kept>,
-    /// Good answers so far, counted up to [`MISSES_MAX`].
+    /// The number of successful lookups, saturating at [`MISSES_MAX`].
     answers: u32,
-    /// When the last good one came.
+    /// The time of the latest successful lookup.
     answered: Option<Instant>,
-    /// More addresses were named than are kept.
+    /// Whether the list was truncated to [`ADDRESSES_MAX`].
     is_cut: bool,
-    /// What was wrong with the last answer.
+    /// The error of the latest lookup, if it failed.
     trouble: Option<String>,
 }
 
 #[derive(Debug)]
 struct Kept {
     address: IpAddr,
-    /// The answers in a row that did not name it.
+    /// The number of consecutive results that omitted the address.
     missed: u32,
 }
 
 impl Name {
-    /// A name that was not asked for yet.
+    /// Creates an unresolved name.
     pub(super) fn new(seed: Seed) -> Self {
         Self {
             seed,
@@ -57,7 +56,7 @@ impl Name {
         }
     }
 
-    /// The addresses known now, the last answer's first.
+    /// The known addresses, starting with those of the latest result.
     pub(super) fn addresses(&self) -> impl Iterator<Item = IpAddr> {
         self.kept.iter().map(|kept| kept.address)
     }
@@ -68,15 +67,15 @@ impl Name {
         latest.map(|kept| kept.address)
     }
 
-    /// Whether it has ever had an address.
+    /// Whether the name has ever resolved to an address.
     pub(super) fn is_resolved(&self) -> bool {
         !self.kept.is_empty()
     }
 
-    /// Takes an answer that came at `now`; where it names more than are kept, the first are. True if that changes the addresses, or ends a trouble.
+    /// Merges a lookup result, keeping at most the first [`ADDRESSES_MAX`] addresses. Returns `true` if the addresses
+    /// or the error state changed.
     pub(super) fn take(&mut self, mut named: Vec<IpAddr>, from: IpAddr, now: Instant) -> bool {
-        // A member has one address, of the family that its peers connect from: its other one would look
-        // like a member of its own.
+        // Keep only the family of the source address. Otherwise a dual-stack member would appear as two nodes.
         let is_near = |address: &IpAddr| address.is_ipv4() == from.is_ipv4();
         if !from.is_unspecified() && named.iter().any(is_near) {
             named.retain(is_near);
@@ -102,7 +101,7 @@ impl Name {
         was_troubled || before != self.addresses().collect()
     }
 
-    /// Takes note that there was no answer. True unless the last one was missing for the same reason.
+    /// Records a failed lookup. Returns `false` if the previous lookup failed for the same reason.
     pub(super) fn fail(&mut self, why: String) -> bool {
         if self.trouble.as_ref() == Some(&why) {
             return false;
@@ -111,7 +110,7 @@ impl Name {
         true
     }
 
-    /// What it has said, in words; an error if its last answer is missing.
+    /// Describes the resolution status. Returns `Err` if the latest lookup failed.
     pub(super) fn heard(&self, now: Instant) -> Result<String, String> {
         let (seed, known) = (&self.seed, self.kept.len());
         let age = self.answered.map(|at| now.duration_since(at).as_secs());
@@ -125,8 +124,8 @@ impl Name {
         }
     }
 
-    /// Whether an address that is not among [`Name::addresses`] at `now` is none of this name's: enough
-    /// answers came, the last one of late, and all that they named is known.
+    /// Whether absence from [`Name::addresses`] is conclusive: enough lookups succeeded, the latest is recent, and the
+    /// list is not truncated.
     pub(super) fn is_conclusive(&self, now: Instant) -> bool {
         let is_fresh = self
             .answered

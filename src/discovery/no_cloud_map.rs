@@ -1,4 +1,4 @@
-//! In place of `cloud_map` where the executable is built without it.
+//! A stub of `cloud_map` for builds without the `cloud-map` feature.
 
 use std::io;
 use std::net::IpAddr;

@@ -1,11 +1,11 @@
-//! Discovery with a resolver of the test's, on paused time.
+//! Tests of discovery with a mock resolver and paused time.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use super::name::{FRESH, MISSES_MAX};
 use super::*;
 
-/// A resolver that answers what the test last set, and counts the questions.
+/// A mock resolver that returns a preset result and counts lookups.
 #[derive(Clone, Default)]
 struct Dns {
     answer: Arc<Mutex<Option<Vec<IpAddr>>>>,
@@ -51,12 +51,12 @@ fn places(discovery: &Discovery) -> String {
     texts.join(" ")
 }
 
-/// Lets this much time pass, with all that happens in it.
+/// Advances the paused clock, running background tasks meanwhile.
 async fn pass(time: Duration) {
     sleep(time).await;
 }
 
-/// Long enough for an address to be forgotten.
+/// Long enough for an address to expire.
 const LONG: Duration = ASK_EVERY.saturating_mul(MISSES_MAX + 1);
 
 #[tokio::test(start_paused = true)]

@@ -1,8 +1,8 @@
-//! Identity: what a task on ECS learns about itself, from its metadata endpoint (version 4), and what it tells ECS of
-//! itself, in [`protection`].
+//! Reads an ECS task's identity from the task metadata endpoint (version 4). [`protection`] sets its scale-in
+//! protection.
 //!
-//! `cli` asks, before a role starts, for whatever the settings leave to it: the name, the zone, the
-//! address. Only what is used is read, and only that must be right: AWS adds fields as it likes.
+//! Before a role starts, `cli` fetches the name, zone and address that the settings omit. Only the fields in use are
+//! parsed and validated, because AWS may add others.
 
 pub mod protection;
 
@@ -15,61 +15,60 @@ use tokio::time::sleep;
 
 use crate::client::{Bounds, ClientError, ask_within};
 
-/// The variable in which ECS says where a container's metadata is.
+/// The environment variable with the URL of the container's metadata endpoint.
 pub const VARIABLE: &str = "ECS_CONTAINER_METADATA_URI_V4";
 
-/// How often the endpoint is asked before that is an error: it may fail while a task starts.
+/// The number of attempts per request. The endpoint may fail while a task starts.
 const ATTEMPTS: u32 = 5;
 
-/// The capacity provider of Fargate's Spot capacity. Others have names that their users choose.
+/// The name of the Fargate Spot capacity provider. Custom providers have arbitrary names.
 const SPOT: &str = "FARGATE_SPOT";
 
-/// Between two attempts.
+/// The delay between attempts.
 const PAUSE: Duration = Duration::from_millis(300);
 
-/// What one attempt may take. The endpoint is on the same machine, and an answer has a few KiB.
+/// The limits of one attempt. The endpoint is local, and a response is a few KiB.
 const BOUNDS: Bounds = Bounds {
     deadline: Duration::from_secs(1),
     body_bytes: 1 << 20,
 };
 
-/// Why a process cannot learn its own name, zone or address.
+/// A failure to determine the process's name, zone or address.
 #[derive(Debug, thiserror::Error)]
 pub enum IdentityError {
-    /// The variable holds no URL that can be asked.
+    /// The environment variable is not a valid URL.
     #[error("{VARIABLE}: {0}")]
     Variable(ClientError),
-    /// The endpoint does not answer, or with an error.
+    /// The endpoint did not respond, or returned an error or an invalid response.
     #[error("failed to read the task metadata after {ATTEMPTS} attempts: {0}")]
     Unreachable(String),
-    /// It answers, and what is needed is not there.
+    /// The response lacks a required field.
     #[error("the task metadata at {url} has no {lacks}")]
     Lacks {
-        /// What was asked.
+        /// The requested URL.
         url: String,
-        /// What is missing, with what would help.
+        /// The missing field, and a remedy if there is one.
         lacks: String,
     },
 }
 
-/// A task, as far as it matters here.
+/// The task metadata that gcache uses.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Task {
-    /// Its id: the last part of its ARN.
+    /// The task ID, which is the last segment of the ARN.
     pub name: String,
-    /// Its availability zone, which some launch types do not give.
+    /// The availability zone, which some launch types omit.
     pub zone: Option<String>,
-    /// The capacity provider that it runs on, as ECS's API calls it. What AWS documents of the endpoint does not
-    /// have it.
+    /// The name of the capacity provider. AWS does not document this field for the metadata endpoint.
     pub capacity: Option<String>,
-    /// What it may use, which its containers share. On Fargate always there.
+    /// The resource limits that the task's containers share. Always present on Fargate.
     pub limits: Limits,
 }
 
-/// What a task may use.
+/// A task's resource limits.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Deserialize)]
 pub struct Limits {
-    /// Cores.
+    /// CPU, in cores.
     #[serde(rename = "CPU", default)]
     pub cores: Option<f64>,
     /// Memory, in MiB.
@@ -77,10 +76,10 @@ pub struct Limits {
     pub memory_mib: Option<u64>,
 }
 
-/// Asks `endpoint` for the task that this process is part of.
+/// Fetches the metadata of this process's task from `endpoint`.
 ///
 /// # Errors
-/// [`IdentityError`]; it was asked again where that could help.
+/// [`IdentityError`], after retrying transient failures.
 pub async fn task(endpoint: &str) -> Result<Task, IdentityError> {
     let url = format!("{}/task", endpoint.trim_end_matches('/'));
     let answer: TaskAnswer = get(&url).await?;
@@ -90,14 +89,13 @@ pub async fn task(endpoint: &str) -> Result<Task, IdentityError> {
     })
 }
 
-/// Asks `endpoint` for the address of the container that this process runs in, by which other tasks
-/// reach it.
+/// Fetches the address at which other tasks reach this container from `endpoint`.
 ///
 /// # Errors
-/// [`IdentityError`]; it was asked again where that could help.
+/// [`IdentityError`], after retrying transient failures.
 pub async fn address(endpoint: &str) -> Result<IpAddr, IdentityError> {
     let url = endpoint.trim_end_matches('/').to_owned();
-    // The task's list of containers would not do: this is one of several, and it does not say which.
+    // Use the container endpoint, because `/task` lists all containers without identifying this one.
     let answer: ContainerAnswer = get(&url).await?;
     answer
         .read()
@@ -126,7 +124,7 @@ async fn get<T: for<'a> Deserialize<'a>>(url: &str) -> Result<T, IdentityError> 
     Err(IdentityError::Unreachable(failure))
 }
 
-/// What `/task` answers.
+/// The response of `/task`.
 #[derive(Deserialize)]
 struct TaskAnswer {
     #[serde(rename = "TaskARN", default)]
@@ -140,7 +138,7 @@ struct TaskAnswer {
 }
 
 impl Task {
-    /// Whether it runs on Spot capacity, which is taken away at two minutes' notice; none if that is unknown.
+    /// Whether the task runs on Spot capacity, which AWS can reclaim with two minutes' notice; `None` if unknown.
     #[must_use]
     pub fn is_on_spot(&self) -> Option<bool> {
         let capacity = self.capacity.as_deref();
@@ -162,7 +160,7 @@ impl TaskAnswer {
     }
 }
 
-/// What the endpoint itself answers, of one container.
+/// The response of the container endpoint.
 #[derive(Deserialize)]
 struct ContainerAnswer {
     #[serde(rename = "Networks", default)]
@@ -182,7 +180,7 @@ struct Network {
 impl ContainerAnswer {
     fn read(self) -> Result<IpAddr, String> {
         let networks = self.networks.unwrap_or_default();
-        // Every other mode has an address that only its own machine knows.
+        // In other network modes, the address is reachable only from the same host.
         let is_own = |network: &&Network| network.mode.as_deref().is_none_or(|m| m == "awsvpc");
         let modes: Vec<_> = networks.iter().filter_map(|n| n.mode.as_deref()).collect();
         let own: Vec<_> = networks.iter().filter(is_own).collect();
@@ -205,7 +203,7 @@ impl ContainerAnswer {
 mod tests {
     use super::*;
 
-    /// From the documentation of AWS for Fargate, shortened.
+    /// An abridged example from the AWS Fargate documentation.
     const TASK: &str = r#"{
         "Cluster": "arn:aws:ecs:us-west-2:111122223333:cluster/default",
         "TaskARN": "arn:aws:ecs:us-west-2:111122223333:task/default/e9028f8d5d8e4f258373e7b93ce9a3c3",

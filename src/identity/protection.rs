@@ -1,5 +1,5 @@
-//! Protection of a task: ECS does not end it for a deployment or to scale in while it holds (the "task scale-in protection
-//! endpoint" of the developer's guide). Whoever stops a task by hand, and Spot, do not ask.
+//! ECS task scale-in protection, which keeps deployments and scale-in from stopping a task. It does not prevent manual
+//! stops or Spot interruptions.
 
 use std::time::Duration;
 
@@ -8,23 +8,23 @@ use serde_json::json;
 
 use crate::client::{Bounds, send_json};
 
-/// The variable in which ECS says where a container reaches its agent.
+/// The environment variable with the URL of the ECS agent.
 pub const VARIABLE: &str = "ECS_AGENT_URI";
 
-/// The agent asks a service of AWS.
+/// The limits of one request, allowing for the agent's own call to the ECS API.
 const BOUNDS: Bounds = Bounds {
     deadline: Duration::from_secs(5),
     body_bytes: 64 << 10,
 };
 
-/// The agent of a task, which passes its protection on.
+/// A client for the ECS agent's task protection endpoint.
 #[derive(Clone, Debug)]
 pub struct Agent {
     url: String,
 }
 
 impl Agent {
-    /// The agent at `uri`, as [`VARIABLE`] has it.
+    /// Creates a client for `uri`, the value of [`VARIABLE`].
     #[must_use]
     pub fn at(uri: &str) -> Self {
         let uri = uri.trim_end_matches('/');
@@ -33,10 +33,10 @@ impl Agent {
         }
     }
 
-    /// Protects the task for so many minutes from now, 1 to 2880, or no longer.
+    /// Protects the task for the next `minutes` (1 to 2880). `None` removes the protection.
     ///
     /// # Errors
-    /// Why ECS has not taken it over, in words: often because the task's role may not do `ecs:UpdateTaskProtection`.
+    /// The request failed or was rejected, often because the task role lacks `ecs:UpdateTaskProtection`.
     pub async fn protect(&self, minutes: Option<u32>) -> Result<(), String> {
         let wanted = match minutes {
             Some(minutes) => json!({"ProtectionEnabled": true, "ExpiresInMinutes": minutes}),
@@ -45,11 +45,11 @@ impl Agent {
         let answer = send_json(Method::PUT, &self.url, &wanted, BOUNDS).await;
         let answer = answer.map_err(|error| error.to_string())?;
         let body: serde_json::Value = serde_json::from_slice(&answer.body).unwrap_or_default();
-        // A refusal may come with 200, as a "failure" in place of the "protection".
+        // A rejection can have status 200, with a "failure" object instead of "protection".
         if answer.status == StatusCode::OK && body["protection"].is_object() {
             return Ok(());
         }
-        // Its message has the number of the request, and is another one each time.
+        // Use the code, because the message contains a request ID and differs every time.
         let code = body["error"]["Code"]
             .as_str()
             .or(body["failure"]["Reason"].as_str());

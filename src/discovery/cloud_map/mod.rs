@@ -1,7 +1,7 @@
-//! AWS Cloud Map: the addresses that are registered with a service, as ECS registers tasks.
+//! Discovery through AWS Cloud Map, in which ECS registers the addresses of tasks.
 //!
-//! Instances count whatever their health is: ECS reports it late, and when a cluster is young nobody is healthy yet.
-//! The list is asked for when its revision is another one, and once a minute; in between only the revision is.
+//! Unhealthy instances are included, because ECS reports health late and no node is healthy during bootstrap. Lookups
+//! poll the service's revision, and fetch the instance list only when it changes or once per minute.
 //!
 //! The region and credentials are those of [`aws::load`]. `AWS_ENDPOINT_URL_SERVICEDISCOVERY`, `AWS_ENDPOINT_URL` or the
 //! profile's `endpoint_url` overrides the endpoint.
@@ -28,15 +28,15 @@ use crate::aws;
 use crate::config::Registered;
 use crate::metrics::Registry;
 
-/// How old a list may be although its revision is the same: a service that was made anew begins to count again.
+/// The maximum age of a cached list. An unchanged revision is not conclusive, because recreating a service resets it.
 const LIST_AGE_MAX: Duration = Duration::from_mins(1);
 
-/// The most instances that one call names, which is the most that a service has.
+/// The maximum number of results per call, which is also Cloud Map's limit of instances per service.
 const INSTANCES_MAX: i32 = 1000;
 
 const ENDPOINTS: [&str; 2] = ["AWS_ENDPOINT_URL_SERVICEDISCOVERY", "AWS_ENDPOINT_URL"];
 
-/// Asks Cloud Map, and remembers what it said of each service.
+/// A Cloud Map client that caches each service's instance list.
 pub(super) struct CloudMap {
     /// Created on first use.
     client: OnceCell<Client>,
@@ -44,7 +44,7 @@ pub(super) struct CloudMap {
     calls: Calls,
 }
 
-/// The last list of a service.
+/// A service's cached instance list.
 #[derive(Clone)]
 struct Heard {
     revision: Option<i64>,
@@ -64,13 +64,13 @@ impl CloudMap {
     /// The addresses that are registered with a service, healthy ones first. Cancel-safe.
     ///
     /// # Errors
-    /// Of the kind `QuotaExceeded` if too many ask at once.
+    /// The request failed. The error kind is `QuotaExceeded` if it was throttled.
     pub(super) async fn look_up(&self, service: &Registered) -> io::Result<Vec<IpAddr>> {
         let client = self.client.get_or_try_init(of_process).await?;
         let before = self.heard.lock().get(service).cloned();
         let mut revision = None;
         if let Some(before) = before {
-            // Nobody waits for an empty list: the next one is asked for at once.
+            // An empty list is refetched without a revision check, because startup is waiting for an address.
             if !before.addresses.is_empty() {
                 revision = self.revision(client, service).await?;
                 let is_young = before.at.elapsed() < LIST_AGE_MAX;
@@ -81,7 +81,7 @@ impl CloudMap {
         }
         let addresses = self.instances(client, service).await?;
         let heard = Heard {
-            // That of before the list: what changed meanwhile is asked for again.
+            // Read before the list, so a concurrent change causes another fetch.
             revision,
             addresses: addresses.clone(),
             at: Instant::now(),
@@ -150,7 +150,7 @@ fn client(config: Builder, endpoint: Option<&str>) -> Client {
     Client::from_conf(config.build())
 }
 
-/// Asks a given endpoint by its own name: the SDK puts `data-` before the host's, which only AWS has.
+/// Removes the SDK's `data-` host prefix, which custom endpoints do not have.
 #[derive(Debug)]
 struct NoPrefix;
 
@@ -171,7 +171,7 @@ impl Intercept for NoPrefix {
     }
 }
 
-/// What the calls are counted as.
+/// Counters of API calls, by operation and outcome.
 struct Calls {
     revision: Outcomes,
     instances: Outcomes,
@@ -210,7 +210,7 @@ impl Calls {
 }
 
 impl Outcomes {
-    /// Counts what came of a call, and says in words what went wrong.
+    /// Counts a call's outcome, and converts a failure to an error that is safe to expose.
     fn count<T, E>(&self, answer: Result<T, SdkError<E>>) -> io::Result<T>
     where
         E: ProvideErrorMetadata + std::error::Error + 'static,
@@ -260,7 +260,7 @@ impl Outcomes {
             ),
         };
         counter.increment(1);
-        // It may name the task's role and account: for the log, and not for whoever asks whether the process is ready.
+        // The message may contain the task's role and account, so log it but keep it out of readiness output.
         let why = error
             .message()
             .map_or_else(|| innermost(&error), str::to_owned);

@@ -1,4 +1,4 @@
-//! Cloud Map's client against a service that a test scripts.
+//! Tests of the Cloud Map client against a mock service.
 
 use std::net::IpAddr;
 
@@ -49,14 +49,14 @@ fn counted(scripted: &Scripted) -> (usize, usize) {
 async fn the_list_is_asked_for_when_its_revision_is_another() {
     let (scripted, _serving, asking, _) = scripted().await;
     let all = async || asking.look_up(&service()).await.unwrap();
-    // An empty one is asked for as a whole, since somebody waits for the first.
+    // An empty list is refetched without a revision check.
     assert_eq!(all().await, ips([]));
     assert_eq!(all().await, ips([]));
     assert_eq!(counted(&scripted), (0, 2));
     assert!(scripted.authorization().contains("Credential=key/"));
     scripted.register(ips([3, 1, 2]));
     assert_eq!(all().await, ips([1, 2, 3]));
-    // The revision of a first list is not known.
+    // The first list is cached without a revision.
     assert_eq!(all().await, ips([1, 2, 3]));
     assert_eq!(counted(&scripted), (1, 2));
     for _ in 0..5 {
@@ -109,7 +109,7 @@ async fn what_goes_wrong_is_said_in_words_and_by_its_kind() {
     assert_eq!(asking.look_up(&service).await.unwrap(), ips([1]));
     drop(serving);
     let error = loop {
-        // The server's connections end a moment after it.
+        // Open connections close shortly after the server is dropped.
         match asking.look_up(&service).await {
             Ok(_) => tokio::task::yield_now().await,
             Err(error) => break error,
