@@ -1,8 +1,8 @@
-//! The admin port (2112) of every process: `/metrics`, `/livez`, `/readyz`, and a page for people at `/`.
+//! The admin port (2112) of every process: `/metrics`, health probes, and a status page at `/`.
 //!
-//! `/livez` says that the process turns; `/readyz` asks the role, which says in words what it lacks; `/startedz` is as
-//! `/readyz` until that was well once, and then as `/livez`: what may end a process must not ask for more. Nodes list
-//! all processes of the cluster at `/targets`, for Prometheus.
+//! `/livez` reports that the process is running. `/readyz` runs the role's checks and explains any failure. `/startedz`
+//! behaves like `/readyz` until the first success and like `/livez` afterwards, so that a probe which restarts the
+//! process ignores later unreadiness. On nodes, `/targets` lists the cluster's processes for Prometheus.
 
 mod page;
 
@@ -33,28 +33,28 @@ const WRITE_TIMEOUT: Duration = Duration::from_secs(30);
 const IDLE_TIMEOUT: Duration = Duration::from_secs(75);
 const MAX_HEADER_BYTES: usize = 8192;
 
-/// What a role says of itself when asked whether it can serve.
+/// The results of a role's readiness checks.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Readiness {
-    /// One line each for what was looked at, `ok` or not; shown by `/readyz?verbose`.
+    /// All checks, which `/readyz?verbose` prints one per line.
     pub checks: Vec<Check>,
 }
 
-/// One thing that readiness looked at.
+/// The result of one readiness check.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Check {
-    /// What was looked at.
+    /// The check's name.
     pub name: &'static str,
-    /// Why it stands in the way of serving; none if it does not.
+    /// The reason that the check failed; `None` if it does not block readiness.
     pub lacks: Option<String>,
-    /// Something to know that does not stand in the way.
+    /// Additional information that does not affect readiness.
     pub note: Option<String>,
-    /// Whether something is wrong although it does not stand in the way.
+    /// Whether `note` is a warning.
     pub is_wrong: bool,
 }
 
 impl Readiness {
-    /// Adds a check that passes (`Ok(note)`) or stands in the way (`Err(reason)`).
+    /// Adds a check that passed (`Ok(note)`) or failed (`Err(reason)`).
     pub fn check(&mut self, name: &'static str, result: Result<Option<String>, String>) {
         let (note, lacks) = match result {
             Ok(note) => (note, None),
@@ -68,7 +68,7 @@ impl Readiness {
         });
     }
 
-    /// Adds a check that finds something wrong, though nothing that stands in the way.
+    /// Adds a warning, which does not affect readiness.
     pub fn warn(&mut self, name: &'static str, why: String) {
         self.checks.push(Check {
             name,
@@ -78,13 +78,13 @@ impl Readiness {
         });
     }
 
-    /// Whether nothing stands in the way.
+    /// Whether no check failed.
     #[must_use]
     pub fn is_ready(&self) -> bool {
         self.checks.iter().all(|check| check.lacks.is_none())
     }
 
-    /// The answer to `/readyz`: 200 or 503, with a line a check if `verbose` or if not ready.
+    /// The response to `/readyz`: 200 or 503. Lists the checks if `verbose` is set or any failed.
     #[must_use]
     pub fn reply(&self, verbose: bool) -> Reply {
         let ready = self.is_ready();
@@ -109,20 +109,20 @@ impl Readiness {
     }
 }
 
-/// Asks a role, at the moment of the question.
+/// A callback that evaluates a role's current readiness.
 pub type Probe = Arc<dyn Fn() -> Readiness + Send + Sync>;
 
-/// What Prometheus finds to scrape, as its HTTP discovery reads it. Null while the node has no cluster state.
+/// Returns the scrape targets in the Prometheus HTTP service discovery format, or null without cluster state.
 pub type Targets = Arc<dyn Fn() -> Pin<Box<dyn Future<Output = Value> + Send>> + Send + Sync>;
 
-/// Who is asked.
+/// The role-specific data and callbacks behind the admin endpoints.
 #[derive(Clone)]
 pub struct Asked {
     /// The role and the name of the process.
     pub who: String,
-    /// Whether it can serve.
+    /// The readiness probe.
     pub ready: Probe,
-    /// Where all processes of the cluster are; none if this one does not know.
+    /// The source of `/targets`; `None` if the role does not serve it.
     pub targets: Option<Targets>,
 }
 
@@ -183,7 +183,7 @@ pub(crate) async fn run_with(
     serve(port, shutdown, |_| HealthFirst(service.clone())).await;
 }
 
-/// Answers health checks even while scrapers and other clients hold all connections.
+/// Serves health checks even while scrapers and other clients hold all connections.
 #[derive(Clone)]
 struct HealthFirst<S>(S);
 

@@ -1,5 +1,4 @@
-//! A small HTTP client for the command line: one request, one answer, one deadline. `identity` asks a
-//! task's metadata with it, too.
+//! A minimal HTTP client with one connection and one deadline per request. Used by the CLI and by `identity`.
 
 use std::time::Duration;
 
@@ -13,50 +12,50 @@ use tokio::net::TcpStream;
 
 use crate::security::{Stream, Visitor};
 
-/// How long an answer may take, and how large it may be.
+/// The time and size limits of a request.
 #[derive(Clone, Copy, Debug)]
 pub struct Bounds {
-    /// From the first byte of the connection to the last of the answer.
+    /// The timeout from connecting to the end of the response.
     pub deadline: Duration,
-    /// The largest body.
+    /// The maximum size of the response body.
     pub body_bytes: usize,
 }
 
-/// A command waits longer than any deadline a server has by default, and takes any value.
+/// The limits for CLI commands, which exceed every default server deadline and the maximum value size.
 pub const OF_COMMANDS: Bounds = Bounds {
     deadline: Duration::from_secs(30),
     body_bytes: 256 << 20,
 };
 
-/// No answer came.
+/// A request failed without a response.
 #[derive(Debug, thiserror::Error)]
 pub enum ClientError {
-    /// The URL cannot be used.
+    /// The URL is invalid.
     #[error("invalid URL {url:?}: {reason}; example: http://127.0.0.1:9999")]
     Url {
-        /// As it was given.
+        /// The rejected URL.
         url: String,
-        /// What is wrong with it.
+        /// The validation error.
         reason: String,
     },
-    /// Nobody answered.
+    /// The connection failed, or the response exceeded a limit.
     #[error("no response from {url}: {reason}")]
     NoAnswer {
-        /// What was asked.
+        /// The requested URL.
         url: String,
-        /// What happened.
+        /// The underlying error.
         reason: String,
     },
 }
 
-/// All but what RFC 3986 calls unreserved.
+/// All characters except the unreserved ones of RFC 3986.
 const RESERVED: &AsciiSet = &NON_ALPHANUMERIC
     .remove(b'-')
     .remove(b'.')
     .remove(b'_')
     .remove(b'~');
 
-/// What a server answered.
+/// An HTTP response.
 #[derive(Clone, Debug)]
 pub struct Answer {
     /// The status.
@@ -72,31 +71,31 @@ pub fn key_url(base: &str, group: &str, key: &[u8]) -> String {
     format!("{base}/v1/{}/{}", escape(group.as_bytes()), escape(key))
 }
 
-/// The bytes as a part of a URL's path.
+/// Percent-encodes bytes as a URL path segment.
 pub fn escape(bytes: &[u8]) -> impl std::fmt::Display {
     percent_encode(bytes, RESERVED)
 }
 
-/// Sends one request without a body and reads the whole answer, within 30 s.
+/// Sends a request without a body and reads the whole response, within 30 s.
 ///
 /// # Errors
-/// [`ClientError`]; an answer with an error status is an answer.
+/// [`ClientError`]. A response with an error status is returned as `Ok`.
 pub async fn ask(method: Method, url: &str) -> Result<Answer, ClientError> {
     ask_within(method, url, OF_COMMANDS).await
 }
 
-/// Sends one request without a body and reads the whole answer, within `bounds`.
+/// Sends a request without a body and reads the whole response, within `bounds`.
 ///
 /// # Errors
-/// [`ClientError`]; an answer with an error status is an answer.
+/// [`ClientError`]. A response with an error status is returned as `Ok`.
 pub async fn ask_within(method: Method, url: &str, bounds: Bounds) -> Result<Answer, ClientError> {
     ask_as(&Visitor::default(), method, url, bounds).await
 }
 
-/// The same as `visitor`, also over TLS.
+/// Like [`ask_within`], with the token and TLS configuration of `visitor`.
 ///
 /// # Errors
-/// [`ClientError`]; an answer with an error status is an answer.
+/// [`ClientError`]. A response with an error status is returned as `Ok`.
 pub async fn ask_as(
     visitor: &Visitor,
     method: Method,
@@ -121,10 +120,10 @@ pub(crate) async fn get_with_headers(
     send(visitor, (Method::GET, url), content, bounds).await
 }
 
-/// Sends JSON and reads the whole answer, within `bounds`.
+/// Sends JSON and reads the whole response, within `bounds`.
 ///
 /// # Errors
-/// [`ClientError`]; an answer with an error status is an answer.
+/// [`ClientError`]. A response with an error status is returned as `Ok`.
 pub async fn send_json(
     method: Method,
     url: &str,
@@ -134,10 +133,10 @@ pub async fn send_json(
     send_text(method, url, body.to_string(), bounds).await
 }
 
-/// The same with JSON that is text already.
+/// Like [`send_json`], with a body that is already serialized.
 ///
 /// # Errors
-/// [`ClientError`]; an answer with an error status is an answer.
+/// [`ClientError`]. A response with an error status is returned as `Ok`.
 pub async fn send_text(
     method: Method,
     url: &str,
@@ -225,12 +224,12 @@ async fn exchange(
     });
     tokio::select! {
         answer = &mut exchange => answer,
-        // It gave the exchange all it had before it ended.
+        // The closed connection has delivered all received data, so the exchange can finish.
         _ = connection => exchange.await,
     }
 }
 
-/// The innermost reason: the outer ones only say that a connection failed.
+/// The root cause of an error. The outer errors only report that the connection failed.
 fn explain(error: &dyn std::error::Error) -> String {
     let mut innermost = error;
     while let Some(source) = innermost.source() {

@@ -1,8 +1,8 @@
-//! The process's monotonic clock, as pure code wants it: [`Millis`] since the process began, plus an offset on nodes.
+//! The monotonic clock: [`Millis`] since process start, plus an offset on nodes.
 //!
-//! Roles make one and hand `now()` to the cache and to policies. It goes on while the machine is suspended:
-//! a member that wakes up must not believe in a lease that ran out meanwhile. In unit tests it runs on
-//! `tokio::time`, so that a test with paused time drives it.
+//! Roles pass `now()` to pure code such as the cache and policies. The clock advances while the machine is suspended,
+//! so that a resumed member does not rely on an expired lease. Unit tests use `tokio::time` instead, which they can
+//! pause.
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
@@ -10,11 +10,11 @@ use self::moment::Moment;
 use crate::ids::Millis;
 pub use crate::ids::as_millis;
 
-/// A cheap copyable clock. Every copy shows the same time.
+/// A monotonic clock that is cheap to copy. All copies report the same time.
 #[derive(Clone, Copy, Debug)]
 pub struct Clock {
     zero: Moment,
-    /// What the clock shows at `zero`.
+    /// The clock's value at `zero`.
     offset_ms: u64,
 }
 
@@ -24,8 +24,8 @@ mod moment {
 
     use nix::time::{ClockId, clock_gettime};
 
-    /// The time since the machine was started, with the time that it was suspended: CLOCK_BOOTTIME of
-    /// clock_gettime(2). CLOCK_MONOTONIC, which all other timers use, stands still meanwhile.
+    /// A reading of `CLOCK_BOOTTIME`, which includes time in suspend. `CLOCK_MONOTONIC`, which all other timers use,
+    /// does not.
     #[derive(Clone, Copy, Debug)]
     pub(super) struct Moment(Duration);
 
@@ -35,7 +35,7 @@ mod moment {
             Self(now.expect("Linux has this clock since 2.6.39").into())
         }
 
-        /// A moment since which no time will elapse.
+        /// An instant whose elapsed time is always zero.
         #[cfg(feature = "simulation")]
         pub(super) const NEVER: Self = Self(Duration::MAX);
 
@@ -46,7 +46,7 @@ mod moment {
 }
 
 impl Clock {
-    /// A clock that shows 0 now.
+    /// Starts a clock at 0.
     #[must_use]
     pub fn start() -> Self {
         Self {
@@ -66,7 +66,7 @@ impl Clock {
         }
     }
 
-    /// A clock that is `ms` ahead of this one, so that it can name times before the process started.
+    /// A clock that is `ms` ahead of this one, so that it can represent times before the process started.
     pub(crate) fn advanced_by(self, ms: u64) -> Self {
         Self {
             offset_ms: self.offset_ms + ms,
@@ -81,7 +81,7 @@ impl Clock {
     }
 }
 
-/// The date and the time of day, for people to read.
+/// The wall-clock time, for timestamps and display.
 #[expect(
     clippy::disallowed_methods,
     reason = "people want to know when something happened; nothing is decided by it"
@@ -91,7 +91,7 @@ pub fn calendar() -> SystemTime {
     SystemTime::now()
 }
 
-/// The same in milliseconds since 1970; 0 if the calendar is set before that.
+/// The wall-clock time in milliseconds since the Unix epoch; 0 if the clock is set earlier.
 #[must_use]
 pub fn unix_ms() -> u64 {
     let now = calendar().duration_since(UNIX_EPOCH);

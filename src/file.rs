@@ -1,7 +1,7 @@
 //! Reads input files with a size limit, and decodes text as editors save it.
 //!
-//! The limit applies to what is read, so it also holds for pipes and devices, whose size is unknown. All functions
-//! block the thread. Errors omit the path, which the caller may have to redact.
+//! The limit counts the bytes read, so it also holds for pipes and devices, whose size is unknown. All functions block
+//! the thread. Errors omit the path, which the caller may have to redact.
 
 use std::fs::File;
 use std::io::{self, ErrorKind, Read};

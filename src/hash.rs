@@ -1,20 +1,20 @@
-//! Key → hash → partition and shard: the arithmetic every process must agree on.
+//! Maps keys to hashes, partitions and shards. Pure.
 //!
-//! Frozen: the function, the seed (0), the byte order and the partition count decide which member owns a key,
-//! so they are stamped in the log and pinned by `tests/data/hash_vectors.txt`. Pure.
+//! The hash function, seed (0), byte order and partition count determine key ownership, so all processes must agree on
+//! them and they can never change. They are recorded in the Raft log and pinned by `tests/data/hash_vectors.txt`.
 
 use crate::ids::{GroupId, Partition};
 
-/// How many equal arcs the hash circle has. Stamped in the log, never changed.
+/// The number of equal ranges in the hash space. Recorded in the Raft log, and must never change.
 pub const PARTITIONS: usize = 4096;
 
-/// How many shards a node's cache has. Private to a process: it may differ between versions.
+/// The number of shards in a node's cache. It is local to a process, and may differ between versions.
 pub const SHARDS: usize = 256;
 
 /// The longest key in bytes that any part of gcache accepts.
 pub const MAX_KEY_BYTES: usize = 512;
 
-/// Name of the hash, as a log or an operator names it.
+/// The identifier of the hash function in the Raft log and in output for operators.
 pub const HASH_NAME: &str = "xxh3_64/seed0/group-le32";
 
 /// The hash of a value, from which HTTP's `ETag` is made.
@@ -38,11 +38,11 @@ pub struct KeyHash(pub u64);
 impl KeyHash {
     /// `xxh3_64(group as 4 little-endian bytes ‖ key)`, for keys of up to [`MAX_KEY_BYTES`].
     ///
-    /// A longer key gets a hash too, by a slower way; callers refuse such keys before they ask.
+    /// Longer keys take a slower path. Callers normally reject them beforehand.
     #[must_use]
     pub fn of(group: GroupId, key: &[u8]) -> Self {
-        // One-shot hashing of a stack copy beats the streaming state, whose set-up alone costs
-        // more than hashing a usual key. So does clearing the room for the longest.
+        // Hash a stack copy in one shot, because initializing the streaming state costs more than hashing a typical
+        // key. So does zeroing a maximum-size buffer, hence the small one first.
         let short = copied::<{ PREFIX + USUAL_KEY_BYTES }>(group, key);
         let whole = || copied::<{ PREFIX + MAX_KEY_BYTES }>(group, key);
         short.or_else(whole).unwrap_or_else(|| {
@@ -67,13 +67,13 @@ impl KeyHash {
     }
 }
 
-/// What is hashed before the key.
+/// The size of the group ID that precedes the key.
 const PREFIX: usize = size_of::<u32>();
 
-/// Most keys are no longer.
+/// The longest key for the small buffer, which covers most keys.
 const USUAL_KEY_BYTES: usize = 60;
 
-/// The hash, made in `ROOM` bytes; none if the key is too long for them.
+/// Hashes the key in a stack buffer of `ROOM` bytes. Returns `None` if it does not fit.
 #[inline]
 fn copied<const ROOM: usize>(group: GroupId, key: &[u8]) -> Option<KeyHash> {
     let mut buffer = [0; ROOM];

@@ -1,6 +1,4 @@
-//! Identities and versions: one newtype each, so that a number is never mistaken for another.
-//!
-//! Pure. Everything above uses these; nothing here knows what they are used for.
+//! Newtypes for identifiers, versions and timestamps, which prevent mixing them up. Pure.
 
 use std::fmt;
 use std::num::NonZeroU64;
@@ -22,36 +20,36 @@ macro_rules! id {
 }
 
 id! {
-    /// A member for as long as the cluster exists: never reused, not even after removal.
+    /// A member's ID. Never reused within a cluster, even after removal.
     NodeId(u64)
 }
 id! {
-    /// The version of the topology: +1 with every committed change.
+    /// The version of the topology, incremented by every committed change.
     Epoch(u64)
 }
 id! {
-    /// The epoch of the command that created a partition's present ownership. Only grows.
+    /// The epoch of the command that created a partition's current ownership. Increases monotonically.
     Tenure(u64)
 }
 id! {
-    /// A cache group for as long as the cluster exists: never reused.
+    /// A cache group's ID. Never reused within a cluster.
     GroupId(u32)
 }
 id! {
-    /// The version of a group's content: entries of an older one are void. Only grows.
+    /// The version of a group's content. Increases monotonically; entries of older generations are invalid.
     Generation(u32)
 }
 id! {
-    /// One of [`PARTITIONS`](crate::hash::PARTITIONS) equal arcs of the hash circle.
+    /// One of [`PARTITIONS`](crate::hash::PARTITIONS) equal ranges of the hash space.
     Partition(u16)
 }
 
 id! {
-    /// How often a node has started on its directory. A message from an earlier one is refused.
+    /// A node's start counter for its data directory. Messages from earlier incarnations are rejected.
     Incarnation(u64)
 }
 
-/// A cluster for ever: drawn at random when it is founded. No message crosses from one to another.
+/// A cluster's permanent ID, generated randomly at bootstrap. Messages from other clusters are rejected.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ClusterId(pub u128);
 
@@ -61,17 +59,17 @@ impl fmt::Display for ClusterId {
     }
 }
 
-/// A span of a trace, as OpenTelemetry has them: a part of the work for one request. Shown as the id of the trace.
+/// The OpenTelemetry trace and span IDs of a span. Displayed as the trace ID.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SpanContext {
-    /// The trace: the upper and the lower half of its 16 bytes.
+    /// The 128-bit trace ID, high half first.
     pub trace: [u64; 2],
-    /// The span; none above the first one of a trace.
+    /// The span ID; `None` in the parent context of a root span.
     pub span: Option<NonZeroU64>,
 }
 
 impl SpanContext {
-    /// What is above the first span of a trace.
+    /// The parent context for a trace's root span.
     #[must_use]
     pub fn root(trace: [u64; 2]) -> Self {
         Self { trace, span: None }
@@ -85,27 +83,27 @@ impl fmt::Display for SpanContext {
     }
 }
 
-/// A moment on this process's monotonic clock, in milliseconds since the process began.
+/// A time on this process's monotonic clock, in milliseconds since process start.
 ///
-/// Pure code takes it as an argument and never asks for it.
+/// Pure code takes it as an argument instead of reading a clock.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Millis(pub u64);
 
 impl Millis {
-    /// This moment plus `ms` milliseconds, stopping at the end of time instead of wrapping.
+    /// Adds `ms` milliseconds, saturating on overflow.
     #[must_use]
     pub fn plus(self, ms: u64) -> Self {
         Self(self.0.saturating_add(ms))
     }
 
-    /// Milliseconds from `earlier` to this moment; 0 if `earlier` is later.
+    /// Milliseconds elapsed since `earlier`; 0 if `earlier` is later.
     #[must_use]
     pub fn since(self, earlier: Self) -> u64 {
         self.0.saturating_sub(earlier.0)
     }
 }
 
-/// A duration in whole milliseconds, stopping at `u64::MAX`.
+/// Converts a duration to milliseconds, saturating at `u64::MAX`.
 #[must_use]
 #[inline]
 pub fn as_millis(duration: Duration) -> u64 {

@@ -1,8 +1,8 @@
-//! The `gcache` executable: picks the allocator and hands over to [`gcache::cli`].
+//! The `gcache` executable: configures the allocator and runs [`gcache::cli`].
 
 use std::process::ExitCode;
 
-// It gives memory back when the sizes of values change, once entries are moved closer together (`node/compact`).
+// With the node's defragmentation, jemalloc returns memory to the OS after the distribution of value sizes changes.
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 

@@ -6,7 +6,7 @@
 #[cfg(test)]
 pub(crate) mod seeded;
 
-/// What must hold for every input of a parser.
+/// An invariant that must hold for every input of a parser.
 pub(crate) struct Property {
     /// Identifies the property in a failure.
     pub(crate) name: &'static str,
@@ -18,7 +18,7 @@ pub(crate) struct Property {
     pub(crate) tokens: &'static str,
 }
 
-/// The most memory that checking an input of this length may hold at once.
+/// The limit on peak heap usage while checking an input of this length.
 ///
 /// The factor covers a decoded struct for every two bytes of input. Memory that is reserved for a length that the
 /// input only claims exceeds the limit.

@@ -1,7 +1,7 @@
-//! From a signal to a token that every task watches, and from the token to an empty house.
+//! Graceful shutdown: signal handling, cancellation tokens and task tracking.
 //!
-//! A task that the process cannot do without is *critical*: it is [supervised](Shutdown::supervise), and if it ends
-//! before it was asked to, by a return or a panic, the process stops with the reason.
+//! A task that the process requires is *critical*, and is [supervised](Shutdown::supervise). If it panics, or returns
+//! before shutdown, the process stops and reports the reason.
 
 use std::any::Any;
 use std::fmt;
@@ -19,17 +19,17 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tokio_util::task::task_tracker::TrackedFuture;
 
-/// Asks tasks to stop and waits for them. Clones are the same shutdown.
+/// A handle that cancels tasks and waits for them. Clones share the token and the task tracker.
 #[derive(Clone, Debug)]
 pub struct Shutdown {
     token: CancellationToken,
     tasks: TaskTracker,
     process: Arc<Process>,
-    /// Where its tasks run. None: where they are spawned.
+    /// The runtime for spawned tasks; `None` uses the caller's.
     runtime: Option<Handle>,
 }
 
-/// What all shutdowns of one process share.
+/// The state shared by all shutdown handles of a process.
 #[derive(Debug, Default)]
 struct Process {
     token: CancellationToken,
@@ -38,12 +38,12 @@ struct Process {
     drill: parking_lot::Mutex<drill::Drill>,
 }
 
-/// Why the process stops by itself.
+/// The failure of a critical task.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Failed {
-    /// The critical task.
+    /// The task's name.
     pub task: &'static str,
-    /// How it ended.
+    /// How the task exited.
     pub reason: String,
 }
 
@@ -66,13 +66,13 @@ impl Default for Shutdown {
 }
 
 impl Shutdown {
-    /// One that nothing has asked for yet: that of a whole process.
+    /// Creates the root handle of a process.
     #[must_use]
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// One that this one also stops, but that is waited for alone: its maker finishes it.
+    /// Creates a handle that is cancelled with this one but tracks its own tasks. The caller must finish it.
     #[must_use]
     pub fn child(&self) -> Self {
         Self {
@@ -82,7 +82,8 @@ impl Shutdown {
         }
     }
 
-    /// One that this one does not stop: its maker finishes it later. Its critical tasks are of the same process.
+    /// Creates a handle with its own token and tasks, which the caller must finish. A failure of its critical tasks
+    /// still stops the process.
     #[must_use]
     pub fn apart(&self) -> Self {
         Self {
@@ -92,7 +93,7 @@ impl Shutdown {
         }
     }
 
-    /// One that this one also stops, and that can be stopped alone; its tasks are waited for here.
+    /// Creates a handle that is cancelled with this one or on its own. This handle still waits for its tasks.
     #[must_use]
     pub fn branch(&self) -> Self {
         Self {
@@ -101,7 +102,7 @@ impl Shutdown {
         }
     }
 
-    /// The same, whose tasks run on `runtime`, whoever spawns them. So does what is derived from it.
+    /// Returns a clone that spawns tasks on `runtime`. Derived handles inherit the runtime.
     #[must_use]
     pub fn on(&self, runtime: &Handle) -> Self {
         Self {
@@ -110,7 +111,7 @@ impl Shutdown {
         }
     }
 
-    /// Asks every task to stop. Idempotent.
+    /// Signals all tasks to stop. Idempotent.
     pub fn begin(&self) {
         self.token.cancel();
     }
@@ -126,7 +127,7 @@ impl Shutdown {
         self.token.cancelled().await;
     }
 
-    /// Spawns a task that [`Shutdown::finish`] waits for. The process goes on without it, if it must.
+    /// Spawns a non-critical task that [`Shutdown::finish`] waits for.
     pub fn spawn<F>(&self, task: F) -> tokio::task::JoinHandle<F::Output>
     where
         F: Future<Output: Send + 'static> + Send + 'static,
@@ -150,8 +151,8 @@ impl Shutdown {
         self.spawn(self.supervise(name, task));
     }
 
-    /// The critical `task`, called `name` in words: if it ends by itself before this shutdown has begun, or ends by
-    /// a panic, the whole process stops, and [`Shutdown::failure`] says why.
+    /// Wraps a critical task. If it panics, or returns before this shutdown has begun, the whole process stops and
+    /// [`Shutdown::failure`] returns the reason.
     pub fn supervise<F>(
         &self,
         name: &'static str,
@@ -173,13 +174,13 @@ impl Shutdown {
         }
     }
 
-    /// Why the process stops by itself, if it does so because of a critical task: the first such reason.
+    /// The first failure of a critical task, if any.
     #[must_use]
     pub fn failure(&self) -> Option<Failed> {
         self.process.failure.get().cloned()
     }
 
-    /// Begins if need be, then waits up to `grace` for the tasks. True if all ended in time.
+    /// Begins shutdown and waits up to `grace` for the tasks. Returns `true` if all exited in time.
     pub async fn finish(&self, grace: Duration) -> bool {
         self.begin();
         self.tasks.close();
@@ -194,23 +195,23 @@ impl Process {
             reason = failed.reason,
             "critical task ended"
         );
-        // The first one counts: others may have ended because of it.
+        // Keep the first failure, which may have caused the others.
         let _later = self.failure.set(failed);
         self.token.cancel();
     }
 }
 
-/// What a panic says.
+/// Extracts a panic's message.
 fn text(panic: &(dyn Any + Send)) -> &str {
     let owned = panic.downcast_ref::<String>().map(String::as_str);
     let text = owned.or_else(|| panic.downcast_ref::<&str>().copied());
     text.unwrap_or("no panic message")
 }
 
-/// Signals that come so soon after the first one are the same request: some supervisors send two at once.
+/// Signals within this time of the first are duplicates. Some supervisors send two at once.
 pub const REPEAT_MAX: Duration = Duration::from_secs(1);
 
-/// The signals that ask a process to stop, caught from the moment this is made.
+/// Handlers for the termination signals, installed on construction.
 #[derive(Debug)]
 pub struct Signals {
     interrupt: Signal,
@@ -223,7 +224,7 @@ impl Signals {
     /// Catches SIGINT and SIGTERM from now on.
     ///
     /// # Errors
-    /// If the process may not install signal handlers.
+    /// The signal handlers cannot be installed.
     pub fn catch() -> std::io::Result<Self> {
         Ok(Self {
             interrupt: signal(SignalKind::interrupt())?,
@@ -233,11 +234,11 @@ impl Signals {
         })
     }
 
-    /// The same, and SIGHUP, unless whoever has started this process has it ignored, as `nohup` does: for what must be
-    /// undone when a terminal is closed.
+    /// Also catches SIGHUP, unless it is already ignored, as under `nohup`. For commands that must clean up when their
+    /// terminal closes.
     ///
     /// # Errors
-    /// As those of [`catch`](Self::catch).
+    /// See [`catch`](Self::catch).
     pub fn with_hangup() -> std::io::Result<Self> {
         /// The bit of SIGHUP, which is signal 1.
         const HANGUP: u64 = 1;
@@ -256,8 +257,8 @@ impl Signals {
         self.next().await
     }
 
-    /// Resolves with the name of the next signal, also if it came before the call. Those that repeat the first one,
-    /// within [`REPEAT_MAX`], do not count.
+    /// Returns the name of the next signal, including one received before the call. Duplicates within [`REPEAT_MAX`] of
+    /// the first signal are ignored.
     pub async fn next(&mut self) -> &'static str {
         loop {
             let name = tokio::select! {
@@ -277,7 +278,7 @@ impl Signals {
     }
 }
 
-/// Waits for a signal; for ever if it is not caught.
+/// Waits for a signal. Never completes if `signal` is `None`.
 async fn heard(signal: Option<&mut Signal>) {
     match signal {
         Some(signal) => {

@@ -1,7 +1,6 @@
-//! Logs: one subscriber per process, on stderr, so that stdout holds nothing but results.
+//! Logging setup: one subscriber per process, which writes to stderr so that stdout carries only results.
 //!
-//! A line that cannot be written is lost and counted: a full disk or a reader that has left costs lines, and no
-//! task.
+//! Lines that cannot be written are dropped and counted, so a full disk or a closed pipe never panics a task.
 
 use std::io::{self, IsTerminal, Write};
 use std::sync::Arc;
@@ -16,7 +15,7 @@ use tracing_subscriber::fmt::{FormatFields, MakeWriter};
 use crate::escape;
 use crate::metrics::Registry;
 
-/// The filter directive cannot be read.
+/// The log filter directive is invalid.
 #[derive(Debug, thiserror::Error)]
 #[error(
     "process.log: {directive:?} is not a log filter ({reason}); examples: info, warn,gcache=debug"
@@ -26,19 +25,19 @@ pub struct BadFilter {
     reason: String,
 }
 
-/// The lines that could not be written. Clones count together.
+/// Counts dropped log lines. Clones share the count.
 #[derive(Clone, Default)]
 pub struct LostLines(Arc<Mutex<Lost>>);
 
 #[derive(Default)]
 struct Lost {
-    /// Lost before there was a counter.
+    /// Lines dropped before the counter was registered.
     before: u64,
     counter: Option<Counter>,
 }
 
 impl LostLines {
-    /// Counts them in `registry` from now on, those of before too.
+    /// Exports the count through `registry`, including lines dropped earlier.
     pub fn register(&self, registry: &Registry) {
         let counter = registry.counter("gcache_process_lost_lines_total", &[]);
         let mut lost = self.0.lock();
@@ -55,7 +54,7 @@ impl LostLines {
     }
 }
 
-/// Writes each line whole to `W`, or loses it.
+/// A writer that counts write errors instead of returning them.
 #[derive(Clone)]
 struct Lines<W> {
     out: W,
@@ -76,7 +75,7 @@ impl<W: Write> Write for Lines<W> {
     }
 }
 
-/// Makes the writer of each line.
+/// Creates the writer for each log line.
 struct Stderr(LostLines);
 
 impl<'a> MakeWriter<'a> for Stderr {
@@ -105,9 +104,9 @@ impl<'writer> FormatFields<'writer> for EscapedFields {
     }
 }
 
-/// Starts logging to stderr with the filter `directive`, as text or as one JSON object a line.
+/// Starts logging to stderr with the filter `directive`, as text or as one JSON object per line.
 ///
-/// A second call in one process changes nothing, so that tests may each call it.
+/// Later calls in the same process have no effect, so every test can call it.
 ///
 /// # Errors
 /// [`BadFilter`].
@@ -120,10 +119,10 @@ pub fn start(directive: &str, json: bool) -> Result<LostLines, BadFilter> {
     let builder = tracing_subscriber::fmt()
         .with_env_filter(filter)
         .with_writer(Stderr(lost.clone()))
-        // It would report on stderr that stderr fails, and panic.
+        // Reporting a write error on stderr would fail again, and panic.
         .log_internal_errors(false)
         .with_target(false);
-    // The result only says that a subscriber stands already.
+    // This fails only if a subscriber is already installed.
     let _already = if json {
         builder.json().flatten_event(true).try_init()
     } else {
@@ -135,7 +134,7 @@ pub fn start(directive: &str, json: bool) -> Result<LostLines, BadFilter> {
     Ok(lost)
 }
 
-/// Writes one line to stderr, or loses it: `eprintln!` would panic where nobody reads. Control characters other than
+/// Writes a line to stderr and ignores errors; `eprintln!` would panic on a closed pipe. Control characters other than
 /// line feeds and tabs are escaped.
 pub fn complain(text: &str) {
     let _lost = writeln!(io::stderr().lock(), "{}", escape::text(text));

@@ -1,8 +1,8 @@
-//! The page of a process for people: what it is, whether it is ready and what it lacks.
+//! The HTML status page, with the process's name, version and readiness checks.
 
 use super::{Asked, Check, Readiness};
 
-/// The page, which asks anew every few seconds.
+/// The page header, which reloads the page every 5 s.
 const HEAD: &str = r#"<!doctype html>
 <html lang="en">
 <meta charset="utf-8">
@@ -18,7 +18,7 @@ const HEAD: &str = r#"<!doctype html>
 </style>
 "#;
 
-/// Makes the page.
+/// Renders the status page.
 pub(super) fn page(asked: &Asked, readiness: &Readiness) -> String {
     let who = escape(&asked.who);
     let (class, state) = match readiness.is_ready() {
@@ -55,7 +55,7 @@ fn row(check: &Check) -> String {
     format!("<tr><td class=\"{class}\">{mark}</td><td>{name}</td><td>{text}</td></tr>\n")
 }
 
-/// The text as HTML: what others say of themselves is in it.
+/// Escapes text for HTML. Check messages can contain text from peers.
 fn escape(text: &str) -> String {
     let mut escaped = String::with_capacity(text.len());
     for letter in text.chars() {

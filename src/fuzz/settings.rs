@@ -1,4 +1,4 @@
-//! Properties of what an operator writes: settings, groups, prices, load generator options and scenarios.
+//! Properties of the parsers for operator input: settings, groups, prices, load generator options and scenarios.
 
 use std::fmt::{Debug, Display};
 use std::net::Ipv4Addr;
@@ -254,7 +254,7 @@ fn secrets(input: &[u8]) {
     }
 }
 
-/// A token is long and fits in a header, a comment is no token, and a warning shows no content.
+/// Tokens have the minimum length and are valid header values, comments yield none, and warnings leak no content.
 fn token_file(input: &[u8]) {
     let text = String::from_utf8_lossy(input).replace('$', SECRET);
     for list in [
@@ -282,7 +282,7 @@ fn token_file(input: &[u8]) {
     }
 }
 
-/// An accepted group survives the Raft log.
+/// An accepted group round-trips through the Raft log encoding.
 fn groups(input: &[u8]) {
     match read_groups(source(&String::from_utf8_lossy(input))) {
         Ok(groups) => {

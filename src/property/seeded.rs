@@ -8,7 +8,7 @@ use fastrand::Rng;
 
 use super::{Property, SECRET, allocation_limit, assert_hides_secret, texts};
 
-/// Counts for each thread, so that tests which run in parallel do not affect each other.
+/// Tracks allocations per thread, so that parallel tests do not affect each other.
 #[global_allocator]
 static ALLOCATOR: Allocator<System> = Allocator::system();
 
@@ -80,7 +80,7 @@ pub(crate) fn check(property: &Property, mutations: usize) {
     }
 }
 
-/// The most memory that `run` holds at once.
+/// The peak heap usage of `run`.
 fn peak_bytes(run: impl FnOnce()) -> usize {
     let session = Session::new().no_stdout().no_file();
     let operation = session.operation("check");

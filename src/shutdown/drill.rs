@@ -1,4 +1,4 @@
-//! Drills of critical tasks: any one of them ends when it is to begin, by a panic or by a return.
+//! Fault injection for tests: makes a named critical task panic or return at startup.
 
 use std::collections::BTreeSet;
 use std::future::Future;
@@ -8,14 +8,14 @@ use parking_lot::Mutex;
 
 use super::{Failed, Shutdown};
 
-/// How a task ends in a drill.
+/// How the targeted task exits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum End {
     Return,
     Panic,
 }
 
-/// The drill of one process.
+/// The injected fault of one process, and the critical tasks started so far.
 #[derive(Debug, Default)]
 pub(crate) struct Drill {
     ends: Option<(&'static str, End)>,
@@ -23,7 +23,7 @@ pub(crate) struct Drill {
 }
 
 impl Drill {
-    /// The task, or its end.
+    /// Runs `task`, or the injected fault if `name` is its target.
     pub(super) async fn apply(
         drill: &Mutex<Self>,
         name: &'static str,
@@ -43,14 +43,14 @@ impl Drill {
 }
 
 impl Shutdown {
-    /// That of a process in which the task of this name ends when it is to begin.
+    /// Creates a root handle whose critical task with this name exits at startup.
     pub(crate) fn drilled(ends: Option<(&'static str, End)>) -> Self {
         let shutdown = Self::new();
         shutdown.process.drill.lock().ends = ends;
         shutdown
     }
 
-    /// The critical tasks that have begun.
+    /// The names of the critical tasks that have started.
     pub(crate) fn critical(&self) -> BTreeSet<&'static str> {
         self.process.drill.lock().seen.clone()
     }
