@@ -1,19 +1,19 @@
-//! Has the processor fetch what look-ups will read while it is busy with others.
+//! Batched CPU prefetching for lookups.
 //!
-//! A look-up reads a place of the index, a slot and an entry, one after the other. Among a hundred thousand entries none
-//! of the three is in a cache of the processor, and waiting for them took a quarter of a node's time. For keys that came
-//! together it waits for all at once (Chen, Ailamaki, Gibbons and Mowry: *Improving Hash Join Performance through
-//! Prefetching*, ICDE 2004; Valkey does so since 8.0).
+//! A lookup reads an index bucket, a slot and an entry in sequence. With 100,000 entries, all three miss the CPU cache,
+//! and without prefetching the stalls take a quarter of a node's CPU time. Prefetching a batch of keys overlaps them
+//! (Chen, Ailamaki, Gibbons and Mowry: *Improving Hash Join Performance through Prefetching*, ICDE 2004; also used by
+//! Valkey 8.0).
 
 use branches::prefetch_read_data;
 
 use super::Cache;
 use crate::hash::KeyHash;
 
-/// Keys whose entries are fetched before the next are: together they fit the nearest cache.
+/// Keys per prefetch batch, chosen so that their entries fit in the L1 cache.
 pub(crate) const PREFETCH_KEYS: usize = 32;
 
-/// With fewer keys there is nobody else to be busy with.
+/// Smaller batches have too few cache misses to overlap.
 const LEAST: usize = 4;
 
 /// A slot number that no entry has.
@@ -23,7 +23,7 @@ const NO_SLOT: usize = usize::MAX;
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Probe {
     pub(crate) hash: KeyHash,
-    /// Where the prefetch has found an entry. Only a hint: it can be another key's, and entries move.
+    /// The slot found by the prefetch. Only a hint: it can belong to another key, and entries move.
     pub(super) slot: usize,
 }
 
@@ -36,14 +36,14 @@ impl Probe {
     }
 }
 
-/// Has the processor fetch the line that begins here or contains this. An address that is none does no harm.
+/// Prefetches the cache line that contains the address. An invalid address is harmless.
 #[inline]
 pub(super) fn fetch<T>(at: *const T) {
     prefetch_read_data::<T, 0>(at);
 }
 
 impl Cache {
-    /// Says that these keys are looked up next. Changes nothing but how long that takes.
+    /// Prefetches the entries of keys that are about to be looked up. Affects only performance.
     pub fn fetch_ahead(&self, keys: impl IntoIterator<Item = KeyHash>) {
         let mut keys = keys.into_iter();
         let mut probes = [Probe::new(KeyHash(0)); PREFETCH_KEYS];

@@ -1,9 +1,10 @@
-//! Partitions that another member hands over to this one: what it sends is kept here under the tenure that
-//! the partition will have, and what this node takes back itself is remembered, so that nothing older comes
-//! back for it by way of the other.
+//! Incoming partition transfers and standby copies.
 //!
-//! A partition is *expected* from before its first entry until the other has nothing to say any more. The
-//! memory is bounded: beyond it nothing more of that partition is accepted.
+//! Transferred entries are stored under the partition's future tenure. Local invalidations are recorded, so that a
+//! transfer cannot restore an older value.
+//!
+//! A partition is *expected* from before its first entry until its transfer ends. If it exceeds the limit on recorded
+//! invalidations, its remaining entries are rejected.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -18,42 +19,40 @@ use super::feed::Usage;
 use crate::hash::KeyHash;
 use crate::ids::{Incarnation, Millis, Partition, Tenure};
 
-/// Keys of one partition that may be taken back while it arrives; after one more, nothing else of it is
-/// accepted.
+/// Maximum number of keys invalidated in one incoming partition. Beyond it, the rest of the transfer is rejected.
 pub const ARRIVAL_VOIDS_MAX: usize = 4_096;
 
-/// What is expected from other members.
+/// The transfers and copy streams that this node expects.
 #[derive(Default)]
 pub(super) struct Arrivals {
     any: AtomicBool,
     all: Mutex<HashMap<Partition, Arrival>>,
-    /// What this node keeps copies of, and their stamps. It takes back nothing of that by itself: the
-    /// owner does.
+    /// Partitions copied to this node, with their stamps. Only the owner invalidates these entries.
     copied: Mutex<HashMap<Partition, (Tenure, StreamId)>>,
 }
 
-/// One stream from another member. A later one from there takes the place of an earlier one, of which
-/// something may still be on its way: it would come back after it was taken back by the later one.
+/// Identifies a stream from another member. A later stream supersedes an earlier one, whose delayed entries could
+/// otherwise undo the later stream's invalidations.
 ///
-/// Numbered by the sender, so that it does not matter in which order they are taken in.
+/// The sender assigns the numbers, so the order of arrival does not matter.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct StreamId {
-    /// The start of the sender.
+    /// The sender's incarnation.
     pub start: Incarnation,
-    /// Which one of that start it is.
+    /// The sequence number within that incarnation.
     pub number: u64,
 }
 
 struct Arrival {
     tenure: Tenure,
     stream: StreamId,
-    /// Hashes of what this node has taken back.
+    /// Hashes of locally invalidated keys.
     voided: HashSet<u64>,
     is_closed: bool,
 }
 
 impl Arrivals {
-    /// This node has taken a key back by itself. Only under the shard's lock.
+    /// Records a local invalidation. The caller must hold the shard lock.
     pub(super) fn voided(&self, hash: KeyHash) {
         if !self.any.load(Ordering::Acquire) {
             return;
@@ -67,8 +66,8 @@ impl Arrivals {
         }
     }
 
-    /// Whether what another says of the key is as new as what this node knows, on this stream or, without
-    /// one, in an answer. Only under the shard's lock.
+    /// Whether an entry from the previous owner can be accepted without undoing a local invalidation. `stream` is
+    /// `None` for a direct lookup. The caller must hold the shard lock.
     fn accepts(&self, hash: KeyHash, tenure: Tenure, stream: Option<StreamId>) -> bool {
         let all = self.all.lock();
         let arrival = all.get(&hash.partition());
@@ -81,11 +80,11 @@ impl Arrivals {
 }
 
 impl Cache {
-    /// Entries of these partitions may arrive from now on, for `tenure` and on this stream. A later tenure
-    /// takes the place of an earlier one, and of the same a later stream that of an earlier one.
+    /// Starts accepting entries of these partitions for `tenure` on `stream`. A later tenure supersedes an earlier one,
+    /// as does a later stream of the same tenure.
     ///
-    /// To be called before the node owns them, as long as nobody can have taken anything back here:
-    /// `may_expect` is asked for each under the lock that taking back waits for, and says so.
+    /// Call this before the node owns the partitions, when no local invalidation can have occurred. `may_expect` checks
+    /// that for each partition, under the lock that invalidations take.
     pub fn expect(
         &self,
         partitions: impl IntoIterator<Item = Partition>,
@@ -94,12 +93,12 @@ impl Cache {
     ) {
         let arrivals = &self.inner.arrivals;
         let mut all = arrivals.all.lock();
-        // Before the question: what is taken back after it finds the partition expected.
+        // Set before `may_expect` runs, so that any later invalidation sees the partition as expected.
         arrivals.any.store(true, Ordering::SeqCst);
         for partition in partitions {
             match all.get_mut(&partition) {
                 Some(known) if (known.tenure, known.stream) > (tenure, stream) => continue,
-                // What was taken back here stays so.
+                // Keep the recorded invalidations.
                 Some(known) if known.tenure == tenure => {
                     known.stream = stream;
                     continue;
@@ -120,7 +119,7 @@ impl Cache {
         arrivals.any.store(!all.is_empty(), Ordering::SeqCst);
     }
 
-    /// Nothing more of this tenure and on this stream is accepted for the partitions that `is_over` names.
+    /// Stops accepting entries of the transfers that match the predicate.
     pub fn expect_no_more(&self, is_over: impl Fn(Partition, Tenure, StreamId) -> bool) {
         let arrivals = &self.inner.arrivals;
         let mut all = arrivals.all.lock();
@@ -128,10 +127,10 @@ impl Cache {
         arrivals.any.store(!all.is_empty(), Ordering::SeqCst);
     }
 
-    /// Copies of these partitions may arrive from now on, with this stamp and on this stream. A later stamp
-    /// takes the place of an earlier one, and of the same a later stream that of an earlier one.
+    /// Starts accepting copies of these partitions with `stamp` on `stream`. A later stamp supersedes an earlier one,
+    /// as does a later stream with the same stamp.
     ///
-    /// Only where `may_expect` says so, which is asked under the lock that every copy waits for.
+    /// `may_expect` filters the partitions, under the lock that every imported copy takes.
     pub fn expect_copies(
         &self,
         partitions: impl IntoIterator<Item = Partition>,
@@ -149,16 +148,16 @@ impl Cache {
         }
     }
 
-    /// No more copies are kept of the partitions, with the stamps and on the lines, that `is_over` names.
+    /// Stops accepting copies whose partition, stamp and stream match the predicate.
     pub fn expect_no_more_copies(&self, is_over: impl Fn(Partition, Tenure, StreamId) -> bool) {
         let mut copied = self.inner.arrivals.copied.lock();
         copied.retain(|partition, (stamp, stream)| !is_over(*partition, *stamp, *stream));
     }
 
-    /// Keeps a copy of what the owner has, if its partition is expected with its stamp and on this stream, and
-    /// there is none that is newer. Returns whether it is kept.
+    /// Stores a copy of the owner's entry if its stamp and stream are expected and no newer entry exists. Returns
+    /// whether it was stored.
     ///
-    /// One that [is spare](Usage::is_spare) is only kept where there is room.
+    /// A [spare](Usage::is_spare) entry is stored only if it fits without eviction.
     pub fn import_copy(
         &self,
         parts: &EntryParts<'_>,
@@ -181,17 +180,17 @@ impl Cache {
             && self.put_under(&mut shard, hash, &entry, entrance)
     }
 
-    /// Whether the key's value may be asked of the member that `tenure` came from.
+    /// Whether the key may be fetched from the owner that preceded `tenure`.
     #[must_use]
     pub fn is_expected(&self, hash: KeyHash, tenure: Tenure) -> bool {
         self.inner.arrivals.any.load(Ordering::Acquire)
             && self.inner.arrivals.accepts(hash, tenure, None)
     }
 
-    /// Keeps an entry that was sent, if its partition is expected under its tenure and on this stream, the key
-    /// was not taken back here, and there is none that is newer. Returns whether it is kept.
+    /// Stores a transferred entry if its tenure and stream are expected, the key was not invalidated locally, and no
+    /// newer entry exists. Returns whether it was stored.
     ///
-    /// It is worth what it was there; in a group whose entries go in the order of their use it counts as just used.
+    /// The entry keeps its access history. In an LRU group it becomes the most recently used.
     pub fn import(
         &self,
         parts: &EntryParts<'_>,

@@ -1,17 +1,16 @@
-//! The memory budget: one number for all shards, and what an entry is charged.
+//! The memory budget shared by all shards, and the charge per entry.
 //!
-//! Room is reserved before an entry is stored and given back after it is dropped, so that the sum
-//! of all charges never passes the limit at any instant.
+//! Memory is reserved before an entry is stored and released after its removal, so the total never exceeds the limit.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use super::entry::{Entry, HEADER_BYTES};
 
-/// What an entry costs beyond its own allocation, at the worst moment: see [`entries`](super::entries). `tests/alloc.rs`
-/// measures it.
+/// Worst-case overhead per entry, excluding its own allocation; see [`entries`](super::entries). Measured by
+/// `tests/alloc.rs`.
 const SLOT_BYTES: usize = 40;
 
-/// What a place in the order of use costs beside that.
+/// Additional overhead of an entry in the LRU list.
 const LISTED_BYTES: usize = 71;
 
 /// Bytes that `entry` is charged while the cache holds it.
@@ -20,14 +19,13 @@ pub(super) fn charge(entry: &Entry) -> u64 {
     (class_bytes(HEADER_BYTES + entry.payload_bytes()) + SLOT_BYTES + listed) as u64
 }
 
-/// Returns what an allocator really gives for `bytes`: four size classes per doubling, as jemalloc
-/// has them. Charging the request alone would be short by up to a fifth.
+/// Rounds `bytes` up to jemalloc's size class (four per doubling). The requested size can be up to 20% smaller.
 fn class_bytes(bytes: usize) -> usize {
     let step = (bytes.next_power_of_two() / 8).max(16);
     bytes.next_multiple_of(step)
 }
 
-/// The budget itself.
+/// The memory limit and current usage, in bytes.
 pub(super) struct Budget {
     limit: AtomicU64,
     used: AtomicU64,
@@ -53,7 +51,7 @@ impl Budget {
         self.used.load(Ordering::Relaxed)
     }
 
-    /// Takes `bytes` if they fit. Nothing is ordered by it: the entries are under their locks.
+    /// Reserves `bytes` if they fit. Relaxed ordering suffices, because the shard locks protect the entries.
     pub(super) fn try_reserve(&self, bytes: u64) -> bool {
         let limit = self.limit();
         let taken = self
@@ -71,7 +69,7 @@ impl Budget {
             .is_some_and(|sum| sum <= self.limit())
     }
 
-    /// Gives back what was reserved.
+    /// Releases a reservation.
     pub(super) fn release(&self, bytes: u64) {
         let before = self.used.fetch_sub(bytes, Ordering::Relaxed);
         debug_assert!(before >= bytes, "released {bytes} of {before} bytes");

@@ -1,9 +1,8 @@
-//! Moving entries closer together.
+//! Active defragmentation, as in Redis 4.0.
 //!
-//! An allocator gives memory back by pages, and a page only when nothing is in it. When the sizes of values change, the
-//! few entries that stay hold the pages of all that went: a process was seen to take 2.7 times what its entries have.
-//! Copies of them lie side by side, and after a walk over all entries nothing is left in the pages that they were in (as
-//! Redis does since 4.0, *active defragmentation*).
+//! The allocator releases only empty pages. When value sizes change, a few surviving entries pin many pages, and the
+//! process can use 2.7 times the size of its entries. Reallocating every entry packs them densely and frees those
+//! pages.
 
 use std::ops::ControlFlow;
 
@@ -13,21 +12,20 @@ use super::entry::{Entry, HEADER_BYTES};
 use super::invalidate::Round;
 use crate::hash::SHARDS;
 
-/// Bytes that are copied under one hold of a shard's lock: that takes less than 0.1 ms.
+/// Bytes copied per acquisition of a shard lock, which takes less than 0.1 ms.
 const AT_ONCE: usize = 64 << 10;
 
-/// The most entries that are looked at under one.
+/// Maximum number of entries examined per acquisition of a shard lock.
 const LOOKS_AT_ONCE: usize = 128;
 
-/// The largest allocation that shares pages with others, in jemalloc with pages of 4 KiB. With larger pages there are
-/// larger ones, which stay where they are.
+/// The largest slab allocation in jemalloc with 4 KiB pages. Larger entries are not moved, regardless of the page size.
 const SHARING_MAX: usize = 14 << 10;
 
 impl Cache {
-    /// Walks on and moves some entries to other places in memory. What they were in is added to `left`. Returns how many
-    /// bytes they have.
+    /// Reallocates the next batch of entries and appends the old allocations to `left`. Returns the payload bytes
+    /// moved.
     ///
-    /// Short: one hold of one shard's lock.
+    /// Holds one shard lock briefly.
     pub fn compact(&self, round: &mut Round, left: &mut Vec<Entry>) -> u64 {
         let Some(shard) = self.inner.shards.get(round.shard) else {
             return 0;

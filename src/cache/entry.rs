@@ -1,9 +1,7 @@
-//! One cached answer: key, value and everything that decides whether it may be served, in one
-//! allocation.
+//! A cache entry: key, value and validity metadata in one allocation.
 //!
-//! An [`Entry`] is a counted pointer: a hit clones the pointer and nothing else, and bytes handed
-//! out stay valid after the cache has dropped them. Made by a flight that lands or by a transfer
-//! from another member; judged by `shard` under the shard's lock.
+//! An [`Entry`] is reference-counted, so a hit clones only a pointer and the bytes stay valid after eviction. Completed
+//! loads and transfers create entries, and `shard` validates them under the shard lock.
 
 use std::fmt;
 use std::sync::atomic::{AtomicU8, AtomicU32, Ordering};
@@ -18,7 +16,7 @@ use crate::hash::{ContentHash, KeyHash, UNHASHED_MAX_BYTES, content_hash};
 use crate::ids::{Generation, GroupId, Millis, Partition, Tenure};
 use crate::topology::view::Stamps;
 
-/// What an entry says about its key.
+/// The kind of result that an entry caches.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
     /// The origin has the key; [`Entry::value`] is its value.
@@ -29,20 +27,20 @@ pub enum Kind {
     Error(LoadErrorKind),
 }
 
-/// How far an entry is into its life at some moment.
+/// An entry's freshness at a given time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Phase {
-    /// Within its lifetime: served without a word.
+    /// Within its TTL.
     Fresh,
     /// Within the `stale` window: served while one refresh runs.
     Stale,
-    /// Past `stale`, within `stale_if_error`: served only because the origin fails.
+    /// Past `stale`, within `stale_if_error`: served only if the origin fails.
     StaleOnError,
     /// Beyond every window: never served again.
     Dead,
 }
 
-/// Everything an entry is made of: what a transfer carries from one member to another.
+/// The fields of an entry, as transferred between members.
 ///
 /// No entry is served more than `u32::MAX` ms (49.7 days) after it was filled, whatever its windows are.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -55,13 +53,13 @@ pub struct EntryParts<'a> {
     pub key: &'a [u8],
     /// The value; the message if `kind` is an error.
     pub value: &'a [u8],
-    /// What the entry says.
+    /// The kind of result.
     pub kind: Kind,
     /// Filled by a standby in place of the owner: invisible to an owner.
     pub standby: bool,
-    /// The ownership under which the value was asked for.
+    /// The partition's tenure when the load started.
     pub tenure: Tenure,
-    /// The version of the group's content for which it was asked.
+    /// The group's generation when the load started.
     pub generation: Generation,
     /// When the value arrived, on this process's clock.
     pub filled_at: Millis,
@@ -69,41 +67,39 @@ pub struct EntryParts<'a> {
     pub fresh_ms: u32,
     /// How long after that it may be served while one refresh runs.
     pub stale_ms: u32,
-    /// How long after `fresh_ms` it may be served because the origin fails.
+    /// How long after `fresh_ms` it may be served if the origin fails.
     pub stale_if_error_ms: u32,
 }
 
-/// The metadata in front of key and value.
-///
-/// 24 bytes without padding: memory per entry is one of the numbers we are measured by.
+/// The header that precedes the key and value. It is packed into 24 bytes to minimize per-entry overhead.
 struct Meta {
     terms: Arc<Terms>,
-    /// The lower bits of the moment at which it was filled.
+    /// The low bits of the fill time.
     filled_low: u32,
-    /// Lowered by `expire`, never raised. Written under the shard's lock; read without it by holders of a
-    /// handle, for which either value is a true answer.
+    /// Only decreases, through `expire`. Written under the shard lock and read without it; a concurrent reader may
+    /// correctly see either value.
     fresh_ms: AtomicU32,
-    /// The age until which the origin is not asked again, after a failed refresh. Same access rule.
+    /// The age at which the backoff after a failed refresh ends. Synchronized like `fresh_ms`.
     hold_ms: AtomicU32,
     key_len: u16,
-    /// The upper bits of the moment at which it was filled.
+    /// The high bits of the fill time.
     filled_high: u8,
-    /// [`IS_LISTED`], and above it when its use was last reported to the members that keep copies, in units of
-    /// [`REPORTED_EVERY_MS`]; it wraps.
+    /// Bit 0 is [`IS_LISTED`]. The other bits hold the time of the last access report to standbys, in wrapping units of
+    /// [`REPORTED_EVERY_MS`].
     marks: AtomicU8,
 }
 
-/// The mark of an entry that goes in the order of its last use alone. Set before it is stored.
+/// Flags an entry that uses LRU eviction. Set before the entry is stored.
 const IS_LISTED: u8 = 1;
 
 /// The age at which every entry is dead, whatever its TTL and stale windows are: 49.7 days.
 pub(crate) const LIFETIME_MAX_MS: u64 = u32::MAX as u64;
 
-/// The last moment at which an entry can be filled: 34 years.
+/// The largest representable fill time: 34 years.
 const FILLED_MAX: u64 = (1 << 40) - 1;
 
-/// How often the members that keep copies hear that an entry is used, so that they keep it as long as the
-/// owner does.
+/// Interval between an entry's access reports to standbys, which let them retain their copies as long as the owner
+/// does.
 pub const REPORTED_EVERY_MS: u64 = 4_096;
 
 const _: () = assert!(
@@ -113,14 +109,14 @@ const _: () = assert!(
 
 const _: () = assert!(size_of::<Meta>() == 24, "memory per entry is accounted for");
 
-/// What the processor fetches at once.
+/// Size of a CPU cache line.
 const LINE_BYTES: usize = 64;
 
 /// Bytes of every entry's allocation that are neither key nor value: the metadata, the reference
 /// count and the length.
 pub(super) const HEADER_BYTES: usize = size_of::<Meta>() + 2 * size_of::<usize>();
 
-/// A cached answer. Cloning is one atomic increment; the bytes are shared and never change.
+/// A cached result. Cloning is one atomic increment; the bytes are shared and immutable.
 ///
 /// The bytes are the key, the value and, after a large value, its content hash.
 #[derive(Clone)]
@@ -138,7 +134,7 @@ impl Entry {
         Self::filled(parts, filler)
     }
 
-    /// The same, as a copy of what the owner has.
+    /// As [`new`](Self::new), for a standby's copy of the owner's entry.
     #[must_use]
     pub(super) fn copy(parts: &EntryParts<'_>) -> Self {
         Self::filled(parts, Filler::Copy)
@@ -172,7 +168,7 @@ impl Entry {
         Self(ThinArc::from_header_and_slice(meta, &bytes))
     }
 
-    /// The same fields again, for a transfer. `fresh_ms` reflects an `expire`.
+    /// Returns the fields for a transfer. `fresh_ms` reflects an `expire`.
     #[must_use]
     pub fn parts(&self) -> EntryParts<'_> {
         let terms = self.terms();
@@ -192,7 +188,7 @@ impl Entry {
         }
     }
 
-    /// The same entry in another allocation. What happens to one of the two from now on does not happen to the other.
+    /// Returns an independent copy in a new allocation.
     #[must_use]
     pub(super) fn moved(&self) -> Self {
         let meta = self.meta();
@@ -209,7 +205,7 @@ impl Entry {
         Self(ThinArc::from_header_and_slice(meta, &self.0.slice))
     }
 
-    /// Has the processor fetch the metadata and what is behind them: the key, and a short value. Looks at none of it.
+    /// Prefetches the header, the key and a short value, without reading them.
     #[inline]
     pub(super) fn fetch(&self) {
         let begin = self.0.heap_ptr();
@@ -246,13 +242,13 @@ impl Entry {
         }
     }
 
-    /// Returns what the entry says.
+    /// The kind of result.
     #[must_use]
     pub fn kind(&self) -> Kind {
         self.terms().kind
     }
 
-    /// The error of an entry that remembers a failed load.
+    /// The error, if the entry caches a failed load.
     #[must_use]
     pub fn error(&self) -> Option<LoadError> {
         match self.kind() {
@@ -276,23 +272,23 @@ impl Entry {
         KeyHash::of(self.group(), self.key()).partition()
     }
 
-    /// Has it go in the order of its last use alone, once it is stored.
+    /// Flags the entry for LRU eviction before it is stored.
     pub(super) fn list(&self) {
         self.meta().marks.fetch_or(IS_LISTED, Ordering::Relaxed);
     }
 
-    /// Whether it goes in the order of its last use alone.
+    /// Whether the entry uses LRU eviction.
     pub(super) fn is_listed(&self) -> bool {
         self.meta().marks.load(Ordering::Relaxed) & IS_LISTED != 0
     }
 
-    /// The ownership under which it was filled.
+    /// The tenure under which it was filled.
     #[must_use]
     pub fn tenure(&self) -> Tenure {
         self.terms().tenure
     }
 
-    /// The version of the group's content it belongs to.
+    /// The group generation that it belongs to.
     #[must_use]
     pub fn generation(&self) -> Generation {
         self.terms().generation
@@ -304,13 +300,13 @@ impl Entry {
         self.terms().filler == Filler::Standby
     }
 
-    /// Whether it came as a copy of what another member owned then.
+    /// Whether it was received as a standby's copy of the owner's entry.
     #[must_use]
     pub fn is_copy(&self) -> bool {
         self.terms().filler == Filler::Copy
     }
 
-    /// Whether it is time to report its use to the members that keep copies; it counts as reported then.
+    /// Returns whether an access report to standbys is due, and marks it as sent.
     pub(super) fn is_to_be_reported(&self, now: Millis) -> bool {
         let marks = &self.meta().marks;
         let before = marks.load(Ordering::Relaxed);
@@ -334,13 +330,13 @@ impl Entry {
         now.since(self.filled_at())
     }
 
-    /// Milliseconds of freshness left; negative once it is over.
+    /// The remaining TTL in milliseconds; negative after expiry.
     #[must_use]
     pub fn ttl_left_ms(&self, now: Millis) -> i64 {
         i64::from(self.fresh_ms()).saturating_sub_unsigned(self.age_ms(now))
     }
 
-    /// Returns how far into its life the entry is at `now`.
+    /// Returns the entry's freshness at `now`.
     #[must_use]
     pub fn phase(&self, now: Millis) -> Phase {
         let (age, fresh_ms) = (self.age_ms(now), self.fresh_ms());
@@ -356,10 +352,9 @@ impl Entry {
         }
     }
 
-    /// Whether this is a value that may be served at `now` although the origin fails.
+    /// Whether this is a value that may be served at `now` if the origin fails.
     ///
-    /// Ask again at the moment of serving: a fallback handed out before a load may be past its cap
-    /// when the load has failed.
+    /// Check again when serving: a fallback obtained before a load may have expired by the time the load fails.
     #[must_use]
     pub fn serves_on_error(&self, now: Millis) -> bool {
         self.kind() == Kind::Value && self.phase(now) != Phase::Dead
@@ -371,12 +366,12 @@ impl Entry {
         self.0.ptr() == other.0.ptr()
     }
 
-    /// Whether the origin is not to be asked before some later moment, because it just failed.
+    /// Whether reloads are suspended after a recent origin failure.
     pub(super) fn is_held(&self, now: Millis) -> bool {
         self.age_ms(now) < u64::from(self.meta().hold_ms.load(Ordering::Relaxed))
     }
 
-    /// Keeps the origin from being asked for `ms` from `now`.
+    /// Suspends reloads for `ms` from `now`.
     pub(super) fn hold(&self, now: Millis, ms: u32) {
         let until = self.age_ms(now).saturating_add(u64::from(ms));
         self.meta()
@@ -384,14 +379,14 @@ impl Entry {
             .store(saturated(until), Ordering::Relaxed);
     }
 
-    /// Ends the freshness at `now`; the windows begin. No effect once it has ended.
+    /// Ends the TTL at `now`, which starts the stale windows. Has no effect if the TTL has already ended.
     pub(super) fn end_freshness(&self, now: Millis) {
         self.meta()
             .fresh_ms
             .fetch_min(saturated(self.age_ms(now)), Ordering::Relaxed);
     }
 
-    /// The first moment at which nothing may be served any more.
+    /// The time at which the TTL and all stale windows have ended.
     pub(super) fn ends_at(&self) -> Millis {
         let terms = self.terms();
         let windows = terms.stale_ms.max(terms.stale_if_error_ms);
@@ -399,7 +394,7 @@ impl Entry {
         self.filled_at().plus(lifetime_ms.into())
     }
 
-    /// Whether the entry is about this very key, not one with the same hash.
+    /// Compares the full key, to rule out a hash collision.
     pub(super) fn is_for(&self, group: GroupId, key: &[u8]) -> bool {
         self.terms().group == group && self.key() == key
     }
@@ -408,8 +403,8 @@ impl Entry {
     pub(super) fn is_valid(&self, stamps: &Stamps, role: Role) -> bool {
         let terms = self.terms();
         let accepts = match (role, terms.filler) {
-            // The second where it is about to be known as the owner, by a fail-over: the owner before
-            // acknowledges nothing any more.
+            // `inherits` applies while a failover to this member is not yet settled. The previous owner no longer
+            // acknowledges invalidations.
             (Role::Standby, Filler::Copy) => {
                 stamps.copies == Some(terms.tenure) || stamps.inherits == Some(terms.tenure)
             }
@@ -420,10 +415,10 @@ impl Entry {
         terms.generation == stamps.generation && accepts
     }
 
-    /// Whether no present or future view can make it valid, as far as `stamps` know.
+    /// Whether the entry is invalid under `stamps` and every later view.
     ///
-    /// An entry *newer* than the stamps is not void: the caller's view is late, or the entry was
-    /// transferred ahead of its activation.
+    /// An entry *newer* than the stamps is not obsolete: the caller's view lags, or the entry was transferred before
+    /// its tenure became active.
     pub(super) fn is_void(&self, stamps: &Stamps) -> bool {
         let terms = self.terms();
         terms.generation < stamps.generation
@@ -432,7 +427,7 @@ impl Entry {
                 && stamps.copies != Some(terms.tenure))
     }
 
-    /// Whether it carries a stamp above one of these.
+    /// Whether its tenure or generation is higher than the given one.
     pub(super) fn is_newer_than(&self, tenure: Tenure, generation: Generation) -> bool {
         self.tenure() > tenure || self.generation() > generation
     }
@@ -469,8 +464,8 @@ impl fmt::Debug for Entry {
     }
 }
 
-/// A window behind a freshness. One that reaches the longest lifetime is some hours shorter: older members cut it to what
-/// is left of that behind the freshness, so that each of their entries would have terms of its own.
+/// Rounds a stale window down if it reaches the maximum lifetime. Older releases clamp it to the lifetime that remains
+/// after the TTL, so their entries could otherwise not share metadata.
 fn window_ms(window_ms: u32, fresh_ms: u32) -> u32 {
     /// 18.6 hours.
     const STEP: u32 = 1 << 26;
@@ -480,7 +475,7 @@ fn window_ms(window_ms: u32, fresh_ms: u32) -> u32 {
     }
 }
 
-/// `ms` as 32 bits, stopping at the largest.
+/// Converts `ms` to `u32`, saturating.
 pub(super) fn saturated(ms: u64) -> u32 {
     u32::try_from(ms).unwrap_or(u32::MAX)
 }

@@ -1,7 +1,7 @@
-//! Looking at one key without touching it: for operators who ask what is cached, and why.
+//! Side-effect-free inspection of a key, for diagnostics.
 //!
-//! Nothing here marks an entry as used, drops one, joins a load or counts. It also shows what no
-//! look-up would serve, void and ended entries, for those are what an operator wonders about.
+//! Nothing here records an access, removes an entry, joins a load or updates a counter. Invalid and expired entries are
+//! also returned, because they help to explain a miss.
 
 use super::Cache;
 use super::entry::Entry;
@@ -10,19 +10,19 @@ use crate::hash::KeyHash;
 use crate::ids::GroupId;
 use crate::topology::view::Stamps;
 
-/// What the stamps of an entry are worth by somebody's view.
+/// The validity of an entry's stamps under a view.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Worth {
-    /// It answers in the role that was asked about, as far as its lifetime goes.
+    /// Servable in the given role, subject to its lifetime.
     Valid,
-    /// No view, now or later, makes it valid: the next look-up drops it.
+    /// Invalid under this and every later view. The next lookup removes it.
     Void,
-    /// It does not answer in this role, and may in another or by a newer view.
+    /// Not servable in this role, but possibly in another role or under a newer view.
     Unused,
 }
 
 impl Cache {
-    /// The key's entry, servable or not, left as it was found. One short hold of one shard's lock.
+    /// Returns the key's entry, servable or not, without side effects. Holds one shard lock briefly.
     #[must_use]
     pub fn peek(&self, group: GroupId, key: &[u8], hash: KeyHash) -> Option<Entry> {
         self.shard(hash).peek((group, key, hash)).cloned()
@@ -30,8 +30,8 @@ impl Cache {
 }
 
 impl Entry {
-    /// Says what this entry is worth to a member with these stamps and this role, lifetime aside; `None` is the
-    /// role of a member that neither owns the partition nor stands by for it.
+    /// Returns the entry's validity for these stamps and this role, ignoring its lifetime. `role` is `None` for a
+    /// member that is neither the partition's owner nor its standby.
     #[must_use]
     pub fn worth(&self, stamps: &Stamps, role: Option<Role>) -> Worth {
         if self.is_void(stamps) {

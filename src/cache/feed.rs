@@ -1,10 +1,8 @@
-//! What the owner of partitions reports of them to another member, in order: what it keeps, and what it has
-//! taken back.
+//! An ordered queue of entries and invalidations from a partition owner to another member.
 //!
-//! Everything is put in under the lock of the key's shard, so that the order in a feed is the order in the
-//! cache: an entry that was taken back never follows its own end. Entries are best effort, and left out
-//! while too many wait; what was taken back is never left out, and has a number, a *mark*, by which the
-//! receiver says that it has done the same. Filled by `taps`; carried by `node::moves`.
+//! Items are enqueued under the key's shard lock, so an entry never follows its own invalidation. Entries are best
+//! effort and are dropped when the queue is full. Invalidations are never skipped, and each has a sequence number (a
+//! *mark*) that the receiver acknowledges. Subscriptions fill the feed, and `node::moves` sends it.
 
 use std::collections::VecDeque;
 use std::convert::Infallible;
@@ -20,42 +18,42 @@ use super::entry::Entry;
 use crate::hash::KeyHash;
 use crate::ids::{GroupId, Partition, Tenure};
 
-/// Bytes of entries that may wait in a feed.
+/// Maximum bytes of entries queued in one feed.
 pub const FEED_BYTES_MAX: u64 = 4 << 20;
 
-/// Bytes of entries that may wait in all feeds of a cache together: if there are many, each has an equal part.
+/// Maximum bytes of entries queued in all feeds of a cache, divided equally among them.
 const FEEDS_BYTES_MAX: u64 = 32 << 20;
 
-/// How many keys that were taken back may wait in a feed or for their acknowledgement. One more ends it.
+/// Maximum number of unacknowledged invalidations. Exceeding it breaks the feed.
 pub const FEED_VOIDS_MAX: u64 = 65_536;
 
-/// Keys in use that may wait in a feed; of more nothing is said.
+/// Maximum number of queued access reports. Further reports are dropped.
 pub const FEED_USED_MAX: usize = 65_536;
 
-/// Keys in use that are taken at once: the smallest message that may be configured has room for them.
+/// Maximum access reports per batch. They fit in the smallest configurable message.
 pub const USED_AT_ONCE: usize = 4_096;
 
-/// One thing to report.
+/// An item in a feed.
 #[derive(Clone, Debug)]
 pub enum Item {
-    /// The owner keeps this, and it was used like this.
+    /// A cached entry and its usage at the owner.
     Entry(Entry, Usage),
-    /// The owner has taken this back.
+    /// An invalidation.
     Void(Void),
-    /// From here on these partitions are reported too, and what is kept of them has this stamp.
+    /// Adds these partitions to the feed. Their copies get this stamp.
     Keep(Box<[Partition]>, Tenure),
 }
 
 /// How an entry was used at its owner.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Usage {
-    /// When last and how often.
+    /// Recency and frequency of access.
     pub history: History,
-    /// It may not be in use: nothing is to go for it where copies are kept.
+    /// The entry may be cold, so a standby must not evict anything to store it.
     pub is_spare: bool,
 }
 
-/// A key whose value was taken back.
+/// The invalidation of one key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Void {
     /// The key's group.
@@ -64,57 +62,57 @@ pub struct Void {
     pub key: Box<[u8]>,
     /// Its hash.
     pub hash: KeyHash,
-    /// In which way.
+    /// Delete or expire.
     pub verb: Verb,
-    /// It was heard from the receiver itself, which may have been given the value back meanwhile.
+    /// The invalidation came from the receiver, and is echoed because the value may have been transferred back since.
     pub is_echo: bool,
 }
 
-/// How a value is taken back.
+/// The kind of invalidation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Verb {
-    /// It is never served again.
+    /// The value is never served again.
     Delete,
-    /// It is stale from now on.
+    /// The value becomes stale.
     Expire,
 }
 
 /// Why a feed has ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum End {
-    /// There is nothing more to report: the partitions are the receiver's, or stay where they are.
+    /// The feed is no longer needed: the move completed or was cancelled.
     Over,
-    /// The receiver does not hear it.
+    /// Delivery to the receiver failed.
     Broken,
 }
 
-/// What is next to be reported.
+/// The next items to send.
 #[derive(Debug, Default)]
 pub struct Batch {
-    /// In order.
+    /// The items, in order.
     pub items: Vec<Item>,
-    /// The mark of the last thing taken back in this batch or before; 0 if there was none.
+    /// The sequence number of the last invalidation in this or an earlier batch; 0 if there is none.
     pub mark: u64,
-    /// Keys that are in use, in no order: [`USED_AT_ONCE`] at most.
+    /// Up to [`USED_AT_ONCE`] recently accessed keys, unordered.
     pub used: Vec<KeyHash>,
 }
 
-/// An ordered feed to one member. Clones are the same feed.
+/// An ordered feed to one member. Clones share the queue.
 #[derive(Clone, Default)]
 pub struct Feed(Arc<Shared>);
 
 #[derive(Default)]
 struct Shared {
     state: Mutex<State>,
-    /// How many feeds there are beside this one.
+    /// The number of other feeds that share the byte limit.
     others: AtomicU64,
-    /// There is something to take.
+    /// Notified when items are enqueued or the feed ends.
     filled: Notify,
-    /// Items were taken, or the feed has ended.
+    /// Notified when items are dequeued or the feed ends.
     drained: Notify,
 }
 
-/// Whoever waits to hear of a mark, by that mark. Nothing is ever sent: dropping it is the news.
+/// Waiters for acknowledgements, by sequence number. Dropping a sender wakes its waiter.
 type Waiters = VecDeque<(u64, oneshot::Sender<Infallible>)>;
 
 #[derive(Default)]
@@ -123,61 +121,61 @@ struct State {
     used: Vec<KeyHash>,
     entry_bytes: u64,
     voided: u64,
-    /// The mark of what was taken last.
+    /// The sequence number of the last dequeued invalidation.
     taken: u64,
     acknowledged: u64,
-    /// Those of marks that are not acknowledged yet, in order: at most [`FEED_VOIDS_MAX`].
+    /// One per unacknowledged invalidation, in order; at most [`FEED_VOIDS_MAX`].
     waiters: Waiters,
     left_out: u64,
     end: Option<End>,
 }
 
-/// Whether the receiver has done the same.
+/// The acknowledgement status of an invalidation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Heard {
-    /// It has.
+    /// The receiver has applied it.
     Applied,
-    /// Not yet.
+    /// The acknowledgement is pending.
     Waits,
-    /// Nobody knows, and it is not reported again.
+    /// The feed ended first. The outcome is unknown, and the invalidation is not resent.
     Ended(End),
 }
 
-/// One thing that was taken back, and that the receiver is to hear of.
+/// A handle for awaiting the acknowledgement of one invalidation.
 pub struct Receipt {
     feed: Feed,
     mark: u64,
-    /// Ends once there is news.
+    /// Closed on acknowledgement or when the feed ends.
     news: oneshot::Receiver<Infallible>,
 }
 
 impl Feed {
-    /// A feed in which nothing waits.
+    /// Creates an empty feed.
     #[must_use]
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// The feed is one of so many.
+    /// Sets the number of feeds that share the byte limit.
     pub(super) fn is_one_of(&self, feeds: usize) {
         let others = (feeds as u64).saturating_sub(1);
         self.0.others.store(others, Ordering::Relaxed);
     }
 
-    /// Returns how many bytes of entries may wait in it.
+    /// This feed's limit on queued entry bytes.
     fn bytes_max(&self) -> u64 {
         let feeds = self.0.others.load(Ordering::Relaxed) + 1;
         FEED_BYTES_MAX.min(FEEDS_BYTES_MAX / feeds)
     }
 
-    /// Whether there is room for more entries.
+    /// Whether the feed can accept more entries.
     #[must_use]
     pub fn has_room(&self) -> bool {
         let state = self.0.state.lock();
         state.end.is_none() && state.entry_bytes < self.bytes_max()
     }
 
-    /// Waits until there is room for entries, or the feed has ended. Cancel-safe.
+    /// Waits until the feed can accept entries or has ended. Cancel-safe.
     #[deprecated(note = "use `has_room`")]
     pub async fn roomy(&self) {
         loop {
@@ -189,12 +187,12 @@ impl Feed {
         }
     }
 
-    /// Puts an entry in, if there is room. Only under the lock of its shard.
+    /// Enqueues an entry unless the feed is full. The caller must hold the shard lock.
     pub(super) fn offer(&self, entry: &Entry) -> bool {
         self.offer_used(entry, Usage::default())
     }
 
-    /// The same, of one that was used like this.
+    /// As [`offer`](Self::offer), with the entry's usage.
     pub(super) fn offer_used(&self, entry: &Entry, usage: Usage) -> bool {
         let mut state = self.0.state.lock();
         if state.end.is_some() {
@@ -211,7 +209,7 @@ impl Feed {
         true
     }
 
-    /// Puts in that these partitions are reported from here on. Before they are tapped.
+    /// Enqueues an [`Item::Keep`]. Call this before subscribing to the partitions.
     pub fn keep(&self, partitions: Box<[Partition]>, stamp: Tenure) {
         let mut state = self.0.state.lock();
         if state.end.is_none() {
@@ -221,7 +219,7 @@ impl Feed {
         self.0.filled.notify_one();
     }
 
-    /// Puts in that a key is in use, if there is room.
+    /// Enqueues an access report unless the limit is reached.
     pub(super) fn used(&self, hash: KeyHash) {
         let mut state = self.0.state.lock();
         if state.end.is_none() && state.used.len() < FEED_USED_MAX {
@@ -229,13 +227,13 @@ impl Feed {
         }
     }
 
-    /// Whether there are keys in use to report.
+    /// Whether access reports are queued.
     #[must_use]
     pub fn has_used(&self) -> bool {
         !self.0.state.lock().used.is_empty()
     }
 
-    /// Puts in what was taken back. Only under the lock of its shard.
+    /// Enqueues an invalidation. The caller must hold the shard lock.
     pub(super) fn void(&self, void: Void) -> Receipt {
         let (waiter, news) = oneshot::channel();
         let mut state = self.0.state.lock();
@@ -258,7 +256,7 @@ impl Feed {
         Receipt { feed, mark, news }
     }
 
-    /// Returns up to `max` of what is next to be reported, without waiting.
+    /// Dequeues up to `max` items without waiting.
     #[must_use]
     pub fn take(&self, max: usize) -> Batch {
         let mut state = self.0.state.lock();
@@ -278,7 +276,7 @@ impl Feed {
         Batch { items, mark, used }
     }
 
-    /// Waits until there is something to take, or the feed has ended; true if there is. Cancel-safe.
+    /// Waits until items are queued (true) or the feed has ended (false). Cancel-safe.
     pub async fn filled(&self) -> bool {
         loop {
             let filled = self.0.filled.notified();
@@ -295,22 +293,22 @@ impl Feed {
         }
     }
 
-    /// The receiver has done everything up to `mark`. Wakes those who wait for that, and nobody else.
+    /// Records that the receiver has applied all invalidations up to `mark`, and wakes only their waiters.
     pub fn acknowledge(&self, mark: u64) {
         let mut state = self.0.state.lock();
-        // Nobody can have heard what was not sent.
+        // Ignore acknowledgements of unsent invalidations.
         let acknowledged = state.acknowledged.max(mark.min(state.taken));
         state.acknowledged = acknowledged;
         let heard = state
             .waiters
             .partition_point(|(mark, _)| *mark <= acknowledged);
         let heard: Waiters = state.waiters.drain(..heard).collect();
-        // Woken outside the lock: the woken would only run into it.
+        // Wake the waiters outside the lock, which they take next.
         drop(state);
         drop(heard);
     }
 
-    /// Ends the feed; the first end counts. What waits in it is dropped.
+    /// Ends the feed and discards queued items. Only the first call sets the reason.
     pub fn finish(&self, end: End) {
         let ended = self.0.state.lock().finish(end);
         drop(ended);
@@ -318,13 +316,13 @@ impl Feed {
         self.0.filled.notify_one();
     }
 
-    /// Says why it has ended; none while it goes on.
+    /// Returns why the feed ended, or `None` while it is open.
     #[must_use]
     pub fn end(&self) -> Option<End> {
         self.0.state.lock().end
     }
 
-    /// Returns how many entries were left out, for want of room or because the feed ended before.
+    /// Returns the number of entries dropped because the feed was full or ended before they were sent.
     #[must_use]
     pub fn left_out(&self) -> u64 {
         self.0.state.lock().left_out
@@ -336,7 +334,7 @@ impl Feed {
 }
 
 impl State {
-    /// Returns who waited, to be dropped outside the lock.
+    /// Returns the waiters, which the caller must drop outside the lock.
     #[must_use]
     fn finish(&mut self, end: End) -> Waiters {
         if self.end.is_none() {
@@ -352,7 +350,7 @@ impl State {
 }
 
 impl Receipt {
-    /// Whether the receiver has heard by now.
+    /// Returns the current acknowledgement status.
     #[must_use]
     pub fn heard(&self) -> Heard {
         let state = self.feed.0.state.lock();
@@ -363,8 +361,8 @@ impl Receipt {
         }
     }
 
-    /// Waits until the receiver has heard, or the feed has ended. Never [`Heard::Waits`]. It has no
-    /// deadline of its own. Cancel-safe.
+    /// Waits, without a timeout, for the acknowledgement or the end of the feed. Never returns [`Heard::Waits`].
+    /// Cancel-safe.
     pub async fn wait(&mut self) -> Heard {
         if self.heard() == Heard::Waits {
             let _ended = (&mut self.news).await;

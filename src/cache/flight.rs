@@ -1,8 +1,8 @@
-//! Flights: loads in the air, shared by everyone who wants the same key.
+//! Request coalescing (singleflight): concurrent misses for a key share one load, called a *flight*.
 //!
-//! A flight is *open* while its shard's table holds it: it takes joiners, and its result may be
-//! stored. Delete, expire, reset and loss of ownership close it by taking it out; those who wait
-//! still get the result. Table and joining are under the shard's lock; waiting is not.
+//! A flight is *open* while it is in its shard's table: requests can join it, and its result may be stored. A delete,
+//! expire, reset or loss of ownership closes it, but existing waiters still receive the result. Joining takes the shard
+//! lock; waiting does not.
 
 use std::collections::HashMap;
 use std::fmt;
@@ -20,10 +20,9 @@ use crate::hash::KeyHash;
 use crate::ids::{Generation, GroupId, Millis, SpanContext, Tenure};
 use crate::topology::view::Stamps;
 
-/// What was valid when a load began. Its result is stored only if this still is when it ends.
+/// The fill token: the stamps at the start of a load.
 ///
-/// The third part of the fill token, that the flight is still open, is the flight's place in the
-/// table.
+/// The result is stored only if they are still valid and the flight is still open when the load completes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Token {
     /// The partition's tenure.
@@ -33,22 +32,22 @@ pub struct Token {
 }
 
 impl Token {
-    /// Whether what was asked for under this token may be stored or served under `stamps`.
+    /// Whether a result loaded under this token may be stored or served under `stamps`.
     pub(super) fn holds(self, stamps: &Stamps) -> bool {
         self.generation == stamps.generation && stamps.accept_tenure(self.tenure)
     }
 }
 
-/// What a flight came to, the same for everyone who waited.
+/// The result of a flight, shared by all waiters.
 #[derive(Clone, Debug)]
 pub struct LoadOutcome {
-    /// The answer; an error if the load failed.
+    /// The loaded entry, which holds an error if the load failed.
     pub entry: Entry,
-    /// Whether the cache kept it.
+    /// Whether the entry was stored.
     pub stored: bool,
-    /// Whether it came from the owner before and not from the origin.
+    /// Whether it came from the previous owner instead of the origin.
     pub peeked: bool,
-    /// The span of the load, if it is traced: whoever waited links to it.
+    /// The load's span, if it is traced. Waiters link their spans to it.
     pub trace: Option<SpanContext>,
 }
 
@@ -59,7 +58,7 @@ pub(crate) struct Landed {
     pub(crate) fallback: Fallback,
 }
 
-/// One load and those who wait for it.
+/// One load and its waiters.
 pub(super) struct Flight {
     pub(super) group: GroupId,
     pub(super) key: Box<[u8]>,
@@ -70,7 +69,7 @@ pub(super) struct Flight {
     pub(super) retention: Retention,
     /// When the load left its queue for the origin, or `u64::MAX` until then.
     dispatched_at: AtomicU64,
-    /// Raised under the shard's lock, so that the bound is exact; lowered without it.
+    /// Incremented under the shard lock, so that the limit is exact; decremented without it.
     waiting: AtomicUsize,
     waiters: Arc<Waiters>,
     outcome: OnceLock<Landed>,
@@ -102,7 +101,7 @@ impl Flight {
         })
     }
 
-    /// Takes a place among the waiters. Only under the shard's lock.
+    /// Registers a waiter. The caller must hold the shard lock.
     pub(super) fn enter(self: &Arc<Self>) -> Result<Wait, Refused> {
         if self.waiting.load(Ordering::Relaxed) >= self.waiters.max_per_key() {
             return Err(Refused::PerKey);
@@ -114,9 +113,9 @@ impl Flight {
         })
     }
 
-    /// Gives everyone who waits, now or later, the outcome. The first call counts.
+    /// Publishes the outcome to current and future waiters. Must be called only once.
     pub(super) fn land(&self, outcome: LoadOutcome, fallback: Fallback) {
-        // The order matters: a waiter that has not been woken finds the outcome when it looks.
+        // Set the outcome first, so that a waiter that misses the notification still finds it.
         let first = self.outcome.set(Landed { outcome, fallback }).is_ok();
         debug_assert!(first, "a flight lands once");
         self.landed.notify_waiters();
@@ -135,7 +134,7 @@ impl Flight {
         self.awaited() > 0
     }
 
-    /// How many wait at this moment.
+    /// The current number of waiters.
     pub(super) fn awaited(&self) -> usize {
         self.waiting.load(Ordering::Relaxed)
     }
@@ -144,10 +143,9 @@ impl Flight {
         self.group == group && *self.key == *key
     }
 
-    /// Whether its result will do for `request`, which is for the same key in the same role.
+    /// Whether the result is valid for `request`, which has the same key and role.
     ///
-    /// A flight with stamps above the request's will: what it brings is newer than what the
-    /// caller's late view asks for.
+    /// A flight with newer stamps qualifies, because the caller's view merely lags.
     fn serves(&self, request: &Request<'_>) -> bool {
         let stamps = &request.stamps;
         // Only an owner closes its flights on a delete, so only an owner's may be joined at any age.
@@ -166,8 +164,7 @@ pub(super) struct Flights {
 }
 
 impl Flights {
-    /// The open flight that `request` may join. One that it may not is closed on the way, so that
-    /// its successor takes its place.
+    /// Returns the open flight that `request` may join. An outdated flight is closed, so that a new one can replace it.
     pub(super) fn joinable(&mut self, request: &Request<'_>) -> Option<Arc<Flight>> {
         if cfg!(feature = "naive") {
             return None;
@@ -191,7 +188,7 @@ impl Flights {
             .push(Arc::clone(flight));
     }
 
-    /// Takes out this very flight, never a successor for the same key; false if it was closed.
+    /// Removes this flight by identity, never a successor for the same key. Returns false if it was already closed.
     pub(super) fn remove(&mut self, flight: &Arc<Flight>) -> bool {
         self.close(flight.hash, |other| Arc::ptr_eq(other, flight)) > 0
     }
@@ -201,7 +198,7 @@ impl Flights {
         self.close(hash, |flight| flight.is_for(group, key))
     }
 
-    /// Closes every flight that `gone` names.
+    /// Closes every flight that matches the predicate.
     pub(super) fn close_where(&mut self, gone: impl Fn(&Flight) -> bool) -> usize {
         let before = self.len();
         self.by_hash.retain(|_, flights| {
@@ -229,26 +226,24 @@ impl Flights {
     }
 }
 
-/// A caller's place among those who wait for a flight. Dropping it gives the place back at once
-/// and leaves the load alone.
+/// A caller's waiter slot in a flight. Dropping it releases the slot without cancelling the load.
 #[must_use = "a place that nobody waits on counts against the bounds"]
 pub struct Wait {
     flight: Arc<Flight>,
 }
 
 impl Wait {
-    /// Waits until the load ends, however it ends. It has no deadline of its own: callers wrap it
-    /// in one.
+    /// Waits until the load succeeds, fails or is abandoned. Callers apply their own timeout.
     ///
-    /// Cancel-safe: dropping the future gives the place back and changes nothing else.
+    /// Cancel-safe: dropping the future only releases the waiter slot.
     pub async fn outcome(self) -> LoadOutcome {
         self.landed().await.outcome
     }
 
     /// As [`outcome`](Self::outcome), with the mark that a response must carry.
     pub(crate) async fn landed(self) -> Landed {
-        // Made before the look: `notify_waiters` wakes every future that existed when it was
-        // called, polled or not, so a landing between look and await is not missed.
+        // Create the future before the check. `notify_waiters` wakes every existing future, polled or not, so a
+        // completion between the check and the await is not missed.
         let landed = self.flight.landed.notified();
         if let Some(outcome) = self.flight.outcome.get() {
             return outcome.clone();

@@ -1,46 +1,46 @@
-//! What the cache answers to a request. Plain data; the rules are in `mod` and `shard`.
+//! The result type of a cache lookup.
 
 use super::entry::Entry;
 use super::flight::Wait;
 use super::lead::Lead;
 use super::request::Refused;
 
-/// The answer to [`Cache::get_or_join`](super::Cache::get_or_join).
+/// The result of [`Cache::get_or_join`](super::Cache::get_or_join).
 #[derive(Debug)]
 #[must_use = "a lead that is dropped ends the load of all who wait as abandoned"]
 pub enum Found {
-    /// A value, a negative or a remembered error within its lifetime.
+    /// A value, negative entry or cached error within its TTL.
     Fresh(Entry),
-    /// A value past its lifetime that may be served: within `stale`, or within `stale_if_error`
-    /// while the origin is not asked because it just failed ([`Entry::phase`] says which).
+    /// A servable value past its TTL: within `stale`, or within `stale_if_error` during the backoff after an origin
+    /// failure. [`Entry::phase`] distinguishes the two.
     Stale {
-        /// What to serve.
+        /// The entry to serve.
         entry: Entry,
-        /// Given to one caller only, which must run the load. Nobody waits on it, unless the entry
-        /// goes meanwhile: then later callers join it.
+        /// Returned to one caller only, which must run the refresh. Later callers join it only if the entry stops being
+        /// servable.
         refresh: Option<Lead>,
     },
     /// A miss that this caller must load: spawn the load with `lead`, then wait like the others.
     Lead {
-        /// To be finished by the load's own task, which must not die with this caller.
+        /// To be finished by a separate task, so that cancelling this caller does not cancel the load.
         lead: Lead,
-        /// This caller's own place among the waiters.
+        /// This caller's waiter slot.
         wait: Wait,
-        /// Servable if the load fails, while [`Entry::serves_on_error`] says so.
+        /// Servable if the load fails, subject to [`Entry::serves_on_error`].
         fallback: Option<Entry>,
     },
-    /// A miss that another caller already loads.
+    /// A miss for which a load is already in progress.
     Wait {
-        /// This caller's place among the waiters.
+        /// This caller's waiter slot.
         wait: Wait,
-        /// Servable if the load fails, while [`Entry::serves_on_error`] says so.
+        /// Servable if the load fails, subject to [`Entry::serves_on_error`].
         fallback: Option<Entry>,
     },
     /// A miss with too many waiters already.
     Refused {
-        /// Which bound was reached.
+        /// The limit that was reached.
         reason: Refused,
-        /// Servable instead, while [`Entry::serves_on_error`] says so.
+        /// Servable instead, subject to [`Entry::serves_on_error`].
         fallback: Option<Entry>,
     },
 }

@@ -1,4 +1,4 @@
-//! How long an answer lives: a group's rules in milliseconds, and their application to one fill.
+//! Computes an entry's TTL and stale windows from its group's settings.
 
 use std::time::Duration;
 
@@ -13,15 +13,15 @@ use crate::topology::view::Stamps;
 pub struct Freshness {
     /// How long a value is fresh, before jitter.
     pub ttl_ms: u32,
-    /// The share of `ttl_ms` that is taken off at random, in 65,536ths, at most half.
+    /// The maximum random reduction of `ttl_ms`, in units of 1/65,536; at most half.
     pub jitter: u16,
     /// How long after its freshness a value may be served while one refresh runs.
     pub stale_ms: u32,
     /// How long after its freshness a value may be served when the origin fails.
     pub stale_if_error_ms: u32,
-    /// How long "no such key" is believed.
+    /// The TTL of a negative entry.
     pub negative_ttl_ms: u32,
-    /// How long a failure is remembered.
+    /// The TTL of a cached error.
     pub error_ttl_ms: u32,
     /// A larger value is served and not stored.
     pub max_value_bytes: u64,
@@ -43,7 +43,7 @@ impl Freshness {
         }
     }
 
-    /// `ttl_ms` less a share that `random` chooses uniformly between nothing and `jitter`.
+    /// `ttl_ms` reduced by a uniformly random fraction between 0 and `jitter`.
     fn jittered_ttl_ms(&self, random: u64) -> u32 {
         let most = (u64::from(self.ttl_ms) * u64::from(self.jitter)) >> 16;
         // The high half of a product with a 32-bit number maps it to 0..=most without bias.
@@ -52,16 +52,16 @@ impl Freshness {
     }
 }
 
-/// The circumstances in which a load ends: what decides whether and for how long it is kept.
+/// The context of a completed load, which determines whether and for how long its result is cached.
 #[derive(Clone, Copy, Debug)]
 pub struct Fill {
-    /// What is valid now, at the end of the load; read from a view taken after the load ended.
+    /// The current stamps, from a view taken after the load completed.
     pub stamps: Stamps,
     /// The group's rules.
     pub freshness: Freshness,
     /// The end of the load.
     pub now: Millis,
-    /// When the origin was asked, or earlier.
+    /// The start of the origin query, or an earlier time.
     pub load_started: Millis,
     /// 64 random bits, for the jitter.
     pub random: u64,
@@ -76,10 +76,10 @@ pub(super) struct Lifetimes {
 }
 
 impl Lifetimes {
-    /// Returns how long an answer of this `kind` lives when `role` fills it.
+    /// Returns the lifetimes of a `kind` entry filled in `role`.
     ///
-    /// Only values have windows: "no such key" and errors are cheap to be wrong about for a
-    /// moment and not longer. A last resort's answer is for those who wait, and lives for no one.
+    /// Only values have stale windows, because outdated negative entries and errors are tolerable only briefly. A last
+    /// resort's result goes to its waiters and is not cached.
     pub(super) fn of(kind: Kind, role: Role, fill: &Fill) -> Self {
         let rules = &fill.freshness;
         let own = match kind {

@@ -1,4 +1,4 @@
-//! Taking back: delete, expire, reset, loss of ownership, and the reclaiming of what has ended.
+//! Invalidation (delete, expire, reset and loss of ownership) and the sweep of expired entries.
 
 use std::collections::BTreeMap;
 
@@ -11,14 +11,13 @@ use super::shard::Gone;
 use crate::hash::{KeyHash, SHARDS};
 use crate::ids::{Generation, GroupId, Millis, NodeId, Partition};
 
-/// How many entries are looked at under one hold of a shard's lock. Dropping one takes about 0.6 µs,
-/// so a reader of the shard waits less than 0.1 ms.
+/// Entries examined per acquisition of a shard lock. A removal takes about 0.6 µs, so readers wait less than 0.1 ms.
 const CHUNK: usize = 128;
 
-/// How many ends are read under one hold of a shard's lock: that takes less than 0.1 ms, too.
+/// Expiry times read per acquisition of a shard lock, which also takes less than 0.1 ms.
 const ENDS_AT_ONCE: usize = 1 << 16;
 
-/// How far a round over the entries of all shards is.
+/// The position of an incremental pass over all shards.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Round {
     pub(super) shard: usize,
@@ -26,37 +25,36 @@ pub struct Round {
 }
 
 impl Round {
-    /// Whether it was in all of them.
+    /// Whether the pass is complete.
     #[must_use]
     pub fn is_over(&self) -> bool {
         self.shard == SHARDS
     }
 }
 
-/// What came of taking a key's value back.
+/// The result of invalidating a key.
 #[derive(Debug)]
 pub struct Voided {
     /// There was an entry, servable or not.
     pub found: bool,
-    /// Further members that have to hear of it before it is acknowledged.
+    /// One receipt for each member that must apply the invalidation before it is acknowledged.
     pub receipts: Vec<Receipt>,
 }
 
-/// What a reset reclaimed.
+/// The entries and memory reclaimed by a reset.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Reset {
     /// Entries dropped.
     pub entries: u64,
-    /// Their charges.
+    /// Bytes released.
     pub bytes: u64,
 }
 
 impl Cache {
-    /// Takes the key's present value back, which is never served again: its entry goes, and its flights are
-    /// closed in all roles. Callers that wait get the result, it is not stored, and a later caller starts a
-    /// new flight.
+    /// Removes the key's entry and closes its flights in all roles. Existing waiters receive their result, but it is
+    /// not stored, and later callers start a new flight.
     pub fn delete(&self, group: GroupId, key: &[u8], hash: KeyHash) -> Voided {
-        // No moment: a delete needs none.
+        // A delete does not use the time.
         self.take_back((group, key, hash), Verb::Delete, Millis(0), None)
     }
 
@@ -67,22 +65,22 @@ impl Cache {
         self.take_back((group, key, hash), Verb::Expire, now, None)
     }
 
-    /// Takes back a key that another member has taken back, from which the key's partition comes or whose copies
-    /// are here. Returns what further members are to do the same.
+    /// Applies an invalidation from the source of a transfer or copy stream. Returns receipts for the members to which
+    /// it is forwarded.
     pub fn apply_void(&self, void: &Void, from: NodeId, now: Millis) -> Vec<Receipt> {
         let key = (void.group, &*void.key, void.hash);
         self.take_back(key, void.verb, now, Some((from, void.is_echo)))
             .receipts
     }
 
-    /// The same of a key whose copy is here, heard from its owner: nothing goes back there.
+    /// As [`apply_void`](Self::apply_void), for a standby's copy. The invalidation is never echoed to the owner.
     pub fn apply_copied_void(&self, void: &Void, from: NodeId, now: Millis) -> Vec<Receipt> {
         let key = (void.group, &*void.key, void.hash);
         self.take_back(key, void.verb, now, Some((from, true)))
             .receipts
     }
 
-    /// One step under the shard's lock, so that what others hear is in the order of what happens.
+    /// Runs entirely under the shard lock, so that feeds see changes in the same order as the cache.
     fn take_back(
         &self,
         (group, key, hash): (GroupId, &[u8], KeyHash),
@@ -113,16 +111,16 @@ impl Cache {
         Voided { found, receipts }
     }
 
-    /// Closes the flights that groups opened before the generations that `resets` has of them, and drops their entries
-    /// of older generations. They are void by their stamps already: this gives their memory back now.
+    /// Closes flights and removes entries older than each group's generation in `resets`. Their stamps already
+    /// invalidate the entries; this reclaims their memory.
     ///
-    /// Walks over every entry of the cache once, in short holds of the locks: call it where it may take a while
-    /// (measured: 0.1 s per million entries looked at, 0.6 s per million dropped).
+    /// Scans the whole cache, holding each lock briefly. Blocks for about 0.1 s per million entries scanned and 0.6 s
+    /// per million removed.
     pub fn reset(&self, resets: &BTreeMap<GroupId, Generation>) -> Reset {
         self.reset_in_parts(resets, || {})
     }
 
-    /// The same, with calls of `between` where no lock is held, after less than a millisecond each.
+    /// As [`reset`](Self::reset), but calls `between` with no lock held after each step of less than a millisecond.
     pub fn reset_in_parts(
         &self,
         resets: &BTreeMap<GroupId, Generation>,
@@ -140,8 +138,8 @@ impl Cache {
         )
     }
 
-    /// Closes every flight and drops every entry: their stamps mean nothing any more, since the cluster
-    /// is another, which counts them anew. Takes as long as [`reset`](Self::reset).
+    /// Closes every flight and removes every entry. Required when the cluster changes, because stamps of different
+    /// clusters are not comparable. Takes as long as [`reset`](Self::reset).
     pub fn clear(&self) -> Reset {
         self.inner.demand.clear();
         self.void(|_| true, |_| true, || {})
@@ -169,9 +167,8 @@ impl Cache {
         reset
     }
 
-    /// Closes the flights of all partitions that `is_lost` names, as by [`delete`](Self::delete).
-    /// Their entries and results are void by their stamps; this keeps later callers from joining.
-    /// Returns how many flights were closed.
+    /// Closes the flights of all partitions that satisfy `is_lost`, so that later callers cannot join them. Stamps
+    /// already invalidate their entries and results. Returns the number of flights closed.
     ///
     /// `is_lost` runs under a lock: it must be quick, and must not call the cache.
     pub fn close_partitions(&self, is_lost: impl Fn(Partition) -> bool) -> usize {
@@ -184,7 +181,7 @@ impl Cache {
         self.inner.shards.iter().map(close).sum()
     }
 
-    /// Drops all entries that have ended by `now`, beyond every window, and returns how many.
+    /// Removes all entries that are past their TTL and stale windows at `now`. Returns the number removed.
     pub fn sweep(&self, now: Millis) -> usize {
         let (mut round, mut dropped) = (Round::default(), 0);
         while !round.is_over() {
@@ -193,9 +190,10 @@ impl Cache {
         dropped
     }
 
-    /// Drops some of them, in a round that has the same `now` from its beginning to its end. Returns how many.
+    /// Performs one step of [`sweep`](Self::sweep) and returns the number removed. Use the same `now` for the whole
+    /// round.
     ///
-    /// Short: one hold of one shard's lock.
+    /// Holds one shard lock briefly.
     pub fn sweep_some(&self, round: &mut Round, now: Millis) -> usize {
         let Some(shard) = self.inner.shards.get(round.shard) else {
             return 0;
@@ -216,8 +214,7 @@ impl Cache {
         dropped
     }
 
-    /// Forgets a part of what the sample of keys remembers of entries that have ended by `now`. Call it about once a
-    /// second: after some calls each part had its turn.
+    /// Incrementally removes expired entries from the sample used for sizing estimates. Call it about once per second.
     pub fn sweep_sample(&self, now: Millis) {
         self.inner.demand.sweep(now);
     }

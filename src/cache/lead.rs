@@ -1,4 +1,4 @@
-//! The guard of a running load: its holder owes the waiters an answer.
+//! The guard of a running load, which guarantees that its waiters receive a result.
 
 use std::fmt;
 use std::sync::Arc;
@@ -12,10 +12,10 @@ use super::request::Role;
 use crate::hash::KeyHash;
 use crate::ids::{GroupId, Millis, SpanContext};
 
-/// The duty to load one key. Owned by the load's own task, not by the caller that started it.
+/// The permit to load one key. It belongs to the load's task, not to the request that started the load.
 ///
-/// Dropping it unfinished, by a panic, an abort or a shutdown, gives everyone who waits an
-/// [`Internal`](LoadErrorKind::Internal) error and closes the flight; it never touches a successor.
+/// Dropping it unfinished (on panic, abort or shutdown) closes the flight and fails all waiters with
+/// [`Internal`](LoadErrorKind::Internal). A later flight for the key is unaffected.
 #[must_use = "dropping it ends the load of all who wait as abandoned"]
 pub struct Lead {
     cache: Cache,
@@ -34,7 +34,7 @@ impl Lead {
         }
     }
 
-    /// Says which span the load is: everyone who waits learns it with the outcome.
+    /// Sets the load's span, which waiters receive with the outcome.
     pub fn traced_as(&mut self, span: Option<SpanContext>) {
         self.trace = span;
     }
@@ -57,7 +57,7 @@ impl Lead {
         self.flight.hash
     }
 
-    /// In what capacity it is loaded.
+    /// The role in which the key is loaded.
     #[must_use]
     pub fn role(&self) -> Role {
         self.flight.role
@@ -69,13 +69,13 @@ impl Lead {
         self.flight.token
     }
 
-    /// Whether anybody waits at this moment.
+    /// Whether the flight currently has waiters.
     #[must_use]
     pub fn is_awaited(&self) -> bool {
         self.flight.is_awaited()
     }
 
-    /// How many wait at this moment.
+    /// The current number of waiters.
     #[must_use]
     pub fn awaited(&self) -> usize {
         self.flight.awaited()
@@ -92,22 +92,20 @@ impl Lead {
         self.flight.dispatch(now);
     }
 
-    /// Ends the flight: everyone who waits gets the answer, and it is stored if
-    ///  - the flight is still open: no delete, expire, reset or loss of ownership came between,
-    ///  - its token is valid under `at.stamps`,
-    ///  - the rules give it a lifetime, and it is within `max_value_bytes` and the budget,
-    ///  - it is no larger than a shard's part of the budget, or worth more than what would go for it,
-    ///  - and, for a failure, there is no value that may be served in its place. If there is, it
-    ///    stays and the origin is not asked again for `error_ttl`.
-    ///
-    /// The same answer is returned to the loader.
+    /// Completes the flight and returns the outcome, which all waiters also receive. The result is stored if:
+    /// - the flight was not closed by a delete, expire, reset or loss of ownership,
+    /// - its token is valid under `at.stamps`,
+    /// - its lifetime is nonzero, and it fits within `max_value_bytes` and the budget,
+    /// - it fits in one shard's share of the budget, or passes the admission check,
+    /// - and, for an error, no cached value can be served instead. Such a value is kept, and reloads are suspended for
+    ///   `error_ttl`.
     pub fn finish(mut self, loaded: Loaded<'_>, at: &Fill) -> LoadOutcome {
         let entry = self.entry(&loaded, at);
         self.land(entry, at, false)
     }
 
-    /// Ends the flight with what another member keeps of the key, as [`finish`](Self::finish) does with what
-    /// the origin says: with its age and what is left of its lifetimes, and under this flight's token.
+    /// As [`finish`](Self::finish), with an entry from the previous owner. The entry keeps its age and remaining
+    /// lifetimes, and gets this flight's stamps.
     pub fn finish_moved(mut self, parts: &EntryParts<'_>, at: &Fill) -> LoadOutcome {
         let token = self.flight.token;
         let entry = Entry::new(&EntryParts {
@@ -153,7 +151,7 @@ impl Lead {
         outcome
     }
 
-    /// Made before the shard is locked: copying a large value is not for others to wait for.
+    /// Builds the entry. Called outside the shard lock, because copying a large value is slow.
     fn entry(&self, loaded: &Loaded<'_>, at: &Fill) -> Entry {
         let (kind, value) = contents(loaded);
         self.stamped(
@@ -198,7 +196,7 @@ impl Drop for Lead {
             return;
         }
         let error = LoadError::new(LoadErrorKind::Internal, "the load was abandoned");
-        // There is no clock here; the entry lives for no one, so its moment is only its age.
+        // No clock is available here. The entry is never stored, so the time affects only its reported age.
         let started = self.flight.started;
         self.land_unstored(&Loaded::Failed(error), started, Fallback::None);
     }

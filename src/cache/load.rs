@@ -1,16 +1,16 @@
-//! What a load brings back. Plain data shared by flights and their callers.
+//! Result and error types of origin loads.
 
-/// The longest message kept of a failed load; the rest is cut off.
+/// Maximum length of a load error's message. Longer messages are truncated.
 pub const MAX_MESSAGE_BYTES: usize = 512;
 
-/// What the origin answered.
+/// The result of loading a key from the origin.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Loaded<'a> {
     /// The key's value. Copied; the buffer is not kept.
     Value(&'a [u8]),
     /// The origin has no such key.
     Absent,
-    /// The origin did not answer the question.
+    /// The load failed.
     Failed(LoadError),
 }
 
@@ -25,18 +25,18 @@ pub enum Fallback {
     Unverified,
 }
 
-/// Why a load failed: shared by everyone who waited.
+/// A load failure, shared by all waiters.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{message}")]
 pub struct LoadError {
-    /// Whose fault, and whether asking again can help.
+    /// The category, which determines whether a retry can help.
     pub kind: LoadErrorKind,
-    /// For people; at most [`MAX_MESSAGE_BYTES`].
+    /// A human-readable message of at most [`MAX_MESSAGE_BYTES`].
     pub message: String,
 }
 
 impl LoadError {
-    /// An error whose message is cut at [`MAX_MESSAGE_BYTES`], between characters.
+    /// Creates an error, truncating the message to [`MAX_MESSAGE_BYTES`] at a character boundary.
     #[must_use]
     pub fn new(kind: LoadErrorKind, message: impl Into<String>) -> Self {
         let mut message = message.into();
@@ -45,33 +45,32 @@ impl LoadError {
     }
 }
 
-/// The situations in which a load fails.
+/// The category of a load failure.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum LoadErrorKind {
     /// The origin cannot be reached or refuses to serve.
     Unavailable,
-    /// The origin was asked and did not answer in time.
+    /// The origin query timed out.
     Timeout,
-    /// The origin refuses the group's statement.
+    /// The origin rejected the group's statement.
     BadStatement,
-    /// The origin answered something that is not a value.
+    /// The origin returned a result that is not a valid value.
     BadValue,
-    /// The value is larger than its group may have.
+    /// The value exceeds the group's size limit.
     TooLarge,
-    /// The key cannot be a key of this group.
+    /// The key is invalid for this group.
     BadKey,
-    /// This node had no room to ask the origin.
+    /// This node had no capacity to query the origin.
     Overloaded,
     /// The load was abandoned: a bug, or a shutdown.
     Internal,
 }
 
 impl LoadErrorKind {
-    /// Whether the failure is remembered for `error_ttl`, to spare the origin a storm of retries.
+    /// Whether the failure is cached for `error_ttl`, to protect the origin from a retry storm.
     ///
-    /// Only what the origin did is. `Overloaded` passes sooner than any lifetime, and remembering
-    /// it would prolong it; `BadKey` is found without asking the origin, and remembering it would
-    /// let anyone fill the cache with nonsense; `Internal` says nothing about the origin.
+    /// Only origin failures are cached. Caching `Overloaded` would prolong a brief condition. `BadKey` is detected
+    /// without a query, and caching it would let clients pollute the cache. `Internal` is unrelated to the origin.
     #[must_use]
     pub fn is_remembered(self) -> bool {
         match self {

@@ -1,27 +1,27 @@
 //! The cache engine of a node: entries under a memory budget, and one load per missing key.
 //!
-//! Pure: no I/O, no clock, no task of its own. Time comes with each call, loads are run by the
-//! caller. `node::read` asks it for every key, `node::moves` fills and empties it on transfers,
-//! `node` closes flights when partitions are lost.
+//! Pure: it performs no I/O, reads no clock and starts no task. Callers pass the time and run the loads.
+//! `node::request` performs lookups, `node::moves` imports and exports entries, and `node::maintenance` closes the
+//! flights of lost partitions.
 //!
-//! A read, as its caller sees it:
+//! A caller handles a read as follows:
 //! ```text
 //! match cache.get_or_join(&request) {
-//!     Fresh(entry)                    => answer
-//!     Stale { entry, refresh }        => answer; if refresh: spawn the load with it
+//!     Fresh(entry)                    => respond
+//!     Stale { entry, refresh }        => respond; if refresh: spawn the load with it
 //!     Lead { lead, wait, fallback }   => spawn the load with lead; await wait, with a deadline
 //!     Wait { wait, fallback }         => await wait, with a deadline
-//!     Refused { reason, fallback }    => answer the fallback, or 503
+//!     Refused { reason, fallback }    => respond with the fallback, or 503
 //! }
-//! the load's task: ask the origin, take a new view, lead.finish(loaded, &fill)
+//! the load's task: query the origin, take a new view, lead.finish(loaded, &fill)
 //! ```
 //!
-//! The methods of [`Cache`] stand in the files of what they are about (`store`, `invalidate`, `taps`, `arrivals`,
-//! `demand`, `explain`), and so those files and this one name each other.
+//! The methods of [`Cache`] are split across submodules by topic (`store`, `invalidate`, `taps`, `arrivals`, `demand`,
+//! `explain`), so those files form an import cycle with this one.
 //!
-//! Locks: each of the 256 shards has one, over entries *and* flights. It is held for one operation
-//! and never across an await. Under it only the locks of the waiters, the taps, the feeds and the arrivals
-//! are taken, each for itself, and that of the samples of `demand`, and other shards' with `try_lock`, so there is no order to get wrong.
+//! Locking: each of the 256 shards has one lock for both entries and flights. It is held for one operation and never
+//! across an await. Under it, only the locks of the waiter counts, subscriptions, feeds, incoming transfers and
+//! workload samples are taken. Other shards are locked only with `try_lock`, so shards cannot deadlock.
 
 mod ahead;
 mod arrivals;
@@ -108,15 +108,15 @@ struct Inner {
     index_hints: Box<[IndexHint; SHARDS]>,
     budget: Budget,
     waiters: Arc<Waiters>,
-    /// Which members hear what happens to which partitions.
+    /// Feeds to other members, with the partitions that they cover.
     taps: Taps,
-    /// What others hand over to this node.
+    /// Expected transfers and copy streams.
     arrivals: Arrivals,
-    /// What callers ask for.
+    /// Workload samples.
     demand: Demand,
-    /// Where room is next looked for outside the own shard.
+    /// Round-robin cursor for cross-shard eviction.
     next_robbed: AtomicUsize,
-    /// Groups whose entries go in the order of their last use alone, and whether there is any.
+    /// The groups with LRU eviction. The flag avoids the lock when there are none.
     listed: RwLock<Vec<GroupId>>,
     any_listed: AtomicBool,
 }
@@ -146,12 +146,11 @@ impl Cache {
         }
     }
 
-    /// Finds what `request` may be answered with now, or a place in the load that will answer it.
+    /// Returns a servable entry, or joins or opens the key's flight.
     ///
-    /// Look-up and joining are one step under one lock, and so are storing a result and ending its
-    /// flight. So a caller that gets a `Lead` knows that no other load of the key is in the air *and* that
-    /// none has landed since it looked: the second look inside the flight, which caches with two
-    /// locks need, has nothing left to find.
+    /// The lookup and the join are atomic, as are storing a result and closing its flight. A `Lead` therefore
+    /// guarantees that no other flight for the key is open or has completed since the lookup, and the loader need not
+    /// check the cache again.
     #[inline]
     pub fn get_or_join(&self, request: &Request<'_>) -> Found {
         self.get_or_join_with(request, Retention::NONE)
@@ -192,7 +191,7 @@ impl Cache {
                 self.inner.taps.used(&entry, request.hash, request.now);
                 return Found::Fresh(entry);
             }
-            // The origin failed a moment ago: within its `error_ttl` nobody asks it again.
+            // The origin failed recently, so do not retry until `error_ttl` has passed.
             Some((entry, _)) if entry.is_held(request.now) => {
                 return Found::Stale {
                     entry,
@@ -209,8 +208,8 @@ impl Cache {
         self.join(shard, request, retention, fallback)
     }
 
-    /// Finds what `request` may be answered with while nothing is loaded: an entry within its lifetime.
-    /// For an isolated node. To explain a key there is [`peek`](Self::peek).
+    /// Returns a fresh entry without starting a load. Used by isolated nodes; for diagnostics, use
+    /// [`peek`](Self::peek).
     #[must_use]
     pub fn get(&self, request: &Request<'_>) -> Option<Entry> {
         self.get_with(request, Retention::NONE)
@@ -225,7 +224,7 @@ impl Cache {
         }
     }
 
-    /// Returns what the cache holds now. Locks one shard after the other: for metrics, not for requests.
+    /// Returns current statistics. Locks every shard in turn, so avoid it on the request path.
     #[must_use]
     pub fn stats(&self) -> Stats {
         let mut stats = Stats::default();
@@ -239,7 +238,7 @@ impl Cache {
         stats
     }
 
-    /// The one refresh of a stale entry, unless it is in the air already.
+    /// Opens a refresh flight unless one is already in progress.
     fn refresh(
         &self,
         shard: &mut Shard,
@@ -286,7 +285,7 @@ impl Cache {
         self.inner.shards[hash.shard()].lock()
     }
 
-    /// Recomputes all books from the entries; panics where they differ.
+    /// Recomputes all accounting from the entries and panics on a mismatch.
     #[cfg(test)]
     fn check(&self) {
         self.inner

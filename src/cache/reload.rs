@@ -13,7 +13,7 @@ impl Cache {
         self.shard(hash).entries.is_frequently_used(hash)
     }
 
-    /// Opens a flight that nobody waits for. Returns `None` if the key has an entry or is being loaded.
+    /// Opens a flight without waiters. Returns `None` if the key has an entry or is being loaded.
     pub(crate) fn reload(&self, request: &Request<'_>) -> Option<Lead> {
         let mut shard = self.shard(request.hash);
         let key = (request.group, request.key, request.hash);

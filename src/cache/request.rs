@@ -1,42 +1,40 @@
-//! What callers ask the cache, within which bounds. Plain data; the rules are in `mod` and `shard`, the answer
-//! is in `found`.
+//! Lookup requests, serving roles and cache limits.
 
 use crate::hash::KeyHash;
 use crate::ids::{GroupId, Millis};
 use crate::topology::view::Stamps;
 
-/// The named bounds of a cache.
+/// The resource limits of a cache.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Limits {
-    /// The charges of all entries together never pass this, at any instant.
+    /// The memory budget. The total charge of all entries never exceeds it.
     pub memory_bytes: u64,
     /// How many callers may wait on one flight.
     pub max_waiters_per_key: usize,
     /// How many callers may wait on all flights of one group.
     pub max_waiters_per_group: usize,
-    /// How many callers may wait in all. No group gets more of these places than are still free.
+    /// How many callers may wait in total. A group gets another slot only while it holds fewer than remain free.
     pub max_waiters: usize,
 }
 
-/// In what capacity this node answers for a key.
+/// The role in which this node serves a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Role {
     /// It owns the key.
     Owner,
-    /// It stands in for an unreachable owner: it sees copies of what the owner has, and entries that a
-    /// standby filled. It keeps the latter for [`STANDBY_MS`] from the load's start without stale windows,
-    /// and joins no flight older than that. A copy past its lifetime answers only because the origin fails.
+    /// It substitutes for an unreachable owner, and serves copies of the owner's entries and its own loads. It caches
+    /// its loads for [`STANDBY_MS`] from their start, without stale windows, and joins no older flight. A copy past its
+    /// TTL is served only if the origin fails.
     Standby,
-    /// It answers because owner and standby are unreachable, or because it is itself isolated:
-    /// loads are coalesced, never stored, and no entry is looked at. It too joins no flight older
-    /// than [`STANDBY_MS`].
+    /// The owner and standby are unreachable, or this node is isolated. Loads are coalesced, but the cache is neither
+    /// read nor filled. Flights older than [`STANDBY_MS`] are not joined.
     LastResort,
 }
 
-/// How long a standby's answer may be reused, counted from the load's start.
+/// How long a standby's result may be reused, counted from the start of the load.
 pub const STANDBY_MS: u64 = 2_000;
 
-/// One question about one key.
+/// A lookup of one key.
 #[derive(Clone, Copy, Debug)]
 pub struct Request<'a> {
     /// The key's group.
@@ -45,15 +43,15 @@ pub struct Request<'a> {
     pub key: &'a [u8],
     /// `KeyHash::of(group, key)`.
     pub hash: KeyHash,
-    /// In what capacity the answer is given.
+    /// The role in which the key is served.
     pub role: Role,
-    /// What is valid, by the caller's view.
+    /// The valid stamps according to the caller's view.
     pub stamps: Stamps,
-    /// The moment of asking.
+    /// The time of the lookup.
     pub now: Millis,
 }
 
-/// The bound that kept a caller from waiting.
+/// The waiter limit that rejected a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Refused {
     /// [`Limits::max_waiters_per_key`] is reached.
@@ -62,7 +60,7 @@ pub enum Refused {
     /// [`Limits::max_waiters_per_group`] is reached.
     #[error("too many requests are waiting for keys of this group")]
     PerGroup,
-    /// [`Limits::max_waiters`] is reached, or nearly, and this group has the most of it.
+    /// The group has reached its share of [`Limits::max_waiters`].
     #[error("too many requests are waiting across all groups")]
     InAll,
 }

@@ -1,4 +1,4 @@
-//! Another budget for a cache that runs: the process may get more memory or less.
+//! Changes the memory budget at run time.
 
 use std::sync::atomic::Ordering;
 
@@ -12,19 +12,18 @@ impl Cache {
         self.inner.budget.limit()
     }
 
-    /// Sets the budget. What is stored from now on keeps to it; for what is there beyond it, see
-    /// [`shrink`](Self::shrink).
+    /// Sets the budget for subsequent insertions. Call [`shrink`](Self::shrink) to evict any excess.
     pub fn resize(&self, memory_bytes: u64) {
         self.inner.budget.set_limit(memory_bytes);
         self.inner.demand.resize(memory_bytes);
     }
 
-    /// Drops some entries if there are more than the budget allows: of all shards in turn what is worth least.
-    /// Returns whether there are still more.
+    /// If the cache is over budget, evicts a batch of entries from the next shard in round-robin order. Returns whether
+    /// it is still over budget.
     ///
-    /// Short: one hold of one shard's lock.
+    /// Holds one shard lock briefly.
     pub fn shrink(&self) -> bool {
-        /// It takes less than 0.1 ms.
+        /// Evictions per call, which take less than 0.1 ms.
         const AT_ONCE: usize = 128;
         let budget = &self.inner.budget;
         if budget.fits(0) {

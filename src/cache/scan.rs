@@ -6,10 +6,10 @@ use super::entries::Cursor;
 use super::entry::Entry;
 use crate::hash::SHARDS;
 
-/// The most entries that are examined under one hold of a shard's lock.
+/// Maximum entries examined per acquisition of a shard lock.
 const CHUNK: usize = 128;
 
-/// The most entries that are examined for one sample.
+/// Maximum entries examined for one sample.
 const MAX_SAMPLE_EFFORT: usize = 4_096;
 
 /// The position of a scan over all shards.

@@ -1,7 +1,7 @@
 //! One shard: its entries, their accounting and its flights.
 //!
-//! Everything here is under the shard's lock. Each way in or out of the entries passes through `insert` and `forget`, which
-//! keep charges and group sums in step.
+//! Everything here runs under the shard lock. Every insertion and removal goes through `insert` or `forget`, which keep
+//! the byte and group totals consistent.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -30,7 +30,7 @@ impl Held for Entry {
     }
 }
 
-/// Why an entry goes; each has its counter.
+/// The reason for a removal. Each has a counter.
 #[derive(Clone, Copy)]
 pub(super) enum Gone {
     Displaced,
@@ -40,7 +40,7 @@ pub(super) enum Gone {
     Deleted,
 }
 
-/// What a look-up makes of the entry in its slot.
+/// The action that a lookup takes on a matching entry.
 enum Verdict {
     Serve(Phase),
     Pass,
@@ -55,14 +55,13 @@ pub(super) struct Shard {
     bytes: u64,
     groups: HashMap<GroupId, GroupStats>,
     pub(super) counts: Counts,
-    /// Which look-ups are counted.
+    /// Samples lookups for the workload estimates.
     pub(super) stride: Stride,
-    /// When a key was last looked up here: room is made without a look at the clock.
+    /// Time of the last lookup, which eviction uses as the current time.
     now: Millis,
 }
 
 impl Shard {
-    /// The shard with this number.
     pub(super) fn new(number: usize, lessons: Arc<Lessons>) -> Self {
         Self {
             entries: Entries::new(number, lessons),
@@ -75,9 +74,9 @@ impl Shard {
         }
     }
 
-    /// The entry that may answer `request`, and how far into its life it is: never `Dead`.
+    /// Returns the entry that may serve `request` and its phase, which is never `Dead`.
     ///
-    /// A hit counts as a use. An entry that nobody can use again is dropped.
+    /// Records an access. Removes the entry if it is permanently invalid or expired.
     pub(super) fn look(
         &mut self,
         request: &Request<'_>,
@@ -126,7 +125,7 @@ impl Shard {
         self.entries.peek(hash, |entry| entry.is_for(group, key))
     }
 
-    /// Notes that the entry with this hash was used elsewhere; false if there is none.
+    /// Records an access that occurred on another member. Returns false if there is no entry.
     pub(super) fn touch(&mut self, hash: KeyHash) -> bool {
         self.entries.get(hash, |_| true).is_some()
     }
@@ -136,7 +135,7 @@ impl Shard {
         self.entries.peek(hash, |_| true)
     }
 
-    /// Puts in an entry whose charge was reserved, and of whose key there is none.
+    /// Inserts an entry. Its charge must be reserved, and its key must be absent.
     pub(super) fn insert(
         &mut self,
         hash: KeyHash,
@@ -162,12 +161,12 @@ impl Shard {
         self.entries.insert(hash, entry, ends_at, entrance);
     }
 
-    /// Whether an entry that is larger than all that a shard has is worth what would go for it.
+    /// The admission check for an entry larger than a shard's share of the budget.
     pub(super) fn is_welcome(&mut self, hash: KeyHash, bytes: u64) -> bool {
         self.entries.is_welcome(hash, bytes as usize, self.now)
     }
 
-    /// Takes the key's entry out; false if there is none.
+    /// Removes the key's entry. Returns false if there is none.
     pub(super) fn remove(
         &mut self,
         (group, key, hash): Key<'_>,
@@ -178,12 +177,12 @@ impl Shard {
         self.drop_one(removed, gone, budget)
     }
 
-    /// Drops the entry that is worth least; false if there is none.
+    /// Evicts one entry. Returns false if there is no candidate.
     pub(super) fn evict(&mut self, budget: &Budget) -> bool {
         self.evict_for(Entrance::Loaded, budget)
     }
 
-    /// The same, for one that comes like this.
+    /// As [`evict`](Self::evict), for an insertion of the given kind.
     pub(super) fn evict_for(&mut self, entrance: Entrance, budget: &Budget) -> bool {
         let Some(entry) = self.entries.evict_for(entrance, self.now) else {
             return false;
@@ -207,8 +206,7 @@ impl Shard {
         entry.is_some()
     }
 
-    /// Ends the freshness of the key's entry; drops it if it has no windows. False if there is
-    /// nothing to end.
+    /// Ends the TTL of the key's entry, and removes it if it has no stale windows. Returns false if there is no entry.
     pub(super) fn expire(
         &mut self,
         (group, key, hash): Key<'_>,
@@ -227,7 +225,7 @@ impl Shard {
             .set_end(hash, |entry| entry.is_for(group, key), ends_at)
     }
 
-    /// Walks on and drops up to so many `entries` that have ended by `now`, among so many `looks`. Returns how many.
+    /// Examines up to `looks` slots and removes up to `entries` expired entries. Returns the number removed.
     pub(super) fn sweep_some(
         &mut self,
         cursor: &mut Cursor,
@@ -252,7 +250,7 @@ impl Shard {
         dropped
     }
 
-    /// Walks on over up to `max` entries and drops those that `is_void` names. Returns how many went, and their charges.
+    /// Examines up to `max` entries and removes those that satisfy `is_void`. Returns their number and total charge.
     pub(super) fn void_some(
         &mut self,
         cursor: &mut Cursor,
@@ -299,7 +297,7 @@ impl Shard {
         }
     }
 
-    /// The books, for an entry that is out.
+    /// Updates the accounting for a removed entry.
     fn forget(&mut self, entry: &Entry, gone: Gone, budget: &Budget) {
         let bytes = charge(entry);
         self.bytes -= bytes;
@@ -327,7 +325,7 @@ impl Shard {
         *count += 1;
     }
 
-    /// Everything recomputed from the entries themselves; panics where the books differ.
+    /// Recomputes the accounting from the entries and panics on a mismatch.
     #[cfg(test)]
     pub(super) fn check(&self) {
         let mut groups: HashMap<GroupId, GroupStats> = HashMap::new();
@@ -350,7 +348,7 @@ impl Shard {
     }
 }
 
-/// Judges an entry that is not valid by the request's stamps.
+/// Handles an entry that is invalid under the request's stamps.
 #[cold]
 fn judge_invalid(entry: &Entry, request: &Request<'_>, retention: Retention) -> Verdict {
     let retained = retention.stamps_for(entry, &request.stamps, request.now);
@@ -370,8 +368,8 @@ fn judge(entry: &Entry, request: &Request<'_>, retention: Retention) -> Verdict 
     }
     match entry.phase(request.now) {
         Phase::Dead => Verdict::Drop(Gone::Expired),
-        // A standby serves nothing stale while it is refreshed: the owner may be there. But a copy answers for a
-        // failing origin as it would at the owner, since each delete has come here, too.
+        // A standby does not serve stale-while-revalidate, because the owner may still be up. It does serve a copy on
+        // origin errors, as the owner would, because it receives every delete.
         Phase::Stale if request.role == Role::Standby => Verdict::Serve(Phase::StaleOnError),
         phase => Verdict::Serve(phase),
     }

@@ -1,10 +1,10 @@
-//! What the cache holds and what became of what it held: read by metrics and by tests.
+//! Cache statistics for metrics and tests.
 
 use std::collections::BTreeMap;
 
 use crate::ids::GroupId;
 
-/// Upper bounds in milliseconds by which the ages of evicted entries are counted: a second to a day.
+/// Histogram bucket bounds for the age of evicted entries, from one second to one day.
 pub const AGES_MS: [u64; 8] = [
     1_000, 10_000, 60_000, 300_000, 1_800_000, 7_200_000, 21_600_000, 86_400_000,
 ];
@@ -12,9 +12,9 @@ pub const AGES_MS: [u64; 8] = [
 /// The ages of evicted entries.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Ages {
-    /// How many were at most as old as each of [`AGES_MS`] and older than the one before; the last: older than all.
+    /// Non-cumulative counts for the buckets of [`AGES_MS`], followed by the overflow bucket.
     pub counts: [u64; AGES_MS.len() + 1],
-    /// All ages together.
+    /// The sum of all ages.
     pub sum_ms: u64,
 }
 
@@ -25,58 +25,57 @@ impl Ages {
     }
 }
 
-/// A sum over all shards. Each shard is consistent in itself; the sum is of slightly different
-/// moments while others write.
+/// Totals over all shards. Each shard is read atomically, but at a slightly different time.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Stats {
     /// Charges of all entries: at most [`Limits::memory_bytes`](super::Limits::memory_bytes).
     pub bytes: u64,
-    /// Entries, dead ones that were not swept yet included.
+    /// Entries, including expired ones that have not been swept.
     pub entries: u64,
     /// Open flights.
     pub flights: u64,
-    /// Callers who wait, on closed flights too.
+    /// Waiting callers, including those of closed flights.
     pub waiters: u64,
-    /// What happened since the start.
+    /// Event counters since startup.
     pub counts: Counts,
-    /// The same per group, for groups that have any.
+    /// Statistics of each group that has entries or waiters.
     pub groups: BTreeMap<GroupId, GroupStats>,
 }
 
-/// One group's share.
+/// The statistics of one group.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct GroupStats {
     /// Charges of its entries.
     pub bytes: u64,
     /// Its entries.
     pub entries: u64,
-    /// Charges of what came as copies of what others owned.
+    /// Charges of entries received as standby copies.
     pub copied_bytes: u64,
-    /// Entries that came so.
+    /// Entries received as standby copies.
     pub copies: u64,
-    /// Callers who wait for its keys.
+    /// Callers waiting for its keys.
     pub waiters: u64,
 }
 
-/// Events since the start. Each entry that goes is counted once, by why it went.
+/// Event counters since startup. Each removal is counted once, under its cause.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Counts {
-    /// Stored, over an older entry or not.
+    /// Inserted, including replacements.
     pub stored: u64,
-    /// Replaced, or dropped because a newer answer could not be stored.
+    /// Replaced, or removed because a newer result could not be stored.
     pub displaced: u64,
-    /// Dropped to make room.
+    /// Evicted to free memory.
     pub evicted: u64,
-    /// Dropped beyond every window.
+    /// Removed after the TTL and all stale windows ended.
     pub expired: u64,
-    /// Dropped because its stamps were void, by look-ups and resets.
+    /// Removed by a lookup or reset because of obsolete stamps.
     pub voided: u64,
-    /// Dropped by delete, or by expire for want of a window.
+    /// Removed by a delete, or by an expire when there is no stale window.
     pub deleted: u64,
-    /// Not stored although valid: above `max_value_bytes`, no room could be made, or larger than a shard's part of the
-    /// memory and worth less than what would go.
+    /// Valid but not stored: the value exceeded `max_value_bytes`, eviction could not free enough memory, or it
+    /// exceeded a shard's share of the budget and was not admitted.
     pub rejected: u64,
-    /// How long evicted entries had been kept.
+    /// The ages of entries at eviction.
     pub evicted_ages: Ages,
 }
 

@@ -1,4 +1,4 @@
-//! Filling: what a landed flight or a transfer leaves in the cache, and how room is made for it.
+//! Stores loaded and transferred entries, evicting others as needed.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -14,19 +14,18 @@ use super::shard::{Gone, Shard};
 use crate::hash::{KeyHash, SHARDS};
 use crate::ids::GroupId;
 
-/// How many entries are taken from one other shard before the next one is asked: large values are
-/// paid for by many shards, not by one alone.
+/// Evictions per shard before moving to the next, which spreads the cost of a large value over many shards.
 const ROBBED_AT_ONCE: usize = 8;
 
-/// An entry that has more than this part of what a shard has, if all have the same, is a large one.
+/// An entry is large if it exceeds 1/N of a shard's share of the budget.
 const LARGE_PART: u64 = 16;
 
 impl Cache {
-    /// Stores an entry that was made elsewhere: a transferred one, or an owner's copy. False if it
-    /// did not fit, or if the key has an entry that is newer, by its stamps or by its fill.
+    /// Stores a transferred or copied entry. Returns false if it does not fit, or if the existing entry has newer
+    /// stamps or a later fill time.
     ///
-    /// It knows of no flight and no token: the caller orders it with the invalidations of the same
-    /// key, as a move's one stream does.
+    /// Ignores flights and fill tokens. The caller must order it with the key's invalidations, as a transfer stream
+    /// does.
     pub fn put(&self, entry: &Entry) -> bool {
         let hash = KeyHash::of(entry.group(), entry.key());
         self.note_order(entry);
@@ -48,8 +47,8 @@ impl Cache {
             let is_same_ownership = (old.tenure(), old.generation()) == (tenure, generation);
             let is_newer = old.is_newer_than(tenure, generation)
                 || (is_same_ownership && old.filled_at() > entry.filled_at());
-            // The owner's word is better than what a standby loaded. The stamp of a copy is no tenure: it does
-            // not say which is newer.
+            // The owner's entry takes precedence over a standby's own load. A copy's stamp is not a tenure, so it
+            // cannot order the two.
             let makes_room = entry.is_copy() && old.is_standby() && old.generation() <= generation;
             if is_newer && !makes_room {
                 return false;
@@ -58,7 +57,7 @@ impl Cache {
         self.store(shard, hash, entry, entrance)
     }
 
-    /// Ends an open flight and keeps its answer if it may be kept, in one step under one lock.
+    /// Atomically closes a flight and stores its result if permitted. Returns whether it was stored.
     pub(super) fn settle(&self, flight: &Arc<Flight>, entry: &Entry, at: &Fill) -> bool {
         self.note_order(entry);
         let is_too_large = matches!(entry.kind(), Kind::Value)
@@ -88,7 +87,7 @@ impl Cache {
         }
         if is_too_large || entry.ends_at() <= at.now {
             shard.counts.rejected += u64::from(is_too_large);
-            // What the origin says now is newer than what is in the slot, stored or not.
+            // The result supersedes the existing entry, although it is not stored.
             self.empty_slot(shard, flight, entry);
             return false;
         }
@@ -100,7 +99,7 @@ impl Cache {
         self.shard(flight.hash).flights.remove(flight);
     }
 
-    /// Drops what an unstored answer has overtaken. A failure overtakes nothing.
+    /// Removes the entry that an unstored result supersedes. An error supersedes nothing.
     fn empty_slot(&self, shard: &mut Shard, flight: &Flight, entry: &Entry) {
         let is_answer = !matches!(entry.kind(), Kind::Error(_));
         if is_answer {
@@ -109,8 +108,7 @@ impl Cache {
         }
     }
 
-    /// Puts `entry` in its slot, whatever is there, if room can be made for it. If not, the slot is
-    /// left empty: its old entry is out of date.
+    /// Replaces the key's entry unconditionally. If the new entry does not fit, the outdated one is still removed.
     fn store(&self, shard: &mut Shard, hash: KeyHash, entry: &Entry, entrance: Entrance) -> bool {
         let budget = &self.inner.budget;
         let bytes = charge(entry);
@@ -125,8 +123,7 @@ impl Cache {
             shard.counts.rejected += 1;
             return false;
         }
-        // Ends: every round drops an entry. Others may take the room first, and then they have
-        // stored theirs.
+        // Each iteration makes progress: it evicts an entry, or another thread has used the freed memory to store one.
         while !budget.try_reserve(bytes) {
             if !shard.evict_for(entrance, budget) && !self.evict_elsewhere(bytes, entrance) {
                 shard.counts.rejected += 1;
@@ -139,7 +136,7 @@ impl Cache {
         true
     }
 
-    /// Entries of these groups go in the order of their last use alone, from the next one on that is stored.
+    /// Sets the groups that use LRU eviction. Applies to entries stored afterwards.
     pub fn list_groups(&self, groups: impl Iterator<Item = GroupId>) {
         let groups: Vec<GroupId> = groups.collect();
         let inner = &self.inner;
@@ -149,7 +146,7 @@ impl Cache {
         *inner.listed.write() = groups;
     }
 
-    /// Notes on a new entry in what order it will go: that decides what it costs.
+    /// Sets a new entry's eviction policy, which affects its charge.
     pub(super) fn note_order(&self, entry: &Entry) {
         let inner = &self.inner;
         if inner.any_listed.load(Ordering::Relaxed) && inner.listed.read().contains(&entry.group())
@@ -158,7 +155,7 @@ impl Cache {
         }
     }
 
-    /// Whether an entry is larger than all that a shard has, and worth less than what would have to go for it.
+    /// Whether an entry exceeds a shard's share of the budget and fails the admission check.
     fn is_worth_less(&self, hash: KeyHash, entry: &Entry) -> bool {
         let (budget, bytes) = (&self.inner.budget, charge(entry));
         let is_huge = bytes > budget.limit() / SHARDS as u64 && bytes <= budget.limit();
@@ -166,20 +163,20 @@ impl Cache {
             return false;
         }
         let mut shard = self.shard(hash);
-        // One whose key has a value already takes the place of that.
+        // A replacement for an existing entry is always admitted.
         let is_new = shard.peek((entry.group(), entry.key(), hash)).is_none();
         is_new && !shard.is_welcome(hash, bytes)
     }
 
-    /// Makes room for a large entry before the lock of its shard is taken, from all shards in turn. Under that lock it
-    /// would throw out its own shard first, hot keys of other groups included, while others wait. A small one takes
-    /// the place of what is worth least in its own shard.
+    /// Evicts from all shards in turn for a large entry, before its shard is locked. Evicting under that lock would
+    /// block readers and empty that shard first, including hot keys of other groups. Small entries evict within their
+    /// own shard.
     pub(super) fn make_room(&self, hash: KeyHash, entry: &Entry, entrance: Entrance) {
         let (budget, bytes) = (&self.inner.budget, charge(entry));
         if bytes <= budget.limit() / (SHARDS as u64 * LARGE_PART) || bytes > budget.limit() {
             return;
         }
-        // What is in its slot goes in any case.
+        // The entry being replaced frees its own charge.
         let key = (entry.group(), entry.key(), hash);
         let old = self.shard(hash).peek(key).map_or(0, charge);
         let missing = bytes.saturating_sub(old);
@@ -193,10 +190,10 @@ impl Cache {
         }
     }
 
-    /// Makes room in other shards until `bytes` would fit; false if nothing could be dropped.
+    /// Evicts from other shards until `bytes` would fit. Returns false if nothing could be evicted.
     ///
-    /// `try_lock`, because the own shard is locked: two that wait for each other's shard would
-    /// wait for ever. A shard that is busy, the own one included, is passed by.
+    /// The caller holds a shard lock, so this uses `try_lock` to avoid deadlock. Locked shards, including the caller's,
+    /// are skipped.
     fn evict_elsewhere(&self, bytes: u64, entrance: Entrance) -> bool {
         let budget = &self.inner.budget;
         let mut has_dropped = false;
@@ -219,23 +216,23 @@ impl Cache {
     }
 }
 
-/// Whether an entry stays in its slot although the origin has answered with `new`: it is newer than the question.
+/// Whether `old` takes precedence over the loaded entry `new`, because it is newer than the flight.
 fn outlasts(old: &Entry, new: &Entry, flight: &Flight, at: &Fill) -> bool {
     let phase = old.phase(at.now);
     let is_newer = old.is_newer_than(flight.token.tenure, flight.token.generation);
     if phase == Phase::Dead {
-        // Whether the sweep has been here makes no difference.
+        // The result must not depend on whether the entry has been swept.
         return false;
     }
     if !old.is_copy() {
-        // What an owner has sent ahead of a move answers no caller of a standby. If it kept a standby's answers out,
-        // each of these callers would load anew. A failure leaves it, for the time after the move.
+        // A standby cannot serve an entry transferred ahead of a move. If that entry blocked the standby's results,
+        // every request would reload. An error leaves it in place for use after the move.
         let is_sent_ahead = flight.role == Role::Standby && !old.is_standby();
         let is_answer = !matches!(new.kind(), Kind::Error(_));
         return is_newer && !(is_sent_ahead && is_answer);
     }
-    // A copy that does not count keeps nothing out. One that counts at a standby, and is fresh, came during the
-    // load, whatever its stamp is: before, it would have answered.
+    // An invalid copy never takes precedence. A valid, fresh copy at a standby must have arrived during the load,
+    // whatever its stamp, because the lookup would otherwise have hit.
     old.is_valid(&at.stamps, flight.role)
         && match flight.role {
             Role::Standby => phase == Phase::Fresh,
@@ -243,8 +240,8 @@ fn outlasts(old: &Entry, new: &Entry, flight: &Flight, at: &Fill) -> bool {
         }
 }
 
-/// Whether an entry stays in its slot although its reload has failed: it is a value that answers in place of the
-/// failure, in this role, or once this member is known as the owner.
+/// Whether `old` is kept after a failed reload: it can be served instead of the error, in this role or once this
+/// member's ownership is settled.
 fn outlasts_failure(old: &Entry, role: Role, at: &Fill) -> bool {
     let answers_as = |role| old.is_valid(&at.stamps, role);
     old.serves_on_error(at.now) && (answers_as(role) || answers_as(Role::Owner))

@@ -1,7 +1,6 @@
-//! Where what happens to partitions is also reported: each tap is a set of partitions and the feed of the
-//! member that is to have them.
+//! Change-feed subscriptions: each forwards the changes of a set of partitions to another member's feed.
 //!
-//! Looked at on every store and every delete, under the shard's lock; hits know nothing of it.
+//! They are checked under the shard lock on every insertion and invalidation. Hits cause only periodic access reports.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -15,42 +14,41 @@ use super::feed::{Feed, Receipt, Usage, Void};
 use crate::hash::{KeyHash, PARTITIONS, SHARDS};
 use crate::ids::{GroupId, Millis, NodeId, Partition};
 
-/// How many entries are looked at under one hold of a shard's lock, while a feed is given what is there. That takes
-/// some 20 µs.
+/// Entries exported per acquisition of a shard lock, which takes about 20 µs.
 const WALKED_AT_ONCE: usize = 128;
 
-/// How many are passed over meanwhile that are of other partitions: they are known by their slots, at a twentieth of the
-/// cost of a look at the entry.
+/// Slots scanned per acquisition of a shard lock. Skipping another partition's slot costs 1/20 as much as reading an
+/// entry.
 const PASSED_AT_ONCE: usize = 4_096;
 
 /// A batch ends once it has this many bytes, which limits the burst above `transfer.max_rate`.
 const BATCH_BYTES: u64 = 64 << 10;
 
-/// Some of the partitions.
+/// A bit set of partitions.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PartitionSet(Box<[u64; PARTITIONS / 64]>);
 
 impl PartitionSet {
-    /// Whether it has this one.
+    /// Whether the set contains `partition`.
     #[must_use]
     pub fn contains(&self, partition: Partition) -> bool {
         let at = usize::from(partition.0);
         self.0[at / 64] >> (at % 64) & 1 == 1
     }
 
-    /// Returns how many it has.
+    /// The number of partitions in the set.
     #[must_use]
     pub fn len(&self) -> usize {
         self.0.iter().map(|word| word.count_ones() as usize).sum()
     }
 
-    /// Whether it has none.
+    /// Whether the set is empty.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
 
-    /// All of it, in ascending order.
+    /// Iterates in ascending order.
     pub fn iter(&self) -> impl Iterator<Item = Partition> + '_ {
         let all = (0..=u16::MAX).take(PARTITIONS).map(Partition);
         all.filter(|partition| self.contains(*partition))
@@ -68,22 +66,22 @@ impl FromIterator<Partition> for PartitionSet {
     }
 }
 
-/// The taps of a cache.
+/// The subscriptions of a cache.
 #[derive(Default)]
 pub(super) struct Taps {
     any: AtomicBool,
-    /// Whether any is a standby's.
+    /// Whether any subscriber is a standby.
     any_copied: AtomicBool,
     taps: RwLock<Vec<Tap>>,
-    /// Tells of every change of `taps`.
+    /// Signals every change of the subscriptions.
     changes: watch::Sender<()>,
 }
 
 struct Tap {
-    /// The member that hears of it.
+    /// The receiving member.
     to: NodeId,
     partitions: PartitionSet,
-    /// The groups that the receiver hears of, in order; none for all.
+    /// The subscribed groups, sorted; `None` for all groups.
     groups: Option<Box<[GroupId]>>,
     feed: Feed,
 }
@@ -96,24 +94,23 @@ impl Tap {
 }
 
 impl Taps {
-    /// An entry was stored.
+    /// Publishes a newly stored entry.
     ///
-    /// A copy is not passed on. This member may still give the partition away by its view, while the next owner
-    /// acts and copies to it, because it is about to be the standby: then the copy would return to its owner,
-    /// and may arrive after a delete that the owner heard of in between.
+    /// Copies are not forwarded. This member may still be transferring the partition while the new owner already sends
+    /// it copies as the future standby. A forwarded copy would return to the owner, possibly after a delete of its key.
     pub(super) fn offer(&self, entry: &Entry, hash: KeyHash) {
         if !self.any.load(Ordering::Acquire) || !may_leave(entry) || entry.is_copy() {
             return;
         }
         for tap in self.taps.read().iter() {
             if tap.is_on(entry.group(), hash.partition()) {
-                // Nobody counts on it: it is loaded again where it is missing.
+                // Best effort: the receiver loads a missing entry itself.
                 let _is_in = tap.feed.offer(entry);
             }
         }
     }
 
-    /// An entry was served: the member that keeps a copy hears so once in a while.
+    /// Reports a hit to standbys, rate-limited per entry.
     #[inline]
     pub(super) fn used(&self, entry: &Entry, hash: KeyHash, now: Millis) {
         if self.any_copied.load(Ordering::Relaxed) && entry.is_to_be_reported(now) {
@@ -130,11 +127,11 @@ impl Taps {
         }
     }
 
-    /// A key's value was taken back, here or where it was heard from: returns what the other members are to
-    /// hear. `from` says who that was, and whether it had heard of it from here.
+    /// Publishes an invalidation and returns the subscribers' receipts. For a remote invalidation, `from` holds the
+    /// sender and whether it is an echo.
     ///
-    /// That member has taken it back itself. But if its partition moves back to it already, the value may be on its way there,
-    /// since it came from there before this did: then it hears an echo. An echo has none, or there would be no end of them.
+    /// The sender has already applied it. However, if the partition is moving back to the sender, the old value may be
+    /// in transit, so the invalidation is echoed. Echoes are not echoed, which prevents a loop.
     pub(super) fn void(
         &self,
         void: impl Fn(bool) -> Void,
@@ -167,29 +164,28 @@ impl Taps {
     }
 }
 
-/// Whether another member may serve it as it is. What a standby keeps is for itself, and a failure
-/// concerns only the member that met it.
+/// Whether the entry may be sent to another member. A standby's own loads and cached errors are local.
 fn may_leave(entry: &Entry) -> bool {
     !entry.is_standby() && !matches!(entry.kind(), Kind::Error(_))
 }
 
-/// How far a feed has been given what was in the cache before it: what is used most before the rest, through all shards in
-/// turn.
+/// The progress of exporting existing entries to a feed. Shards are visited in round-robin order, frequently used
+/// entries first.
 #[derive(Debug)]
 pub struct Walk {
     partitions: PartitionSet,
-    /// Where each shard goes on; none where nothing is left.
+    /// The cursor of each shard; `None` once it is finished.
     tours: Vec<Option<Tour>>,
     next: usize,
     left: usize,
-    /// Whether all of it only fills room that nobody needs.
+    /// See [`Usage::is_spare`].
     is_spare: bool,
     /// Work done so far, in slots scanned. An inspected entry counts as `PASSED_AT_ONCE / WALKED_AT_ONCE` slots.
     work: usize,
 }
 
 impl Walk {
-    /// A walk over the entries of these partitions, which has not begun.
+    /// Creates a walk over the entries of these partitions.
     #[must_use]
     pub fn over(partitions: PartitionSet) -> Self {
         Self {
@@ -202,7 +198,7 @@ impl Walk {
         }
     }
 
-    /// The same, of what only fills room that nobody needs: [`Usage::is_spare`].
+    /// As [`over`](Self::over), but marks every entry with [`Usage::is_spare`].
     #[must_use]
     pub fn spare(partitions: PartitionSet) -> Self {
         Self {
@@ -211,7 +207,7 @@ impl Walk {
         }
     }
 
-    /// Whether everything was looked at.
+    /// Whether the walk is complete.
     #[must_use]
     pub fn is_over(&self) -> bool {
         self.left == 0
@@ -219,8 +215,8 @@ impl Walk {
 }
 
 impl Cache {
-    /// Reports to `feed`, which is `to`'s, from now on what happens to these partitions. What is there already is for
-    /// [`walk`](Self::walk), which must begin after this.
+    /// Subscribes member `to`'s `feed` to changes in these partitions. Export existing entries with
+    /// [`walk`](Self::walk), which must start after this call.
     pub fn tap(&self, to: NodeId, partitions: PartitionSet, feed: Feed) {
         self.set_tap(Tap {
             to,
@@ -230,8 +226,8 @@ impl Cache {
         });
     }
 
-    /// Reports to `feed` from now on what happens to these groups in these partitions, whatever it was given
-    /// before, and which of their keys are in use.
+    /// Subscribes `feed` to changes and access reports of these groups and partitions, replacing its previous
+    /// subscription.
     pub fn tap_groups(
         &self,
         to: NodeId,
@@ -255,7 +251,7 @@ impl Cache {
         self.inner.taps.note(&all);
     }
 
-    /// Reports nothing more to `feed`, but for a store or a delete that is under way.
+    /// Unsubscribes `feed`. A concurrent insertion or invalidation may still reach it.
     pub fn untap(&self, feed: &Feed) {
         let taps = &self.inner.taps;
         let mut all = taps.taps.write();
@@ -263,13 +259,13 @@ impl Cache {
         taps.note(&all);
     }
 
-    /// Tells when other members are to hear of what happens here, or other feeds carry it.
+    /// Returns a receiver that is notified whenever the subscriptions change.
     #[must_use]
     pub fn tap_changes(&self) -> watch::Receiver<()> {
         self.inner.taps.changes.subscribe()
     }
 
-    /// These keys were used where their owner is. Those that are not here.
+    /// Records accesses reported by the owner. Returns the hashes that are not cached here.
     pub fn used(&self, hashes: &[KeyHash]) -> Vec<KeyHash> {
         let is_missing = |hash: &&KeyHash| {
             self.inner.demand.used(**hash);
@@ -278,7 +274,7 @@ impl Cache {
         hashes.iter().filter(is_missing).copied().collect()
     }
 
-    /// Gives `feed` those of these keys that are here and that `is_meant` names, as far as there is room.
+    /// Enqueues the entries with these hashes that satisfy `is_meant`, until `feed` is full.
     pub fn offer_again(
         &self,
         hashes: &[KeyHash],
@@ -315,10 +311,10 @@ impl Cache {
         bytes
     }
 
-    /// Gives `feed` some more of what is in the cache of the walk's partitions, as far as `is_meant` names it and it is
-    /// alive at `now`: what is used most goes first, in each shard. Returns how many bytes of keys and values went.
+    /// Enqueues the walk's next unexpired entries that satisfy `is_meant`, each shard's frequently used entries first.
+    /// Returns the bytes of keys and values enqueued.
     ///
-    /// Short: one hold of one shard's lock. Does nothing while the feed has no room.
+    /// Holds one shard lock briefly. Does nothing while the feed is full.
     pub fn walk(
         &self,
         walk: &mut Walk,
@@ -336,7 +332,7 @@ impl Cache {
             let shard = self.inner.shards[index].lock();
             let (partitions, at_once) = (&walk.partitions, (PASSED_AT_ONCE, WALKED_AT_ONCE));
             let is_there = |partition| partitions.contains(partition);
-            // A tour scans each slot twice. At least 1, so that every step counts towards a batch's limit.
+            // An export scans each slot twice. At least 1, so that every step counts towards a batch's limit.
             walk.work += (2 * shard.len()).clamp(1, PASSED_AT_ONCE);
             let is_over = shard.show(&mut tour, at_once, is_there, |entry, history| {
                 walk.work += PASSED_AT_ONCE / WALKED_AT_ONCE;

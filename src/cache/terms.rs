@@ -1,8 +1,7 @@
-//! What many entries have in common, kept once for all of them: group, stamps, kind and windows.
+//! Interned entry metadata: group, stamps, kind and stale windows.
 //!
-//! An entry has a pointer of 8 bytes to its [`Terms`] in place of 26 bytes. Each thread has its own, so no thread waits for
-//! another one when an entry comes. There are few: a group has new ones with each reset and each change of its windows,
-//! and a partition with each new owner.
+//! An entry holds an 8-byte pointer to its [`Terms`] instead of 26 bytes of fields. Each thread has its own interner,
+//! so insertions do not contend. Distinct values are few: they arise from resets, changed stale windows and new owners.
 
 use std::cell::RefCell;
 use std::collections::HashSet;
@@ -14,18 +13,17 @@ use super::entry::Kind;
 use crate::ids::{Generation, GroupId, Tenure};
 use crate::overload::shares::NumberHasher;
 
-/// So many are kept by each thread before it looks for those that no entry has any more; then twice as many as were left.
+/// Minimum interner size at which unused values are purged. After a purge, the threshold is twice the remaining size.
 const KEPT_MIN: usize = 1_024;
 
-/// What an entry has in common with others. On a cache line of its own: look-ups read it while other threads count those
-/// who hold it.
+/// Metadata common to many entries. Aligned to a cache line, to avoid false sharing with its reference count.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(align(64))]
 pub(super) struct Terms {
     pub(super) group: GroupId,
     pub(super) generation: Generation,
     pub(super) tenure: Tenure,
-    /// Before they are cut to what a lifetime may be in all.
+    /// The stale windows, before clamping to the maximum total lifetime.
     pub(super) stale_ms: u32,
     pub(super) stale_if_error_ms: u32,
     pub(super) kind: Kind,
@@ -35,7 +33,7 @@ pub(super) struct Terms {
 /// Which member an entry comes from, and in what role.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Filler {
-    /// This member, as the owner, or the owner before.
+    /// This member as the owner, or the previous owner.
     Owner,
     /// This member, in place of the owner.
     Standby,
@@ -43,7 +41,7 @@ pub(super) enum Filler {
     Copy,
 }
 
-/// By the stamps, and by the windows: what older members hand over may have many.
+/// Includes the stale windows, because entries transferred from older releases can have many distinct ones.
 impl Hash for Terms {
     fn hash<H: Hasher>(&self, state: &mut H) {
         state.write_u64(self.stale_ms.into());
@@ -54,11 +52,11 @@ impl Hash for Terms {
     }
 }
 
-/// Those of one thread.
+/// One thread's interned values.
 #[derive(Default)]
 struct Known {
     all: HashSet<Arc<Terms>, BuildHasherDefault<NumberHasher>>,
-    /// With how many it looks for unused ones.
+    /// The size at which unused values are purged.
     full_at: usize,
 }
 
@@ -67,7 +65,7 @@ thread_local! {
 }
 
 impl Terms {
-    /// The one copy that this thread has of them.
+    /// Returns this thread's interned copy.
     pub(super) fn shared(&self) -> Arc<Self> {
         KNOWN.with_borrow_mut(|known| known.shared(self))
     }

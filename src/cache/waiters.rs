@@ -1,4 +1,4 @@
-//! How many callers wait, per group: exact, and without memory of groups nobody waits for.
+//! Exact waiter counts and limits per group. Groups without waiters use no memory.
 
 use std::collections::BTreeMap;
 use std::collections::hash_map::{Entry as Place, HashMap};
@@ -8,10 +8,9 @@ use parking_lot::Mutex;
 use super::request::{Limits, Refused};
 use crate::ids::GroupId;
 
-/// The places taken over all flights, open and closed. Shared by all shards.
+/// Counts the waiters of all flights, open and closed. Shared by all shards.
 ///
-/// One lock for all: it is taken by misses only, for two map operations, and never with anything
-/// taken inside it.
+/// One lock suffices: only misses take it, for two map operations, and no other lock is taken under it.
 pub(super) struct Waiters {
     max_per_key: usize,
     max_per_group: usize,
@@ -39,14 +38,14 @@ impl Waiters {
         self.max_per_key
     }
 
-    /// Takes a place in `group`.
+    /// Acquires a waiter slot for `group`.
     pub(super) fn enter(&self, group: GroupId) -> Result<(), Refused> {
         let mut taken = self.taken.lock();
         let count = taken.by_group.get(&group).copied().unwrap_or(0);
         if count >= self.max_per_group {
             return Err(Refused::PerGroup);
         }
-        // However many groups wait, there is room for the first callers of another.
+        // A dynamic threshold, so that busy groups leave slots for other groups.
         if count >= self.max - taken.in_all {
             return Err(Refused::InAll);
         }
@@ -55,7 +54,7 @@ impl Waiters {
         Ok(())
     }
 
-    /// Gives a place back.
+    /// Releases a waiter slot.
     pub(super) fn leave(&self, group: GroupId) {
         let mut taken = self.taken.lock();
         if let Place::Occupied(mut place) = taken.by_group.entry(group) {
@@ -67,7 +66,7 @@ impl Waiters {
         }
     }
 
-    /// The counts of all groups that someone waits for.
+    /// The counts of all groups that have waiters.
     pub(super) fn snapshot(&self) -> BTreeMap<GroupId, usize> {
         self.taken
             .lock()

@@ -1,9 +1,8 @@
-//! How many look-ups would be hits with more or less memory: caches in the small that keep no values.
+//! Estimates the hit ratio at other cache sizes with miniature caches that store no values.
 //!
-//! Whether a key is in the sample is a matter of its hash, so all its look-ups are (SHARDS: Waldspurger, Park, Garthwaite
-//! and Ahmad, FAST 2015). Each size has a small cache of its own, which has its part of the memory, entries with the
-//! charges and lifetimes of the real ones, and chooses what goes as the real cache does (miniature simulation: Waldspurger,
-//! Saemundsson, Ahmad and Park, USENIX ATC 2017).
+//! Keys are sampled by hash, so every lookup of a sampled key is seen (SHARDS: Waldspurger, Park, Garthwaite and Ahmad,
+//! FAST 2015). Each size has a miniature cache with a scaled budget and the real cache's charges, lifetimes and
+//! eviction policy (miniature simulation: Waldspurger, Saemundsson, Ahmad and Park, USENIX ATC 2017).
 
 use std::cell::Cell;
 use std::sync::Arc;
@@ -17,24 +16,23 @@ use crate::hash::KeyHash;
 use crate::ids::{Generation, Millis, Tenure};
 use crate::topology::view::Stamps;
 
-/// The most keys in the largest of the small caches, of about 100 bytes each, and a little more than as many in the
-/// others together.
+/// Maximum keys in the largest miniature cache, at about 100 bytes each. The others together hold slightly more.
 const KEYS_MAX: usize = 8_192;
 
-/// The small caches have at most a key for so many bytes of the real one: together they take less than 4 % of its memory.
+/// Bytes of real cache per sampled key. Keeps the miniature caches below 4% of the budget.
 const MEMORY_PER_KEY: u64 = 6_144;
 
-/// At most one key of so many is in the sample: a power of two.
+/// At most one in this many keys is sampled. Must be a power of two.
 const ONE_OF_MIN: u64 = 32;
 
-/// An entry that has more than this part of the smallest small cache is in none of them: it would push all others out.
-/// Whether it is a hit then makes no difference between the sizes.
+/// Entries larger than 1/N of the smallest miniature cache are excluded from all of them, because they would evict
+/// everything else. They do not affect the difference between sizes.
 const LARGE_PART: u64 = 8;
 
-/// How long a load may take whose result the small caches wait for.
+/// Lifetime of the placeholder for a load in progress.
 const LOADING_MS: u32 = 2_000;
 
-/// What a look-up would have come to.
+/// The result of a simulated lookup.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Verdict {
     Hit,
@@ -50,16 +48,16 @@ pub(super) enum Verdict {
 #[derive(Clone)]
 struct Ghost {
     hash: KeyHash,
-    /// 0 while it is loaded for the first time.
+    /// 0 during the first load.
     bytes: u32,
-    /// Whether it goes in the order of its last use alone.
+    /// Whether it uses LRU eviction.
     is_listed: bool,
     generation: Generation,
     tenure: Tenure,
     filled_at: Millis,
     fresh_ms: Cell<u32>,
     stale_ms: u32,
-    /// From the fill until nobody can use it.
+    /// Total lifetime, including stale windows.
     kept_ms: u32,
 }
 
@@ -100,7 +98,7 @@ impl Ghost {
         }
     }
 
-    /// The same, loaded now.
+    /// Returns the entry as if `request` had just reloaded it.
     fn anew(self, request: &Request<'_>) -> Self {
         Self {
             generation: request.stamps.generation,
@@ -122,7 +120,7 @@ impl Ghost {
         self.filled_at.plus(self.kept_ms.into())
     }
 
-    /// What a look-up of it comes to; none if it cannot be used.
+    /// Returns the lookup result, or `None` if the entry is invalid or expired.
     fn verdict(&self, request: &Request<'_>) -> Option<Verdict> {
         let age = request.now.since(self.filled_at);
         let (fresh, stale) = (u64::from(self.fresh_ms.get()), u64::from(self.stale_ms));
@@ -137,22 +135,21 @@ impl Ghost {
     }
 }
 
-/// One of the small caches.
+/// A scaled-down simulation of one cache size.
 pub(super) struct Small {
-    /// Its memory, in halves of that of the real cache.
+    /// The simulated size, in units of half the real budget.
     halves: u64,
     keys: Entries<Ghost>,
     bytes: u64,
 }
 
 impl Small {
-    /// Their sizes, in halves of the memory that there is.
+    /// The simulated sizes, in units of half the real budget.
     const HALVES: [u64; 5] = [1, 2, 3, 4, 8];
-    /// How many there are.
     pub(super) const ALL: usize = Self::HALVES.len();
-    /// The one that stands for the memory that there is.
+    /// Index of the current size.
     pub(super) const PRESENT: usize = 1;
-    /// The others, in the order of [`SIZES`](super::SIZES).
+    /// Indexes of the other sizes, in the order of [`SIZES`](super::SIZES).
     pub(super) const OTHERS: [usize; Self::ALL - 1] = [0, 2, 3, 4];
 
     fn new(halves: u64) -> Self {
@@ -163,7 +160,7 @@ impl Small {
         }
     }
 
-    /// What a look-up comes to; none if it finds nothing that it can use.
+    /// Returns the lookup result, or `None` if there is no usable entry.
     fn look(&mut self, request: &Request<'_>) -> Option<Verdict> {
         let hash = request.hash;
         self.keys
@@ -199,7 +196,7 @@ impl Small {
     }
 
     fn stored(&mut self, entry: &Ghost) {
-        // Its own load may have been later than the real one: then that moment counts.
+        // The simulated load time can differ from the real one. Keep it while the simulated entry is fresh.
         let own = self.peek(entry.hash).filter(|own| {
             let is_same = (own.generation, own.tenure) == (entry.generation, entry.tenure);
             let age = entry.filled_at.since(own.filled_at);
@@ -235,18 +232,19 @@ impl Small {
     }
 }
 
-/// The small caches.
+/// One miniature cache per simulated size.
 pub(super) struct Ghosts {
     memory_bytes: u64,
     keys_max: usize,
     one_of: u64,
     small: [Small; Small::ALL],
     next_swept: usize,
-    /// When somebody asked last.
+    /// Time of the last lookup.
     now: Millis,
 }
 
-/// Whether a key with this hash is in a sample of one of so many, a power of two. By bits that choose neither the partition nor the shard.
+/// Whether the hash is in a 1-in-`one_of` sample (a power of two). Uses bits that select neither the partition nor the
+/// shard.
 #[inline]
 pub(super) fn is_in(hash: u64, one_of: u64) -> bool {
     (hash >> 16) & (one_of - 1) == 0
@@ -265,18 +263,18 @@ impl Ghosts {
         }
     }
 
-    /// The real cache has another budget from now on.
+    /// Applies a change of the real cache's budget.
     pub(super) fn resize(&mut self, memory_bytes: u64) {
         self.memory_bytes = memory_bytes;
         self.fit();
     }
 
-    /// For how many keys one in the sample stands.
+    /// The number of keys that each sampled key represents.
     pub(super) fn one_of(&self) -> u64 {
         self.one_of
     }
 
-    /// Looks a key up in all of them. `found` is what the real cache has found.
+    /// Simulates a lookup at every size. `found` is the real cache's result.
     pub(super) fn ask(&mut self, request: &Request<'_>, found: &Found) -> [Verdict; Small::ALL] {
         let hash = request.hash;
         if !is_in(hash.0, self.one_of) {
@@ -302,7 +300,7 @@ impl Ghosts {
         found_here.map(|verdict| verdict.unwrap_or(Verdict::Load))
     }
 
-    /// What the key weighs and how long it lives, if that is known anywhere.
+    /// Returns the key's size and lifetimes from the real cache or any miniature cache.
     fn known(&self, hash: KeyHash, found: &Found) -> Option<Ghost> {
         let entry = match found {
             Found::Fresh(entry) | Found::Stale { entry, .. } => Some(entry),
@@ -357,12 +355,12 @@ impl Ghosts {
         }
     }
 
-    /// Drops what has ended from one of them: the next call goes on with the next one.
+    /// Removes expired entries from one miniature cache per call, in round-robin order.
     pub(super) fn sweep(&mut self, now: Millis) {
         let small = &mut self.small[self.next_swept];
         small.keep(|ghost| ghost.ends_at() > now);
         self.next_swept = (self.next_swept + 1) % Small::ALL;
-        // What made the sample small is gone.
+        // Raise the sampling rate again once the key count has dropped.
         let is_sparse = self
             .small
             .iter()
@@ -379,7 +377,7 @@ impl Ghosts {
         self.one_of = ONE_OF_MIN;
     }
 
-    /// Drops what there is no room for, and halves the sample while it is too large.
+    /// Evicts down to each budget, and halves the sampling rate while there are too many keys.
     fn fit(&mut self) {
         loop {
             let (memory_bytes, one_of) = (self.memory_bytes, self.one_of);

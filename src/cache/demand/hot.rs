@@ -1,5 +1,5 @@
-//! The keys of a group that are asked for most, in bounded memory: Space-Saving (Metwally, Agrawal and El Abbadi,
-//! "Efficient Computation of Frequent and Top-k Elements in Data Streams", ICDT 2005).
+//! Tracks a group's hottest keys in bounded memory with Space-Saving (Metwally, Agrawal and El Abbadi, "Efficient
+//! Computation of Frequent and Top-k Elements in Data Streams", ICDT 2005).
 
 use std::collections::HashMap;
 use std::hash::BuildHasherDefault;
@@ -7,28 +7,28 @@ use std::hash::BuildHasherDefault;
 use crate::hash::KeyHash;
 use crate::overload::shares::NumberHasher;
 
-/// Keys that are kept of a group. One that has more than this part of the look-ups is always among them.
+/// Keys tracked per group. A key with more than 1/N of the lookups is always tracked.
 const KEPT: usize = 128;
 
-/// The keys that are kept, each at a place of its own.
+/// The tracked keys and their counters.
 #[derive(Default)]
 pub(super) struct HotKeys {
     places: HashMap<u64, usize, BuildHasherDefault<NumberHasher>>,
-    /// By place; apart from the keys, since the least is looked for among them.
+    /// Parallel to `keys`. Stored separately to speed up the search for the minimum.
     counts: Vec<u32>,
     keys: Vec<Hot>,
 }
 
 struct Hot {
     hash: KeyHash,
-    /// What of the count may be that of the key whose place this one took.
+    /// The count inherited from the replaced key, which bounds the overestimate.
     inherited: u32,
-    /// Its memory goes to the next key that takes the place.
+    /// The buffer is reused when the key is replaced.
     key: Vec<u8>,
 }
 
 impl HotKeys {
-    /// Counts a look-up.
+    /// Counts a lookup.
     pub(super) fn note(&mut self, hash: KeyHash, key: &[u8]) {
         if let Some(place) = self.places.get(&hash.0) {
             self.counts[*place] = self.counts[*place].saturating_add(1);
@@ -55,7 +55,7 @@ impl HotKeys {
         hot.key.extend_from_slice(key);
     }
 
-    /// Halves all counts, and forgets keys that have none.
+    /// Halves all counts and removes keys that reach zero.
     pub(super) fn halve(&mut self) {
         let kept = self.counts.drain(..).zip(self.keys.drain(..));
         let kept = kept.filter(|(count, _)| *count > 1);
@@ -69,13 +69,13 @@ impl HotKeys {
         (self.counts, self.keys) = (counts, keys);
     }
 
-    /// How often each key was counted at least, and its hash.
+    /// Returns each key's guaranteed minimum count and its hash.
     pub(super) fn counts(&self) -> impl Iterator<Item = (u32, KeyHash)> {
         let all = self.counts.iter().zip(&self.keys);
         all.map(|(count, hot)| (count - hot.inherited, hot.hash))
     }
 
-    /// The key with this hash, if it is kept.
+    /// Returns the key with this hash, if it is tracked.
     pub(super) fn key(&self, hash: KeyHash) -> Option<&[u8]> {
         let place = self.places.get(&hash.0)?;
         Some(&self.keys[*place].key)

@@ -1,7 +1,7 @@
-//! What callers ask for: the hottest keys, and how many look-ups would be hits with more or less memory.
+//! Workload estimates: the hottest keys, and the hit ratio at other cache sizes.
 //!
-//! Both are estimates from samples, so that a hit pays next to nothing: `hot` sees one look-up of so many, `ghosts` all
-//! look-ups of one key of so many. The cache tells both what happens, and they have one lock.
+//! Both use sampling to keep hits cheap: `hot` sees a fraction of all lookups, and `ghosts` sees every lookup of a
+//! fraction of the keys. They share one lock.
 
 mod ghosts;
 mod hot;
@@ -22,58 +22,58 @@ use crate::hash::KeyHash;
 use crate::ids::{GroupId, Millis};
 use crate::overload::shares::NumberHasher;
 
-/// One look-up of so many is counted, on average.
+/// Mean number of lookups per sample.
 const COUNTED_ONE_OF: u32 = 32;
 
 /// A shard whose last stride took this long counts every lookup of the next one. At low rates a sample of one in 32 is
 /// too small for a hit ratio, and the lock is uncontended: about 32,000 lookups/s per node are counted this way at most.
 const SLOW_STRIDE_MS: u64 = 250;
 
-/// How often all counts are halved: what is older than a few minutes hardly counts.
+/// Half-life of all counts, so that estimates reflect the last few minutes.
 const HALVED_EVERY_MS: u64 = 120_000;
 
-/// After so many halvings nothing is left.
+/// Enough halvings to reduce any count to zero.
 const HALVINGS_MAX: u64 = 40;
 
-/// By how much memory, as a multiple of what there is, [`Estimate::sizes`] goes.
+/// The cache sizes of [`Estimate::sizes`], as multiples of the current budget.
 pub const SIZES: [f64; 4] = [0.5, 1.5, 2.0, 4.0];
 
-/// Of how many of the hottest keys [`Cache::hot_shares`] tells the share.
+/// The top-N key counts that [`Cache::hot_shares`] reports.
 pub const HOTTEST: [usize; 3] = [1, 10, 100];
 
-/// What callers ask of one group, over the last minutes.
+/// Estimates for one group's workload over the last few minutes.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Estimate {
-    /// Look-ups a second.
+    /// Lookups per second.
     pub calls_per_second: f64,
-    /// With the memory that there is.
+    /// At the current cache size.
     pub present: AtSize,
-    /// With each of [`SIZES`].
+    /// At each of [`SIZES`].
     pub sizes: [AtSize; SIZES.len()],
 }
 
-/// What look-ups come to with some amount of memory.
+/// Estimated ratios at one cache size.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub struct AtSize {
-    /// The share of look-ups that wait for no load.
+    /// The fraction of lookups that do not wait for a load.
     pub hit_ratio: f64,
-    /// Keys that the origin is asked for, for each look-up.
+    /// Origin loads per lookup.
     pub load_ratio: f64,
 }
 
-/// A key that is asked for often.
+/// A frequently requested key.
 #[derive(Clone, Debug, PartialEq)]
 pub struct HotKey {
     /// Its group.
     pub group: GroupId,
     /// The key.
     pub key: Box<[u8]>,
-    /// Look-ups a second: hardly ever more than there are.
+    /// Lookups per second. Rarely an overestimate.
     pub calls_per_second: f64,
 }
 
-/// Says which look-ups of a shard are counted. Their distances are uneven: callers that take turns would else always be
-/// met at the same key.
+/// Selects which of a shard's lookups are sampled. The interval is random, to avoid aliasing with cyclic access
+/// patterns.
 pub(super) struct Stride {
     left: u32,
     state: u32,
@@ -93,7 +93,7 @@ pub(super) struct Sampling {
 }
 
 impl Stride {
-    /// That of the shard with this number.
+    /// Creates a sampler seeded with the shard number.
     pub(super) fn new(shard: usize) -> Self {
         let state = u32::try_from(shard).unwrap_or_default() + 1;
         let mut stride = Self {
@@ -107,7 +107,7 @@ impl Stride {
     }
 
     fn draw(&mut self) {
-        // Marsaglia's xorshift: any spread will do.
+        // Marsaglia's xorshift; statistical quality is not important here.
         self.state ^= self.state << 13;
         self.state ^= self.state >> 17;
         self.state ^= self.state << 5;
@@ -136,19 +136,19 @@ impl Stride {
 }
 
 impl Cache {
-    /// What callers ask of each group that they ask at all, and what they would get from more or less memory.
+    /// Returns each active group's request rate and estimated ratios at other cache sizes.
     #[must_use]
     pub fn estimates(&self, now: Millis) -> BTreeMap<GroupId, Estimate> {
         self.inner.demand.estimates(now)
     }
 
-    /// The keys that are asked for most, of one group or of all: at most `max`, the hottest first.
+    /// Returns up to `max` of the hottest keys of one group or all groups, hottest first.
     #[must_use]
     pub fn hottest(&self, now: Millis, group: Option<GroupId>, max: usize) -> Vec<HotKey> {
         self.inner.demand.hottest(now, group, max)
     }
 
-    /// The share of all look-ups that the hottest keys have, for each number of keys in [`HOTTEST`].
+    /// Returns the fraction of lookups that go to the top N keys, for each N in [`HOTTEST`].
     #[must_use]
     pub fn hot_shares(&self, now: Millis) -> [f64; HOTTEST.len()] {
         self.inner.demand.hot_shares(now)
@@ -157,18 +157,18 @@ impl Cache {
 
 /// The samples of a cache.
 pub(super) struct Demand {
-    /// One key of so many is in the sample of `ghosts`: known without its lock.
+    /// A copy of the key sampling interval, readable without the lock.
     one_of: AtomicU64,
     sample: Mutex<Sample>,
 }
 
 struct Sample {
     ghosts: Ghosts,
-    /// By id.
+    /// Keyed by group ID.
     groups: HashMap<u64, OfGroup, BuildHasherDefault<NumberHasher>>,
-    /// When the counts were halved last; none before the first look-up.
+    /// When the counts were last halved; `None` before the first lookup.
     halved_at: Option<Millis>,
-    /// The time that the counts stand for, until then.
+    /// The decayed duration that the counts covered at `halved_at`.
     span_ms: u64,
 }
 
@@ -176,7 +176,7 @@ struct Sample {
 struct OfGroup {
     calls: f64,
     counts: Counts,
-    /// By the small caches, the present size among them.
+    /// Counts per simulated size, including the current one.
     small: [Counts; Small::ALL],
     hot: HotKeys,
 }
@@ -188,7 +188,6 @@ struct Counts {
 }
 
 impl Demand {
-    /// That of a cache of so much memory.
     pub(super) fn new(memory_bytes: u64) -> Self {
         let sample = Sample {
             ghosts: Ghosts::new(memory_bytes),
@@ -213,7 +212,7 @@ impl Demand {
         self.one_of.store(sample.ghosts.one_of(), Ordering::Relaxed);
     }
 
-    /// Notes a look-up and what came of it. Nearly always it is in no sample.
+    /// Records a lookup and its result if it is sampled, which is rare.
     #[inline]
     pub(super) fn asked(&self, request: &Request<'_>, found: &Found, sampling: Sampling) {
         if (sampling.weight > 0 || self.has(request.hash)) && request.role == Role::Owner {
@@ -229,7 +228,7 @@ impl Demand {
         }
     }
 
-    /// Notes that an entry is stored.
+    /// Records that an entry was stored.
     #[inline]
     pub(super) fn stored(&self, hash: KeyHash, entry: &Entry) {
         if self.has(hash) {
@@ -237,7 +236,7 @@ impl Demand {
         }
     }
 
-    /// Notes that a key was used where its owner is.
+    /// Records an access reported by the key's owner.
     #[inline]
     pub(super) fn used(&self, hash: KeyHash) {
         if self.has(hash) {
@@ -245,7 +244,7 @@ impl Demand {
         }
     }
 
-    /// Notes that a key was taken back; if it was only made to expire, from `at` on.
+    /// Records an invalidation. `at` is the time of an expire, or `None` for a delete.
     #[inline]
     pub(super) fn taken_back(&self, hash: KeyHash, at: Option<Millis>) {
         if self.has(hash) {
@@ -253,17 +252,17 @@ impl Demand {
         }
     }
 
-    /// The cache has another budget from now on.
+    /// Applies a change of the cache's budget.
     pub(super) fn resize(&self, memory_bytes: u64) {
         self.change(|sample| sample.ghosts.resize(memory_bytes));
     }
 
-    /// Drops some of what has ended from the samples.
+    /// Removes some expired entries from the samples.
     pub(super) fn sweep(&self, now: Millis) {
         self.change(|sample| sample.ghosts.sweep(now));
     }
 
-    /// Forgets everything.
+    /// Discards all samples.
     pub(super) fn clear(&self) {
         self.change(|sample| {
             sample.ghosts.clear();
@@ -272,7 +271,7 @@ impl Demand {
         });
     }
 
-    /// What callers ask of each group.
+    /// See [`Cache::estimates`].
     pub(super) fn estimates(&self, now: Millis) -> BTreeMap<GroupId, Estimate> {
         let mut sample = self.sample.lock();
         let seconds = sample.age(now);
@@ -282,8 +281,7 @@ impl Demand {
             .collect()
     }
 
-    /// The hottest keys, of one group or of all, at most `max`, the hottest first. A key that was counted only once may be
-    /// any.
+    /// See [`Cache::hottest`]. Keys sampled only once are omitted as noise.
     pub(super) fn hottest(&self, now: Millis, only: Option<GroupId>, max: usize) -> Vec<HotKey> {
         let mut sample = self.sample.lock();
         let seconds = sample.age(now);
@@ -291,7 +289,7 @@ impl Demand {
         let groups = groups.filter(|(id, _)| only.is_none_or(|only| only == id_of(**id)));
         let counts = groups.flat_map(|(id, group)| group.hot.counts().map(move |hot| (hot, *id)));
         let mut counts: Vec<_> = counts.filter(|((count, _), _)| *count > 1).collect();
-        // Look-ups wait for this lock: sorting is for when it is free.
+        // Lookups take this lock, so sort outside it.
         drop(sample);
         counts.sort_unstable_by(|a, b| b.cmp(a));
         counts.truncate(max);
@@ -307,7 +305,7 @@ impl Demand {
         named.collect()
     }
 
-    /// The share of all look-ups that the hottest keys have: one, ten and so on, by [`HOTTEST`].
+    /// See [`Cache::hot_shares`].
     pub(super) fn hot_shares(&self, now: Millis) -> [f64; HOTTEST.len()] {
         let mut sample = self.sample.lock();
         sample.age(now);
@@ -325,12 +323,11 @@ impl Demand {
     }
 }
 
-/// The group with this number.
 fn id_of(number: u64) -> GroupId {
     GroupId(u32::try_from(number).expect("it was made of an id"))
 }
 
-/// `part` of `all`, between 0 and 1; 0 of nothing.
+/// `part / all`, clamped to 0..=1; 0 if `all` is 0.
 fn share(part: f64, all: f64) -> f64 {
     if all > 0.0 {
         (part / all).clamp(0.0, 1.0)
@@ -364,7 +361,7 @@ impl Sample {
         }
     }
 
-    /// Halves the counts as often as it is time to. Returns the seconds that they stand for.
+    /// Applies any pending halvings. Returns the duration that the counts cover, in seconds.
     fn age(&mut self, now: Millis) -> f64 {
         let halved_at = self.halved_at.get_or_insert(now);
         if now.since(*halved_at) >= HALVED_EVERY_MS {
@@ -379,7 +376,7 @@ impl Sample {
             });
         }
         let span_ms = self.span_ms + now.since(self.halved_at.unwrap_or(now));
-        // Right after the start a moment must not pass for a storm.
+        // Use at least one second, so that rates are not inflated right after startup.
         span_ms.max(1_000) as f64 / 1_000.0
     }
 }
@@ -404,8 +401,8 @@ impl OfGroup {
         self.hot.halve();
     }
 
-    /// What is known of the real cache, and the difference that the small ones make: what a sample has too much or too
-    /// little of, the present size has as well (the adjustment of SHARDS).
+    /// Adds the simulated difference between sizes to the real cache's counts. Sampling bias affects all simulated
+    /// sizes, so it cancels out (the SHARDS adjustment).
     fn estimate(&self, seconds: f64) -> Estimate {
         let outcome = |small: &Counts| {
             let present = &self.small[Small::PRESENT];

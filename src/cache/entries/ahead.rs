@@ -1,11 +1,11 @@
-//! What a look-up reads, fetched in three steps before it: `cache/ahead` takes them for many keys at once.
+//! The three prefetch stages of a lookup: index bucket, slot and entry.
 
 use super::{Entries, Held, IndexHint, tag};
 use crate::cache::ahead::fetch;
 use crate::hash::KeyHash;
 
 impl IndexHint {
-    /// Has the processor fetch the hash's bucket of the index.
+    /// Prefetches the hash's index bucket.
     #[inline]
     pub(in crate::cache) fn fetch_bucket(&self, hash: KeyHash) {
         self.fetch(tag(hash));
@@ -19,7 +19,7 @@ impl<V: Held> Entries<V> {
         self.index.update_hint(hint);
     }
 
-    /// Has the processor fetch the slot that the index names, and returns its number.
+    /// Prefetches the hash's first candidate slot and returns its number.
     #[inline]
     pub(in crate::cache) fn fetch_slot(&self, hash: KeyHash) -> Option<usize> {
         let slot = self.index.find(tag(hash), |_| true)?;
@@ -27,7 +27,7 @@ impl<V: Held> Entries<V> {
         Some(slot)
     }
 
-    /// Has it fetch what is held in a slot.
+    /// Prefetches the entry in a slot.
     #[inline]
     pub(in crate::cache) fn fetch_held(&self, slot: usize) {
         if let Some(slot) = self.slots.get(slot) {

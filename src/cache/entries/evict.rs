@@ -1,42 +1,41 @@
-//! Who goes: the worst of some entries, or what comes out of the window and is worth no more.
+//! Sampled eviction and admission: evicts the lowest-scoring candidate, or the window's oldest entry if it is no
+//! better.
 
 use super::heat::TURN;
 use super::{Entrance, Entries, Heat, Held, Mark, Segment, Slot, tag, tick};
 use crate::hash::KeyHash;
 use crate::ids::Millis;
 
-/// Entries that are compared when one has to go. They lie side by side, 16 bytes each.
+/// Entries compared per eviction. Their 16-byte slots are contiguous.
 const SAMPLE: usize = 24;
 
-/// The worst of earlier samples that were left. In a large shard they do as much good as a sample of twice the size.
+/// Candidates retained from earlier samples. In a large shard, they are as effective as doubling the sample size.
 const SUSPECTS: usize = 5;
 
-/// One use and one eviction of so many teach, a power of two: the counts are shared by all processors.
+/// One in this many hits and evictions updates the hit rates, which all CPUs share. Must be a power of two.
 const NOTED_OF: u32 = 4;
 
-/// Room of the window in parts of all entries: one of 128.
+/// The admission window holds 1/N of the entries.
 const WINDOW_PART: usize = 128;
 
-/// What leaves the window has to be better by this part of the mean worth: a difference that may be noise moves nothing.
+/// To be admitted, an entry must beat the victim by this fraction of the mean score, so that noise causes no churn.
 const MARGIN: f32 = 0.05;
 
-/// Over how many entries the mean goes.
+/// Number of entries in the moving average of scores.
 const MEAN_OF: f32 = 1_024.0;
 
-/// Within a doubling of its age an entry loses up to half of its worth: between equals the older one goes.
+/// The fraction of its score that an entry loses across one age class, so that ties evict the older entry.
 const AGE_COUNTS: f32 = 0.5;
 
-/// What a refused newcomer adds to the age of all, in parts of what a replaced entry adds: one of eight. So a scan that is
-/// refused does not make old what it passes by.
+/// A rejected entry advances the logical clock by 1/N as much as a replacement, so a scan barely ages resident entries.
 const REFUSED_PART: u32 = 8;
 
-/// Whether these random bits are among those that teach.
+/// Whether an event with these random bits updates the hit rates.
 #[inline]
 pub(super) fn is_noted(random: u32) -> bool {
     random >> 16 & (NOTED_OF - 1) == 0
 }
 
-/// An entry that may have to go.
 #[derive(Clone, Copy, Debug)]
 struct Suspect {
     worth: f32,
@@ -50,7 +49,7 @@ const NOBODY: Suspect = Suspect {
     tag: 0,
 };
 
-/// The worst that were found, the very worst first.
+/// The lowest-scoring candidates, in ascending order.
 pub(super) struct Suspects([Suspect; SUSPECTS + 1]);
 
 impl Default for Suspects {
@@ -79,14 +78,14 @@ impl Suspects {
 }
 
 impl<V: Held> Entries<V> {
-    /// Takes out what is worth least; none if there is nothing. What goes is remembered for some time. An entry that has
-    /// ended by `now` is worth nothing.
+    /// Evicts the lowest-scoring candidate and records a ghost entry for it. Entries expired at `now` score zero.
+    /// Returns `None` if there is no candidate.
     pub(in super::super) fn evict(&mut self, now: Millis) -> Option<V> {
         self.evict_for(Entrance::Loaded, now)
     }
 
-    /// The same, for an entry that comes in like this. No time passes for those that come with their history: it has passed
-    /// where they were, and what is here would look older than it is.
+    /// Evicts for an insertion of the given kind. Transferred entries with a history do not advance the logical clock:
+    /// they aged on the sender, and resident entries would appear older than they are.
     pub(in super::super) fn evict_for(&mut self, entrance: Entrance, now: Millis) -> Option<V> {
         let (gone, parts) = self.take_worst(now)?;
         if !entrance.has_history() {
@@ -95,7 +94,7 @@ impl<V: Held> Entries<V> {
         Some(gone)
     }
 
-    /// What goes, and how much time passes if it goes for what is loaded.
+    /// Removes the victim. Also returns the clock increment that applies if it is evicted for a load.
     fn take_worst(&mut self, now: Millis) -> Option<(V, u32)> {
         self.ghosts.fit(self.slots.len());
         let worst = self.worst(now);
@@ -123,8 +122,8 @@ impl<V: Held> Entries<V> {
         worst.map(|(_, slot)| (self.take(slot), REFUSED_PART))
     }
 
-    /// Whether an entry of so many bytes is worth more, for its size, than what would go for it. To be asked before room
-    /// is made, and only of entries larger than all that a shard has: the others show it in the window.
+    /// Whether an entry of `bytes` bytes outscores the eviction candidate. Call this before evicting, and only for
+    /// entries larger than a shard's share of the budget; the others pass through the admission window.
     ///
     /// A rejected entry is remembered, and is admitted by its fourth miss in quick succession. Learned hit rates alone
     /// could reject it forever: resident entries do not age while nothing is evicted.
@@ -150,11 +149,11 @@ impl<V: Held> Entries<V> {
         1 + self.slots.len() / WINDOW_PART
     }
 
-    /// The worst of a sample and of the suspects, with its worth. The next ones are suspects from now on.
+    /// Returns the lowest score and its slot among a new sample and the candidate pool, and refills the pool.
     fn worst(&mut self, now: Millis) -> Option<(f32, usize)> {
         let now = tick(now);
         let all = self.slots.len();
-        // One of as many blocks as there are: so each entry has its turn as often as others.
+        // Choose an aligned block, so that entries are sampled equally often.
         let blocks = all.div_ceil(SAMPLE) as u64;
         let block = ((u64::from(self.draw()) * blocks) >> u32::BITS) as usize;
         let from = (block * SAMPLE).min(all.saturating_sub(SAMPLE));
@@ -204,8 +203,8 @@ impl<V: Held> Entries<V> {
             .then_some((worst.worth, worst.slot as usize))
     }
 
-    /// Ghosts teach, too, as many as belong to a sample of this size: otherwise nobody would find out that it was wrong
-    /// to refuse them.
+    /// Counts ghost entries as observations, weighted by the sample size, so that the policy learns from wrong
+    /// rejections.
     fn note_ghosts(&self, size: usize) {
         let (ghosts, sets) = self.ghosts.some(self.random);
         let each = (sets * size).div_ceil(self.slots.len().max(1)) as u32;
@@ -230,12 +229,12 @@ impl<V: Held> Entries<V> {
     fn worth_of(&self, mark: Mark) -> f32 {
         let heat = mark.heat();
         let age = heat.age(self.now) + 1;
-        // From 0 to 1 between two powers of two.
+        // The position of `age` between two powers of two, from 0 to 1.
         let in_doubling = ((age << (31 - age.ilog2())) & 0x7fff_ffff) as f32 / (1u32 << 31) as f32;
         self.lessons.worth(heat.state(self.now), mark.size()) * (1.0 - AGE_COUNTS * in_doubling)
     }
 
-    /// Time passes for so many parts of a replaced entry.
+    /// Advances the logical clock. One replacement equals [`REFUSED_PART`] units.
     fn pass(&mut self, parts: u32) {
         let all = (self.slots.len() as u32).max(16) * REFUSED_PART;
         self.part += TURN * parts;

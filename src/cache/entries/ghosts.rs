@@ -1,28 +1,27 @@
-//! What is remembered of entries that went: four bytes each, for twice as many as there are.
+//! Ghost entries: access statistics of removed keys. Each takes four bytes, and there are two per resident entry.
 
 use super::heat::{Heat, Tick};
 
-/// Places of a set, which is half a cache line.
+/// Slots per set. A set fills half a cache line.
 const WAYS: usize = 8;
 
 /// Ghosts per entry.
 const PER_ENTRY: usize = 2;
 
-/// Bits of the hash that a ghost is known by in its set: one stranger of 250 is taken for somebody else. It is judged by
-/// what it does soon after.
+/// Fingerprint width. About 1 in 250 lookups is a false positive, which the key's own accesses soon correct.
 const NAME_BITS: u32 = 11;
 
-/// Bits of a heat that are left out to make room for them: the last of its last use.
+/// Low bits of the last access time that are dropped to fit the fingerprint.
 const TICK_BITS: u32 = 3;
 
-/// Heats by the entry's tag.
+/// A set-associative table of access statistics, keyed by tag.
 #[derive(Default)]
 pub(super) struct Ghosts {
-    /// 0 is an empty place.
+    /// 0 marks an empty slot.
     sets: Vec<[u32; WAYS]>,
 }
 
-/// A name and a heat without its [`TICK_BITS`].
+/// Packs the fingerprint and the statistics, without their [`TICK_BITS`].
 fn pack(tag: u32, heat: Heat) -> u32 {
     let bits = heat.to_bits();
     let counts = bits & 0x7ff;
@@ -35,7 +34,7 @@ fn unpack(ghost: u32) -> Heat {
 }
 
 impl Ghosts {
-    /// Makes room for the ghosts of so many entries. Forgets all where that is another number than before.
+    /// Sizes the table for `entries` resident entries. Resizing discards all ghosts.
     pub(super) fn fit(&mut self, entries: usize) {
         let sets = (PER_ENTRY * entries).div_ceil(WAYS);
         if sets > self.sets.len() + self.sets.len() / 8 || sets < self.sets.len() / 2 {
@@ -44,7 +43,7 @@ impl Ghosts {
         }
     }
 
-    /// Remembers an entry in place of the one of its set that was not used for the longest time.
+    /// Adds a ghost, replacing the least recently used one in its set.
     pub(super) fn add(&mut self, tag: u32, heat: Heat, now: Tick) {
         let age = |ghost: u32| match ghost {
             0 => u32::MAX,
@@ -57,7 +56,7 @@ impl Ghosts {
         }
     }
 
-    /// The heat of an entry that comes back, which is no ghost any more.
+    /// Removes the tag's ghost and returns its statistics.
     pub(super) fn take(&mut self, tag: u32) -> Option<Heat> {
         let name = tag << (u32::BITS - NAME_BITS);
         let set = self.set_of(tag);
@@ -67,7 +66,7 @@ impl Ghosts {
         set.find(is_it).map(|ghost| unpack(std::mem::take(ghost)))
     }
 
-    /// The ghosts of one set, and how many sets there are.
+    /// Returns the ghosts of a random set, and the number of sets.
     pub(super) fn some(&self, random: u32) -> (impl Iterator<Item = Heat> + '_, usize) {
         let set = ((u64::from(random) * self.sets.len() as u64) >> u32::BITS) as usize;
         let ghosts = self.sets.get(set).into_iter().flatten();

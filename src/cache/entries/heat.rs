@@ -1,53 +1,52 @@
-//! How an entry was used: when last, how often, and how often lately, in three bytes.
+//! Per-entry access statistics in three bytes: last access time, long-term frequency and recent frequency.
 
-/// Time of a shard. It passes as entries go for others, [`TURN`] while as many go as there are: where nothing has to go,
-/// nothing ages. It does not pass for those that come with their [`History`].
+/// A shard's logical time. Only evictions advance it, except those for transferred entries with a [`History`].
 pub(super) type Tick = u32;
 
-/// See [`Tick`].
+/// Ticks per turnover, in which as many entries are replaced as the shard holds.
 pub(super) const TURN: u32 = 32;
 
 const LAST_BITS: u32 = 13;
 const OFTEN_BITS: u32 = 6;
 const LATELY_BITS: u32 = 5;
 
-/// Bits of a [`Heat`] in a number.
+/// Width of a packed [`Heat`].
 pub(super) const HEAT_BITS: u32 = LAST_BITS + OFTEN_BITS + LATELY_BITS;
 
-/// By how many bits an age is shifted until it is what a count has lost by then: an eighth of a doubling in 64 ticks, so
-/// half of it in 16 turns; lately, in one turn.
+/// Right shifts that convert an age to a counter's decay. The long-term frequency loses 1/8 of a doubling per 64 ticks,
+/// for a half-life of 16 turnovers. The recent frequency has a half-life of one turnover.
 const OFTEN_FADES: u32 = 6;
 const LATELY_FADES: u32 = 2;
 
-/// `8 · log2(4)`: from here on an entry was used often.
+/// `8 · log2(4)`: the threshold for a frequently used entry.
 const OFTEN_HIGH: u8 = 16;
 
-/// `8 · log2(8)`: from here on it was so for a while.
+/// `8 · log2(8)`: the threshold for a very frequently used entry.
 const OFTEN_HIGHER: u8 = 24;
 
 /// About `8 · log2(3)`. Four uses in a row always reach it, although a ghost's last use is rounded down.
 const RECENTLY_FREQUENT: u8 = 13;
 
-/// `8 · log2(1 + 2^(−x/8))` in 32nds: what one use adds to a count, by its distance from 1.
+/// `8 · log2(1 + 2^(−x/8))` in 32nds: the increment of a logarithmic counter, indexed by its absolute value.
 const ONE_MORE: [u16; 40] = [
     256, 240, 225, 211, 198, 185, 172, 161, 150, 139, 130, 120, 112, 104, 96, 89, 82, 76, 70, 65,
     60, 55, 51, 47, 44, 40, 37, 34, 31, 29, 26, 24, 22, 21, 19, 17, 16, 15, 13, 12,
 ];
 
-/// Ages are told apart by doublings, counts by half doublings.
+/// Ages are bucketed by powers of 2, and frequencies by powers of √2.
 const AGES: u32 = LAST_BITS + 1;
 const OFTENS: u32 = 16;
 const LATELIES: u32 = 8;
 
-/// States that entries are told apart by.
+/// Number of access classes.
 pub(super) const STATES: usize = (AGES * OFTENS * LATELIES) as usize;
 
-/// One of the [`STATES`].
+/// A combination of age and frequency buckets, below [`STATES`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct State(pub(super) u16);
 
 impl State {
-    /// How often such an entry is hit, before anything is known: as if the future were like the past.
+    /// The prior hit rate, which assumes that past accesses predict future ones.
     pub(super) fn first_guess(self) -> f32 {
         let (age, often) = (self.0 / 128, self.0 / 8 % 16);
         let turns = f32::from(age.saturating_sub(7));
@@ -55,35 +54,35 @@ impl State {
     }
 }
 
-/// How an entry was used, as it is told to another shard: a `Heat` with the age of its last use in place of the time,
-/// and above it a bit that is set. 0, the default, says nothing.
+/// An entry's access statistics in transferable form: a packed `Heat` with the age of the last access instead of its
+/// time, and a presence bit above it. The default, 0, means unknown.
 ///
-/// Members of different versions tell each other: another layout needs another bit.
+/// Members of different versions exchange this value, so a new layout needs a new presence bit.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct History(pub u32);
 
-/// The bit that is set.
+/// The presence bit.
 const KNOWN: u32 = 1 << HEAT_BITS;
 
 impl History {
-    /// Whether it says anything.
+    /// Whether it contains statistics.
     #[must_use]
     pub fn is_known(self) -> bool {
         self.0 & KNOWN != 0
     }
 }
 
-/// The counts are logarithms, in eighths of a doubling, and fade with time.
+/// The frequencies are stored as `8 · log2(count)` and decay over time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Heat {
     last: u16,
-    /// 0 as long as it was used only once.
+    /// 0 until the second access.
     often: u8,
     lately: u8,
 }
 
 impl Heat {
-    /// Of an entry that nothing is known of.
+    /// Statistics after the first access.
     pub(super) fn new(now: Tick) -> Self {
         Self {
             last: stamp(now),
@@ -92,32 +91,32 @@ impl Heat {
         }
     }
 
-    /// What to tell another shard of it.
+    /// Encodes the statistics for a transfer.
     pub(super) fn history(self, now: Tick) -> History {
         let last = stamp(now.wrapping_sub(self.last.into()));
         History(KNOWN | Self { last, ..self }.to_bits())
     }
 
-    /// What another shard has told; none if that was nothing.
+    /// Decodes transferred statistics. Returns `None` if the history is unknown.
     pub(super) fn told(history: History, now: Tick) -> Option<Self> {
         let heat = Self::from_bits(history.0);
         let last = stamp(now.wrapping_sub(heat.last.into()));
         history.is_known().then_some(Self { last, ..heat })
     }
 
-    /// Ticks since the last use; they wrap after 256 turns.
+    /// Ticks since the last access. Wraps after 256 turnovers.
     #[inline]
     pub(super) fn age(self, now: Tick) -> u32 {
         u32::from(stamp(now.wrapping_sub(self.last.into())))
     }
 
-    /// Whether it was used often: four times lately, or more.
+    /// Whether the decayed access count is at least 4.
     #[inline]
     pub(super) fn is_high(self) -> bool {
         self.often >= OFTEN_HIGH
     }
 
-    /// Whether it was used twice as often as that.
+    /// Whether the decayed access count is at least 8.
     #[inline]
     pub(super) fn is_higher(self) -> bool {
         self.often >= OFTEN_HIGHER
@@ -128,7 +127,7 @@ impl Heat {
         self.lately >= RECENTLY_FREQUENT
     }
 
-    /// After one more use. `random` decides whether a fraction counts.
+    /// Returns the statistics after one more access. `random` is used for stochastic rounding.
     #[inline]
     pub(super) fn used(self, now: Tick, random: u32) -> Self {
         let age = self.age(now);
@@ -141,7 +140,6 @@ impl Heat {
         }
     }
 
-    /// The state it is in.
     #[inline]
     pub(super) fn state(self, now: Tick) -> State {
         let age = self.age(now);
@@ -149,20 +147,20 @@ impl Heat {
             0 => 0,
             often => (1 + u32::from(often) / 4).min(OFTENS - 1),
         };
-        // From a quarter of a use to three, in half doublings.
+        // Buckets from 0.25 to 3 accesses, by powers of √2.
         let lately = (u32::from(self.lately) + 16).saturating_sub(age >> LATELY_FADES) / 4;
         let ages = (age + 1).ilog2().min(AGES - 1);
         State(((ages * OFTENS + often) * LATELIES + lately.min(LATELIES - 1)) as u16)
     }
 
-    /// As a number of [`HEAT_BITS`].
+    /// Packs the statistics into [`HEAT_BITS`] bits.
     #[inline]
     pub(super) fn to_bits(self) -> u32 {
         (u32::from(self.last) << OFTEN_BITS | u32::from(self.often)) << LATELY_BITS
             | u32::from(self.lately)
     }
 
-    /// From what [`to_bits`](Self::to_bits) made; further bits above are ignored.
+    /// The inverse of [`to_bits`](Self::to_bits). Higher bits are ignored.
     #[inline]
     pub(super) fn from_bits(bits: u32) -> Self {
         Self {
@@ -177,7 +175,7 @@ fn stamp(tick: Tick) -> u16 {
     (tick & ((1 << LAST_BITS) - 1)) as u16
 }
 
-/// `8 · log2(1 + 2^(x/8))` for what is left of a count.
+/// Adds one access to a logarithmic counter: `8 · log2(1 + 2^(x/8))`, where `x` is its decayed value.
 fn one_more(count: u8, faded: u32, random: u32) -> u32 {
     let left = i32::from(count) - faded as i32;
     let distance = left.unsigned_abs() as usize;

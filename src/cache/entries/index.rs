@@ -1,29 +1,28 @@
-//! Where the entry of a hash is: a table of slot numbers, 4 bytes each. Until entries are removed it is at least
-//! three quarters full.
+//! A two-choice hash index from tags to 4-byte slot numbers. Without removals, its load factor is at least 75%.
 //!
-//! Each tag has two buckets of one cache line, and lies in one of them. So nothing has to move when an entry goes, and a
-//! look-up reads two lines at most. (hashbrown's table takes 6 to 12 bytes per entry, for it doubles.)
+//! Each tag is in one of two buckets of one cache line each, so a removal moves nothing and a lookup reads at most two
+//! lines. hashbrown would take 6 to 12 bytes per entry, because it grows by doubling.
 
 use std::sync::atomic::{AtomicPtr, AtomicU32, Ordering::Relaxed};
 
 use crate::cache::ahead::fetch;
 
-/// Places of a bucket.
+/// Cells per bucket.
 const WAYS: usize = 16;
 
-/// While the first bucket has no more, the second one is not looked at: nearly nine of ten entries lie in their first.
+/// Insertions use the first bucket up to this occupancy, so nearly 90% of entries are in their first bucket.
 const EASY: usize = 11;
 
-/// Bits of a tag that stand beside the slot's number: one of a thousand strangers costs a look at its slot.
+/// Tag bits stored with the slot number. About 1 in 1,000 other tags matches them and costs a slot read.
 const HINT_BITS: u32 = 10;
 
-/// The most slots that can be numbered.
+/// Maximum number of addressable slots.
 pub(super) const SLOTS_MAX: usize = (1 << (u32::BITS - HINT_BITS)) - 1;
 
-/// Slot numbers by tag. 0 is an empty place.
+/// Slot numbers by tag. 0 marks an empty cell.
 pub(super) struct Index {
     buckets: Vec<[u32; WAYS]>,
-    /// By which tags are spread, odd: drawn anew for each, so that nobody can choose keys that fill one bucket.
+    /// Odd hash multipliers, randomized per index to prevent hash flooding.
     factors: [u32; 2],
 }
 
@@ -46,7 +45,7 @@ pub(in crate::cache) struct IndexHint {
 }
 
 impl IndexHint {
-    /// Has the processor fetch the bucket in which the tag lies, most probably.
+    /// Prefetches the tag's first bucket.
     #[inline]
     pub(super) fn fetch(&self, tag: u32) {
         let (factor, len) = (self.factor.load(Relaxed), self.len.load(Relaxed));
@@ -80,7 +79,7 @@ impl Index {
         }
     }
 
-    /// The slot that has this tag; `has_tag` looks there.
+    /// Returns the first candidate slot for `tag` that `has_tag` confirms.
     #[inline]
     pub(super) fn find(&self, tag: u32, has_tag: impl Fn(usize) -> bool) -> Option<usize> {
         if self.buckets.is_empty() {
@@ -91,7 +90,7 @@ impl Index {
         let both = [Some(first), (second != first).then_some(second)];
         for bucket in both.into_iter().flatten() {
             let bucket = &self.buckets[bucket];
-            // All sixteen at once, by the processor's wide registers.
+            // Written so that the compiler vectorizes all 16 comparisons.
             let is_alike = |place: u32| place & ((1 << HINT_BITS) - 1) == hint;
             let marks = std::array::from_fn::<u32, WAYS, _>(|way| {
                 if is_alike(bucket[way]) { 1 << way } else { 0 }
@@ -108,7 +107,7 @@ impl Index {
         None
     }
 
-    /// Notes that the slot has this tag; false if the table is too small for it.
+    /// Maps `tag` to `slot`. Returns false if the table must grow.
     pub(super) fn add(&mut self, tag: u32, slot: usize) -> bool {
         if self.buckets.is_empty() {
             return false;
@@ -122,7 +121,7 @@ impl Index {
         free.map(|free| *free = place(tag, slot)).is_some()
     }
 
-    /// The tag's slot has another number now, or none.
+    /// Remaps `tag` from `slot` to `to`, or removes it if `to` is `None`.
     pub(super) fn change(&mut self, tag: u32, slot: usize, to: Option<usize>) {
         let old = place(tag, slot);
         let both = self.buckets_of(tag);
@@ -136,11 +135,11 @@ impl Index {
         self.buckets[bucket][way] = to.map_or(0, |to| place(tag, to));
     }
 
-    /// Begins anew with a table that has room for these slots and an eighth more.
+    /// Rebuilds the table for these tags with 12.5% headroom.
     pub(super) fn rebuild(&mut self, tags: impl ExactSizeIterator<Item = u32> + Clone) {
         let mut buckets = (tags.len() + tags.len() / 8) * 8 / 7 / WAYS + 1;
         loop {
-            // The old table goes before there is a new one.
+            // Free the old table first, to limit peak memory.
             self.buckets = Vec::new();
             self.buckets = vec![[0; WAYS]; buckets];
             if tags

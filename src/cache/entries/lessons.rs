@@ -1,28 +1,26 @@
-//! What the shards of a cache learn together: how often entries in each state are hit.
+//! Learned hit rates per access class, shared by all shards. Based on LHD (Beckmann, Chen and Cidon, NSDI 2018).
 //!
-//! A state says how much an entry was used, how much of that lately, and how long ago. Two counts belong to it: hits of
-//! entries in that state, and how many of them were seen when room was needed. Their quotient is the rate at which such
-//! entries are hit, and what has the lowest goes. So nobody has to say whether a load favours what is new, what is
-//! popular or what comes round in a loop: it is counted. (After LHD: Beckmann, Chen and Cidon, NSDI 2018.)
+//! A class combines an entry's age with its long-term and recent frequency. Its hit rate is the number of hits divided
+//! by the number of observations in eviction samples. The entry with the lowest rate is evicted, so the policy adapts
+//! to recency, frequency and looping workloads without tuning.
 //!
-//! Shards write without a lock, and one may overwrite another's count: what is lost is lost to both alike, and a ratio
-//! bears it.
+//! Shards update the counters without a lock. Lost updates affect both counters equally, so the ratio tolerates them.
 
 use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
 
 use super::heat::{STATES, State};
 
-/// How often a state is seen until its counts are halved. So what is seen all the time, as new entries are, is learned
-/// anew within moments, and what is rare is remembered.
+/// A class's counters are halved at this many observations. Common classes, such as that of new entries, therefore
+/// adapt quickly, while rare ones keep their history.
 const SEEN_MAX: u32 = 1 << 17;
 
-/// How many entries of a state have to be seen until they count as much as the first guess.
+/// The weight of the prior, in observations.
 const DOUBT: f32 = 4.0;
 
-/// By which power of its size an entry has to be better than a smaller one. 0 favours bytes that are hit, 1 entries.
+/// Scores are divided by the entry size to this power. 0 optimizes the byte hit ratio, and 1 the object hit ratio.
 const SIZE_POWER: f32 = 0.5;
 
-/// Sizes are told apart by half doublings.
+/// Number of size classes, two per doubling.
 pub(super) const SIZES: usize = 64;
 
 #[derive(Default)]
@@ -34,7 +32,7 @@ struct Lesson {
     rate: AtomicU32,
 }
 
-/// The lessons of one cache: 28 KiB.
+/// The hit rates of one cache (28 KiB).
 pub(crate) struct Lessons {
     of_states: Box<[Lesson]>,
     by_size: [f32; SIZES],
@@ -58,14 +56,14 @@ impl Default for Lessons {
 }
 
 impl Lessons {
-    /// How often an entry in this state is hit, for its size.
+    /// Returns the class's hit rate, weighted by size class.
     #[inline]
     pub(super) fn worth(&self, state: State, size: u32) -> f32 {
         let rate = f32::from_bits(self.of_states[usize::from(state.0)].rate.load(Relaxed));
         rate * self.by_size[size as usize % SIZES]
     }
 
-    /// An entry in this state was hit.
+    /// Records a hit in the class.
     #[inline]
     pub(super) fn note_hit(&self, state: State) {
         let lesson = &self.of_states[usize::from(state.0)];
@@ -73,7 +71,7 @@ impl Lessons {
         lesson.conclude();
     }
 
-    /// An entry in this state was seen, and stands for so many.
+    /// Records `times` observations of the class.
     pub(super) fn note_seen(&self, state: State, times: u32) {
         let lesson = &self.of_states[usize::from(state.0)];
         if add(&lesson.seen, times) >= SEEN_MAX {

@@ -1,20 +1,20 @@
-//! What a slot notes of its entry beside the hash: how it was used, how large it is, and where it is.
+//! Packed eviction metadata of a slot: access statistics, size class and segment.
 
 use super::heat::{HEAT_BITS, Heat};
 use super::lessons::SIZES;
 
-/// Where an entry is in the order in which entries go.
+/// The part of the eviction policy that manages an entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Segment {
-    /// Among those that are compared.
+    /// Subject to sampled eviction.
     Main,
-    /// New: it has to prove itself.
+    /// In the admission window.
     Window,
-    /// In the order of its last use alone.
+    /// In the LRU list.
     Listed,
 }
 
-/// Heat, size and segment of an entry in 32 bits.
+/// An entry's access statistics, size class and segment in 32 bits.
 #[derive(Clone, Copy)]
 pub(super) struct Mark(u32);
 
@@ -38,7 +38,7 @@ impl Mark {
         self.0 = heat.to_bits() << (u32::BITS - HEAT_BITS) | others;
     }
 
-    /// In half doublings.
+    /// The size class, about `2 · log2(bytes)`.
     #[inline]
     pub(super) fn size(self) -> u32 {
         self.0 >> 2 & 63

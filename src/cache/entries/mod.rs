@@ -1,15 +1,15 @@
-//! The entries of a shard: found by hash, walked, and dropped in the order of their worth.
+//! A shard's entry table: lookup by hash, iteration and eviction.
 //!
 //! ```text
-//! new ─▶ window (hashlru) ─▶ worth more than the worst of some entries? ─▶ main: slots
-//!                                └─▶ no: it goes, and stays a ghost ◀─ the worst goes ─┘
+//! new ─▶ window (hashlru) ─▶ outscores the eviction candidate? ─▶ yes: main segment
+//!                                 └─▶ no: ghost entry ◀─────── evicted ──────┘
 //! ```
-//! A use changes a few bits in the entry's slot; nothing is linked anew but in the window. What an entry is worth is
-//! what [`Lessons`] say of entries that were used alike. Groups that want it have a list in the order of use instead:
-//! there the oldest goes, when it is worth less than the worst of the others, and what is new is never refused.
+//! A hit in the main segment only updates a few bits in the slot. An entry's score is the learned hit rate of its
+//! access class ([`Lessons`]). Groups can use an LRU list instead, which admits every entry. Its oldest entry is
+//! evicted when it scores no higher than the main segment's candidate.
 //!
-//! Beside an entry's own allocation it takes 36 bytes: a slot of 16 and 4 for its end, which may be an eighth too many,
-//! 5 in the index and 8 for two ghosts. `shard` calls it under its lock.
+//! The overhead is 36 bytes per entry: 16 for the slot and 4 for the expiry time (both with up to 12.5% spare
+//! capacity), 5 in the index and 8 for two ghosts. The shard lock protects the table.
 
 mod ahead;
 mod evict;
@@ -42,54 +42,54 @@ use self::mark::{Mark, Segment};
 use self::order::Order;
 pub(super) use self::tour::Tour;
 
-/// Entries that may share half of their hashes. Among ten million there are some hundred pairs, and no three.
+/// Maximum number of entries with the same tag. Ten million entries yield a few hundred pairs and no triples.
 const TWINS_MAX: u32 = 8;
 
-/// Ends count in ticks of 256 ms: what has ended is taken out at most that much late.
+/// Expiry times have a resolution of 256 ms, so removal can be that much late.
 const TICK_SHIFT: u32 = 8;
 
-/// The last tick that is over at this moment.
+/// Converts a time to expiry ticks, rounding down.
 fn tick(now: Millis) -> u32 {
     u32::try_from(now.0 >> TICK_SHIFT).unwrap_or(u32::MAX - 1)
 }
 
-/// The tick with which something is over that ends at this moment.
+/// Converts an expiry time to ticks, rounding up.
 fn end_tick(ends_at: Millis) -> u32 {
     u32::try_from(ends_at.0.div_ceil(1 << TICK_SHIFT)).unwrap_or(u32::MAX)
 }
 
-/// What is held here.
+/// A value that the table can store.
 pub(super) trait Held {
-    /// Bytes that are free when it goes.
+    /// Bytes freed by its removal.
     fn bytes(&self) -> usize;
 
-    /// Has the processor fetch what a look-up reads of it, if it is elsewhere.
+    /// Prefetches any out-of-line data that a lookup reads.
     fn fetch(&self) {}
 }
 
-/// How an entry comes in.
+/// The kind of an insertion, which determines the initial segment and statistics.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Entrance {
-    /// Loaded because somebody asked for it: it has to prove itself.
+    /// Loaded on a miss. Starts in the admission window.
     Loaded,
-    /// In the place of an older one of the same key, whose heat it has.
+    /// Replaces an entry with the same key and inherits its statistics.
     Again,
-    /// From another member, where it was used like this. If nothing is known of that, it counts as used twice: the other
-    /// had found it worth keeping.
+    /// Transferred from another member with this history. An unknown history counts as two accesses, because the sender
+    /// had retained the entry.
     Moved(History),
-    /// Of a group whose entries go in the order of their use alone.
+    /// Belongs to a group with LRU eviction.
     Listed,
 }
 
 impl Entrance {
-    /// Whether it comes with what is known of its use.
+    /// Whether the entry was transferred with its access history.
     #[must_use]
     pub(super) fn has_history(self) -> bool {
         matches!(self, Self::Moved(history) if history.is_known())
     }
 }
 
-/// Where a walk is: it has still to see the slots below. Begins with the default.
+/// The position of a descending scan: the lower slots remain. The default is the start.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Cursor(usize);
 
@@ -100,10 +100,9 @@ impl Default for Cursor {
 }
 
 impl Cursor {
-    /// A walk that is over.
+    /// A finished scan.
     pub(super) const END: Self = Self(0);
 
-    /// Whether the walk is over.
     #[must_use]
     pub(super) fn is_at_end(self) -> bool {
         self.0 == 0
@@ -112,35 +111,35 @@ impl Cursor {
 
 struct Slot<V> {
     held: V,
-    /// Half of the hash: others may have it, too.
+    /// The upper half of the hash. Not unique.
     tag: u32,
     mark: Mark,
 }
 
 /// The entries of one shard.
 pub(super) struct Entries<V> {
-    /// Without holes: the last one fills the place of one that goes.
+    /// Kept dense with `swap_remove`.
     slots: Vec<Slot<V>>,
-    /// When each ends. Apart, so that a sweep reads nothing else.
+    /// Expiry ticks, parallel to `slots`. Stored separately, so that a sweep reads nothing else.
     ends: Vec<u32>,
     index: Index,
     ghosts: Ghosts,
     window: Order,
     listed: Order,
     suspects: Suspects,
-    /// Of entries that were looked at lately.
+    /// Moving average over recently sampled entries.
     mean_worth: f32,
     lessons: Arc<Lessons>,
     now: Tick,
-    /// What is missing to the next tick.
+    /// Fractional progress toward the next tick.
     part: u32,
     random: u32,
-    /// No entry ends with an earlier tick.
+    /// A lower bound on all expiry ticks.
     first_end: u32,
 }
 
 impl<V: Held> Entries<V> {
-    /// The empty store of the shard with this number.
+    /// Creates an empty table. The shard `number` seeds its sampling.
     #[must_use]
     pub(super) fn new(number: usize, lessons: Arc<Lessons>) -> Self {
         Self {
@@ -160,32 +159,29 @@ impl<V: Held> Entries<V> {
         }
     }
 
-    /// How many entries there are.
     #[must_use]
     pub(super) fn len(&self) -> usize {
         self.slots.len()
     }
 
-    /// Whether there is none.
     #[cfg(test)]
     #[must_use]
     pub(super) fn is_empty(&self) -> bool {
         self.slots.is_empty()
     }
 
-    /// All of them.
     #[cfg(test)]
     pub(super) fn all(&self) -> impl Iterator<Item = &V> {
         self.slots.iter().map(|slot| &slot.held)
     }
 
-    /// Whether one has to be evicted before another comes, whatever room there is.
+    /// Whether the slot limit is reached, so that an insertion requires an eviction regardless of free memory.
     #[must_use]
     pub(super) fn is_full(&self) -> bool {
         self.slots.len() >= SLOTS_MAX
     }
 
-    /// The entry with this hash that `is_it` names, which counts as used.
+    /// Returns the entry with this hash that satisfies `is_it`, and records an access.
     #[inline]
     pub(super) fn get(&mut self, hash: KeyHash, is_it: impl Fn(&V) -> bool) -> Option<&V> {
         let slot = self.find(tag(hash), |slot| is_it(&slot.held))?;
@@ -209,7 +205,7 @@ impl<V: Held> Entries<V> {
         Some(&self.slots[slot].held)
     }
 
-    /// As [`get`](Self::get), and nothing is noted.
+    /// As [`get`](Self::get), without recording an access.
     #[must_use]
     pub(super) fn peek(&self, hash: KeyHash, is_it: impl Fn(&V) -> bool) -> Option<&V> {
         let slot = self.find(tag(hash), |slot| is_it(&slot.held))?;
@@ -222,7 +218,7 @@ impl<V: Held> Entries<V> {
         slot.is_some_and(|slot| self.slots[slot].mark.heat().is_high())
     }
 
-    /// Takes out an entry whose tag too many share to let in one more: somebody has chosen their keys.
+    /// Removes one entry with this tag if the collision limit is reached, which takes adversarial keys.
     pub(super) fn take_twin(&mut self, hash: KeyHash) -> Option<V> {
         let seen = Cell::new(0);
         let slot = self.find(tag(hash), |_| {
@@ -232,16 +228,16 @@ impl<V: Held> Entries<V> {
         Some(self.take(slot))
     }
 
-    /// Puts an entry in, of whose key there is none.
+    /// Inserts an entry whose key is not present.
     ///
-    /// Evicts nothing: the caller has made room. Panics if it [is full](Self::is_full).
+    /// The caller is responsible for eviction. Panics if the table [is full](Self::is_full).
     pub(super) fn insert(&mut self, hash: KeyHash, held: V, ends_at: Millis, entrance: Entrance) {
         let ends = end_tick(ends_at);
         let tag = tag(hash);
         assert!(!self.is_full(), "there is a free number");
         let heat = self.heat_of_new(tag, entrance);
         let segment = match entrance {
-            // Each order knows entries by half of their hashes.
+            // The lists are keyed by tag, so a colliding entry goes to the main segment.
             Entrance::Loaded if self.window.add(tag) => Segment::Window,
             Entrance::Listed if self.listed.add(tag) => Segment::Listed,
             _ => Segment::Main,
@@ -249,7 +245,7 @@ impl<V: Held> Entries<V> {
         let mark = Mark::new(heat, held.bytes(), segment);
         self.first_end = self.first_end.min(ends);
         self.push(Slot { held, tag, mark }, ends);
-        // While nothing has to go, everybody passes the window.
+        // Without memory pressure, every entry that leaves the window is admitted.
         while self.window.len() > self.window_max()
             && let Some(oldest) = self.window.oldest()
         {
@@ -258,8 +254,7 @@ impl<V: Held> Entries<V> {
         }
     }
 
-    /// Puts an entry in the place of another one, whose heat it has from then on, and gives that back. None, and nothing
-    /// is done, if there is no other.
+    /// Replaces an entry, keeping its access statistics, and returns the old one. Does nothing if there is no match.
     pub(super) fn replace(
         &mut self,
         hash: KeyHash,
@@ -275,7 +270,7 @@ impl<V: Held> Entries<V> {
         Some(std::mem::replace(&mut slot.held, held))
     }
 
-    /// Sets another end for an entry; false if there is none.
+    /// Updates an entry's expiry time. Returns false if there is no match.
     pub(super) fn set_end(
         &mut self,
         hash: KeyHash,
@@ -288,14 +283,14 @@ impl<V: Held> Entries<V> {
         slot.map(|slot| self.ends[slot] = ends).is_some()
     }
 
-    /// Takes an entry out. If it comes back, its heat is remembered.
+    /// Removes an entry and keeps its statistics as a ghost.
     pub(super) fn remove(&mut self, hash: KeyHash, is_it: impl Fn(&V) -> bool) -> Option<V> {
         let slot = self.find(tag(hash), |slot| is_it(&slot.held))?;
         Some(self.take(slot))
     }
 
-    /// Walks on to the next entry that `is_meant` and takes it out. Looks at so many at most as `looks` says, and
-    /// lowers it.
+    /// Advances to the next entry that satisfies `is_meant` and removes it. Examines at most `looks` entries, and
+    /// subtracts the number examined.
     pub(super) fn take_next(
         &mut self,
         cursor: &mut Cursor,
@@ -310,18 +305,18 @@ impl<V: Held> Entries<V> {
         self.taken(cursor, looks, (from, to), found)
     }
 
-    /// Whether an entry may have ended by `now`.
+    /// Whether any entry may have expired by `now`.
     #[must_use]
     pub(super) fn may_have_ended(&self, now: Millis) -> bool {
         self.first_end <= tick(now)
     }
 
-    /// Finds out when the first entry ends, once a walk has taken out all that had.
+    /// Recomputes the earliest expiry after a complete sweep.
     pub(super) fn note_first_end(&mut self) {
         self.first_end = self.ends.iter().copied().min().unwrap_or(u32::MAX);
     }
 
-    /// The same as [`take_next`](Self::take_next) for what has ended by `now`. Reads four bytes of each entry.
+    /// As [`take_next`](Self::take_next), for entries expired at `now`. Reads four bytes per entry.
     pub(super) fn take_ended(
         &mut self,
         cursor: &mut Cursor,
@@ -335,7 +330,7 @@ impl<V: Held> Entries<V> {
         self.taken(cursor, looks, (from, to), found)
     }
 
-    /// Bytes that it takes beside the entries' own allocations.
+    /// Memory overhead, excluding the entries' own allocations.
     #[cfg(test)]
     #[must_use]
     pub(super) fn bytes(&self) -> usize {
@@ -367,7 +362,7 @@ impl<V: Held> Entries<V> {
         })
     }
 
-    /// The one with this tag in a segment whose order knows it.
+    /// Finds a tag in the window or the LRU segment, where tags are unique.
     fn find_in(&self, tag: u32, segment: Segment) -> Option<usize> {
         self.find(tag, |slot| slot.mark.segment() == segment)
     }
@@ -388,7 +383,7 @@ impl<V: Held> Entries<V> {
         }
     }
 
-    /// What is known of an entry that comes: a ghost's heat, and what its entrance says.
+    /// Derives a new entry's statistics from its ghost and the kind of insertion.
     fn heat_of_new(&mut self, tag: u32, entrance: Entrance) -> Heat {
         let random = self.draw();
         let ghost = self.ghosts.take(tag);
@@ -415,7 +410,7 @@ impl<V: Held> Entries<V> {
     fn push(&mut self, slot: Slot<V>, ends: u32) {
         let (tag, number) = (slot.tag, self.slots.len());
         if number == self.slots.capacity() {
-            // By an eighth, and not by doubling: what lies idle is memory, too.
+            // Grow by 12.5% instead of doubling, to limit unused capacity.
             self.slots.reserve_exact(number / 8 + 4);
             self.ends.reserve_exact(number / 8 + 4);
         }
@@ -426,7 +421,7 @@ impl<V: Held> Entries<V> {
         }
     }
 
-    /// Takes an entry out of its slot; the last one comes in its place.
+    /// Removes the entry in a slot, and moves the last entry there.
     fn take(&mut self, number: usize) -> V {
         let slot = self.slots.swap_remove(number);
         self.ends.swap_remove(number);
@@ -446,7 +441,7 @@ impl<V: Held> Entries<V> {
         slot.held
     }
 
-    /// After most entries went at once.
+    /// Releases capacity after a mass removal.
     fn shrink(&mut self) {
         let room = self.slots.len() + self.slots.len() / 8;
         self.slots.shrink_to(room);
@@ -455,14 +450,14 @@ impl<V: Held> Entries<V> {
         self.index.rebuild(self.slots.iter().map(|slot| slot.tag));
     }
 
-    /// An entry leaves the window and stays.
+    /// Moves an entry from the window to the main segment.
     fn settle(&mut self, slot: usize) {
         let slot = &mut self.slots[slot];
         slot.mark.set_segment(Segment::Main);
         self.window.remove(slot.tag);
     }
 
-    /// Random enough to take samples by.
+    /// A linear congruential generator, which is sufficient for sampling.
     #[inline]
     fn draw(&mut self) -> u32 {
         self.random = self
@@ -473,7 +468,7 @@ impl<V: Held> Entries<V> {
     }
 }
 
-/// The upper half of a hash, which begins with the partition. The lowest bits have chosen the shard.
+/// The upper half of a hash, which starts with the partition. The lowest bits select the shard.
 #[inline]
 fn tag(hash: KeyHash) -> u32 {
     (hash.0 >> 32) as u32

@@ -1,9 +1,9 @@
-//! A segment whose entries go in the order of their last use: what is new, and the groups that ask for it.
+//! An LRU list, used for the admission window and for groups with LRU eviction.
 //!
-//! The order is hashlru's. It takes about 70 bytes per entry, so the window of what is new is small.
+//! It wraps hashlru, which takes about 70 bytes per entry, so the window is kept small.
 
-/// Tags, the last used first. Of hashlru only `new`, `resize`, `insert`, `get`, `pop`, `lru`, `clear`, `len`
-/// and `capacity` are used.
+/// Tags, most recently used first. Uses only hashlru's `new`, `resize`, `insert`, `get`, `pop`, `lru`, `clear`, `len`
+/// and `capacity`.
 pub(super) struct Order(hashlru::Cache<u32, ()>);
 
 impl Order {
@@ -11,9 +11,9 @@ impl Order {
         Self(hashlru::Cache::new(0))
     }
 
-    /// Makes a tag the one that was used last; false if it is there already, for another entry.
+    /// Inserts a tag as the most recently used. Returns false if another entry already has the tag.
     pub(super) fn add(&mut self, tag: u32) -> bool {
-        // At its capacity hashlru would drop something itself.
+        // Grow first, because hashlru evicts at capacity.
         if self.0.len() >= self.0.capacity() {
             self.0.resize((2 * self.0.capacity()).max(4));
         }
@@ -29,7 +29,7 @@ impl Order {
 
     pub(super) fn remove(&mut self, tag: u32) {
         self.0.pop(&tag);
-        // A table that has grown is given back when most are gone.
+        // Shrink a mostly empty table.
         if self.0.capacity() > 4 && self.0.len() < self.0.capacity() / 4 {
             self.0.resize(self.0.capacity() / 2);
         }
@@ -43,14 +43,14 @@ impl Order {
         self.0.len()
     }
 
-    /// Nodes of 32 bytes, and a table that has 17 for a place and up to 16/7 places for an entry.
+    /// 32 bytes per node, plus 17 per table bucket, with up to 16/7 buckets per entry.
     #[cfg(test)]
     pub(super) fn bytes(&self) -> usize {
         32 * (self.0.len() + 2) + 17 * (self.0.capacity() * 8 / 7).next_power_of_two()
     }
 }
 
-/// hashlru has none of its own and would leak the nodes. (Its two sentinels, 48 bytes, stay behind whatever one does.)
+/// hashlru does not implement `Drop` and would leak the nodes. Its two sentinels (48 bytes) leak regardless.
 impl Drop for Order {
     fn drop(&mut self) {
         self.0.clear();

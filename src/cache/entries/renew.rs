@@ -1,11 +1,11 @@
-//! Putting others in the places of entries, which keep their heat and their ends: `cache/compact` moves them so.
+//! In-place replacement of entries for defragmentation. Access statistics and expiry times are preserved.
 
 use std::ops::ControlFlow;
 
 use super::{Cursor, Entries, Held};
 
 impl<V: Held> Entries<V> {
-    /// Walks on until `renewed` breaks it off, and puts what that returns in the place of the entry, which is added to `old`.
+    /// Advances until `renewed` breaks. Each value that it returns replaces the entry, which is appended to `old`.
     pub(in crate::cache) fn renew(
         &mut self,
         cursor: &mut Cursor,

@@ -1,4 +1,4 @@
-//! The books, and what the policy promises. How well it does is measured by `bench/replay`.
+//! Tests of the table's invariants and the eviction policy. `bench/replay` measures hit ratios.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -8,7 +8,7 @@ use super::{Cursor, Entrance, Entries, Heat, Held, History, Lessons, Segment, To
 use crate::hash::KeyHash;
 use crate::ids::Millis;
 
-/// An entry, as large as the pointer to a real one.
+/// A test entry with the size of a real entry's pointer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Value(u64);
 
@@ -40,7 +40,7 @@ impl Entries<Value> {
         self.insert(hash(key), Value(key), FOR_EVER, entrance);
     }
 
-    /// As a read does it: true if it was a hit. There is room for so many.
+    /// Reads through a cache of `room` entries. Returns true on a hit.
     fn ask(&mut self, key: u64, room: usize) -> bool {
         let is_hit = self.get(hash(key), is(key)).is_some();
         if !is_hit {
@@ -52,7 +52,7 @@ impl Entries<Value> {
         is_hit
     }
 
-    /// Panics where index, segments and slots differ.
+    /// Panics if the index, segments and slots are inconsistent.
     fn check(&self) {
         let count = |segment| {
             let slots = self.slots.iter();
@@ -71,7 +71,7 @@ impl Entries<Value> {
 
 const FOR_EVER: Millis = Millis(u64::MAX);
 
-/// The moment at which a tick is over.
+/// Converts an expiry tick to a time.
 fn at(tick: u32) -> Millis {
     Millis(256 * u64::from(tick))
 }
@@ -80,7 +80,7 @@ fn is(key: u64) -> impl Fn(&Value) -> bool {
     move |value| value.0 == key
 }
 
-/// A small generator, so that a failure comes again.
+/// A deterministic generator, so that failures are reproducible.
 fn next(random: &mut u64) -> u64 {
     *random = random
         .wrapping_mul(6_364_136_223_846_793_005)
@@ -120,7 +120,7 @@ fn it_holds_what_a_map_holds() {
                     gone
                 }
                 _ if step % 1_000 == 0 => {
-                    // Most go at once.
+                    // Mass removal.
                     let mut cursor = Cursor::default();
                     while let Some(gone) = store.take_next(&mut cursor, &mut 1_000, |_| true) {
                         assert!(model.remove(&gone.hash()).is_some());
@@ -165,7 +165,7 @@ fn a_walk_that_pauses_sees_all_that_stay_and_first_what_is_used_most() {
                 true
             },
         );
-        // Those below 500 stay.
+        // Keys below 500 are never removed.
         for new in 0..5 {
             let gone = 500 + next(&mut random) % 500;
             store.remove(hash(gone), is(gone));
@@ -180,7 +180,7 @@ fn a_walk_that_pauses_sees_all_that_stay_and_first_what_is_used_most() {
 fn what_comes_with_its_history_is_no_hit_of_what_was_here() {
     let mut store = store();
     (0..500).for_each(|key| store.load(key, Entrance::Loaded));
-    // From now on those that go are remembered.
+    // The first eviction allocates the ghost table.
     store.evict(Millis(0));
     let heat = Heat::new(store.now);
     let rate = |store: &Entries<Value>| store.lessons.worth(heat.state(store.now), 0).to_bits();
@@ -247,11 +247,11 @@ fn what_is_used_outlives_a_scan() {
     let left = (0..200)
         .filter(|key| store.peek(hash(*key), is(*key)).is_some())
         .count();
-    // The first 200 are those that were not there yet.
+    // The first 200 are compulsory misses.
     assert!(lost < 300 && left > 180, "{lost} misses, {left} left");
 }
 
-/// One shard alone has to find out; 256 together do so at once.
+/// A single shard learns slowly; 256 shards that share their hit rates converge much faster.
 #[test]
 fn a_loop_longer_than_the_cache_is_hit_for_the_most_part() {
     let mut store = store();
@@ -280,7 +280,7 @@ fn it_takes_at_most_forty_bytes_per_entry_at_any_size() {
     for key in 0..60_000u64 {
         store.load(key, Entrance::Loaded);
         if key % 1_009 == 1_008 {
-            // Makes room for ghosts.
+            // Resizes the ghost table.
             store.evict(Millis(0));
             assert!(
                 store.bytes() < 40 * store.len() + 1_000,

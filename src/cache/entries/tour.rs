@@ -1,22 +1,22 @@
-//! A walk over entries for another member, with what is used most first.
+//! Exports entries for a transfer, frequently used ones first.
 
 use super::{Cursor, Entries, Held, History};
 use crate::ids::Partition;
 
-/// Where a walk is that shows what is used most before the rest.
+/// The position of a two-pass export.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(in crate::cache) struct Tour {
     cursor: Cursor,
-    /// Whether it has shown what is used most.
+    /// Whether the pass over frequently used entries is complete.
     is_second: bool,
 }
 
 impl<V: Held> Entries<V> {
-    /// Shows entries of the partitions that `is_meant` names, what is used most before the rest, while `look` takes them:
-    /// up to so many `entries`, among so many `slots`. Whether nothing is left.
+    /// Passes entries of the partitions that satisfy `is_meant` to `look`, until it returns false. Visits at most
+    /// `entries` entries in `slots` slots. Returns whether the export is complete.
     ///
-    /// It may pause for as long as it likes, whatever comes and goes meanwhile. It shows all that stay, some of them twice,
-    /// but for those that are used four times more between its two rounds.
+    /// The table may change between calls. Every entry that exists throughout is visited at least once, unless it gains
+    /// four or more accesses between the two passes.
     pub(in crate::cache) fn show(
         &self,
         tour: &mut Tour,

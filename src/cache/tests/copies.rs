@@ -1,10 +1,10 @@
-//! Copies that a standby keeps: when they answer, how long they stay, and what is reported of their use.
+//! Standby copies: validity, retention and access reports.
 
 use super::*;
 use crate::cache::{EntryParts, Feed, Item, REPORTED_EVERY_MS, StreamId, Usage, Verb, Void};
 use crate::ids::Partition;
 
-/// The stamp of the time for which the standby stands by.
+/// The stamp of the standby's current assignment.
 const STAMP: Tenure = Tenure(12);
 
 /// A standby with copies.
@@ -27,7 +27,7 @@ impl Bench {
             .expect_copies(partitions, (stamp, STREAM), |_| true);
     }
 
-    /// Is sent a copy that is `age` old.
+    /// Imports a copy that is `age` ms old.
     pub(super) fn copy(&self, key: &str, value: &str, stamp: Tenure, age: u64) -> bool {
         let parts = EntryParts {
             partition: hash(key).partition(),
@@ -47,7 +47,7 @@ impl Bench {
             .import_copy(&parts, (STREAM, Usage::default()), self.now)
     }
 
-    /// Owns what it stood by for.
+    /// Promotes the standby to owner.
     fn inherits(&mut self, stamp: Tenure) {
         self.role = Role::Owner;
         self.stamps = Stamps {
@@ -161,7 +161,7 @@ fn groups_that_are_not_copied_are_not_reported() {
             .is_empty()
     );
     assert!(feed.take(9).items.is_empty());
-    // The same feed again: in the place of what it was given before.
+    // Subscribing the same feed again replaces its subscription.
     let partitions = [hash("a").partition()].into_iter().collect();
     bench
         .cache
@@ -239,7 +239,7 @@ fn what_is_still_on_its_way_of_an_owner_that_was_started_again_is_not_kept() {
         .cache
         .expect_copies(partitions, (STAMP, later), |_| true);
     assert!(!bench.copy("a", "1", STAMP, 0));
-    // Nor if what it said first comes last.
+    // The older stream is also rejected if it is registered last.
     bench.expect_copies("a", STAMP);
     bench
         .cache
@@ -338,7 +338,7 @@ fn a_failed_load_of_a_standby_leaves_its_copy_which_answers_in_its_place() {
         assert!(entry.value() == b"1" && refresh.is_none());
         bench.later(u64::from(RULES.error_ttl_ms));
         assert!(!bench.load("a", failed(UNAVAILABLE)).stored);
-        // The member that inherits it has it too, and asks the origin no earlier.
+        // After promotion, the copy and its backoff still apply.
         bench.inherits(STAMP);
         assert!(matches!(bench.ask("a"), Found::Stale { refresh: None, .. }));
         bench.later(u64::from(RULES.error_ttl_ms));

@@ -2,8 +2,8 @@
 
 use super::*;
 
-/// Loads more keys in turn than the memory holds, and takes each back at once if `is_deleted`. The hit ratio with the
-/// largest memory, in which all would fit.
+/// Cycles through more keys than fit, deleting each immediately if `is_deleted`. Returns the estimated hit ratio at the
+/// largest size, where all keys would fit.
 fn in_turn(is_deleted: bool) -> f64 {
     let mut bench = Bench::limited(1 << 20, 100, 100);
     bench.rules.ttl_ms = 600_000;
@@ -32,7 +32,7 @@ fn a_large_value_leaves_the_estimates_of_others_alone() {
     let mut bench = Bench::limited(8 << 20, 100, 100);
     bench.rules.ttl_ms = 600_000;
     let large = vec![0; 1 << 19];
-    // Some of them are in the sample.
+    // Enough keys that some are sampled.
     for number in 0..400 {
         bench.later(1);
         bench.load(&format!("large-{number}"), Loaded::Value(&large));

@@ -1,4 +1,4 @@
-//! What an entry holds, and the moments at which its phases change.
+//! Entry fields and phase transitions.
 
 use crate::cache::entry::{Entry, EntryParts, Kind, Phase};
 use crate::hash::KeyHash;

@@ -1,4 +1,4 @@
-//! Looking at a key changes nothing, and shows what no look-up would serve.
+//! `peek` has no side effects and also returns unservable entries.
 
 use super::*;
 
@@ -21,7 +21,7 @@ fn a_peek_counts_nothing_and_opens_no_flight() {
 
 #[test]
 fn a_peek_keeps_no_entry_from_being_evicted() {
-    // As many keys as fit four times: some are looked at all the while.
+    // Four times as many keys as fit. The first 100 are read throughout.
     let keys: Vec<String> = (0..4_000).map(|number| number.to_string()).collect();
     let left = |looks: fn(&Bench, &str)| {
         let bench = Bench::limited(200 << 10, 10, 10);

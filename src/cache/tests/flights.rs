@@ -1,4 +1,4 @@
-//! One load per key, which survives its callers (P1, P2), and the bounds on waiting.
+//! Request coalescing, caller cancellation and waiter limits.
 
 use std::time::Duration;
 
@@ -121,7 +121,7 @@ async fn ten_thousand_waiters_are_all_answered_from_one_load() {
     for _ in 1..10_000 {
         tasks.spawn(bench.join("k").outcome());
     }
-    // Every task is polled once and parked before the landing.
+    // Every task is polled once and parked before the load completes.
     tokio::task::yield_now().await;
     assert_eq!(bench.cache.stats().waiters, 10_000);
     let own = lead.finish(Loaded::Value(b"v"), &bench.fill());
@@ -205,7 +205,7 @@ fn groups_that_many_wait_for_leave_places_for_another() {
         };
         bench.cache.get_or_join(&request)
     };
-    // 16 places in all: 8 for the first, then half of what is left, and so on.
+    // 16 slots in total: 8 for the first group, then half of the remainder for each further group.
     for (group, places) in [(1, 8), (2, 4), (3, 2), (4, 1)] {
         let mut waits = Vec::new();
         let refused = loop {

@@ -1,8 +1,8 @@
-//! Lifetimes, windows, negative entries and remembered failures.
+//! TTLs, stale windows, negative entries and cached errors.
 
 use super::*;
 
-/// Checks that `key` is stale, without taking the refresh along.
+/// Asserts that `key` is stale. Returns its entry and whether a refresh was offered.
 fn stale(bench: &Bench, key: &str) -> (Entry, bool) {
     match bench.ask(key) {
         Found::Stale { entry, refresh } => (entry, refresh.is_some()),

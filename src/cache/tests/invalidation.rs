@@ -1,9 +1,9 @@
-//! Delete, expire, reset and changes of ownership, at rest and while a load is in the air (P3).
+//! Delete, expire, reset and ownership changes, with and without a load in progress.
 
 use super::*;
 
-/// Runs `meanwhile` during a load of `k`: nobody may find its result afterwards, but those who
-/// waited get it, and those who come after `meanwhile` lead anew.
+/// Runs `meanwhile` during a load of `k`. Asserts that existing waiters receive the result, that it is not stored, and
+/// that later callers start a new load.
 #[track_caller]
 fn voids_the_load_in_the_air(meanwhile: impl FnOnce(&mut Bench)) {
     let mut bench = Bench::new();

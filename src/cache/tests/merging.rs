@@ -1,4 +1,4 @@
-//! What a member that leaves hands over finds its place among what the next owner has.
+//! Eviction ranks transferred entries fairly against the new owner's existing entries.
 
 use rand::SeedableRng;
 use rand::distr::Distribution;
@@ -10,12 +10,12 @@ use crate::ids::Partition;
 
 const KEYS: f64 = 40_000.0;
 
-/// Room for a fifth of the keys.
+/// Enough for a fifth of the keys.
 const MEMORY: u64 = 2 << 20;
 
 const WARM_UP: usize = 300_000;
 
-/// A load over all keys, of which each member has those of every other partition.
+/// A Zipf workload over all keys. Each member owns alternate partitions.
 struct Load(Xoshiro256PlusPlus, Zipf<f64>);
 
 impl Load {
@@ -23,7 +23,7 @@ impl Load {
         format!("account:{}", self.1.sample(&mut self.0))
     }
 
-    /// How many of so many requests are hits, in percent, if `member` says who gets them.
+    /// Returns the hit percentage of `requests` reads, routed by `member`.
     fn hits(&mut self, requests: usize, member: impl Fn(Partition) -> Bench) -> f64 {
         let is_hit = |key: String| {
             let bench = member(hash(&key).partition());
@@ -53,7 +53,7 @@ fn member() -> Bench {
 }
 
 impl Bench {
-    /// The same cache, asked under another tenure.
+    /// The same cache, accessed under another tenure.
     fn under(&self, tenure: Tenure) -> Self {
         Self {
             cache: self.cache.clone(),

@@ -1,5 +1,4 @@
-//! The engine's promises, one test per claim. This file is the bench they are tried on: a cache and
-//! the view, clock and rules that its callers would bring.
+//! Cache engine tests. This file holds the fixture: a cache with a caller's stamps, clock and freshness settings.
 
 mod admission;
 mod copies;
@@ -46,7 +45,7 @@ const STAMPS: Stamps = Stamps {
 
 const UNAVAILABLE: LoadErrorKind = LoadErrorKind::Unavailable;
 
-/// What comes from another member, comes on this.
+/// The default incoming stream.
 const STREAM: StreamId = stream(7);
 
 const fn stream(number: u64) -> StreamId {
@@ -54,10 +53,10 @@ const fn stream(number: u64) -> StreamId {
     StreamId { start, number }
 }
 
-/// That member.
+/// The peer member.
 const OTHER: NodeId = NodeId(2);
 
-/// A cache with its caller's circumstances, all of which a test may change.
+/// A cache and the request context, which tests may modify.
 struct Bench {
     cache: Cache,
     now: Millis,
@@ -110,7 +109,7 @@ impl Bench {
         self.cache.get(&self.request(key))
     }
 
-    /// A miss that must lead.
+    /// Asserts a miss that opens a flight.
     fn lead(&self, key: &str) -> (Lead, Wait) {
         match self.ask(key) {
             Found::Lead { lead, wait, .. } => (lead, wait),
@@ -118,7 +117,7 @@ impl Bench {
         }
     }
 
-    /// A miss that must join.
+    /// Asserts a miss that joins a flight.
     fn join(&self, key: &str) -> Wait {
         match self.ask(key) {
             Found::Wait { wait, .. } => wait,
@@ -159,7 +158,7 @@ impl Bench {
         self.now = self.now.plus(ms);
     }
 
-    /// Nothing is left of any flight, and the books agree.
+    /// Asserts that no flights or waiters remain and that the accounting is consistent.
     fn assert_settled(&self) {
         let stats = self.cache.stats();
         assert_eq!(
@@ -179,8 +178,7 @@ fn failed(kind: LoadErrorKind) -> Loaded<'static> {
     Loaded::Failed(LoadError::new(kind, "it failed"))
 }
 
-/// What `wait` yields now, without a runtime; `None` while the load is in the air. The place is
-/// given back either way.
+/// Polls `wait` once, without a runtime, and releases its slot. Returns `None` while the load is in progress.
 fn outcome_now(wait: Wait) -> Option<LoadOutcome> {
     match pin!(wait.outcome()).poll(&mut Context::from_waker(Waker::noop())) {
         Poll::Ready(outcome) => Some(outcome),

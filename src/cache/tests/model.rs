@@ -1,4 +1,4 @@
-//! Random histories against a naive model, which knows nothing of shards, locks, queues or budgets.
+//! Property tests against a reference model without shards, locks, queues or budgets.
 
 use std::collections::BTreeMap;
 
@@ -55,7 +55,7 @@ fn step() -> impl Strategy<Value = Step> {
     ]
 }
 
-/// What the model holds for a key.
+/// The model's entry for a key.
 #[derive(Clone, Debug)]
 struct Known {
     value: Vec<u8>,
@@ -95,7 +95,7 @@ struct Air {
 
 struct World {
     bench: Bench,
-    /// Nothing is ever evicted or refused for room.
+    /// The budget is large enough that nothing is evicted or rejected.
     is_exact: bool,
     generations: [Generation; 2],
     known: BTreeMap<u8, Known>,
@@ -303,7 +303,7 @@ impl World {
         }
     }
 
-    /// What a finished flight leaves in the model; whether its answer is stored.
+    /// Applies a completed flight to the model. Returns whether its result is stored.
     fn keep(&mut self, flight: (u8, Role, Token, Millis), kind: Kind, value: Vec<u8>) -> bool {
         let (key, role, token, started) = flight;
         let rules = self.bench.rules;
@@ -319,7 +319,7 @@ impl World {
             return false;
         }
         if let Kind::Error(error) = kind {
-            // A value of the owner's stays, too, when this member loads as a standby: it may be the owner's heir.
+            // A standby's failed load also preserves an owner's value, which this member may inherit.
             let servable = |role| self.servable(key, role);
             let old = servable(role).or_else(|| servable(Role::Owner));
             let is_better = old.is_some_and(|(k, _)| k.kind == Kind::Value);
@@ -364,7 +364,7 @@ impl World {
         true
     }
 
-    /// Those who wait for a flight get its outcome; all others still wait.
+    /// Checks that the flight's waiters receive its outcome, and keeps the other waiters.
     fn deliver(&mut self, number: u32, outcome: &LoadOutcome) {
         let (landed, waiting) = std::mem::take(&mut self.waits)
             .into_iter()

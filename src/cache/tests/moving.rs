@@ -1,4 +1,4 @@
-//! What is reported to others of partitions that move, in which order, and what is accepted from others.
+//! Partition transfers: feed contents and ordering, and acceptance of incoming entries.
 
 use super::*;
 use crate::ids::Partition;
@@ -18,7 +18,7 @@ impl Bench {
         self.cache.expect([partition], (NEXT, STREAM), |_| true);
     }
 
-    /// Keeps what was sent, under the tenure to come.
+    /// Imports an entry under the future tenure.
     fn import(&self, key: &str, value: &str, age: u64) -> bool {
         let parts = EntryParts {
             partition: hash(key).partition(),
@@ -43,7 +43,7 @@ impl Bench {
     }
 }
 
-/// What a feed has to report, in short.
+/// Drains a feed and summarizes its items.
 fn reported(feed: &Feed) -> Vec<String> {
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
     let short = |item: &Item| match item {
@@ -196,7 +196,7 @@ fn many_feeds_have_no_more_memory_together_than_a_few() {
         bench.load_value(&format!("key{n}"), &value);
     }
     let items = feeds.iter().map(|feed| feed.take(usize::MAX).items.len());
-    // Half a MiB each, and what was begun below that.
+    // 512 KiB per feed, plus the entry that crosses the limit.
     assert!(items.max() <= Some(8), "{:?}", feeds[0]);
 }
 
@@ -238,7 +238,7 @@ fn the_owner_is_heard_and_nothing_older_comes_back_for_what_was_taken_back_here(
         !bench.import("a", "2", 0),
         "it may be older than the delete"
     );
-    // The same, said again, changes nothing.
+    // Registering the same stream again changes nothing.
     bench.expect("a");
     assert!(!bench.import("a", "2", 0));
 }
@@ -254,7 +254,7 @@ fn a_member_that_is_given_a_key_back_hears_an_echo_of_its_delete() {
     while !walk.is_over() {
         bench.cache.walk(&mut walk, &feed, bench.now, |_| true);
     }
-    // What is on its way there came from there, before this.
+    // The entry in transit to the peer was received from it before this invalidation.
     let heard = |is_echo| Void {
         group: GROUP,
         key: b"a"[..].into(),
@@ -308,7 +308,7 @@ fn what_was_sent_ahead_keeps_no_answer_of_a_standby_out_and_outlasts_its_failure
     let mut bench = Bench::new();
     bench.expect("a");
     assert!(bench.import("a", "sent ahead", 0));
-    // The owner dies before the partition has moved, and this member answers in its place.
+    // The owner fails before the move completes, and this member serves as the standby.
     bench.role = Role::Standby;
     assert!(bench.get("a").is_none());
     assert!(!bench.load("a", failed(UNAVAILABLE)).stored);
@@ -381,7 +381,7 @@ fn a_flight_ends_with_what_the_old_owner_keeps_unless_it_was_closed() {
 fn a_copy_of_the_next_owner_is_not_sent_back_to_it() {
     let bench = Bench::new();
     let feed = bench.tap("a");
-    // This member will stand by for the next owner, which copies to it already.
+    // This member will be the standby of the next owner, which already sends it copies.
     let partition = hash("a").partition();
     bench
         .cache

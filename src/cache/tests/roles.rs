@@ -1,4 +1,4 @@
-//! What a standby and a last resort may do in the owner's place.
+//! Lookups and loads in the standby and last-resort roles.
 
 use super::*;
 

@@ -1,4 +1,4 @@
-//! The budget, eviction, collisions and entries made elsewhere.
+//! The memory budget, eviction, hash collisions and transferred entries.
 
 use super::*;
 
@@ -30,7 +30,7 @@ fn the_budget_is_never_passed_and_the_least_recently_used_go_first() {
 #[test]
 fn entries_that_are_moved_closer_together_stay_what_they_are() {
     let bench = Bench::new();
-    // More in each shard than are moved at once.
+    // More entries per shard than one defragmentation step moves.
     let keys: Vec<String> = (0..50_000).map(|number| format!("key-{number}")).collect();
     bench.load("large", Loaded::Value(&value_of(15_000)));
     for (number, key) in keys.iter().enumerate() {
@@ -70,7 +70,7 @@ fn room_is_made_in_other_shards_when_the_own_one_is_empty() {
     for i in 0..2_000 {
         bench.load_value(&format!("{i}"), "small");
     }
-    // It has to prove itself first: it takes the place of nearly all others.
+    // Admission takes several misses, because the value displaces most other entries.
     let is_stored = |_: &i32| bench.load("big", Loaded::Value(&value_of(150_000))).stored;
     let loads = (1..).find(is_stored).expect("it is stored some day");
     assert!((2..40).contains(&loads), "{loads}");
@@ -87,7 +87,7 @@ fn a_large_value_is_paid_for_by_all_shards_alike() {
     let shard = hash("large").shard();
     keys.retain(|key| hash(key).shard() == shard && bench.get(key).is_some());
     assert!(keys.len() > 200, "{} neighbours", keys.len());
-    // An eighth of the budget, which is thirty times what a shard has.
+    // An eighth of the budget, or 32 times a shard's share.
     let limits = Freshness {
         max_value_bytes: 4 << 20,
         ..bench.rules

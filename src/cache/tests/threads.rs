@@ -1,4 +1,4 @@
-//! Many threads at once: one loader per key, and books that balance afterwards.
+//! Concurrency tests: one load per key, and consistent accounting.
 
 use std::sync::Barrier;
 use std::sync::atomic::{AtomicUsize, Ordering};
