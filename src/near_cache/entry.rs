@@ -53,7 +53,7 @@ struct Header<V> {
 pub struct Entry<V>(ThinArc<Header<V>, u8>);
 
 impl<V> Entry<V> {
-    /// Copies the key and the loan's inline bytes.
+    /// Copies the key and the response's inline bytes.
     pub(super) fn new(
         key: &Key<'_>,
         loan: Loan<'_, V>,
@@ -73,14 +73,14 @@ impl<V> Entry<V> {
         Self(ThinArc::from_header_and_slice(header, &bytes))
     }
 
-    /// The loan's [`value`](Loan::value).
+    /// The response's [`value`](Loan::value).
     #[must_use]
     #[inline]
     pub fn value(&self) -> &V {
         &self.header().value
     }
 
-    /// The loan's [`inline`](Loan::inline) bytes.
+    /// The response's [`inline`](Loan::inline) bytes.
     #[must_use]
     #[inline]
     pub fn inline(&self) -> &[u8] {

@@ -11,10 +11,10 @@ use crate::hash::KeyHash;
 use crate::ids::{GroupId, Millis};
 use crate::overload::shares::NumberHasher;
 
-/// The most fills that are registered. Reads that time out leave theirs behind, so all are cancelled at this number.
+/// Maximum number of registered fills. Timed-out reads leave theirs behind, so all are cancelled at this limit.
 pub(super) const FILLS_MAX: usize = 16_384;
 
-/// The most hot keys that one confirmation reports.
+/// Maximum number of hot keys in one confirmation.
 const HOT_KEYS_MAX: usize = 1_024;
 
 type Hasher = BuildHasherDefault<NumberHasher>;
@@ -26,7 +26,7 @@ pub struct Fill {
     sent_at: Millis,
 }
 
-/// A response that the node has lent.
+/// A response that the node allows the near cache to store.
 #[derive(Debug)]
 pub struct Loan<'a, V> {
     /// The response.

@@ -39,7 +39,7 @@ pub struct Renewal {
 /// The response to a [`Renewal`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Grant {
-    /// That of the renewal.
+    /// The renewal's `sent_at`.
     pub sent_at: Millis,
     /// For how long after `sent_at` entries may be served.
     pub term_ms: u64,
@@ -52,7 +52,8 @@ impl Grant {
     fn until(&self, group: GroupId) -> Millis {
         let own = self.groups.iter().find(|(known, _)| *known == group);
         let term_ms = own.map_or(self.term_ms, |(_, term_ms)| self.term_ms.min(*term_ms));
-        // A read may have taken its time before the renewal was sent, so `sent_at` would still admit it.
+        // A read may have sampled the clock before the renewal was sent, so an expiry of `sent_at` would still allow
+        // it.
         if term_ms == 0 {
             return Millis(0);
         }
@@ -60,7 +61,7 @@ impl Grant {
     }
 }
 
-/// What a node sends on a lease stream. The frontend applies the recalls first.
+/// A node's message on a lease stream. The frontend applies the recalls first.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Update {
     /// The number of recalls on this stream so far, including these.

@@ -20,13 +20,13 @@ const SHARDS_MAX: u64 = 64;
 /// The budget for each remembered miss.
 const BYTES_PER_MISS: u64 = 256;
 
-/// One of so many first misses is admitted anyway.
+/// One in this many first misses is admitted anyway.
 const RANDOM_ADMISSION_ODDS: usize = 16;
 
 /// The number of hits from which an entry is hot.
 const HOT_HITS: u8 = 4;
 
-/// With fewer slots in all, the entries stay in the CPU cache and prefetching only costs time.
+/// With fewer slots in total, the entries stay in the CPU cache and prefetching only costs time.
 const PREFETCH_MIN_SLOTS: usize = 4_096;
 
 /// The number of slots that are prefetched before their entries are.

@@ -10,7 +10,7 @@ use crate::overload::shares::NumberHasher;
 use crate::ownership::LeaseState;
 use crate::ownership::loans::{LOAN_MAX_MS, over_at};
 
-/// The most recalls that are unsent or unconfirmed. One reset replaces more.
+/// Maximum number of unsent or unconfirmed recalls. Beyond it, one reset replaces them.
 pub(super) const OUTSTANDING_MAX: usize = 16_384;
 
 /// Recalls that nothing waits for travel with the next grant, unless there are this many.
@@ -21,17 +21,17 @@ const OUTSTANDING_KEPT: usize = 64;
 
 type Hasher = BuildHasherDefault<NumberHasher>;
 
-/// What an invalidation must wait for on one stream: either of these.
+/// The completion condition of an invalidation on one stream. Either field suffices.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Revocation {
-    /// The frontend's confirmation of so many recalls.
+    /// The recall count that the frontend must confirm.
     pub recalls: u64,
     /// This time on the node's clock, when the last lease granted before the recall has ended.
     pub until: Millis,
 }
 
-/// What limits a grant. The caller reads all of it before it locks the tracker, so that every invalidation that these
-/// times rest on has issued its recall.
+/// The limits on a grant. The caller reads them before locking the tracker, so that every invalidation that these times
+/// depend on has issued its recall.
 #[derive(Clone, Debug)]
 pub struct Validity {
     /// The epoch of the node's latest view.
@@ -169,7 +169,7 @@ impl Tracker {
         });
     }
 
-    /// Notes that the frontend has applied so many recalls.
+    /// Records the number of recalls that the frontend has applied.
     pub fn confirm(&mut self, recalls: u64, now: Millis) {
         self.confirmed = self.confirmed.max(recalls.min(self.unsent.recalls));
         self.forget_finished(now);
@@ -202,7 +202,7 @@ impl Tracker {
         unsent.is_reset || unsent.grant.is_some() || unsent.keys.len() >= UNSENT_BATCH
     }
 
-    /// Returns the next message, if there is anything to say. Messages must arrive in this order.
+    /// Returns the next message, if any. Messages must arrive in this order.
     pub fn take_update(&mut self) -> Option<Update> {
         let next = Update {
             recalls: self.unsent.recalls,

@@ -1,7 +1,7 @@
-//! Bounds on what may wait before it is refused: for calls and for loads, in total and for each group. Pure.
+//! Load shedding: total and per-group limits on pending requests and loads. Pure.
 //!
-//! `shares` has places for calls, at both ends of a pipeline and for a frontend's look-ups. In `queues`,
-//! misses and refreshes wait for a call to the origin.
+//! `shares` provides request permits for both ends of a pipeline and for a frontend's lookups. `queues` holds misses
+//! and refreshes that wait for an origin query.
 
 pub mod queues;
 pub mod shares;

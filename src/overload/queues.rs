@@ -1,9 +1,8 @@
-//! Queues of what waits for a call to the origin: separate ones for the misses and the refreshes of each
-//! group. Pure; time is an argument.
+//! Per-group queues of pending origin loads. Pure; time is an argument.
 //!
-//! A group has two *queues*, one for misses and one for refreshes. Each has places for calls in flight, and
-//! items that find no free place wait in it. Callers wait for a miss, but not for a refresh, whose readers
-//! have a stale answer. So refreshes never take the places of misses, and are dropped first.
+//! Each group has one queue for misses and one for refreshes, each with its own concurrency limit. A miss blocks its
+//! callers, whereas a refresh's callers already have a stale value. Refreshes therefore never use the capacity of
+//! misses, and are shed first.
 
 use std::collections::{HashMap, VecDeque};
 use std::time::Duration;
@@ -11,7 +10,7 @@ use std::time::Duration;
 use crate::ids::as_millis;
 use crate::ids::{GroupId, Millis};
 
-/// The two classes of loads: whether callers wait for one.
+/// The priority class of a load.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum Class {
     /// Callers wait for it.
@@ -20,34 +19,32 @@ pub(crate) enum Class {
     Refresh,
 }
 
-/// The unit that has a queue and calls of its own.
+/// Identifies a queue and its concurrency limit.
 pub(crate) type QueueId = (GroupId, Class);
 
-/// The bounds of the queues.
+/// The limits of the queues.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Bounds {
-    /// The most calls of one group in flight for misses.
+    /// Maximum concurrent origin calls per group for misses.
     pub(crate) miss_calls: usize,
-    /// The most calls of one group in flight for refreshes.
+    /// Maximum concurrent origin calls per group for refreshes.
     pub(crate) refresh_calls: usize,
-    /// The most misses that queue, of all groups together.
+    /// Maximum queued misses across all groups.
     pub(crate) misses: usize,
-    /// The most refreshes of one group that queue.
+    /// Maximum queued refreshes per group.
     pub(crate) refreshes: usize,
-    /// The longest that an item may queue.
+    /// Maximum time in the queue.
     pub(crate) timeout: Duration,
 }
 
-/// The part of the queue that one group must leave to others is one in this many: a slow table must not keep
-/// other groups from queueing.
+/// Each group must leave 1/N of the queue capacity to others, so that a slow table cannot starve them.
 const GROUP_LEAVES: usize = 4;
 
-/// An item that queues.
+/// A queued item.
 #[derive(Debug)]
 pub(crate) struct Queued<T> {
     pub(crate) item: T,
-    /// When the caller that began it gives up. After that time the miss is loaded only if other callers wait
-    /// for it.
+    /// The first caller's deadline. After it, the miss is loaded only if it has other waiters.
     pub(crate) until: Millis,
     since: Millis,
 }
@@ -56,7 +53,7 @@ struct Queue<T> {
     waiting: VecDeque<Queued<T>>,
     /// Calls in flight.
     running: usize,
-    /// Whether a task looks for items that have queued too long.
+    /// Whether a task is enforcing the queue timeout.
     is_watched: bool,
 }
 
@@ -70,14 +67,14 @@ impl<T> Default for Queue<T> {
     }
 }
 
-/// What the caller must do after [`Queues::enter`].
+/// The caller's next action after [`Queues::enter`].
 #[derive(Debug)]
 pub(crate) enum Entered<T> {
-    /// There is a place for one more call: call [`Queues::take`] until it returns none.
+    /// A concurrency slot was acquired: call [`Queues::take`] until it returns `None`.
     Work,
-    /// From now on look for [`Queues::overdue`] items, until that returns no next time.
+    /// Poll [`Queues::overdue`] until it returns no next deadline.
     Watch,
-    /// The caller need do nothing.
+    /// No action is needed.
     Wait,
     /// The item was not queued, because the queue is full.
     Full(T),
@@ -87,12 +84,11 @@ pub(crate) enum Entered<T> {
 pub(crate) struct Queues<T> {
     bounds: Bounds,
     queues: HashMap<QueueId, Queue<T>>,
-    /// The misses that queue now, of all groups.
+    /// Queued misses across all groups.
     misses: usize,
 }
 
 impl<T> Queues<T> {
-    /// Empty queues with these bounds.
     pub(crate) fn new(bounds: Bounds) -> Self {
         Self {
             bounds,
@@ -101,12 +97,12 @@ impl<T> Queues<T> {
         }
     }
 
-    /// How many misses queue.
+    /// The number of queued misses.
     pub(crate) fn misses(&self) -> usize {
         self.misses
     }
 
-    /// Queues an item, whose caller gives up at `until`.
+    /// Enqueues an item whose caller has the deadline `until`.
     pub(crate) fn enter(
         &mut self,
         queue: QueueId,
@@ -135,15 +131,14 @@ impl<T> Queues<T> {
         }
     }
 
-    /// Takes the next items of a queue, at most `max`, for one call. None if nothing waits: then the queue
-    /// has one call fewer in flight.
+    /// Dequeues up to `max` items for one origin call. If the queue is empty, releases the concurrency slot and returns
+    /// `None`.
     ///
-    /// The oldest items go first. But once the oldest has waited for half the time that it may, the queue is
-    /// longer than the origin can work off, and some items wait in vain in any order. Then the newest go
-    /// first, because their callers are the likeliest to be still waiting (Maurer, "Fail at Scale", ACM Queue
-    /// 13(8), 2015: adaptive LIFO).
+    /// The order is FIFO until the oldest item has waited for half the timeout. Some items will then time out in any
+    /// order, so it switches to LIFO, because the newest callers are the most likely to still be waiting (adaptive
+    /// LIFO: Maurer, "Fail at Scale", ACM Queue 13(8), 2015).
     ///
-    /// With `worth` those go first that are worth most: for an origin that cannot serve all.
+    /// With `worth`, the highest-ranked items go first. This is for an origin that cannot serve every load.
     pub(crate) fn take(
         &mut self,
         queue: QueueId,
@@ -163,7 +158,7 @@ impl<T> Queues<T> {
             let all = state.waiting.make_contiguous();
             all.sort_by_cached_key(|queued| std::cmp::Reverse(worth(&queued.item)));
             let taken: Vec<_> = state.waiting.drain(..count).collect();
-            // The others wait on in the order in which they came.
+            // Restore the arrival order of the remaining items.
             let rest = state.waiting.make_contiguous();
             rest.sort_by_key(|queued| queued.since);
             self.left(queue, taken.len());
@@ -178,7 +173,7 @@ impl<T> Queues<T> {
         Some(taken)
     }
 
-    /// Takes out the items that have queued too long. Returns also when to look again; none if nothing waits.
+    /// Removes timed-out items. Also returns the next deadline, or `None` if the queue is empty.
     pub(crate) fn overdue(&mut self, queue: QueueId, now: Millis) -> (Vec<T>, Option<Millis>) {
         let timeout = as_millis(self.bounds.timeout);
         let Some(state) = self.queues.get_mut(&queue) else {
@@ -197,7 +192,7 @@ impl<T> Queues<T> {
         (overdue, next)
     }
 
-    /// Takes out all items that wait in a queue, and ends one of its calls.
+    /// Drains a queue and releases one of its concurrency slots.
     pub(crate) fn abandon(&mut self, queue: QueueId) -> Vec<Queued<T>> {
         let Some(state) = self.queues.get_mut(&queue) else {
             return Vec::new();
@@ -225,7 +220,6 @@ impl<T> Queues<T> {
         }
     }
 
-    /// Whether nothing more may enter the queue.
     fn is_full(&self, queue: QueueId) -> bool {
         let (group, class) = queue;
         match class {
@@ -249,7 +243,7 @@ impl<T> Queues<T> {
         }
     }
 
-    /// Forgets a queue that has no calls in flight and is not watched.
+    /// Removes a queue that has no calls in flight and no timeout task.
     fn drop_idle(&mut self, queue: QueueId) {
         let state = self.queues.get(&queue);
         if state.is_some_and(|state| state.running == 0 && !state.is_watched) {

@@ -1,10 +1,9 @@
-//! Places for calls that wait. They are bounded in total and for each group, and no group ever gets more
-//! places than are still free. Pure except for a lock.
+//! Permits for pending requests, with total and per-group limits. Pure except for a lock.
 //!
-//! The last rule keeps several groups with slow origins from taking all places together: `n` such groups get
-//! at most `n` of `n + 1` parts, so there is always room for the first calls of another group. It is the
-//! dynamic threshold of shared-memory switches, with α = 1 (Choudhury and Hahne, IEEE/ACM Transactions on
-//! Networking 6(2), 1998). Both ends of a pipeline use it, and so does a frontend for all its look-ups.
+//! A group gets another permit only while it holds fewer than remain free. This keeps groups with slow origins from
+//! exhausting the permits: `n` such groups converge on `n / (n + 1)` of them, leaving capacity for others. It is the
+//! dynamic threshold of shared-memory switches, with α = 1 (Choudhury and Hahne, IEEE/ACM Transactions on Networking
+//! 6(2), 1998). It is used at both ends of a pipeline and for a frontend's lookups.
 
 use std::collections::HashMap;
 use std::hash::{BuildHasherDefault, Hasher};
@@ -14,7 +13,7 @@ use parking_lot::Mutex;
 
 use crate::ids::GroupId;
 
-/// The number of places.
+/// Permit limits.
 #[derive(Clone, Copy, Debug)]
 pub struct Bounds {
     /// For all groups together, at least 1.
@@ -23,16 +22,16 @@ pub struct Bounds {
     pub per_group: usize,
 }
 
-/// The bound because of which a call gets no place.
+/// The limit that rejected a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Full {
-    /// [`Bounds::in_all`]: no more places are free than the group has already.
+    /// [`Bounds::in_all`]: the group already holds at least as many permits as remain free.
     InAll,
     /// [`Bounds::per_group`].
     PerGroup,
 }
 
-/// The places and the groups that have them.
+/// Permit counts, in total and per group.
 #[derive(Debug)]
 pub(crate) struct Shares {
     bounds: Bounds,
@@ -41,7 +40,6 @@ pub(crate) struct Shares {
 }
 
 impl Shares {
-    /// All places are free.
     pub(crate) fn new(bounds: Bounds) -> Self {
         Self {
             bounds,
@@ -50,12 +48,12 @@ impl Shares {
         }
     }
 
-    /// Takes a place for `group`. The caller gives it back with [`Shares::leave`].
+    /// Acquires a permit for `group`. Release it with [`Shares::leave`].
     pub(crate) fn enter(&mut self, group: GroupId) -> Result<(), Full> {
         self.enter_up_to(group, 1).map(drop)
     }
 
-    /// Takes as many of `wanted` places as that many calls of [`Shares::enter`] would, and returns their number.
+    /// Acquires up to `wanted` permits, as repeated calls of [`Shares::enter`] would. Returns the number acquired.
     #[inline]
     pub(crate) fn enter_up_to(&mut self, group: GroupId, wanted: usize) -> Result<usize, Full> {
         debug_assert!(wanted > 0);
@@ -66,7 +64,7 @@ impl Shares {
         } else if *own >= free {
             Full::InAll
         } else {
-            // Each place narrows the gap between the free places and the group's by two.
+            // Each permit narrows the gap between the free count and the group's count by two.
             let granted = wanted
                 .min(self.bounds.per_group - *own)
                 .min((free - *own).div_ceil(2));
@@ -80,12 +78,12 @@ impl Shares {
         Err(full)
     }
 
-    /// Gives back a place that `group` took.
+    /// Releases one of the group's permits.
     pub(crate) fn leave(&mut self, group: GroupId) {
         self.leave_many(group, 1);
     }
 
-    /// Gives back `count` places that `group` took.
+    /// Releases `count` of the group's permits.
     #[inline]
     pub(crate) fn leave_many(&mut self, group: GroupId, count: usize) {
         let own = self.by_group.get_mut(&group.0.into());
@@ -98,13 +96,13 @@ impl Shares {
     }
 }
 
-/// Places that are shared between tasks. Clones share them.
+/// A thread-safe permit pool. Clones share the permits.
 #[derive(Clone, Debug)]
 pub struct Gate {
     shares: Arc<Mutex<Shares>>,
 }
 
-/// A place at a gate. It is given back when dropped.
+/// A permit from a [`Gate`]. Released on drop.
 #[derive(Debug)]
 #[must_use = "dropping it gives the place back"]
 pub struct Place {
@@ -113,7 +111,7 @@ pub struct Place {
 }
 
 impl Gate {
-    /// A gate with all places free.
+    /// Creates a gate with all permits available.
     #[must_use]
     pub fn new(bounds: Bounds) -> Self {
         Self {
@@ -121,10 +119,10 @@ impl Gate {
         }
     }
 
-    /// Takes a place for `group`. Never waits.
+    /// Acquires a permit for `group` without waiting.
     ///
     /// # Errors
-    /// The bound because of which there is no place.
+    /// Returns the limit that was reached.
     pub fn enter(&self, group: GroupId) -> Result<Place, Full> {
         self.shares.lock().enter(group)?;
         Ok(Place {
@@ -135,7 +133,7 @@ impl Gate {
 }
 
 impl Gate {
-    /// Takes between one and `wanted` places for `group` under one lock. Never waits.
+    /// Acquires between one and `wanted` permits for `group` under one lock, without waiting.
     pub(crate) fn enter_up_to(&self, group: GroupId, wanted: usize) -> Result<Places<'_>, Full> {
         let count = self.shares.lock().enter_up_to(group, wanted)?;
         Ok(Places {
@@ -145,7 +143,7 @@ impl Gate {
         })
     }
 
-    /// How many places are taken.
+    /// The number of permits in use.
     #[must_use]
     pub fn taken(&self) -> usize {
         self.shares.lock().taken
@@ -158,7 +156,7 @@ impl Drop for Place {
     }
 }
 
-/// Places of one group at a gate. They are given back under one lock when this is dropped.
+/// A batch of one group's permits. Released under one lock on drop.
 #[derive(Debug)]
 #[must_use = "dropping it gives the places back"]
 pub(crate) struct Places<'a> {
@@ -168,25 +166,24 @@ pub(crate) struct Places<'a> {
 }
 
 impl Places<'_> {
-    /// Moves one place into a value of its own, if any is left.
+    /// Splits off one permit, if any remains.
     pub(crate) fn split_one(&mut self) -> Option<Self> {
         self.split(1)
     }
 
-    /// Moves `count` places into a value of their own, if so many are left.
+    /// Splits off `count` permits, if that many remain.
     #[inline]
     pub(crate) fn split(&mut self, count: usize) -> Option<Self> {
         self.count = self.count.checked_sub(count)?;
         Some(Self { count, ..*self })
     }
 
-    /// The number of places.
     pub(crate) fn count(&self) -> usize {
         self.count
     }
 
-    /// Adds these places to `released`, so that they are given back together. Those of another group there are given
-    /// back now. Both must be of the same gate.
+    /// Merges these permits into `released`, to be released together. If it holds another group's permits, those are
+    /// released now. Both must come from the same gate.
     pub(crate) fn release_with(mut self, released: &mut Option<Self>) {
         match released {
             Some(others) if others.group == self.group => {
@@ -206,8 +203,8 @@ impl Drop for Places<'_> {
     }
 }
 
-/// Spreads consecutive numbers with one multiplication. The numbers are our own, so no client can choose ones
-/// that collide, against which the standard hasher spends its time.
+/// A multiplicative hasher for integer keys. The keys are generated internally, so the default hasher's costly
+/// protection against hash flooding is unnecessary.
 #[derive(Default)]
 pub(crate) struct NumberHasher(u64);
 
@@ -233,7 +230,7 @@ impl Hasher for NumberHasher {
 mod tests {
     use super::*;
 
-    /// Returns how many places the group gets if it takes all it can.
+    /// Acquires permits until the group is rejected. Returns their number and the limit reached.
     fn greedy(shares: &mut Shares, group: u32) -> (usize, Full) {
         let mut got = 0;
         loop {

@@ -1,42 +1,41 @@
-//! In which role a member answers a call, and how it answers a read. Pure.
+//! Decides in which role, and how, a member serves a read. Pure.
 //!
-//! A member answers by its own view and its own lease, never by those of its caller.
+//! A member uses its own view and lease, never those of the caller.
 
 use super::duty::Duty;
 use crate::cache::Role;
 use crate::topology::model::group::OnIsolated;
 use crate::topology::view::Role as ViewRole;
 
-/// How a read is answered.
+/// How to serve a read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Answer {
-    /// With a refusal: the member is isolated.
+    /// Reject it, because the member is isolated.
     Refusal,
-    /// With what is cached for this role, or with a load in it.
+    /// Serve it from the cache or load it, in this role.
     LookUp(Role, Detail),
-    /// With what is cached for this role and within its lifetime. If there is nothing, with a load as a last
-    /// resort. Either way the answer says that the member is isolated.
+    /// Serve a fresh entry in this role, or else load it as a last resort. Both responses are marked as isolated.
     CachedOrLastResort(Role),
 }
 
-/// What a caller learns of the member that answers.
+/// The member status reported with a response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Detail {
-    /// It does what it was asked for.
+    /// The member serves normally.
     Ordinary,
-    /// It owns the key, and has the rights of a standby until all members know.
+    /// It owns the key, but acts as a standby until its ownership is settled.
     Standby,
     /// It holds no lease.
     Isolated,
 }
 
-/// The role in which a member answers a call that asks it as `asked`, when its own view says `own`; none if it
-/// may not answer.
+/// Returns the role in which to serve a request for role `asked`, given the member's `own` role in its view. Returns
+/// `None` if it must not serve the request.
 #[must_use]
 #[inline]
 pub fn may_answer(asked: Role, own: ViewRole) -> Option<Role> {
     match (asked, own) {
-        // A caller that believes the owner unreachable asks it as a standby: it answers as the owner.
+        // A caller that is failing over may address the current owner as a standby.
         (Role::Owner | Role::Standby, ViewRole::Owner) => Some(Role::Owner),
         (Role::Standby, ViewRole::Standby) => Some(Role::Standby),
         (Role::LastResort, _) => Some(Role::LastResort),
@@ -45,13 +44,13 @@ pub fn may_answer(asked: Role, own: ViewRole) -> Option<Role> {
     }
 }
 
-/// How a member answers a read as `role`, which is what [`may_answer`] returned.
+/// Decides how to serve a read in the `role` returned by [`may_answer`].
 #[must_use]
 #[inline]
 pub fn answer(duty: Duty, role: Role, on_isolated: OnIsolated) -> Answer {
     match (duty, on_isolated) {
         (Duty::Acts | Duty::TakesOver, _) => Answer::LookUp(role, Detail::Ordinary),
-        // Another member may still act as the owner, and delete what this one would go on serving.
+        // The previous owner may still acknowledge deletes that this member would miss.
         (Duty::Arrives, _) => Answer::LookUp(Role::Standby, Detail::Standby),
         (Duty::Isolated, OnIsolated::Refuse) => Answer::Refusal,
         (Duty::Isolated, OnIsolated::Origin) => Answer::LookUp(Role::LastResort, Detail::Isolated),
@@ -66,7 +65,7 @@ mod tests {
     #[test]
     fn a_member_answers_in_a_role_that_its_own_view_agrees_with() {
         use Role::{LastResort, Owner, Standby};
-        // As what it is asked, and its answers if it is the owner, the standby, or neither.
+        // The requested role, and the result for an owner, a standby and any other member.
         let table = [
             (Owner, [Some(Owner), None, None]),
             (Standby, [Some(Owner), Some(Standby), None]),
@@ -86,7 +85,7 @@ mod tests {
         let ordinary = |role| Answer::LookUp(role, Detail::Ordinary);
         let arriving = Answer::LookUp(Standby, Detail::Standby);
         let isolated = Answer::LookUp(LastResort, Detail::Isolated);
-        // The duty, the role, and the answers by what the group wants of an isolated member.
+        // The duty, the role, and the result for each `on_isolated` setting.
         let table = [
             (Duty::Acts, Owner, [ordinary(Owner); 3]),
             (Duty::Acts, Standby, [ordinary(Standby); 3]),

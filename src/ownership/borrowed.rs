@@ -1,9 +1,12 @@
-//! What a frontend has borrowed of one node, and for which keys it had better ask. Pure.
+//! The frontend side of the legacy near-cache protocol: values under per-key leases (*loans*), and hot key detection.
+//! Pure.
 //!
-//! `rpc/borrowing` has one of these for each pipeline, so that no core waits for another. [`loans`](super::loans) has the
-//! owner's side, and why nobody is told an older value than was acknowledged to be gone. Here that takes three things: what
-//! is recalled goes, and what was asked for before a recall is not kept; a recall that was missed takes everything with it;
-//! and so does the end of the pipeline.
+//! Each pipeline has its own instance, so cores do not contend. [`loans`](super::loans) has the owner's side and the
+//! safety argument, which requires three things of the frontend:
+//!
+//! - A recall removes the value, and responses to earlier requests are not stored.
+//! - A missed recall removes all values.
+//! - Closing the pipeline removes all values.
 
 use std::collections::HashMap;
 use std::hash::BuildHasherDefault;
@@ -14,18 +17,16 @@ use crate::hash::KeyHash;
 use crate::ids::{GroupId, Millis};
 use crate::overload::shares::NumberHasher;
 
-/// A key that is asked for so often while a loan lasts is worth one: it spares the owner as many calls at least.
+/// Requests per loan term at which a key is hot. A loan then saves the owner at least this many requests.
 const HOT_CALLS: u32 = 8;
 
-/// In how many cells calls are counted. So many keys are hot at a time at most, and each has more than half of the calls of
-/// its cell.
+/// Number of counter cells, and thus the maximum number of hot keys. A hot key needs a majority of its cell's requests.
 const CELLS: usize = 256;
 
-/// What a value takes beyond its key and its bytes, roughly.
+/// Approximate overhead per value, excluding the key and value bytes.
 const OVERHEAD_BYTES: usize = 256;
 
-/// The memory that values may take which a process has borrowed, on all its pipelines. Clones are the same; the default has
-/// none.
+/// The memory budget for loans, shared by all pipelines of a process through clones. The default is zero.
 #[derive(Clone, Debug, Default)]
 pub struct Room(Arc<Taken>);
 
@@ -35,7 +36,7 @@ struct Taken {
     bytes: AtomicU64,
 }
 
-/// Memory of one value. It is free again once this is dropped.
+/// The memory reserved for one value. Released on drop.
 #[derive(Debug)]
 struct Place {
     room: Room,
@@ -43,14 +44,14 @@ struct Place {
 }
 
 impl Room {
-    /// Memory of which nothing is taken.
+    /// Creates a budget of `max` bytes.
     #[must_use]
     pub fn new(max: u64) -> Self {
         let bytes = AtomicU64::new(0);
         Self(Arc::new(Taken { max, bytes }))
     }
 
-    /// Returns how many bytes are taken.
+    /// Returns the bytes in use.
     #[must_use]
     pub fn bytes(&self) -> u64 {
         self.0.bytes.load(Ordering::Relaxed)
@@ -74,7 +75,7 @@ impl Drop for Place {
     }
 }
 
-/// A key that is asked for.
+/// A requested key.
 #[derive(Clone, Copy, Debug)]
 pub struct Key<'a> {
     /// Its group.
@@ -85,34 +86,34 @@ pub struct Key<'a> {
     pub hash: KeyHash,
 }
 
-/// What a frontend has for a key.
+/// The result of a near-cache lookup.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Look<V> {
-    /// This, which it may answer with.
+    /// A hit.
     Borrowed(V),
-    /// Nothing, but so many callers that it had better ask the owner for a loan.
+    /// A miss on a hot key. The frontend should request a loan.
     Hot,
-    /// Nothing.
+    /// A miss on any other key.
     Cold,
 }
 
-/// A question to the owner that may bring a loan.
+/// A pending loan request.
 #[derive(Clone, Copy, Debug)]
 pub struct Question {
-    /// When it was asked: the loan runs from then on.
+    /// When the request was sent, which is the start of the loan.
     pub asked_at: Millis,
-    /// How often something had been given back by then.
+    /// The number of invalidations at that time.
     returns: u64,
 }
 
-/// What a loan brings.
+/// A granted loan.
 #[derive(Debug)]
 pub struct Lent<V> {
     /// The value.
     pub value: V,
-    /// Its bytes.
+    /// The value's size.
     pub bytes: usize,
-    /// For how long the owner lends it, from the question on.
+    /// The loan's duration, counted from the request.
     pub term_ms: u64,
 }
 
@@ -125,7 +126,7 @@ struct Kept<V> {
     _place: Place,
 }
 
-/// What a frontend has borrowed of one node. `V` is an answer.
+/// A frontend's loans from one node. `V` is the response type.
 #[derive(Debug)]
 pub struct Borrowed<V> {
     values: HashMap<KeyHash, Kept<V>, BuildHasherDefault<NumberHasher>>,
@@ -135,7 +136,7 @@ pub struct Borrowed<V> {
 }
 
 impl<V> Borrowed<V> {
-    /// Nothing yet. Calls are counted for `window_ms`, then anew: as long as a loan lasts.
+    /// Creates an empty set. Request counts reset every `window_ms`, which should equal the loan term.
     #[must_use]
     pub fn new(window_ms: u64, room: Room) -> Self {
         Self {
@@ -146,7 +147,7 @@ impl<V> Borrowed<V> {
         }
     }
 
-    /// Looks for a key that is asked for `now`, and counts that if it is not there.
+    /// Looks up a key, and counts a miss for hot key detection.
     pub fn look(&mut self, asked: &Key<'_>, now: Millis) -> Look<&V> {
         if let Some(kept) = self.values.get(&asked.hash)
             && (kept.group, &*kept.key) == (asked.group, asked.key)
@@ -160,7 +161,7 @@ impl<V> Borrowed<V> {
         }
     }
 
-    /// To be called before the owner is asked for a loan: it counts from then on.
+    /// Starts a loan request. Call this before sending it, because the term counts from `now`.
     #[must_use]
     pub fn ask(&self, now: Millis) -> Question {
         Question {
@@ -169,13 +170,13 @@ impl<V> Borrowed<V> {
         }
     }
 
-    /// Keeps what a question has brought, as far as there is room. Not if anything was given back meanwhile: that may have
-    /// been this.
+    /// Stores a granted loan if it fits the budget. Discards it after any invalidation since the request, which may
+    /// have been for this key.
     pub fn keep(&mut self, question: Question, asked: &Key<'_>, lent: Lent<V>) {
         if question.returns != self.returns {
             return;
         }
-        // What is over takes memory until the next one comes.
+        // Expired loans are reclaimed lazily, on the next insertion.
         self.values.retain(|_, kept| kept.until > question.asked_at);
         let bytes = OVERHEAD_BYTES + asked.key.len() + lent.bytes;
         if let Some(place) = self.room.take(bytes) {
@@ -190,7 +191,7 @@ impl<V> Borrowed<V> {
         }
     }
 
-    /// Gives back the value of this key, or everything.
+    /// Invalidates one key, or all keys if `hash` is `None`.
     pub fn give_back(&mut self, hash: Option<KeyHash>) {
         self.returns += 1;
         match hash {
@@ -200,8 +201,7 @@ impl<V> Borrowed<V> {
     }
 }
 
-/// Finds keys that are asked for often, without a place for each: the keys of a cell vote each other down, so that only one
-/// with more than half of its calls lasts (Boyer and Moore's majority vote).
+/// Detects hot keys in fixed memory, with one Boyer-Moore majority vote per cell.
 #[derive(Debug)]
 struct Calls {
     window_ms: u64,
@@ -224,7 +224,7 @@ impl Calls {
         }
     }
 
-    /// Counts a call. True with every [`HOT_CALLS`] of a key.
+    /// Counts a request. Returns true each time the key's count reaches [`HOT_CALLS`].
     fn is_hot(&mut self, hash: KeyHash, now: Millis) -> bool {
         if now >= self.ends_at {
             self.ends_at = now.plus(self.window_ms);
@@ -248,12 +248,12 @@ impl Calls {
     }
 }
 
-/// The recalls that come on one stream, which are numbered from 1: so one that was missed is noticed with the next.
+/// Detects gaps in a stream's recalls, which are numbered from 1.
 #[derive(Debug, Default)]
 pub struct Recalls(u64);
 
 impl Recalls {
-    /// Returns what is to be given back now that the key `hash` is recalled, as for [`Borrowed::give_back`].
+    /// Records a recall. Returns the argument for [`Borrowed::give_back`]: the hash, or `None` after a gap.
     pub fn come(&mut self, number: u64, hash: KeyHash) -> Option<KeyHash> {
         let is_next = number == self.0 + 1;
         self.0 = number;
@@ -284,7 +284,7 @@ mod tests {
         }
     }
 
-    /// With room for two values.
+    /// Has capacity for two values.
     fn borrowed() -> Borrowed<u64> {
         Borrowed::new(500, Room::new(2 * (OVERHEAD_BYTES as u64 + 16)))
     }
@@ -345,7 +345,7 @@ mod tests {
         let mut calls = Calls::new(500);
         let (mut hot, mut others) = (0, 0);
         for call in 0_u64..20_000 {
-            // Two in a hundred calls are for one key, the others for ten thousand.
+            // 2% of the requests are for one key, and the rest are spread over 10,000 keys.
             let name = match call % 50 {
                 0 => "hot".to_owned(),
                 _ => format!("key-{}", call * 7_919 % 10_000),
@@ -358,7 +358,7 @@ mod tests {
         }
         assert!(hot >= 10, "{hot}");
         assert_eq!(others, 0);
-        // Of a key that is asked for now and then, nothing adds up.
+        // Infrequent requests do not accumulate across windows.
         let mut calls = Calls::new(500);
         let mut seldom = (0..1_000).map(|call| calls.is_hot(KeyHash(1), Millis(call * 100)));
         assert!(!seldom.any(|is_hot| is_hot));

@@ -1,46 +1,45 @@
-//! What a member may do for a partition, by its lease. Pure; asked for every call.
+//! Derives a member's authority over a partition from its lease. Pure; evaluated for every request.
 //!
-//! There is one rule: an owner acts while its lease runs and its ownership is settled, so that no other member
-//! that holds a lease believes that it owns the same partition. [`crate::topology::lease`] has the reason.
+//! An owner is active only while its lease is valid and its ownership is settled, so no two members with leases act as
+//! the owner of one partition. See [`crate::topology::lease`] for the argument.
 
 use crate::cache::Role;
 use crate::ids::{Epoch, Millis};
 use crate::topology::lease::Lease;
 use crate::topology::view::Route;
 
-/// What a member may do for a partition.
+/// A member's authority over a partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Duty {
-    /// It does all that its role is for. If it owns the partition, no other member believes that it does.
+    /// Fully active in its role. If it is the owner, its ownership is exclusive.
     Acts,
-    /// It owns the partition by a move. The owner before it may not know yet, but sends it every delete until
-    /// then. This member answers reads; it answers no delete as done before the owner before it knows.
+    /// Owner through a move that is not yet settled. The previous owner forwards every delete until it applies the
+    /// change. This member serves reads, but acknowledges no deletes until then.
     TakesOver,
-    /// It owns the partition, and the owner before it may not know yet: until then this member has the rights
-    /// of a standby.
+    /// Owner without a move, and not yet settled. It acts as a standby, because the previous owner may still be active.
     Arrives,
     /// It holds no lease: another member may own the partition by now.
     Isolated,
 }
 
-/// A member's lease, as far as its duties depend on it.
+/// The lease fields that determine a [`Duty`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LeaseState {
-    /// Until when it runs, by the clock of the member.
+    /// The expiry time, on the member's clock.
     pub until: Millis,
     /// The epoch that all members with a lease have applied.
     pub settled: Epoch,
 }
 
 impl LeaseState {
-    /// Whether the lease runs. A member without one is isolated.
+    /// Whether the lease is valid. A member without a valid lease is isolated.
     #[must_use]
     #[inline]
     pub fn is_valid(self, now: Millis) -> bool {
         now < self.until
     }
 
-    /// What the member may do in `role` for the partition of `route`.
+    /// Returns the member's authority in `role` over the partition of `route`.
     #[must_use]
     #[inline]
     pub fn duty(self, role: Role, route: &Route, now: Millis) -> Duty {
@@ -49,7 +48,7 @@ impl LeaseState {
         } else if role != Role::Owner || self.settled >= route.since {
             Duty::Acts
         } else if route.since.0 > route.tenure.0 {
-            // Owned by a move, which does not end before all members know that it was prepared.
+            // Acquired through a move, which completes only after its preparation is settled.
             Duty::TakesOver
         } else {
             Duty::Arrives
@@ -78,7 +77,7 @@ mod tests {
             until: Millis(2_000),
             settled: Epoch(7),
         };
-        // The role, the tenure, the epoch since when the owner owns, the time, and the expected duty.
+        // The role, the tenure, the first epoch of ownership, the time, and the expected duty.
         let table = [
             (Owner, 7, 7, 1_999, Duty::Acts),
             (Owner, 6, 7, 1_999, Duty::Acts),
@@ -86,7 +85,7 @@ mod tests {
             (Owner, 7, 8, 1_999, Duty::TakesOver),
             (Owner, 7, 7, 2_000, Duty::Isolated),
             (Owner, 7, 8, 2_000, Duty::Isolated),
-            // A member that stands in needs a lease and nothing else.
+            // A standby or last resort needs only a lease.
             (Standby, 8, 8, 1_999, Duty::Acts),
             (Standby, 7, 8, 1_999, Duty::Acts),
             (Standby, 7, 7, 2_000, Duty::Isolated),

@@ -1,55 +1,55 @@
-//! Which servers of a database may be asked for a key: a replica may lag behind a delete. Pure.
+//! WAL fences, which keep loads off read replicas that lag behind an invalidation. Pure.
 //!
-//! Whoever changes a row and then deletes its key must not be served the old row again. So an owner *fences* what it is
-//! told to delete, and all that it has not loaded as its owner before: of a fenced key it takes a replica's row only if the
-//! replica has replayed the primary's log beyond a position that was asked for after the fence was taken. Until such a
-//! position is known the primary is asked.
+//! A client that changes a row and then deletes its key must not read the old row again. The owner therefore *fences*
+//! invalidated keys and newly acquired partitions. A replica may serve a fenced key only once it has replayed to a WAL
+//! position that was queried from the primary after the fence was set. Until that position is known, loads use the
+//! primary.
 //!
-//! A fence is the number of the question whose answer will do: one question answers all fences before it. So a fence is
-//! taken without waiting, and the later of two fences has the higher number.
+//! A fence is the sequence number of the next position query, and one result resolves all earlier fences. Setting a
+//! fence therefore never waits, and fence numbers never decrease.
 //!
-//! | fence of | is taken |
+//! | Scope | Set |
 //! |---|---|
-//! | a key | before its delete or expiry is acknowledged, here or by the owner before |
-//! | a partition | when its owner first acts under a tenure, as a load or a question shows: the owner before acknowledged everything earlier |
-//! | a group | with the first load of a generation: what came before it was reset |
-//! | all | when a key's fence is forgotten, or the primary is another server than before |
+//! | Key | Before this member or the previous owner acknowledges its invalidation |
+//! | Partition | On the first load or position query of a tenure, to cover the previous owner's invalidations |
+//! | Group | On the first load of a generation, to cover the reset |
+//! | All keys | When a key's fence is evicted, or the primary changes |
 //!
-//! Fences are neither replicated nor moved: the next owner takes its own.
+//! Fences are neither replicated nor transferred; a new owner sets its own.
 
 use std::collections::{HashMap, VecDeque};
 
 use crate::hash::KeyHash;
 use crate::ids::{Generation, GroupId, Partition, Tenure};
 
-/// The most keys that have fences of their own. Of more, the oldest is forgotten, and all keys are fenced with it.
+/// Maximum number of per-key fences. Beyond it, the oldest is merged into the global fence.
 pub const FENCED_KEYS_MAX: usize = 65_536;
 
-/// The most answers that are remembered. Fences before the oldest of them wait for that one.
+/// Maximum number of retained query results. Older fences use the oldest retained result.
 const ANSWERS_MAX: usize = 64;
 
-/// A place in the log of a primary.
+/// A position in the primary's WAL.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Position {
-    /// The history that the log is of: each promotion begins another.
+    /// The timeline ID, which each promotion increases.
     pub timeline: u32,
-    /// Bytes of log before it.
+    /// The log sequence number: a byte offset into the WAL.
     pub lsn: u64,
 }
 
-/// What a load needs of the server that it asks.
+/// The requirement on the server that handles a load.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Need {
-    /// To be the primary.
+    /// It must be the primary.
     Primary,
-    /// To have replayed the log up to here.
+    /// It must have replayed the WAL to this position.
     Replayed(Position),
 }
 
 impl Need {
-    /// Whether a replica that has replayed up to `replayed`, as it said *before* it reads the row, is new enough.
+    /// Whether a replica qualifies, given the position that it reported *before* reading the row.
     ///
-    /// Only of the same timeline: one that missed a promotion may have a longer log, and not what was written since.
+    /// The timeline must match: a replica that missed a promotion can have a higher LSN and still lack later writes.
     #[must_use]
     pub fn is_met(self, replayed: Position) -> bool {
         match self {
@@ -61,7 +61,7 @@ impl Need {
     }
 }
 
-/// Whose load it is.
+/// The key and stamps of a load.
 #[derive(Clone, Copy, Debug)]
 pub struct Loaded {
     /// The key.
@@ -78,24 +78,24 @@ pub struct Loaded {
 #[derive(Debug)]
 pub struct Fences {
     keys: HashMap<KeyHash, u64>,
-    /// The keys in the order of their fences; those whose number is another by now are out of date.
+    /// Keys in fence order. An element is obsolete if its number differs from that in `keys`.
     order: VecDeque<(u64, KeyHash)>,
     max_keys: usize,
     partitions: HashMap<Partition, (Tenure, u64)>,
     groups: HashMap<GroupId, (Generation, u64)>,
-    /// The fence of all keys.
+    /// The global fence.
     floor: u64,
-    /// The number of the last question.
+    /// The number of the last position query.
     asked: u64,
-    /// The last question that a fence waits for.
+    /// The highest query number that a fence requires.
     wanted: u64,
-    /// Questions that were answered, in order, with the primary's positions.
+    /// Query numbers and their resulting LSNs, in ascending order.
     answers: VecDeque<(u64, u64)>,
     timeline: u32,
 }
 
 impl Fences {
-    /// No fences yet, and at most `max_keys` of single keys: see [`FENCED_KEYS_MAX`].
+    /// Creates an empty set with at most `max_keys` per-key fences; see [`FENCED_KEYS_MAX`].
     #[must_use]
     pub fn new(max_keys: usize) -> Self {
         Self {
@@ -112,7 +112,7 @@ impl Fences {
         }
     }
 
-    /// Fences a key. To be called before it is acknowledged that the key is deleted or expired.
+    /// Fences a key. Call this before acknowledging its invalidation.
     pub fn key(&mut self, hash: KeyHash) {
         let number = self.next();
         if self.keys.insert(hash, number) != Some(number) {
@@ -129,8 +129,8 @@ impl Fences {
         }
     }
 
-    /// Notes that this member acts as the owner of a partition under this tenure. To be called for each before a question
-    /// is [asked](Self::ask): then the answer will do for all of them, and not only for those that were loaded from.
+    /// Fences a partition if `tenure` is new, and returns its fence. Call this for every owned partition before
+    /// [`ask`](Self::ask), so that the result also covers partitions without a load so far.
     pub fn acts(&mut self, partition: Partition, tenure: Tenure) -> u64 {
         let next = self.asked + 1;
         let fence = self.partitions.entry(partition).or_insert((tenure, next));
@@ -140,7 +140,7 @@ impl Fences {
         fence.1
     }
 
-    /// What a load by the owner needs that begins now.
+    /// Returns the requirement for an owner's load that starts now.
     pub fn need(&mut self, loaded: &Loaded) -> Need {
         let of_partition = self.acts(loaded.hash.partition(), loaded.tenure);
         let next = self.asked + 1;
@@ -154,7 +154,7 @@ impl Fences {
         let of_key = self.keys.get(&loaded.hash).copied().unwrap_or(0);
         let fence = of_partition.max(of_group.1).max(of_key).max(self.floor);
         self.wanted = self.wanted.max(fence);
-        // In order, so that the first one that is late enough is the lowest.
+        // The results are sorted, so the first match has the lowest sufficient LSN.
         let answer = self.answers.iter().find(|(number, _)| *number >= fence);
         match answer {
             Some((_, lsn)) => Need::Replayed(Position {
@@ -165,31 +165,31 @@ impl Fences {
         }
     }
 
-    /// Whether a fence waits for a question that was not asked yet.
+    /// Whether a fence requires a new position query.
     #[must_use]
     pub fn has_question(&self) -> bool {
         self.wanted > self.asked
     }
 
-    /// The number of a question for the primary's position, which is asked from now on.
+    /// Returns the next query number. Call this before querying the primary's WAL position.
     pub fn ask(&mut self) -> u64 {
         self.asked += 1;
         self.asked
     }
 
-    /// Takes the answer to a question: how far the primary's log went when it was asked, or later.
+    /// Records a query result: the primary's WAL position at or after the start of the query.
     ///
-    /// The answer of an earlier timeline is of a server that is the primary no more.
+    /// A result from an earlier timeline comes from a former primary and is ignored.
     pub fn answered(&mut self, number: u64, position: Position) {
         if position.timeline < self.timeline {
-            // Asked again.
+            // Schedule a retry.
             self.wanted = self.wanted.max(self.asked + 1);
             return;
         }
         if position.timeline > self.timeline {
             self.timeline = position.timeline;
             self.answers.clear();
-            // What replicas of the earlier timeline have shown counts for nothing.
+            // Positions on the earlier timeline are no longer valid.
             self.floor = self.floor.max(number);
         }
         if self.answers.back().is_none_or(|(last, _)| *last < number) {
@@ -200,18 +200,18 @@ impl Fences {
         }
     }
 
-    /// Says that a question was not answered: another is to be asked.
+    /// Records a failed query and schedules a retry.
     pub fn unanswered(&mut self) {
         self.wanted = self.wanted.max(self.asked + 1);
     }
 
-    /// Returns how many keys have fences of their own.
+    /// Returns the number of per-key fences.
     #[must_use]
     pub fn keys(&self) -> usize {
         self.keys.len()
     }
 
-    /// The number of the question that a fence taken now waits for.
+    /// Schedules the next query and returns its number.
     fn next(&mut self) -> u64 {
         let next = self.asked + 1;
         self.wanted = self.wanted.max(next);
@@ -236,7 +236,7 @@ mod tests {
         Position { timeline, lsn }
     }
 
-    /// Asks, and has the answer at once.
+    /// Runs a position query that completes immediately.
     fn settle(fences: &mut Fences, position: Position) {
         assert!(fences.has_question());
         let number = fences.ask();
@@ -306,7 +306,7 @@ mod tests {
         assert_eq!(fences.need(&load(9, 1, 1)), Need::Primary);
         settle(&mut fences, at(1, 200));
         assert_eq!(fences.need(&load(9, 1, 1)), Need::Replayed(at(1, 200)));
-        // One key many times is one fence.
+        // Repeated invalidations of a key use one fence.
         for lsn in 3..99 {
             fences.key(KeyHash(3));
             settle(&mut fences, at(1, lsn * 100));
@@ -324,7 +324,7 @@ mod tests {
         settle(&mut fences, at(2, 150));
         let need = fences.need(&one);
         assert!(need.is_met(at(2, 150)) && !need.is_met(at(1, 999)));
-        // The old primary still answers.
+        // The former primary still responds.
         let number = fences.ask();
         fences.answered(number, at(1, 500));
         assert!(fences.has_question());

@@ -1,16 +1,16 @@
-//! What a member may answer, and what it may acknowledge: the rules of ownership, as decisions without effects.
+//! Ownership rules for serving reads and acknowledging invalidations.
 //!
-//! Pure: the view, the lease and the time are arguments. `node/read` asks here and then answers, loads or waits;
-//! `node/lease` keeps the lease that is asked about. The simulator in `tests/sim/ownership` asks here too and
-//! has no rule of its own, so that a mistake in one of these is found there. `docs/ownership.md` has the argument.
+//! Pure: the view, the lease and the time are arguments. `node::request` acts on these decisions. The simulator in
+//! `tests/sim/ownership` calls the same functions, so it tests the production rules. `docs/ownership.md` has the safety
+//! argument.
 //!
-//! - `duty`: what a member may do for a partition, by its lease.
-//! - `answer`: in which role it answers a read, and how.
-//! - `settle`: when a delete is done.
-//! - `fences`: which replicas of the database may be asked for a key.
+//! - `duty`: a member's authority over a partition, given its lease.
+//! - `answer`: the role and method for serving a read.
+//! - `settle`: the conditions for acknowledging an invalidation.
+//! - `fences`: the WAL position that a read replica needs to serve a key.
 //! - `timelines`: whether a database server is the current primary.
-//! - `streams`: which entries members send each other, and which of them they keep.
-//! - `loans`, `borrowed`: which values frontends may answer with by themselves, and for how long.
+//! - `streams`: the transfer and copy streams that a member sends and accepts.
+//! - `loans`, `borrowed`: the legacy per-key near-cache protocol.
 
 pub mod answer;
 pub mod borrowed;

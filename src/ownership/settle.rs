@@ -1,8 +1,7 @@
-//! When a delete is done: at once, after a wait, or not at all. Pure.
+//! Decides whether a delete or expire is acknowledged, waits or fails. Pure.
 //!
-//! The value is dropped first, and then the conditions are looked at: so what held at the drop still holds at
-//! the answer. After a wait everything is looked at once more, by the view of then. Expiries follow the same
-//! rules.
+//! The value is dropped before the conditions are checked, so that they cover both the drop and the acknowledgement.
+//! After a wait, they are checked again under the current view.
 //!
 //! ```text
 //! drop → after_drop → Acknowledge
@@ -18,31 +17,30 @@ use crate::ids::Millis;
 use crate::topology::model::group::Group;
 use crate::topology::view::{Role as ViewRole, Route, Standing};
 
-/// How long a delete waits until all members know this one as the owner, and until those that were sent the
-/// delete have applied it. A change of owners is settled within a second, or within 3 s when the leader was
-/// lost.
+/// How long a delete waits for ownership to settle and for other members to apply it. An ownership change settles
+/// within 1 s, or 3 s after the loss of the leader.
 pub const ARRIVAL_PATIENCE: Duration = Duration::from_secs(4);
 
-/// How long a delete waits for a lease: longer than a normal election of another leader takes.
+/// How long a delete waits for a lease. Longer than a normal leader election.
 pub const ISOLATED_PATIENCE: Duration = Duration::from_secs(1);
 
-/// What comes after the drop.
+/// The next step after dropping the value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AfterDrop {
-    /// The delete is done.
+    /// Acknowledge the delete.
     Acknowledge,
-    /// The others that have the key, too, are waited for: members no longer than this.
+    /// Wait for the other holders of the key. The timeout applies to members.
     WaitForReceipts(Duration),
-    /// The member waits until it acts, no longer than this.
+    /// Wait, with this timeout, until the member is the active owner.
     WaitToAct(Duration),
 }
 
-/// What comes after a wait.
+/// The next step after a wait.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AfterWait {
-    /// The delete is done.
+    /// Acknowledge the delete.
     Acknowledge,
-    /// The value is dropped again, by the view of then: the key may be another member's.
+    /// Retry under the current view, in which the key may have another owner.
     Again,
     /// The delete is not acknowledged, for this reason.
     GiveUp(Unsettled),
@@ -53,14 +51,14 @@ pub enum AfterWait {
 pub enum Unsettled {
     /// The member holds no lease.
     Isolated,
-    /// Not all members know it as the owner yet.
+    /// Its ownership is not yet settled.
     Arriving,
-    /// A member that also has the key has not said that it has applied the delete.
+    /// Another member that holds the key has not acknowledged the delete.
     Unheard,
 }
 
-/// The route by which a delete is judged. Its `since` is the epoch from which on no other member may believe
-/// that it owns the partition or has copies of the group's keys.
+/// Returns the route used to check a delete. Its `since` is the epoch that must be settled to rule out a former owner
+/// or a former standby with copies of the group.
 #[must_use]
 pub fn acts_by(standing: &Standing, group: Option<&Group>) -> Route {
     let copied = match group {
@@ -73,9 +71,11 @@ pub fn acts_by(standing: &Standing, group: Option<&Group>) -> Route {
     Route { since, ..route }
 }
 
-/// What comes after the drop by the owner with this duty, which is that for [`acts_by`]. `others_have_it`: there
-/// are members that are to hear of it, or frontends that have borrowed it. `is_latest`: the view by which it was
-/// dropped is the latest.
+/// Returns the next step after the drop.
+///
+/// - `duty`: the owner's duty for the route from [`acts_by`].
+/// - `others_have_it`: other members or near caches must apply the delete.
+/// - `is_latest`: the view used for the drop is still current.
 #[must_use]
 pub fn after_drop(duty: Duty, others_have_it: bool, is_latest: bool) -> AfterDrop {
     match duty {
@@ -89,11 +89,11 @@ pub fn after_drop(duty: Duty, others_have_it: bool, is_latest: bool) -> AfterDro
     }
 }
 
-/// What comes after the wait for receipts. `is_done` is what [`is_done`] says by now; `is_over`: the patience
-/// has ended.
+/// Returns the next step after waiting for receipts. `is_done` is the current result of [`is_done`], and `is_over`
+/// means that the timeout has expired.
 ///
-/// If a member takes no more deletes for the partition, then the partition is elsewhere by now, or stays, or
-/// the leader is about to give its move up: each of these ends with a commit.
+/// If a feed has ended, its move has completed, was cancelled or is about to be. Each case ends in a commit, so a retry
+/// can succeed.
 #[must_use]
 pub fn after_receipts(heard: Heard, is_done: bool, is_over: bool) -> AfterWait {
     match heard {
@@ -104,7 +104,7 @@ pub fn after_receipts(heard: Heard, is_done: bool, is_over: bool) -> AfterWait {
     }
 }
 
-/// What comes after the wait to act; `duty` is that of its end.
+/// Returns the next step after waiting to become active. `duty` is the duty at the end of the wait.
 #[must_use]
 pub fn after_arrival(duty: Duty) -> AfterWait {
     match duty {
@@ -114,8 +114,8 @@ pub fn after_arrival(duty: Duty) -> AfterWait {
     }
 }
 
-/// Whether the conditions of the drop still hold, now that the other members have applied it: the member
-/// owns the key and acts, by the view and the lease of now. `group` is none if it was removed meanwhile.
+/// Whether the member is still the key's active owner under the current view and lease, after the other members have
+/// applied the delete. `group` is `None` if the group has been removed.
 #[must_use]
 pub fn is_done(standing: &Standing, group: Option<&Group>, lease: LeaseState, now: Millis) -> bool {
     let duty = lease.duty(Role::Owner, &acts_by(standing, group), now);
@@ -165,7 +165,7 @@ mod tests {
     #[test]
     fn a_delete_waits_for_a_change_of_the_owner_and_of_the_copies_of_its_group() {
         let standing = standing(ViewRole::Owner);
-        // Copies of the group, the epoch since when, and the epoch that all members must know.
+        // The group's copies, the epoch of that setting, and the epoch that must be settled.
         for (copies, since, expected) in [(2, 0, 8), (2, 7, 8), (1, 0, 5), (1, 7, 7), (1, 3, 5)] {
             let group = group(copies, since);
             let found = acts_by(&standing, Some(&group));
@@ -179,7 +179,7 @@ mod tests {
         let receipts = AfterDrop::WaitForReceipts(ARRIVAL_PATIENCE);
         let arrival = AfterDrop::WaitToAct(ARRIVAL_PATIENCE);
         let isolated = AfterDrop::WaitToAct(ISOLATED_PATIENCE);
-        // The duty, whether others have it, whether the view is the latest, and what comes then.
+        // The duty, whether there are other holders, whether the view is current, and the next step.
         let table = [
             (Duty::Acts, false, true, AfterDrop::Acknowledge),
             (Duty::Acts, true, true, receipts),
@@ -200,7 +200,7 @@ mod tests {
     fn a_wait_ends_with_an_acknowledgement_only_if_all_have_heard_and_the_conditions_still_hold() {
         let unheard = AfterWait::GiveUp(Unsettled::Unheard);
         let ended = Heard::Ended(End::Broken);
-        // What was heard, whether the conditions hold, whether the patience has ended, and what comes then.
+        // The receipt status, whether the conditions hold, whether the wait timed out, and the next step.
         let table = [
             (Heard::Applied, true, false, AfterWait::Acknowledge),
             (Heard::Applied, true, true, AfterWait::Acknowledge),

@@ -1,7 +1,7 @@
-//! Which members a member sends entries to, by its view, and which entries it may keep of those that come. Pure.
+//! Derives from a view the transfer and copy streams that a member sends and accepts. Pure.
 //!
-//! A move sends the entries of partitions to their next owner; copies go to standbys. `cache::feed` and
-//! `cache::arrivals` have the reasons, [`mod@crate::topology::moves`] the steps of a move.
+//! A move sends a partition's entries to its next owner, and copies go to standbys. See [`crate::cache::Feed`] and
+//! [`crate::cache::StreamId`] for ordering, and [`mod@crate::topology::moves`] for the steps of a move.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -47,8 +47,8 @@ pub fn has_moved(view: &View, to: NodeId, tenure: Tenure, partition: Partition) 
     view.is_owner(to, partition) && view.route_of(partition).tenure == tenure
 }
 
-/// Whether member `me` goes on to expect entries of `partition` for `tenure`: it comes, or has come, or this
-/// view does not know the tenure yet.
+/// Whether `me` should keep accepting entries of `partition` for `tenure`: the move is pending or complete, or the view
+/// predates the tenure.
 #[must_use]
 pub fn expects(view: &View, me: NodeId, partition: Partition, tenure: Tenure) -> bool {
     let moving = view.moving_of(partition);
@@ -59,8 +59,8 @@ pub fn expects(view: &View, me: NodeId, partition: Partition, tenure: Tenure) ->
     comes || has_come || view.epoch().0 < tenure.0
 }
 
-/// Whether member `me` goes on to expect copies of `partition` that count from `stamp` on: it stands by for it,
-/// or this view does not know the stamp yet.
+/// Whether `me` should keep accepting copies of `partition` with `stamp`: it is the standby, or the view predates the
+/// stamp.
 #[must_use]
 pub fn expects_copies(view: &View, me: NodeId, partition: Partition, stamp: Tenure) -> bool {
     let is_mine = view.role_of(me, partition) == Role::Standby
@@ -68,16 +68,15 @@ pub fn expects_copies(view: &View, me: NodeId, partition: Partition, stamp: Tenu
     is_mine || view.epoch().0 < stamp.0
 }
 
-/// Whether, by this view, member `me` may begin to keep copies that count from `stamp` on. An owner of the
-/// partition may not. But a member that owns it by a view older than `stamp` is about to become its standby, and
-/// may.
+/// Whether `me` may start accepting copies with `stamp`. The owner may not, unless its view predates the stamp, in
+/// which case it is about to become the standby.
 #[must_use]
 pub fn may_keep_copies(view: &View, me: NodeId, partition: Partition, stamp: Tenure) -> bool {
     view.epoch().0 < stamp.0 || !view.is_owner(me, partition)
 }
 
-/// The groups that are copied, in order, and by standby those of `partitions` that it should have copies of from member
-/// `me`, with their stamps.
+/// Returns the sorted groups that have copies and, for each standby, the `partitions` that `me` copies to it with their
+/// stamps.
 #[must_use]
 pub fn copies_out(
     view: &View,
@@ -102,14 +101,14 @@ pub fn copies_out(
     (groups, wanted)
 }
 
-/// Whether a new stream of copies may begin after one that broke: its standby is unheard up to the stamp
-/// `broken`, and all of `stamps` are later.
+/// Whether a broken copy stream may restart. All `stamps` must be later than `broken`, up to which the standby may have
+/// missed invalidations.
 #[must_use]
 pub fn may_begin_anew(broken: Tenure, stamps: &CopyStamps) -> bool {
     stamps.values().all(|stamp| *stamp > broken)
 }
 
-/// The report that `standby` is unheard: up to the stamp `broken`, and for all that it should have by now.
+/// Builds the report that `standby` may have missed invalidations, up to the latest of `broken` and `stamps`.
 #[must_use]
 pub fn unheard(standby: NodeId, broken: Tenure, stamps: &CopyStamps) -> Unheard {
     let latest = stamps.values().copied().max().unwrap_or_default();
@@ -119,8 +118,8 @@ pub fn unheard(standby: NodeId, broken: Tenure, stamps: &CopyStamps) -> Unheard 
     }
 }
 
-/// Whether an owner that gives a partition away may answer the next owner's question with this entry, which
-/// has to be of a tenure that the owner's view accepted, `tenure` or `inherits`, and of the asker's `generation`.
+/// Whether the previous owner may return this entry to the next owner. It must be fresh, stamped with `tenure` or
+/// `inherits`, and of the requester's `generation`.
 #[must_use]
 pub fn may_give(
     entry: &Entry,
@@ -136,15 +135,16 @@ pub fn may_give(
     is_ours && is_same && is_fresh && is_answer
 }
 
-/// Whether the member `me` may keep what comes of a partition that it is to own with `tenure`. Not once it owns it, for it
-/// may have taken keys back by then. And not once the partition has that tenure or a later one: such a stream is late. What
-/// it brings would be given on to the next owner, whatever was taken back here meanwhile.
+/// Whether `me` may start accepting a transfer of `partition` for `tenure`.
+///
+/// An owner may not, because it may already have invalidated keys. A stream for the current or an earlier tenure is
+/// outdated: its entries would be forwarded to the next owner despite local invalidations.
 #[must_use]
 pub fn may_expect(view: &View, me: NodeId, partition: Partition, tenure: Tenure) -> bool {
     !view.is_owner(me, partition) && view.route_of(partition).tenure < tenure
 }
 
-/// Whether a member that followed the view `before` has lost `partition` by `view`: its flights are closed.
+/// Whether `me` lost `partition` between the views `before` and `view`, so that its flights must be closed.
 #[must_use]
 pub fn is_lost(before: &View, view: &View, me: NodeId, partition: Partition) -> bool {
     before.is_owner(me, partition) && !view.is_owner(me, partition)
@@ -161,7 +161,7 @@ mod tests {
     const ME: NodeId = NodeId(1);
     const OTHER: NodeId = NodeId(2);
 
-    /// A view at epoch 5 of two members, with the first partition that each owns. `change` changes mine.
+    /// Returns a two-member view at epoch 5 and each member's first partition. `change` modifies that of `ME`.
     fn view(change: impl Fn(&mut Assignment)) -> (View, Partition, Partition) {
         let members: Vec<Member> = cluster(2).members().map(MemberRecord::member).collect();
         let placed = place(&members, None, Epoch(1));
@@ -253,8 +253,7 @@ mod tests {
     #[test]
     fn a_standby_that_was_not_heard_is_unheard_for_all_that_it_should_have() {
         let stamps = |stamp| CopyStamps::from([(Partition(1), Tenure(stamp))]);
-        // The stamp up to which the stream broke, the stamps now, whether a new stream may begin, and since
-        // when the standby is unheard.
+        // The broken stream's stamp, the current stamp, whether the stream may restart, and the reported epoch.
         for (broken, now, anew, since) in [(5, 5, false, 5), (5, 6, true, 6), (5, 4, false, 5)] {
             assert_eq!(may_begin_anew(Tenure(broken), &stamps(now)), anew);
             let found = unheard(OTHER, Tenure(broken), &stamps(now));

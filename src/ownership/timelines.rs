@@ -74,7 +74,7 @@ impl Tracker {
         self.observe_primary(history, server)
     }
 
-    /// Takes an observed primary into use.
+    /// Starts using an observed primary.
     ///
     /// # Errors
     /// A higher timeline is known.
@@ -127,7 +127,7 @@ impl Tracker {
         self.check_primary().or(elsewhere)
     }
 
-    /// What this node knows about the database in use that `replicated` lacks.
+    /// Returns the timeline of the database in use if `replicated` does not have it yet.
     pub(crate) fn unreported(&self, replicated: &Databases) -> Option<History> {
         let system_id = self.serving?;
         let history = History {

@@ -1,5 +1,5 @@
-//! An owner and its frontends over links that are late and lose, with clocks that are wrong: nobody is told an older value
-//! than was acknowledged to be gone. And the rules one by one.
+//! Unit tests and a simulation of per-key loans with message delay, loss and clock drift. The invariant is that no read
+//! returns a value after its invalidation is acknowledged.
 
 use super::*;
 use crate::ids::{Epoch, GroupId};
@@ -9,7 +9,7 @@ const GROUP: GroupId = GroupId(1);
 const NAMES: [&[u8]; 3] = [b"Tom", b"Ada", b"Joe"];
 const FRONTENDS: usize = 3;
 
-/// How much too late a loan is noted, if that is the mistake: other loans of the key, which are noted in time, hide less.
+/// The injected delay in recording a loan. Other loans of the key would mask a shorter one.
 const TOO_LATE_MS: u64 = 50;
 
 fn key(place: usize) -> Key<'static> {
@@ -22,40 +22,40 @@ fn key(place: usize) -> Key<'static> {
     }
 }
 
-/// What is on its way between an owner and a frontend, in either direction.
+/// A message between the owner and a frontend.
 enum Message {
-    /// For a loan of this key, with the question.
+    /// A loan request for a key.
     Ask(usize, Question),
-    /// The version of a key.
+    /// A grant: the key, the request, the version and the term.
     Lent(usize, Question, u64, u64),
     Recall(u64, KeyHash),
     Returned(u64),
 }
 
-/// A delete that waits for loans: its key, the version from then on, and the recalls with the ends of their loans.
+/// A pending delete: the key, the new version, and the recalls with their loans' expiry times.
 type Delete = (usize, u64, Vec<(usize, u64, Millis)>);
 
 struct Frontend {
     borrowed: Borrowed<u64>,
     recalls: Recalls,
-    /// The last recall that was sent to it, and that it has followed.
+    /// The numbers of the last recall sent and the last one confirmed.
     sent: u64,
     returned: u64,
-    /// By how many parts of a thousand its clock is too slow.
+    /// Clock slowdown, in parts per thousand.
     slow: u64,
-    /// Nothing passes before.
+    /// Messages are dropped until this time.
     cut_until: u64,
 }
 
-/// A mistake to be made.
+/// A protocol violation that the simulation must detect.
 #[derive(Clone, Copy, PartialEq)]
 enum Slip {
     None,
-    /// The value is looked up before the loan is noted.
+    /// The value is looked up before the loan is recorded.
     NotedLate,
-    /// A frontend takes its question for one that it asks when the answer is there.
+    /// The frontend starts the loan at the response instead of the request.
     AskedLate,
-    /// A delete waits for nobody.
+    /// A delete does not wait for its recalls.
     Alone,
 }
 
@@ -65,13 +65,13 @@ struct World {
     slip: Slip,
     loans: Loans<usize>,
     versions: [u64; NAMES.len()],
-    /// The oldest that anybody may see.
+    /// The oldest version of each key that a read may return.
     floors: [u64; NAMES.len()],
     frontends: Vec<Frontend>,
     deletes: Vec<Delete>,
-    /// When they come, to or from which frontend.
+    /// Messages in transit, with their delivery time and frontend.
     messages: Vec<(u64, usize, Message)>,
-    /// Loans whose values were looked up too early, by the time at which they are noted.
+    /// Loans that will be recorded late, with the time to record them.
     late: Vec<(u64, Loan<usize>)>,
     kept: u64,
 }
@@ -108,7 +108,7 @@ impl World {
         Millis(self.now - self.now * self.frontends[frontend].slow / 1_000)
     }
 
-    /// The owner's, which is too fast.
+    /// The time on the owner's clock, which runs 1% fast.
     fn own_time(&self) -> Millis {
         Millis(self.now + self.now / 100)
     }
@@ -162,7 +162,7 @@ impl World {
         self.deletes.push((place, version, waits_for));
     }
 
-    /// Acknowledges those that wait for nobody any more.
+    /// Acknowledges deletes whose recalls are all confirmed or expired.
     fn acknowledge(&mut self) {
         let now = self.own_time();
         let (frontends, floors) = (&self.frontends, &mut self.floors);
@@ -248,7 +248,7 @@ impl World {
     }
 
     fn run(mut self) -> Result<u64, String> {
-        // A clock that is wrong by a hundredth is wrong by more than any margin after a minute.
+        // After a minute, 1% drift has accumulated an offset larger than any safety margin.
         self.now = self.random.u64(0..100_000);
         let end = self.now + 5_000;
         while self.now < end {
@@ -270,7 +270,7 @@ impl World {
     }
 }
 
-/// How many histories there are.
+/// The number of simulation seeds.
 const HISTORIES: u64 = 40;
 
 #[test]
