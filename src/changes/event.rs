@@ -1,4 +1,4 @@
-//! What the decoder extracts from the replication stream. Pure.
+//! The events that the decoder extracts from the replication stream. Pure.
 
 use bytes::Bytes;
 
@@ -6,7 +6,7 @@ use super::Lsn;
 use crate::ids::GroupId;
 use crate::topology::model::follow::ResetReason;
 
-/// What a changed row requires once its transaction is visible.
+/// The work that a changed row requires once its transaction is visible.
 ///
 /// The bytes can be held for long and only their length is counted, so they must not be slices of a larger buffer.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -43,7 +43,7 @@ pub enum Event {
     Change {
         /// The transaction.
         xid: u32,
-        /// What the change requires.
+        /// The resulting work.
         work: Work,
     },
     /// A commit, which other sessions may not see yet.

@@ -63,7 +63,7 @@ impl Coverage {
             },
             (None, OnBehind::Serve) => ReadPlan::Behind,
             (None, OnBehind::Origin) => ReadPlan::Primary,
-            // Positions and immediate barriers say nothing about DDL, so the time bound must hold as well.
+            // Positions and immediate barriers do not cover DDL, so the time bound must hold as well.
             (Some(_), _) if !is_current || !read.is_owner => ReadPlan::Primary,
             (Some(After::Position(token)), _) if self.covers(scope, token) => WITHOUT_RETAINED,
             (Some(_), _) => ReadPlan::AwaitBarrier,

@@ -1,4 +1,4 @@
-//! Rules that say which cache keys a changed row affects, and how PostgreSQL's text becomes a key. Pure.
+//! Rules that map a changed row to cache keys, and the conversion of PostgreSQL's text output to keys. Pure.
 
 use std::borrow::Cow;
 use std::collections::BTreeSet;
@@ -35,7 +35,8 @@ impl Shape {
     }
 }
 
-/// What a changed row causes. It applies to the old and the new row. A row with NULL in one of the columns causes nothing.
+/// The action for a changed row, applied to its old and new version. A version with NULL in one of the columns is
+/// ignored.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum RuleAction {
     /// Invalidates the key that these columns form.

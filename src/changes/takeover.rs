@@ -1,4 +1,4 @@
-//! What a new reader does with each group: continue it from a slot copy, or start it again. Pure.
+//! Reader takeover: decides whether each group continues from a slot copy or restarts. Pure.
 
 use super::{Lsn, Position};
 use crate::topology::model::changes::{Following, Started};
@@ -13,7 +13,7 @@ pub struct SlotCopy {
     pub copied_term: u64,
 }
 
-/// What the reader finds in the database for a group.
+/// The database state that the reader observes for a group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Observed {
     /// PostgreSQL's system identifier.

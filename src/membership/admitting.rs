@@ -1,6 +1,6 @@
-//! What a member answers to another node that joins, has started again or leaves. Pure.
+//! Handles another node's request to join, restart or leave. Pure.
 //!
-//! The leader commits what such a node asks for, unless the state has it already or would refuse it.
+//! The leader commits the request unless it is already applied or invalid.
 
 use super::Reason;
 use crate::ids::{ClusterId, NodeId};
@@ -9,20 +9,18 @@ use crate::topology::commands::{Command, DatabaseCommand};
 use crate::topology::model::member::MemberStatus;
 use crate::topology::state::State;
 
-/// What a member does with the command of a node about itself.
+/// The decision on a node's command about itself.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Admission {
-    /// The state already has the start that the node announces: the node asks until it sees that itself.
+    /// The command is already applied. The node retries until its own state shows it.
     Known,
-    /// The state would refuse the command. A refused node asks again and again: that must not cost an entry
-    /// of the log each time.
+    /// The command is invalid. It is rejected without a proposal, so that retries do not grow the Raft log.
     Refused(Refusal),
-    /// The command is to be committed, in this form. A member that does not lead learns so from its Raft.
+    /// Propose the command in this form. On a follower, Raft rejects the proposal.
     Propose(Command),
 }
 
-/// Decides what a member with this state does with a `command`. Only a leader refuses: another member's state
-/// may be old.
+/// Decides how to handle `command`. Only the leader rejects it, because a follower's state may be outdated.
 #[must_use]
 pub fn admit(state: &State, command: &Command, leads: bool) -> Admission {
     if is_known(state, command) {
@@ -53,8 +51,8 @@ fn is_known(state: &State, command: &Command) -> bool {
     }
 }
 
-/// The member that a join, a resume, a leave, a word on its vote, a timeline report or a command of the change reader
-/// is from, 0 for one that joins; none for any other command.
+/// Returns the sender of a resume, leave, voting preference, timeline report or change reader command. Returns ID 0 for
+/// a join, and `None` for any other command.
 #[must_use]
 pub fn member_of(command: &Command) -> Option<NodeId> {
     match command {
@@ -68,7 +66,7 @@ pub fn member_of(command: &Command) -> Option<NodeId> {
     }
 }
 
-/// Checks that a node which means the cluster `meant`, if it means one, asks a member of that.
+/// Checks that a request's target cluster, if specified, is this node's cluster.
 ///
 /// # Errors
 /// This node is a member of another cluster, `own`.
@@ -120,11 +118,11 @@ mod tests {
             (&resume(2), true, "propose"),
             (&resume(1), true, "known"),
             (&resume(1), false, "known"),
-            // Its members know no more than version 2.
+            // The cluster is at version 2, which lacks this command.
             (&votes_last(2), true, "refused"),
             (&taken, true, "refused"),
             (&too_old, true, "refused"),
-            // What another member knows may be old.
+            // A follower's state may be outdated.
             (&taken, false, "propose"),
         ] {
             let admission = match admit(&state, command, leads) {

@@ -1,13 +1,11 @@
-//! How a member reports its start: it has the leader commit its new incarnation and its addresses, until it
-//! sees that in its own state. Pure.
+//! Announces a member's new incarnation and addresses to the leader, retrying until its own state has them. Pure.
 //!
-//! Whether it votes last is part of that, but a cluster keeps it only from version 3 on: a member that came before the
-//! cluster was finalized reports it afterwards.
+//! The announcement includes `votes_last`, which clusters store only from version 3. A member that started before the
+//! upgrade was finalized reports it afterwards.
 //!
-//! Meanwhile, and afterwards whenever it knows no leader, it asks the seeds whether the others went on
-//! without it; so it does if its own state has a later start of it. When all nodes have moved at once, no
-//! address in the state is valid, and the state cannot change before the nodes have found each other: so a
-//! member without a leader asks the seeds for theirs.
+//! A member queries the seeds for its removal or a cluster recovery when it is rejected, has no leader, or sees a later
+//! incarnation of itself. Without a leader it also fetches the seeds' addresses: if all nodes have moved at once, the
+//! addresses in the state are invalid and cannot be updated until the nodes reconnect.
 
 use super::seen::Leads;
 use crate::ids::NodeId;
@@ -15,30 +13,29 @@ use crate::topology::commands::{Command, Joiner, Resume, SetVoting};
 use crate::topology::model::member::MemberRecord;
 use crate::topology::state::State;
 
-/// How often a member that knows no leader asks whether its cluster was recovered without it, in
-/// milliseconds. An operator may recover the cluster while this node waits for a quorum that is gone.
+/// How often a member without a leader checks whether its cluster was recovered, in milliseconds. An operator may
+/// recover the cluster while this node waits for a lost quorum.
 pub const FATE_EVERY_MS: u64 = 10_000;
 
-/// The next step of a member that announces its start.
+/// The next step of an announcement.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Next {
-    /// Ask the seeds for their Raft addresses, and use them.
+    /// Fetch the seeds' Raft addresses and use them.
     LookForPeers,
-    /// Ask the seeds for the member's [`Fate`](super::superseded::Fate). If there is one, the membership ends
-    /// with it.
+    /// Query the seeds for the member's [`Fate`](super::superseded::Fate). If there is one, the membership ends.
     AskFate,
-    /// Commit [`Announcing::command`], since this member leads; [`Announcing::refused`] if that is refused.
+    /// Commit [`Announcing::command`] as the leader. Call [`Announcing::refused`] if it is rejected.
     CommitHere,
-    /// Ask the seeds and the members in the state to have the leader commit [`Announcing::command`];
-    /// [`Announcing::refused`] if one refuses and none commits it.
+    /// Submit [`Announcing::command`] to the leader through the seeds and members. Call [`Announcing::refused`] if one
+    /// rejects it and none commits it.
     AskOthers,
-    /// Pause for a moment of random length, or until another member leads.
+    /// Back off for a short random time, or until the leader changes.
     Pause,
-    /// Wait for so many milliseconds.
+    /// Wait for this many milliseconds.
     Wait(u64),
 }
 
-/// How far a member is with its announcement. The caller carries out one step, and then asks for the next.
+/// The state machine of an announcement. The caller completes each step before requesting the next.
 #[derive(Clone, Debug)]
 pub struct Announcing {
     node: NodeId,
@@ -46,7 +43,7 @@ pub struct Announcing {
     last: Last,
 }
 
-/// What the member did last.
+/// The most recent step.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Last {
     Paused,
@@ -56,19 +53,19 @@ enum Last {
     WasRefused,
     /// The announcement is done, and the member waited.
     Waited,
-    /// The announcement is done, and the member asked for its fate after a wait.
+    /// The announcement is done, and the member queried the seeds after a wait.
     Rechecked,
 }
 
 impl Announcing {
-    /// Begins the announcement of a start of member `node`, which describes itself as `own`.
+    /// Starts announcing member `node` with the description `own`.
     #[must_use]
     pub fn new(node: NodeId, own: Joiner) -> Self {
         let last = Last::Paused;
         Self { node, own, last }
     }
 
-    /// The command that is to be committed: the start, or afterwards whether the member votes last.
+    /// The command to commit: the new incarnation or, once that is applied, the voting preference.
     #[must_use]
     pub fn command(&self, state: &State) -> Command {
         match self.is_known(state) {
@@ -84,7 +81,7 @@ impl Announcing {
         }
     }
 
-    /// The next step, by the state that the member has applied and the leader that it knows.
+    /// Returns the next step, given the applied state and the known leader.
     pub fn next(&mut self, state: &State, leads: Leads) -> Next {
         let (next, last) = match self.last {
             Last::Paused if leads == Leads::Nobody => (Next::LookForPeers, Last::LookedForPeers),
@@ -110,17 +107,17 @@ impl Announcing {
         next
     }
 
-    /// Notes that the commit, or the question to others, ended with a refusal.
+    /// Records that the command was rejected.
     pub fn refused(&mut self) {
         self.last = Last::WasRefused;
     }
 
-    /// Whether the state has all that is to be announced.
+    /// Whether the state contains the complete announcement.
     fn is_done(&self, state: &State) -> bool {
         self.is_known(state) && self.votes_as_known(state)
     }
 
-    /// Whether the state knows of this start whether it votes last, or cannot know that yet.
+    /// Whether the state has this incarnation's `votes_last`, or cannot store it yet.
     fn votes_as_known(&self, state: &State) -> bool {
         let known = state.member(self.node);
         let is_other = |known: &MemberRecord| {
@@ -129,15 +126,15 @@ impl Announcing {
         state.version() < 3 || !known.is_some_and(is_other)
     }
 
-    /// Whether the state has this start. A member that has just joined is not in its own state before its
-    /// first snapshot, and its address may have changed since it joined.
+    /// Whether the state has this incarnation. A new member is absent from its own state until its first snapshot, and
+    /// its address may have changed since it joined.
     fn is_known(&self, state: &State) -> bool {
         let known = state.member(self.node);
         known.is_some_and(|known| known.incarnation >= self.own.incarnation)
     }
 
-    /// Whether the state has a later start: then this one is of an old copy of the log, and others refuse whatever
-    /// it sends.
+    /// Whether the state has a later incarnation. This process then has an outdated copy of the Raft log, and peers
+    /// reject its messages.
     fn is_overtaken(&self, state: &State) -> bool {
         let known = state.member(self.node);
         known.is_some_and(|known| known.incarnation > self.own.incarnation)
@@ -154,7 +151,7 @@ mod tests {
 
     const WAIT: Next = Next::Wait(FATE_EVERY_MS);
 
-    /// What member 3 says of itself in this start.
+    /// The description of member 3 with this incarnation.
     fn own(incarnation: Incarnation) -> Joiner {
         Joiner {
             incarnation,
@@ -167,7 +164,7 @@ mod tests {
         use Leads::{Another, Itself, Nobody};
         use Next::{AskFate, AskOthers, CommitHere, LookForPeers, Pause};
         let (known, unknown) = (cluster(3), State::unknown(ClusterId(1)));
-        // The first start of member 3 is in the state, its second is not.
+        // The state has member 3's first incarnation, but not its second.
         let (old, new) = (Incarnation(1), Incarnation(2));
         for (start, steps) in [
             (old, vec![(&known, Another, WAIT), (&known, Another, WAIT)]),
@@ -183,7 +180,7 @@ mod tests {
                     (&known, Another, AskOthers),
                 ],
             ),
-            // A later start of it is in the state: it asks for its fate, whoever leads.
+            // The state has a later incarnation, so the member queries the seeds even with a leader.
             (
                 Incarnation(0),
                 vec![
@@ -192,10 +189,9 @@ mod tests {
                     (&known, Another, WAIT),
                 ],
             ),
-            // It knows nothing yet.
+            // The state is still empty.
             (old, vec![(&unknown, Another, AskOthers)]),
-            // Without a leader it asks the seeds first, for their addresses and its fate, and others then:
-            // they may know the leader.
+            // Without a leader, it first queries the seeds, then submits through peers, which may know the leader.
             (
                 new,
                 vec![
@@ -208,7 +204,7 @@ mod tests {
                     (&known, Itself, CommitHere),
                 ],
             ),
-            // Also when its start is known already: once then, and every 10 s from then on.
+            // It also queries the seeds if its incarnation is committed: immediately, and then every 10 s.
             (
                 old,
                 vec![

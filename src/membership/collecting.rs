@@ -1,46 +1,44 @@
-//! Which directories of nodes that are gone for ever may be deleted. Pure.
+//! Garbage collection of removed members' directories. Pure.
 //!
-//! Where tasks never come back under their names, a shared data directory grows with each of them. The leader's
-//! node collects what removed members have left, one look after the other: it marks what belongs to no member,
-//! and deletes it a day after, once it has the log's lock and has read there that its member was removed. The
-//! youngest stay, for an operator who recovers a cluster or wants to know what happened.
+//! If node names are never reused, a shared data directory grows with every task. The leader periodically marks
+//! orphaned directories, and deletes each a day later, after locking its Raft log and verifying that the member was
+//! removed. The newest are retained for recovery and diagnosis.
 
 use std::time::Duration;
 
 use crate::ids::{ClusterId, NodeId};
 use crate::topology::state::State;
 
-/// How long a directory belongs to no member before it is deleted.
+/// How long a directory must be orphaned before it is deleted.
 pub const KEPT_FOR: Duration = Duration::from_hours(24);
 
-/// How many directories that belong to no member stay in any case: those that have been marked last.
+/// The number of most recently orphaned directories that are always retained.
 pub const KEPT_DIRECTORIES: usize = 8;
 
-/// How many directories one look opens, and deletes at most: each is a log to read.
+/// Maximum number of directories checked and deleted per pass. Each check reads a Raft log.
 pub const CHECKED_AT_ONCE: usize = 4;
 
-/// A directory, as a look finds it.
+/// A node directory found by a scan.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Lying {
-    /// What it is called: a node's name, with `~N` behind it if it was set aside.
+    /// The node's name, with the suffix `~N` if the directory is quarantined.
     pub directory: String,
-    /// How long ago it was marked as one that belongs to no member; none if it is not marked.
+    /// The time since it was marked as orphaned; `None` if it is not marked.
     pub marked: Option<Duration>,
 }
 
-/// What is done about a directory.
+/// The action to take on a directory.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Step {
-    /// It is marked: from now on it belongs to no member.
+    /// Mark it as orphaned.
     Mark(String),
-    /// Its mark is taken away: a member has it.
+    /// Remove the mark, because a member uses it.
     Unmark(String),
-    /// Its log is read; if that [was a removed member's](is_removed) and nobody has it open, the directory is
-    /// deleted, and else marked anew.
+    /// Delete it if its Raft log is not in use and [belongs to a removed member](is_removed). Otherwise mark it again.
     Check(String),
 }
 
-/// Decides what to do about the directories that lie in a data directory, by the leader's state.
+/// Plans one collection pass over the node directories, using the leader's state.
 #[must_use]
 pub fn look(state: &State, lying: &[Lying]) -> Vec<Step> {
     let is_members = |directory: &str| state.members().any(|member| *member.name == *directory);
@@ -67,14 +65,14 @@ pub fn look(state: &State, lying: &[Lying]) -> Vec<Step> {
     steps
 }
 
-/// Whether the log of member `node` of `cluster` is of no use to the cluster of `state` any more. Ids are never given
-/// twice: one that was given and has no member is a removed member's.
+/// Whether member `node` of `cluster` has been removed according to `state`. IDs are never reused, so an allocated ID
+/// without a member implies a removal.
 #[must_use]
 pub fn is_removed(state: &State, cluster: ClusterId, node: NodeId) -> bool {
     let is_gone = node < state.next_node() && state.member(node).is_none();
     match cluster == state.cluster() {
         true => is_gone,
-        // A recovery has removed all members of the cluster before.
+        // A recovery removes all members of the previous cluster.
         false => state.supersedes().contains(&cluster),
     }
 }
@@ -100,7 +98,7 @@ mod tests {
         let mut all = vec![
             lying("node-1", None),
             lying("node-2", Some(99)),
-            // What a member has set aside is not its directory.
+            // A member's quarantined directory counts as orphaned.
             lying("node-1~1", None),
             lying("new", None),
         ];
@@ -116,7 +114,7 @@ mod tests {
         ];
         expected.extend(checked.map(|name| Step::Check(name.into())));
         assert_eq!(steps, expected);
-        // Nine: the oldest is one too many. None of them for a day: nothing is.
+        // Of nine orphans, only the oldest is checked, and only after a day.
         let nine: Vec<_> = (0..9)
             .map(|n| lying(&format!("gone-{n}"), Some(30 - n)))
             .collect();
@@ -138,7 +136,7 @@ mod tests {
         assert!(!is_removed(&state, cluster, gone));
         state.apply(&Command::RemoveMember(gone)).unwrap();
         assert!(is_removed(&state, cluster, gone));
-        // One that joins this moment, by a state that is newer than this one.
+        // The next ID may belong to a node that has just joined in a newer state.
         assert!(!is_removed(&state, cluster, state.next_node()));
         assert!(!is_removed(&state, ClusterId(99), gone));
         let before = state.supersedes()[0];

@@ -1,10 +1,11 @@
-//! How a membership ends, and what a node does then. Pure.
+//! Decides how a node proceeds after its membership ends or its Raft log fails. Pure.
 //!
-//! A node whose log has failed serves on, isolated, until other members own what it owned; then it stops. So
-//! one sick disk that many nodes share does not empty every cache at once: as long as no member takes over,
-//! all nodes go on. If none does so for a minute, nobody leads: then the node opens its log again as soon as its
-//! disk is well, in the same process and as the same member. A new process would be another member where names are
-//! those of tasks, and with most voters the cluster would be lost. Its cache is empty then, as after a restart.
+//! A node whose Raft log has failed keeps serving in degraded mode, as an isolated node, and exits once other members
+//! own its partitions. A fault in shared storage therefore does not empty every cache at once.
+//!
+//! If no member takes over within a minute, there is no leader. The node then reopens its log as soon as the disk is
+//! healthy, in the same process and as the same member, with an empty cache. Where nodes are named after their tasks, a
+//! new process would be a new member, and replacing a majority of voters that way would lose the cluster.
 
 use super::Reason;
 use super::superseded::Fate;
@@ -12,28 +13,28 @@ use crate::ids::{Millis, NodeId};
 use crate::topology::model::member::MemberStatus;
 use crate::topology::state::State;
 
-/// The pause between two looks at other nodes' states, in milliseconds.
+/// The interval between polls of other nodes' states, in milliseconds.
 pub const LOOK_EVERY_MS: u64 = 1_000;
 
-/// How long others have to take over before a node opens its failed log again, in milliseconds. A leader needs
-/// half of it to take members down while most are silent.
+/// How long to wait for a takeover before reopening a failed Raft log, in milliseconds. A leader needs half of this to
+/// mark members down when most are unresponsive.
 pub const REOPEN_AFTER_MS: u64 = 60_000;
 
 /// How a membership ended.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Ended {
-    /// The process is about to stop. If other nodes go on, the member hands its leadership over first.
+    /// The process is shutting down. A leader first transfers its leadership if other nodes remain.
     Stopped,
-    /// The other members went on without this one: its log is of no use any more. The directory goes to the
-    /// fate's successor, the log is set aside, and the node begins as one that never had a log.
+    /// The member was removed or its cluster superseded. The data directory is assigned to any successor cluster, the
+    /// Raft log is quarantined, and the node starts over without one.
     Sealed(Fate),
-    /// Its Raft ended, and with it the control plane.
+    /// Raft has failed, which stops the control plane.
     Failed(Reason),
 }
 
 impl From<Fate> for Ended {
-    /// What ends the membership of a member that runs. One of which there is a later start may share its directory
-    /// with that, so it touches nothing: the process ends, and its next one looks before it runs the log.
+    /// Maps the fate of a running member. A stale member may share its directory with a later incarnation, so it exits
+    /// without modifying anything. The next process validates the Raft log before using it.
     fn from(fate: Fate) -> Self {
         match fate {
             Fate::Superseded { .. } | Fate::Removed(_) => Self::Sealed(fate),
@@ -42,17 +43,17 @@ impl From<Fate> for Ended {
     }
 }
 
-/// What a node does once its control plane has ended. `M` is its membership.
+/// A node's action after its control plane has stopped. `M` is its membership.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum After<M> {
-    /// It serves on as that member, and looks every [`LOOK_EVERY_MS`] whether it [may stop](is_relieved).
+    /// Keep serving as that member, and check [`is_relieved`] every [`LOOK_EVERY_MS`].
     ServesOn(M),
-    /// It stops at once.
+    /// Exit immediately.
     Stops,
 }
 
-/// Decides what a node does once its control plane has ended. One that is no member cannot become one any
-/// more: it stops, so that its operator notices. The values in the memory of a member are still worth serving.
+/// Decides how to proceed after the control plane has stopped. A non-member can no longer join, so it exits to make the
+/// failure visible. A member keeps serving its cached values.
 #[must_use]
 pub fn after<M>(membership: Option<M>) -> After<M> {
     match membership {
@@ -61,31 +62,31 @@ pub fn after<M>(membership: Option<M>) -> After<M> {
     }
 }
 
-/// What a node without a log does next.
+/// The next step of a node in degraded mode.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Next {
-    /// It stops: other members own what it owned.
+    /// Exit, because other members own its partitions.
     Stops,
-    /// It looks again after [`LOOK_EVERY_MS`].
+    /// Check again after [`LOOK_EVERY_MS`].
     Waits,
-    /// It looks whether its disk is well: then it opens its log again.
+    /// Probe the disk, and reopen the Raft log if it is healthy.
     Probes,
 }
 
-/// A node whose log failed, and that serves on.
+/// The degraded mode of a node that keeps serving after a Raft log failure.
 #[derive(Clone, Copy, Debug)]
 pub struct Outliving {
     since: Millis,
 }
 
 impl Outliving {
-    /// Its log has failed at `now`.
+    /// Enters degraded mode at `now`.
     #[must_use]
     pub fn new(now: Millis) -> Self {
         Self { since: now }
     }
 
-    /// The next step, with whether others own what it owned ([`is_relieved`]).
+    /// Returns the next step, given the result of [`is_relieved`].
     #[must_use]
     pub fn next(&self, now: Millis, is_relieved: bool) -> Next {
         match is_relieved {
@@ -96,8 +97,8 @@ impl Outliving {
     }
 }
 
-/// Whether a node without a log may stop: one of the states that the seeds and the members in `known` show
-/// goes on without member `own`, which knew the state `known` last.
+/// Whether a degraded node may exit, because a state reported by a seed or member no longer needs member `own`. `known`
+/// is the last state that this node applied.
 pub fn is_relieved<'a>(
     known: &State,
     own: NodeId,
@@ -107,9 +108,8 @@ pub fn is_relieved<'a>(
     shown.any(|shown| goes_on_without(shown, known, own))
 }
 
-/// Whether member `own` has nothing to do any more in the state `shown`. So it is if its cluster was
-/// recovered, or if it owns nothing there and it is down, was removed, or `shown` is newer than what it has
-/// known.
+/// Whether the state `shown` no longer needs member `own`. That is the case if the cluster was superseded, or if the
+/// member owns no partitions and is down, was removed, or `shown` is newer than `known`.
 fn goes_on_without(shown: &State, known: &State, own: NodeId) -> bool {
     let old = known.cluster();
     if shown.cluster() != old {
@@ -147,7 +147,7 @@ mod tests {
         let successor = recovered(vec![known.cluster()]);
         let stranger = recovered(Vec::new());
         for (what, shown, known, is_expected) in [
-            // However long nobody else shows anything.
+            // The absence of responses never permits an exit.
             ("no answer", vec![], &known, false),
             ("it is up, and owns", vec![&known], &known, false),
             ("a newer one in which it owns", vec![&other], &known, false),

@@ -1,4 +1,4 @@
-//! What seeds say in tests of this room.
+//! Seed status fixtures for the membership tests.
 
 use super::seen::SeedStatus;
 use crate::ids::{Incarnation, NodeId};

@@ -1,40 +1,39 @@
-//! Whether a node may found a cluster, from what it knows of its seeds. Pure.
+//! Decides from the seeds' statuses whether a node may bootstrap a cluster. Pure.
 //!
-//! Called by `joining`, for a node that has no log and knows no cluster.
+//! Called by `joining` for a node with no Raft log and no known cluster.
 
 use super::Reason;
 use super::seen::SeedStatus;
 use crate::ids::ClusterId;
 
-/// A node that has no log yet.
+/// A node that has no Raft log yet.
 #[derive(Clone, Debug)]
 pub struct Candidate<'a> {
     /// Its name.
     pub name: &'a str,
-    /// The number of its data directory.
+    /// The ID of its data directory.
     pub root: u128,
     /// Whether it was started with `--bootstrap`.
     pub is_founder: bool,
     /// Whether its own address is among those of the seeds.
     pub is_seed: bool,
-    /// How many addresses the seeds have.
+    /// The number of resolved seed addresses.
     pub places: usize,
-    /// The names of seeds that have no address yet.
+    /// Seed names that do not resolve yet.
     pub unresolved: Vec<String>,
-    /// Whether every seed is an address, so that no seed is found by its name.
+    /// Whether all seeds are literal addresses.
     pub is_fixed: bool,
 }
 
-/// Decides whether a node may found a cluster. It may if it was started with `--bootstrap`, or if it is a
-/// seed and most seeds share its data directory: then the directory's latch lets only one founder win.
+/// Checks whether a node may bootstrap a cluster. It needs `--bootstrap`, or it must be a seed that shares its data
+/// directory with a majority of the seeds. The directory's `CLUSTER` file then ensures that only one node succeeds.
 ///
-/// Two nodes may get two different answers of DNS, each with itself alone. So where there is a name among the
-/// seeds, another node that shares the directory must be seen: that proves that the directory is shared, and
-/// its latch decides. Waiting instead would not do, because an address may be published minutes after its
-/// node has started.
+/// DNS may return only its own address to each of two nodes. So if any seed is a name, the node must also see another
+/// node with the same directory, which proves that it is shared. A delay would not suffice, because an address can be
+/// published minutes after its node starts.
 ///
 /// # Errors
-/// The reason why it may not, and what would help.
+/// The reason why it may not, and the remedy.
 pub fn may_found(own: &Candidate<'_>, seeds: &[SeedStatus]) -> Result<(), Reason> {
     if own.is_founder {
         return Ok(());
@@ -46,7 +45,7 @@ pub fn may_found(own: &Candidate<'_>, seeds: &[SeedStatus]) -> Result<(), Reason
         }
         return Err(why);
     }
-    // A name without an address stands for at least one node.
+    // An unresolved name represents at least one node.
     let all = own.places + own.unresolved.len();
     let others = seeds.iter().filter(|seed| seed.root == Some(own.root));
     let sharing = others.clone().count() + 1;
@@ -68,8 +67,8 @@ pub fn may_found(own: &Candidate<'_>, seeds: &[SeedStatus]) -> Result<(), Reason
     )
 }
 
-/// Whether a node keeps the log in which it has founded `cluster`, now that its data directory belongs to
-/// `latched`. Otherwise another founder was faster: no other node knows of this log, and it may be discarded.
+/// Whether a node keeps the Raft log in which it bootstrapped `cluster`, given that the data directory belongs to
+/// `latched`. Otherwise another node won the race, and the log can be discarded because no peer has seen it.
 #[must_use]
 pub fn keeps(cluster: ClusterId, latched: ClusterId) -> bool {
     cluster == latched

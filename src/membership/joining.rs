@@ -1,25 +1,24 @@
-//! How a node without a log begins: it founds a cluster, enters one, or waits. Pure.
+//! Decides whether a node without a Raft log bootstraps a cluster, joins one or waits. Pure.
 //!
-//! The cluster of the data directory's latch comes first, then that of any seed.
+//! The cluster in the data directory's `CLUSTER` file takes precedence over those of the seeds.
 
 use super::Reason;
 use super::founding::{Candidate, may_found};
 use super::seen::SeedStatus;
 use crate::ids::ClusterId;
 
-/// What a node without a log does next.
+/// The next step of a node without a Raft log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Beginning {
-    /// It founds a cluster.
+    /// Bootstrap a cluster.
     Found,
-    /// It asks the seeds to have the leader of this cluster let it in. If none does, it waits and begins again.
+    /// Request to join this cluster through the seeds. On failure, wait and retry.
     Enter(ClusterId),
-    /// It waits and begins again.
+    /// Wait and retry.
     Wait(Reason),
 }
 
-/// Decides how a node begins, from the cluster that its data directory belongs to and from what the seeds
-/// that answered say.
+/// Returns the next step, given the data directory's cluster and the statuses of the seeds that responded.
 ///
 /// If the seeds belong to different clusters, the caller selects one first and passes it as `latched`. Without it, the
 /// cluster of the first seed that has one is joined. Seeds with another cluster name do not respond.
@@ -35,8 +34,7 @@ pub fn begin(latched: Option<ClusterId>, seeds: &[SeedStatus], own: &Candidate<'
     }
 }
 
-/// Checks that a node which was let into `cluster` may begin its log there, now that its data directory
-/// belongs to `latched`.
+/// Checks that a node that joined `cluster` may create its Raft log in a data directory that belongs to `latched`.
 ///
 /// # Errors
 /// The directory belongs to another cluster. That ends the node's control plane.

@@ -1,20 +1,17 @@
-//! How a member gives away what it owns before it stops, so that no standby has to take over. Pure.
+//! Graceful leave: a member hands off its partitions before it stops, which avoids a failover. Pure.
 //!
-//! Two decisions run beside each other. [`Leaving`] is the member's: it announces that the member is leaving,
-//! and waits until other members own what it owned and all members know. [`Stopping`] is the process's, which
-//! gives the member so much time and no more.
+//! Two state machines run concurrently. [`Leaving`] announces the leave and waits until the handoff is settled.
+//! [`Stopping`] enforces the process's shutdown timeout.
 //!
-//! The member stays a member: when it starts again it gets its share and its vote back. One that leaves for
-//! good (`leave_on_term`) also gives its vote away, last of all: it votes until the leader has given the vote
-//! to a member that stays, or has made do without it. Else a few members that stop within seconds of each
-//! other, in any order, would leave too few voters behind. It is rule D13 of the Raft driver.
+//! The node remains a member, and regains its share and its vote when it restarts. A member that leaves permanently
+//! (`leave_on_term`) also gives up its vote, as the last step: it votes until the leader has replaced it or reduced the
+//! voter set. Otherwise several members stopping within seconds could lose the quorum (rule D13 of the Raft driver).
 //!
-//! While the ring is paused nothing moves, so the member cannot give its partitions away: it gives its vote
-//! away, if it leaves for good, and the standbys take over.
+//! While rebalancing is paused, partitions cannot move and the standbys take over. A permanent leave still gives up the
+//! vote.
 //!
-//! If the member leads, it hands the leadership over once others own what it owned, not before: its own leases
-//! show at once what is settled, and a successor would not know that for 3 s. It hands over to a voter that
-//! stays; while there is none, it makes one first.
+//! A leader transfers its leadership only after the handoff, because a new leader would need 3 s to learn the settled
+//! epoch. The target is a voter that is not leaving; if there is none, the leader promotes one first.
 //!
 //! If the member reads PostgreSQL's changes, it also waits until it has handed the stream to the spare.
 
@@ -31,55 +28,53 @@ pub const SAY_EVERY_MS: u64 = 200;
 /// How long a leaving member waits for a leader, in milliseconds: other nodes may be stopping too.
 const LEADERLESS_MAX_MS: u64 = 3_000;
 
-/// The part of its time that a leaving member reserves for the agreement after the sending, in milliseconds:
-/// at most this, and at most half of its time. The agreement takes a few commits, which all members must
-/// apply.
+/// Time reserved for settling the handoff after entries are transferred, in milliseconds; capped at half the timeout.
+/// Settling takes a few commits, which all members must apply.
 const AGREE_MAX_MS: u64 = 5_000;
 
 /// How long a leaving change reader waits for a spare with a copy of its slot, in milliseconds.
 pub(crate) const READER_HANDOVER_MS: u64 = 5_000;
 
-/// How long it may take in all to resign, in milliseconds.
+/// The total time allowed for the change reader to resign, in milliseconds.
 const READER_RESIGNS_MS: u64 = READER_HANDOVER_MS + 2_000;
 
-/// The stage of a node's leaving.
+/// The progress of a graceful leave.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Stage {
-    /// The node has not been asked to leave.
+    /// No leave has been requested.
     #[default]
     Stays,
-    /// It gives away what it owns.
+    /// The handoff is in progress.
     Leaves,
-    /// Other members own what it owned.
+    /// The handoff is complete.
     HasLeft,
-    /// No member can take what it owns, or none may.
+    /// The handoff was abandoned; see [`Obstacle`].
     GaveUp,
 }
 
-/// What a leaving member sees.
+/// The inputs to [`Leaving::next`].
 #[derive(Clone, Copy, Debug)]
 pub struct Seen<'a> {
-    /// The state that it has applied.
+    /// The member's applied state.
     pub state: &'a State,
-    /// The epoch that all members with a lease have applied, as far as it knows.
+    /// The latest known settled epoch.
     pub settled: Epoch,
-    /// The leader that it knows.
+    /// The known leader.
     pub leads: Leads,
 }
 
 /// The next step of a leaving member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Next {
-    /// Commit [`Leaving::command`], since this member leads; then wait as below.
+    /// Commit [`Leaving::command`] as the leader, then wait as for [`Wait`](Self::Wait).
     CommitHere,
-    /// Ask the seeds and the members in the state to have the leader commit [`Leaving::command`]; then wait as
-    /// below.
+    /// Submit [`Leaving::command`] to the leader through the seeds and members, then wait.
     AskOthers,
     /// Wait until the state changes, for [`SAY_EVERY_MS`] at most.
     Wait,
-    /// Hand the leadership to a voter that stays; then wait as above. The next leader takes this member's vote.
+    /// Transfer leadership to a remaining voter, then wait. The new leader demotes this member.
     HandOver,
-    /// Stop: other members own what it owned, all members know, and it has no vote that another could take.
+    /// Stop: the handoff is settled, and there is no vote left to transfer.
     HasLeft,
     /// Stop without having left.
     GiveUp(Obstacle),
@@ -90,27 +85,27 @@ pub enum Next {
 pub enum Obstacle {
     /// No other member is up.
     NobodyElse,
-    /// The ring is paused, and the member owns so many partitions.
+    /// Rebalancing is paused. Holds the number of partitions that the member owns.
     Paused(usize),
-    /// Nobody has led for a while.
+    /// The wait for a leader timed out.
     Leaderless,
 }
 
-/// A member that leaves.
+/// The state machine of a leaving member.
 #[derive(Clone, Debug)]
 pub struct Leaving {
     own: NodeId,
     incarnation: Incarnation,
     began: Millis,
-    /// When a leader was known last.
+    /// When a leader was last known.
     led_at: Millis,
-    /// The epoch since when others own all. Later epochs are not waited for: there may be a new one every
-    /// moment.
+    /// The first epoch in which the member owned nothing. Only this epoch must settle, because new ones can keep
+    /// arriving.
     relieved: Option<Epoch>,
 }
 
 impl Leaving {
-    /// The start `incarnation` of member `own` leaves from now on.
+    /// Starts the leave of this `incarnation` of member `own`.
     #[must_use]
     pub fn new(own: NodeId, incarnation: Incarnation, now: Millis) -> Self {
         Self {
@@ -122,7 +117,7 @@ impl Leaving {
         }
     }
 
-    /// The command that announces it.
+    /// The command that announces the leave.
     #[must_use]
     pub fn command(&self) -> Command {
         Command::SetStatus(SetStatus {
@@ -140,14 +135,15 @@ impl Leaving {
         if seen.leads != Leads::Nobody {
             self.led_at = now;
         }
-        // Whoever leaves for good announces that in any case: others that leave count on it.
+        // Announce a permanent leave even while paused, because other leaving members rely on it.
         let is_of_use = match ring {
             Ring::Obstructed(Obstacle::NobodyElse) => has_vote_to_give,
             Ring::Obstructed(_) => leaves_for_good(state, self.own),
             Ring::Gives | Ring::IsRelieved => true,
         };
         if !is_announced(state, self.own) && is_of_use {
-            // Without a leader for long, others are stopping too; but a vote must not be lost by that.
+            // A long time without a leader suggests that others are stopping too. Give up, unless that would lose a
+            // vote.
             return match seen.leads {
                 Leads::Itself => Next::CommitHere,
                 Leads::Nobody if !has_vote_to_give && self.is_leaderless(now) => {
@@ -172,7 +168,7 @@ impl Leaving {
         }
     }
 
-    /// How far the member is with giving its partitions away.
+    /// Returns the progress of the partition handoff.
     fn ring(&mut self, seen: &Seen<'_>) -> Ring {
         let state = seen.state;
         let owned = state.table().owned_by(self.own);
@@ -199,44 +195,41 @@ impl Leaving {
             && now.since(self.began) < READER_RESIGNS_MS
     }
 
-    /// Whether nobody has led for a while.
+    /// Whether the wait for a leader has timed out.
     fn is_leaderless(&self, now: Millis) -> bool {
         now.since(self.led_at) > LEADERLESS_MAX_MS
     }
 }
 
-/// How far a member is with giving its partitions away.
+/// The progress of a member's partition handoff.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Ring {
-    /// It is under way.
     Gives,
-    /// Others own all that it owned, and all members know.
+    /// The member owns no partitions, and that is settled.
     IsRelieved,
-    /// Nothing can move.
     Obstructed(Obstacle),
 }
 
-/// Whether the state shows that member `own` is leaving, or that it has nothing to leave.
+/// Whether member `own` is leaving, down or removed.
 fn is_announced(state: &State, own: NodeId) -> bool {
     let member = state.member(own);
     member.is_none_or(|member| matches!(member.status, MemberStatus::Leaving | MemberStatus::Down))
 }
 
-/// Whether member `own` never comes back once it is stopped.
+/// Whether member `own` has `leave_on_term`.
 fn leaves_for_good(state: &State, own: NodeId) -> bool {
     state
         .member(own)
         .is_some_and(|member| member.leaves_on_term)
 }
 
-/// Whether another voter than `own` stays.
+/// Whether a voter other than `own` is up.
 fn stays_another(state: &State, own: NodeId) -> bool {
     let mut voters = state.quorum().voters.iter();
     voters.any(|voter| *voter != own && state.is_up(*voter))
 }
 
-/// Whether a partition moves away from member `own`: moves that have begun go on, even while the ring is
-/// paused.
+/// Whether a partition is moving from member `own`. Moves in progress continue while rebalancing is paused.
 fn is_giving(state: &State, own: NodeId) -> bool {
     let mut table = state.table().iter();
     table.any(|(_, at)| at.owner == Some(own) && at.move_to.is_some())
@@ -247,7 +240,7 @@ fn is_another_up(state: &State, own: NodeId) -> bool {
     others.any(|member| member.status == MemberStatus::Up)
 }
 
-/// A process that is to stop, and gives its member some time to leave.
+/// Enforces the leave timeout during shutdown.
 #[derive(Clone, Debug)]
 pub struct Stopping {
     began: Millis,
@@ -255,24 +248,24 @@ pub struct Stopping {
     has_reported: bool,
 }
 
-/// The next step of a process that is to stop.
+/// The next step of a process that is shutting down.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum StopNext {
     /// Wait until this moment, or until the stage changes.
     Wait(Millis),
-    /// Report that the member stops soon: entries that are not sent by now are loaded anew.
+    /// Report that shutdown is imminent. The new owners reload any entries that were not transferred.
     StopsSoon,
     /// Stop: the member has left.
     HasLeft,
     /// Stop: the member could not leave.
     GaveUp,
-    /// Stop: the time is up, and the member owns partitions that no other member took yet.
+    /// Stop: the timeout expired before the handoff completed.
     TimeIsUp,
 }
 
 impl Stopping {
-    /// Begins to stop at `now`. None if there is nothing to wait for: a node that is no member has nothing to
-    /// leave, and one whose control plane has ended cannot leave.
+    /// Starts the shutdown at `now`. Returns `None` if there is nothing to wait for: the node is not a member, its
+    /// control plane has stopped, or the timeout is zero.
     #[must_use]
     pub fn begin(now: Millis, patience_ms: u64, is_member: bool, has_ended: bool) -> Option<Self> {
         let leaves = is_member && !has_ended && patience_ms > 0;
@@ -283,7 +276,7 @@ impl Stopping {
         })
     }
 
-    /// The next step. All but a few seconds of the time may go to the sending of entries.
+    /// Returns the next step. Transfers may use all but the last few seconds of the timeout.
     pub fn next(&mut self, now: Millis, stage: Stage) -> StopNext {
         let reserved = AGREE_MAX_MS.min(self.patience_ms / 2);
         let sends_until = self.began.plus(self.patience_ms - reserved);

@@ -1,27 +1,28 @@
-//! What one node decides about its own membership: how it becomes a member of a cluster, stays one, and
-//! ends. Pure.
+//! A node's membership decisions: bootstrapping, joining, restarting, leaving and exiting. Pure.
 //!
-//! Each file has one decision: it gets what the node sees, with the time, and returns what the node does
-//! next. `node/member` sees, waits, sends and logs; the simulator does the same to the same decisions.
-//! What a leader decides about the other members is in [`crate::topology`].
+//! Each module maps observations and the time to the node's next step. `node::member` performs the I/O, and the
+//! simulator drives the same code. The leader's decisions about other members are in [`crate::topology`].
 //!
-//! A life passes through them in this order:
+//! In lifecycle order:
 //!
-//! - `opening`: what becomes of the log that lies in the data directory.
-//! - `founding` and `joining`: how a node without a log begins.
-//! - `bootstrap`: when a node with `cluster.bootstrap_expect` creates or joins a cluster.
-//! - `superseded`: whether the cluster went on without this member, so that its log is of no use.
-//! - `promises`: whether the log still holds what others have heard the member promise.
-//! - `announcing`: how a member reports that it has started again.
-//! - `obstacle`: what keeps a node from becoming a member that is up.
-//! - `readiness`: what the node shows of its membership.
-//! - `leaving`: how a member gives away what it owns before it stops.
-//! - `protection`: when a member should not be stopped by choice.
-//! - `ending`: what a node does once its membership has ended.
-//! - `admitting`: what a member answers to another that joins, has started again or leaves.
-//! - `collecting`: which directories of removed members the leader's node deletes.
-//! - `split`: which cluster to use when the seeds belong to several.
-//! - `seen`: what the decisions above know of other nodes.
+//! - `opening`: validates the Raft log in the data directory.
+//! - `founding`, `joining`: bootstrap or join a cluster when there is no Raft log.
+//! - `bootstrap`: does the same with `cluster.bootstrap_expect`.
+//! - `superseded`: detects that the member was removed or its cluster recovered.
+//! - `promises`: detects a rolled-back Raft log.
+//! - `announcing`: commits a new incarnation.
+//! - `obstacle`: classifies the reasons why a node is not up.
+//! - `readiness`: derives the readiness checks.
+//! - `leaving`: hands off partitions before shutdown.
+//! - `protection`: decides when to request scale-in protection.
+//! - `ending`: handles the end of a membership, and degraded mode.
+//!
+//! Supporting modules:
+//!
+//! - `admitting`: handles other nodes' join, restart and leave requests.
+//! - `collecting`: deletes the directories of removed members.
+//! - `split`: selects a cluster when the seeds belong to several.
+//! - `seen`: observations of other nodes.
 
 pub mod opening;
 
@@ -63,5 +64,5 @@ pub(crate) mod split;
 #[cfg(test)]
 mod fixtures;
 
-/// Why a node takes no part in a cluster, or not yet: a text for its operator.
+/// An operator-facing explanation of why a node is not participating in a cluster.
 pub type Reason = String;

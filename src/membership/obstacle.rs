@@ -1,7 +1,7 @@
-//! What keeps a node from becoming a member that is up: one of a closed set of kinds, and a reason in words. Pure.
+//! The reasons why a node is not up, each with a category and a message. Pure.
 //!
-//! `node/member` notes each obstacle where it meets it; `readiness` shows the latest. A node that is refused passes
-//! the kind to the node that it refuses, by its label.
+//! `node::member` records them, and `readiness` reports the latest. A node that rejects another sends the category's
+//! label with the rejection.
 
 use std::fmt;
 
@@ -10,35 +10,35 @@ use super::superseded::Fate;
 use crate::ids::ClusterId;
 use crate::topology::commands::refusal::Refusal;
 
-/// The most seeds that a reason names.
+/// Maximum number of seeds listed in a message.
 const NAMED_MAX: usize = 8;
 
-/// What sort of obstacle it is: a label of a metric.
+/// The category of an obstacle, used as a metric label.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Kind {
-    /// No cluster is known, and this node may not found one, or not yet.
+    /// No cluster is known, and this node may not currently bootstrap one.
     NotFounded,
-    /// None of the seeds answers.
+    /// No seed responds.
     SilentSeeds,
-    /// Nodes of the cluster answer, but none of them leads to a leader.
+    /// Members respond, but no leader is reachable through them.
     NoLeader,
-    /// It was let in, but the members do not reach its Raft port: nothing of the log arrives.
+    /// The join was accepted, but the members cannot reach this node's Raft port.
     NoRoute,
-    /// Its executable is older than what is in use.
+    /// Its executable is too old for the cluster version.
     TooOld,
     /// Its configuration names another cluster.
     OtherName,
-    /// It asks for the cluster of its data directory, and the seeds are of another.
+    /// Its data directory and the seeds belong to different clusters.
     OtherCluster,
     /// A member that is not down has its name.
     NameTaken,
-    /// There are as many members as there may be, or as there are connections to the origin.
+    /// The member limit or the origin connection limit is reached.
     Full,
-    /// It was removed, or another member took its place.
+    /// It was removed or replaced by another member.
     Removed,
-    /// The same member has started again somewhere: this one's directory is an old copy.
+    /// A later incarnation of the member exists, so this data directory is an outdated copy.
     StaleCopy,
-    /// The data directory cannot be used: it is of another member, or the disk refuses.
+    /// The data directory belongs to another member or is inaccessible.
     Directory,
     /// A setting that all members share differs.
     OtherSettings,
@@ -47,7 +47,7 @@ pub enum Kind {
 }
 
 impl Kind {
-    /// Each, with its label.
+    /// Every kind with its label.
     pub const ALL: [(Self, &'static str); 14] = [
         (Self::NotFounded, "not_founded"),
         (Self::SilentSeeds, "silent_seeds"),
@@ -65,7 +65,7 @@ impl Kind {
         (Self::Refused, "refused"),
     ];
 
-    /// The word for it on the wire and in metrics.
+    /// The label used on the wire and in metrics.
     #[must_use]
     pub fn label(self) -> &'static str {
         let labels = Self::ALL.iter();
@@ -73,7 +73,7 @@ impl Kind {
         own.next().map_or("refused", |(_, label)| label)
     }
 
-    /// The kind of this label. An older or newer node may say another word, or none.
+    /// Parses a label. A missing or unknown label, as from another release, becomes [`Refused`](Self::Refused).
     #[must_use]
     pub fn of_label(text: &str) -> Self {
         let mut kinds = Self::ALL.iter().filter(|(_, label)| *label == text);
@@ -100,7 +100,7 @@ impl From<&Refusal> for Kind {
 }
 
 impl From<&Fate> for Obstacle {
-    /// The log that a node had is of no use: it joins anew.
+    /// The node's Raft log is obsolete, so it rejoins as a new member.
     fn from(fate: &Fate) -> Self {
         let kind = match fate {
             Fate::Superseded { .. } => Kind::OtherCluster,
@@ -114,12 +114,12 @@ impl From<&Fate> for Obstacle {
     }
 }
 
-/// What keeps a node from becoming a member that is up.
+/// A reason why a node is not up.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Obstacle {
-    /// What sort it is.
+    /// The category.
     pub kind: Kind,
-    /// What it is, for the operator of this node.
+    /// The message for the operator.
     pub why: Reason,
 }
 
@@ -130,15 +130,14 @@ impl fmt::Display for Obstacle {
 }
 
 impl Obstacle {
-    /// One of this kind.
+    /// Creates an obstacle.
     #[must_use]
     pub fn new(kind: Kind, why: impl Into<Reason>) -> Self {
         let why = why.into();
         Self { kind, why }
     }
 
-    /// A node without a log may not found a cluster because of `why`; it has asked the seeds `asked`, and so many
-    /// of them `answered`.
+    /// The node may not bootstrap a cluster because of `why`. Of the `asked` seeds, `answered` responded.
     #[must_use]
     pub fn before_founding(why: Reason, asked: &[String], answered: usize) -> Self {
         if asked.is_empty() || answered > 0 {
@@ -151,8 +150,7 @@ impl Obstacle {
         )
     }
 
-    /// No node had `cluster` let this node in, though none refused it either: it has asked the seeds `asked`, and
-    /// so many of them `answered`.
+    /// A request to join `cluster` was neither accepted nor rejected. Of the `asked` seeds, `answered` responded.
     #[must_use]
     pub fn before_entering(cluster: ClusterId, asked: &[String], answered: usize) -> Self {
         let seeds = listed(asked);
@@ -170,13 +168,13 @@ impl Obstacle {
         }
     }
 
-    /// A seed refuses this node, because the names of their clusters differ: `why` has its place and both names.
+    /// A seed rejected this node because their cluster names differ. `why` includes its address and both names.
     #[must_use]
     pub fn of_other_name(why: impl fmt::Display) -> Self {
         Self::new(Kind::OtherName, why.to_string())
     }
 
-    /// The log of a member that was let in says nothing of it, or not that it is up. Its Raft listens at `place`.
+    /// The join was accepted, but the member's Raft log does not show it as up. `place` is its Raft address.
     #[must_use]
     pub fn of_silent_log(place: &str, knows_leader: bool) -> Self {
         match knows_leader {
@@ -193,7 +191,7 @@ impl Obstacle {
         }
     }
 
-    /// It is a member, and others have all `connections` to the origin that there may be.
+    /// The node is a member, but the others hold all `connections` allowed to the origin.
     #[must_use]
     pub fn of_no_share(connections: u32) -> Self {
         Self::new(
@@ -207,7 +205,7 @@ impl Obstacle {
     }
 }
 
-/// Names the seeds, but not too many.
+/// Formats a list of seeds, truncating a long one.
 #[must_use]
 pub fn listed(seeds: &[String]) -> String {
     let named = seeds.iter().take(NAMED_MAX);

@@ -1,8 +1,7 @@
-//! What becomes of the log that a node finds in its data directory. Pure.
+//! Decides whether a node may use the Raft log in its data directory. Pure.
 //!
-//! A log is run only by the member whose log it is, and only while its cluster still has that member. A log
-//! that must not be used is set aside and never repaired; then the node looks again, finds none, and begins
-//! as one that never had a log.
+//! Only the member that wrote a log may use it, and only while it is still in the cluster. An invalid log is
+//! quarantined, never repaired, and the node then starts without one.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -12,53 +11,52 @@ use crate::ids::{ClusterId, NodeId};
 use crate::membership::obstacle::{Kind, Obstacle};
 use crate::topology::commands::Joiner;
 
-/// What a node finds where its log should be. `L` is the open log.
+/// The result of opening the Raft log. `L` is the open log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Found<L> {
-    /// No log: nothing was founded or joined here.
+    /// There is no log.
     Nothing,
-    /// What is there is not what was written.
+    /// The log is corrupt.
     Corrupt(Reason),
-    /// It cannot be opened, for a reason that says nothing against what is there: a later version wrote it,
-    /// for example.
+    /// The log cannot be opened but may be intact, for example because a later version wrote it.
     Unusable(Reason),
-    /// A log that can be run.
+    /// The log is intact.
     Log(FoundLog<L>),
 }
 
-/// A log that can be run.
+/// An intact Raft log and its identity.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct FoundLog<L> {
     /// The log itself.
     pub log: L,
     /// Its cluster.
     pub cluster: ClusterId,
-    /// The cluster that the data directory belongs to, after this log's was published there: a founder may
-    /// have crashed before it could publish.
+    /// The data directory's cluster, read after trying to publish this log's cluster there. A bootstrap node may have
+    /// crashed before publishing it.
     pub latched: ClusterId,
     /// The member whose log it is.
     pub node: NodeId,
-    /// That member's name in the log's state. A member that has no snapshot yet does not know it.
+    /// The member's name in the log's state; `None` before the first snapshot.
     pub name: Option<Arc<str>>,
     /// The name of the cluster in the log's state.
     pub cluster_name: Option<Arc<str>>,
 }
 
-/// What a node does about what it found. Only one that may run the log still has it open.
+/// The next step after opening the Raft log. Only [`AskFate`](Self::AskFate) keeps it open.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Opening<L> {
-    /// It founds a cluster or joins one: see [`super::joining`].
+    /// Bootstrap or join a cluster; see [`super::joining`].
     Begin,
-    /// It sets the directory aside for this reason, and looks again.
+    /// Quarantine the directory for this reason, and retry.
     SetAside(Reason),
-    /// It touches nothing, and its control plane ends for this reason.
+    /// Stop the control plane without modifying anything.
     Refuse(Obstacle),
-    /// It asks the seeds for this member's [`Fate`](super::superseded::Fate). If that is none it runs the
-    /// log; else it gives the directory to the fate's successor, sets the log aside, and looks again.
+    /// Query the seeds for this member's [`Fate`](super::superseded::Fate), and use the log if there is none. Otherwise
+    /// assign the data directory to any successor cluster, quarantine the log, and retry.
     AskFate(L),
 }
 
-/// Decides what this node, whose directory is `directory`, does about what it `found` there.
+/// Returns the next step for the log `found` in `directory`.
 #[must_use]
 pub fn open<L>(found: Found<L>, own: &Joiner, directory: &Path) -> Opening<L> {
     let refuse = |kind, reason: Reason| Opening::Refuse(Obstacle::new(kind, reason));
@@ -70,8 +68,8 @@ pub fn open<L>(found: Found<L>, own: &Joiner, directory: &Path) -> Opening<L> {
             "the Raft log belongs to cluster {}, but the data directory belongs to another cluster",
             found.cluster
         )),
-        // Of two nodes whose directories were swapped, each would act as the other, and peers would look for
-        // it at the other's address.
+        // With swapped directories, two nodes would assume each other's identity, and peers would use the wrong
+        // addresses.
         Found::Log(FoundLog {
             node,
             name: Some(other),
@@ -144,7 +142,7 @@ mod tests {
                 "set aside",
                 "a wrong sum",
             ),
-            // After a rollback the log is sound.
+            // After a downgrade the log is still intact.
             (Found::Unusable(newer.into()), "refuse", newer),
             (Found::Unusable("no space".into()), "refuse", "no space"),
             (mine, "ask", ""),

@@ -1,12 +1,11 @@
-//! What others have heard a member promise, and whether the log that it starts on still holds that. Pure.
+//! Detects a rolled-back Raft log by comparing it with the votes and acknowledgements that peers have received. Pure.
 //!
-//! Raft assumes that no log goes back. One does if an old copy of a directory is put in its place: the member has
-//! then forgotten how it voted and what it acknowledged, and may do both once more. A member cannot find that out
-//! from its own log, but others remember: so it asks the seeds before it runs the log.
+//! Raft assumes that a log never rolls back. Restoring an old copy of a data directory violates that: the member loses
+//! its votes and acknowledgements, and could contradict them. Only peers can detect this, so a member queries the seeds
+//! before using its log.
 //!
-//! None of these rules refuses a log that did not go back: each start, term, vote and acknowledged entry is on the
-//! disk before any other node hears of it. What they do not find is a copy whose later promises nobody remembers
-//! who can be reached: then the copy starts.
+//! There are no false positives, because each incarnation, term, vote and acknowledged entry is persisted before it is
+//! sent. A rollback goes undetected if no reachable peer has seen the lost state.
 
 use std::fmt;
 
@@ -14,10 +13,10 @@ use super::superseded::Fate;
 use crate::ids::{ClusterId, Incarnation, NodeId};
 use crate::topology::state::State;
 
-/// What one node has heard a member promise since the node itself has started.
+/// A member's durable state, as implied by the messages that one node has received since its own startup.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Promised {
-    /// The member's newest start.
+    /// The member's highest incarnation.
     pub incarnation: Incarnation,
     /// The latest term in which the member has sent anything.
     pub term: u64,
@@ -27,7 +26,7 @@ pub struct Promised {
     pub has_voted: bool,
 }
 
-/// What a message promises beside its term.
+/// The durable state that a message implies, in addition to its term.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Promise {
     /// Nothing.
@@ -39,7 +38,7 @@ pub enum Promise {
 }
 
 impl Promised {
-    /// Notes a message of the member's start `incarnation` in `term`.
+    /// Records a message that the member sent with `incarnation` in `term`.
     pub fn note(&mut self, incarnation: Incarnation, term: u64, promise: Promise) {
         self.incarnation = self.incarnation.max(incarnation);
         if term < self.term {
@@ -56,64 +55,63 @@ impl Promised {
     }
 }
 
-/// A member's log before it is run.
+/// A summary of a member's Raft log at startup.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct OwnLog {
     /// Its cluster.
     pub cluster: ClusterId,
     /// The member.
     pub node: NodeId,
-    /// The start that it is opened for.
+    /// The incarnation that is starting.
     pub incarnation: Incarnation,
     /// Its term.
     pub term: u64,
     /// Whether it holds a vote in that term.
     pub has_voted: bool,
-    /// Its last entry.
+    /// The index of its last entry.
     pub last: u64,
-    /// Whether nobody but the member votes, and no entry of it changes that.
+    /// Whether the member is the only voter, with no configuration change pending in the log.
     pub is_alone: bool,
 }
 
-/// What a seed says of itself, and of the member that asks.
+/// A seed's report on itself and on the requesting member.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Witness {
     /// The cluster that it is a member of.
     pub cluster: ClusterId,
-    /// Its id.
+    /// Its node ID.
     pub node: NodeId,
-    /// Its start.
+    /// Its incarnation.
     pub incarnation: Incarnation,
     /// Its term.
     pub term: u64,
-    /// The last entry that it knows to be committed.
+    /// Its commit index.
     pub commit: u64,
-    /// What it has heard the member promise.
+    /// The requesting member's state, as observed by the seed.
     pub promised: Promised,
 }
 
-/// What shows that a member's log is an old copy.
+/// Evidence that a member's Raft log is an outdated copy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Staleness {
-    /// The members have agreed on this start of it.
+    /// The cluster has already committed this incarnation.
     Agreed(Incarnation),
-    /// A process runs as this member, with this start.
+    /// Another process is running as this member, with this incarnation.
     Runs(Incarnation),
-    /// A member has heard of this start.
+    /// A peer has already seen this incarnation.
     Started(Incarnation),
-    /// A member has heard it promise more than is in the log.
+    /// A peer has seen a term, vote or acknowledgement that the log lacks.
     Forgotten {
-        /// The term of the promise.
+        /// The term that the peer saw.
         term: u64,
-        /// The last entry that it has acknowledged there.
+        /// The last index acknowledged in that term.
         index: u64,
     },
-    /// It is the only voter by its log, and yet a member is at a later term, or has a committed entry that the log
-    /// has not.
+    /// The log lists no other voter, but a peer has a later term or a committed entry that the log lacks.
     Outvoted {
-        /// The member's term.
+        /// The peer's term.
         term: u64,
-        /// Its last committed entry.
+        /// The peer's commit index.
         commit: u64,
     },
 }
@@ -145,7 +143,7 @@ impl fmt::Display for Staleness {
     }
 }
 
-/// Decides whether `own` is an old copy, by what the seeds say and by the states that they show.
+/// Checks the seeds' reports and states for evidence that `own` is an outdated copy.
 pub fn stale<'a>(
     own: &OwnLog,
     witnesses: &[Witness],
@@ -166,7 +164,7 @@ pub fn stale<'a>(
     why.map(|why| Fate::Stale { node, why })
 }
 
-/// What a member of the same cluster knows against `own`.
+/// Checks `own` against the report of one member of the same cluster.
 fn against(own: &OwnLog, witness: &Witness) -> Option<Staleness> {
     let start = witness.incarnation;
     if witness.node == own.node {
@@ -181,7 +179,7 @@ fn against(own: &OwnLog, witness: &Witness) -> Option<Staleness> {
     if incarnation >= own.incarnation {
         return Some(Staleness::Started(incarnation));
     }
-    // Within a term a log only grows: its one leader takes nothing back.
+    // A leader never retracts entries within its term, so acknowledged entries must still be present.
     let is_forgotten =
         (term, index) > (own.term, own.last) || (term == own.term && has_voted && !own.has_voted);
     if is_forgotten {
@@ -239,7 +237,7 @@ mod tests {
             peer
         };
         let is_stale = |own: &OwnLog, witness: Witness| stale(own, &[witness], []).is_some();
-        // Others may be far ahead of a log that is as it was left.
+        // Peers may be far ahead of an intact log.
         assert!(!is_stale(&own, peer.clone()));
         assert!(!is_stale(
             &own,
@@ -305,7 +303,7 @@ mod tests {
         assert_eq!(stale(&own, &[], [&state]), None);
         state.apply(&start(4)).unwrap();
         assert!(stale(&own, &[], [&state]).is_some());
-        // The process before it, which ends; and one that has begun after it.
+        // First the previous process, which is exiting, then a process with the same incarnation.
         let mut itself = peer(&state);
         (itself.node, itself.incarnation) = (NODE, Incarnation(3));
         assert_eq!(stale(&own, &[itself.clone()], []), None);

@@ -1,13 +1,12 @@
-//! When a node should not be stopped by choice, as for a deployment or to scale in: when its end would cost something
-//! that it does not cost a moment later.
+//! Scale-in protection: decides when a deployment or scale-in should delay stopping this node.
 //!
-//! It is advice. A node that is stopped all the same gives away what it can (`leaving`).
+//! Protection is advisory. A node that is stopped anyway still attempts a graceful leave (`leaving`).
 
 use crate::ids::NodeId;
 use crate::topology::model::member::MemberStatus;
 use crate::topology::state::State;
 
-/// Why the member `own` should stay for now, by a state that it has applied; none if it may go.
+/// Returns why member `own` currently needs protection, or `None` if it may be stopped.
 #[must_use]
 pub fn hold(state: &State, own: NodeId) -> Option<&'static str> {
     let member = state.member(own)?;
@@ -15,7 +14,7 @@ pub fn hold(state: &State, own: NodeId) -> Option<&'static str> {
         return None;
     }
     let quorum = state.quorum();
-    // Where all are up, a voter that leaves hands its vote on first, or the others do without.
+    // If all voters are up, a leaving voter is replaced first, or the others keep the quorum.
     let is_another_missed = quorum
         .voters
         .iter()
@@ -24,14 +23,14 @@ pub fn hold(state: &State, own: NodeId) -> Option<&'static str> {
     if is_another_missed && is_needed {
         return Some("another voter is not up, and stopping this one would lose the quorum");
     }
-    // Who receives may go: the owner still has all of it. And in a deployment the newcomers would take up the
-    // protection that ECS grants, which is for no more tasks than are wanted.
+    // The target of a move needs no protection, because the owner still has the entries. In a deployment, new tasks
+    // would also exhaust ECS's protection limit, which is the desired task count.
     let mut table = state.table().iter();
     let gives = table.any(|(_, it)| it.owner == Some(own) && it.move_to.is_some());
     gives.then_some("partitions are being moved from this node")
 }
 
-/// How many voters come before `own`, so that not all of them may be stopped at the same moment.
+/// Returns the rank of `own` among the voters (0 for a learner), so that they do not all become stoppable at once.
 #[must_use]
 pub fn turn(state: &State, own: NodeId) -> u32 {
     let voters = &state.quorum().voters;

@@ -1,9 +1,9 @@
-//! What a node shows of its membership in `/readyz`: one line for each check. Pure.
+//! The membership checks of `/readyz`. Pure.
 //!
-//! A node is ready once it has been up in its cluster: then a service may stop others in its favour. From then on
-//! neither the state of Raft nor that of the lease makes it unready, since reads need no quorum: it is marked.
+//! A node is ready once it has been up in its cluster, so that an orchestrator may stop the nodes it replaces. After
+//! that, Raft and lease problems are reported but do not affect readiness, because reads need no quorum.
 //!
-//! No node waits for another to be ready: founders find each other, and joiners their cluster, before that.
+//! Bootstrapping and joining never depend on the readiness of other nodes.
 
 use super::Reason;
 use super::leaving::Stage;
@@ -18,34 +18,34 @@ pub enum Membership {
     None(Option<Reason>),
     /// It is a member.
     Member {
-        /// Its id.
+        /// Its node ID.
         node: NodeId,
         /// Its cluster.
         cluster: ClusterId,
-        /// The term of its Raft.
+        /// Its Raft term.
         term: u64,
         /// The leader, if it knows one.
         leader: Option<NodeId>,
         /// Whether it [was up](is_up) at some time since it started.
         has_been_up: bool,
-        /// What keeps it from being up, if that is known.
+        /// The reason why it is not up, if known.
         obstacle: Option<Reason>,
     },
     /// Its control plane has ended.
     Ended {
-        /// Why.
+        /// The cause.
         why: Reason,
         /// Whether it [was up](is_up) at some time since it started.
         has_been_up: bool,
     },
 }
 
-/// What a check found.
+/// The result of a check.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Verdict {
-    /// All is well; a note to show.
+    /// Healthy, with an optional detail.
     Well(Option<String>),
-    /// Something is wrong that keeps the node from serving nothing.
+    /// Degraded, but still ready.
     Wrong(Reason),
     /// The node is unready.
     Unready(Reason),
@@ -59,10 +59,10 @@ impl Verdict {
     }
 }
 
-/// A check by its name, and what it found.
+/// A check's name and result.
 pub type Check = (&'static str, Verdict);
 
-/// Whether the start `own` of member `node` is up in a state that the node itself has applied.
+/// Whether incarnation `own` of member `node` is up in the node's applied state.
 #[must_use]
 pub fn is_up(state: &State, node: NodeId, own: Incarnation) -> bool {
     state

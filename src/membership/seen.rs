@@ -1,28 +1,28 @@
-//! What a node sees of others when it decides about itself: what a seed says, and which member leads. Pure.
+//! Inputs to membership decisions: seed statuses and the known leader. Pure.
 
 use crate::ids::{ClusterId, Incarnation, NodeId};
 
-/// What a seed says about itself.
+/// The status that a seed reports.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SeedStatus {
     /// Its name.
     pub name: String,
-    /// The number of its data directory, once it has opened that.
+    /// The ID of its data directory, once opened.
     pub root: Option<u128>,
     /// The cluster that it is a member of.
     pub cluster: Option<ClusterId>,
-    /// Its id in that cluster.
+    /// Its node ID in that cluster.
     pub node: NodeId,
-    /// Its start in that cluster.
+    /// Its incarnation in that cluster.
     pub incarnation: Incarnation,
-    /// The host where it was asked.
+    /// The host at which it was queried.
     pub host: String,
-    /// The port of its Raft listener; 0 if it names none.
+    /// The port of its Raft listener; 0 if not reported.
     pub raft_port: u16,
 }
 
 impl SeedStatus {
-    /// Whether the seed is another member of `cluster` than `own`, and can be reached by Raft.
+    /// Whether the seed is a member of `cluster` other than `own`, and has a Raft port.
     #[must_use]
     pub fn is_peer_of(&self, cluster: ClusterId, own: NodeId) -> bool {
         self.cluster == Some(cluster) && self.node != own && self.raft_port != 0
@@ -32,7 +32,7 @@ impl SeedStatus {
 /// The leader as one member knows it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Leads {
-    /// The member knows none.
+    /// No leader is known.
     Nobody,
     /// Another member leads.
     Another,

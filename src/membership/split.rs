@@ -13,7 +13,7 @@ use crate::topology::state::State;
 /// How long an unresponsive seed still counts for its cluster, so that a timeout or a restart does not resolve a split.
 const RETENTION_MS: u64 = 30_000;
 
-/// The most clusters that a message names.
+/// Maximum number of clusters listed in a message.
 const NAMED_MAX: usize = 8;
 
 /// The membership that a seed reports.

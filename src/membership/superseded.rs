@@ -1,9 +1,9 @@
-//! Whether a member must not go on with its log, although the log is intact: because its cluster was
-//! recovered under another id, or the member was removed. Pure.
+//! Detects that an intact Raft log is obsolete, because the cluster was recovered under a new ID or the member was
+//! removed. Pure.
 //!
-//! Nodes that share the data directory see a recovery in its latch. Nodes with a directory of their own learn
-//! of it here, from the states that the seeds show. Otherwise they would wait for their old cluster for ever,
-//! or, worse, enough of them would find each other to go on with the old cluster beside the new one.
+//! Nodes that share a data directory see a recovery in its `CLUSTER` file. Other nodes detect it here, from the seeds'
+//! states. Otherwise they would wait indefinitely for the old cluster, or form a quorum and run it alongside the new
+//! one.
 
 use std::fmt;
 
@@ -11,7 +11,7 @@ use super::promises::Staleness;
 use crate::ids::{ClusterId, Incarnation, NodeId};
 use crate::topology::state::State;
 
-/// What became of a node's cluster or membership while it was away.
+/// The reason why a member's Raft log is obsolete.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fate {
     /// An operator recovered the cluster under another id.
@@ -21,13 +21,13 @@ pub enum Fate {
         /// The cluster that continues it.
         new: ClusterId,
     },
-    /// The member of this id was removed.
+    /// The member was removed.
     Removed(NodeId),
-    /// The log is an old copy: the member of this id has gone on since.
+    /// The log is an outdated copy.
     Stale {
         /// The member.
         node: NodeId,
-        /// What shows it.
+        /// The evidence.
         why: Staleness,
     },
 }
@@ -50,8 +50,8 @@ impl fmt::Display for Fate {
 }
 
 impl Fate {
-    /// The cluster that the data directory belongs to from now on; none if it stays with its cluster. Only
-    /// an operator's recovery makes one cluster supersede another.
+    /// The data directory's new cluster, or `None` if it is unchanged. Only an operator's recovery supersedes a
+    /// cluster.
     #[must_use]
     pub fn successor(self) -> Option<ClusterId> {
         match self {
@@ -61,8 +61,8 @@ impl Fate {
     }
 }
 
-/// The fate of member `node` of the cluster `old`, which runs with the start `incarnation`, by the states that the
-/// seeds show. None if they show nothing against it, also if no seed answers.
+/// Checks this `incarnation` of member `node` in cluster `old` against the seeds' states. Returns `None` without
+/// evidence that it is obsolete, including when no seed responds.
 pub fn fate<'a, S>(
     old: ClusterId,
     (node, incarnation): (NodeId, Incarnation),
@@ -73,7 +73,7 @@ where
     S::IntoIter: Clone,
 {
     let states = states.into_iter();
-    // Recovery first: an old peer that knows nothing of it does not count against a node that does.
+    // A recovery takes precedence over the states of peers that have not seen it.
     let successor = states
         .clone()
         .find(|state| state.supersedes().contains(&old));
@@ -154,7 +154,7 @@ mod tests {
         ] {
             assert_eq!(fate(old, (node, Incarnation(1)), states), found, "{what}");
         }
-        // That start itself.
+        // The latest incarnation itself is not stale.
         assert_eq!(fate(old, (node, Incarnation(2)), [&restarted]), None);
     }
 }

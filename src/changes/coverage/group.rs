@@ -12,7 +12,7 @@ use crate::ids::{Millis, Partition};
 /// How many barriers with pending partitions are kept, of each kind. Dropping one only loses coverage.
 const MAX_PARTIAL: usize = 64;
 
-/// How far one barrier reaches.
+/// The request, position and time that one barrier covers.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Progress {
     pub(super) request: u64,

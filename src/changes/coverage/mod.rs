@@ -1,7 +1,7 @@
 //! A node's record of barriers: up to which time and position each key reflects the database. Pure.
 //!
-//! The record is per group, and every answer rests on a single barrier. Taking a partition's progress from one barrier
-//! and a group's from another would be wrong, because a reader's partitions say nothing about groups that it does not
+//! The record is per group, and every result is based on a single barrier. Combining a partition's progress from one
+//! barrier with a group's from another would be wrong, because a barrier does not cover groups that its reader does not
 //! follow.
 
 mod group;
@@ -23,7 +23,7 @@ use crate::topology::model::changes::Following;
 use crate::topology::model::follow::{Consistency, OnBehind};
 use crate::topology::view::View;
 
-/// How many periodic requests keep their send times: 17 minutes of them. A later response is void.
+/// The number of periodic send times retained, which covers 17 minutes. A later response is ignored.
 const MAX_SEND_TIMES: usize = 4096;
 
 /// `max_staleness` is shortened by one part in this many, for clock rates that are off by up to 1% and for rounding.
@@ -48,7 +48,7 @@ struct History {
     highest: Option<(u64, Position)>,
 }
 
-/// What the node has applied of the replicated state.
+/// The node's position in the replicated state.
 #[derive(Clone, Copy, Debug)]
 pub struct Applied {
     /// The epoch of the view that reads use.
@@ -57,12 +57,12 @@ pub struct Applied {
     pub term: u64,
 }
 
-/// What [`Coverage::record`] did with a barrier.
+/// The result of [`Coverage::record`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Recorded {
     /// It counts from now on.
     Counted,
-    /// It is from a replaced reader, or answers no known request.
+    /// It is from a replaced reader, or matches no known request.
     Void,
     /// Its epoch is not applied yet. Offer it again when it is.
     Early,

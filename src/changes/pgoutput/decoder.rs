@@ -43,10 +43,10 @@ enum State {
     ColumnLength,
     /// A captured value of this length.
     Value(usize),
-    /// So many bytes of a value that is not captured.
+    /// The remaining bytes of a value that is not captured.
     SkipValue(usize),
     TruncateHeader,
-    /// So many OIDs.
+    /// The number of remaining OIDs.
     TruncateRelations(u32),
 }
 

@@ -142,7 +142,7 @@ fn a_row_yields_its_keys(mut input: &[u8]) {
     let mut values = input.split(|byte| *byte == b'|');
     let [old, new] = [(); 2].map(|()| [(); 2].map(|()| values.next().unwrap_or_default()));
     let others: Vec<Cell<'_>> = values.take(20).map(Cell::Text).collect();
-    // The key columns are at any place among the others.
+    // The key columns can be at any position among the others.
     let at = (options >> 3) % (others.len() + 1);
     let mut names = vec!["v"; others.len()];
     names.splice(at..at, ["*a", "*b"]);

@@ -1,4 +1,4 @@
-//! Spells the old and the new key of a changed row. Pure.
+//! Builds the old and the new key of a changed row. Pure.
 
 use std::borrow::Cow;
 

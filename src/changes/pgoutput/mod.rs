@@ -1,6 +1,6 @@
 //! Turns PostgreSQL's logical replication stream (`pgoutput`, protocol 2 with streaming) into events. Pure.
 //!
-//! `decoder` splits the bytes into messages, `relations` matches tables with the groups' rules, and `keys` spells the
+//! `decoder` splits the bytes into messages, `relations` matches tables with the groups' rules, and `keys` builds the
 //! keys of a row.
 
 mod decoder;
@@ -72,7 +72,7 @@ impl Extractor {
         self.is_started
     }
 
-    /// Whether the server has asked for a status since the last call.
+    /// Whether the server has requested a status update since the last call.
     pub(crate) fn take_reply_request(&mut self) -> bool {
         std::mem::take(&mut self.is_reply_requested)
     }

@@ -12,7 +12,7 @@ use crate::topology::model::follow::ResetReason;
 /// The memory for table descriptions: enough for 50,000 partitions of 25 columns.
 const MAX_DESCRIPTION_BYTES: usize = 64 << 20;
 
-/// What the rows of one table cause.
+/// The columns to capture and the actions to take for one table's rows.
 #[derive(Debug)]
 pub(super) struct Plan {
     /// The number of columns that a row must have.

@@ -24,7 +24,7 @@ const IMMEDIATE_FLUSH_DELAY_MS: u64 = 5;
 /// `max_staleness`.
 const PERIODIC_FLUSH_DELAY_MS: u64 = 300;
 
-/// The most unfinished rounds of each kind.
+/// Maximum number of unfinished rounds of each kind.
 const MAX_ROUNDS: usize = 64;
 
 /// A finished probe.
@@ -48,7 +48,7 @@ pub(super) struct Context<'a> {
     pub(super) now: Millis,
 }
 
-/// What the unfinished barriers need from the server.
+/// The server operations that unfinished barriers need.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Needs {
     pub(super) probe: bool,
@@ -81,7 +81,7 @@ struct Part {
     sent: Option<PartitionSet>,
 }
 
-/// What a group waits for, apart from keys.
+/// The work, other than keys, that blocks a group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Obstacle {
     Mapping,

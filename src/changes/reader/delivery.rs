@@ -10,13 +10,13 @@ use crate::changes::Lsn;
 use crate::hash::PARTITIONS;
 use crate::ids::{GroupId, Millis, NodeId, Partition};
 
-/// The most keys in one batch.
+/// Maximum number of keys per batch.
 pub(super) const MAX_BATCH_KEYS: usize = 1024;
 
-/// The most keys that one node has not finished.
+/// Maximum number of unacknowledged keys per node.
 pub(super) const MAX_KEYS_IN_FLIGHT: usize = 16_384;
 
-/// The most batches that one node has not responded to at all. Beyond it, keys accumulate into larger batches.
+/// Maximum number of batches per node without any response. Beyond it, keys accumulate into larger batches.
 const MAX_UNANSWERED_BATCHES: usize = 64;
 
 /// After this time a batch is sent again. It is longer than an owner waits for an invalidation to settle.
@@ -29,7 +29,7 @@ const MAX_PAUSE_MS: u64 = 160;
 /// A node that has finished no key for this long does not hold the stream back.
 const STALL_MS: u64 = 1000;
 
-/// An empty queue keeps room for this many keys.
+/// The capacity, in keys, that an empty queue retains.
 const KEPT_CAPACITY: usize = 4;
 
 #[derive(Debug, Default)]

@@ -117,7 +117,7 @@ impl Groups {
         Some(self.get(group)?.next_reset?.reason)
     }
 
-    /// Queues a reset. Of two, the older stands for both.
+    /// Queues a reset. Two queued resets merge into the older one.
     pub(super) fn queue_reset(&mut self, id: GroupId, mut reset: Reset, ledger: &mut Ledger) {
         let group = self.get_mut(id).expect("work ends with its group");
         if let Some(other) = group.next_reset {
@@ -143,7 +143,7 @@ impl Groups {
 
     pub(super) fn poll(&mut self, now: Millis, output: &mut Output) {
         for (id, group) in &mut self.groups {
-            // While the start is being proposed, the group has no room for a second command.
+            // A group can have only one pending command, so wait until its start is committed.
             if let Some(reset) = group.next_reset
                 && group.is_covered
                 && !self.proposed.contains_key(id)

@@ -1,4 +1,4 @@
-//! What the reader's state machine takes from its driver, and asks of it. Pure.
+//! The inputs and actions exchanged between the reader's state machine and its driver. Pure.
 
 use bytes::Bytes;
 
@@ -7,7 +7,7 @@ use crate::ids::{Epoch, GroupId, Millis, NodeId};
 use crate::topology::model::follow::ResetReason;
 use crate::topology::view::View;
 
-/// What is fixed for the life of a [`Reader`](super::Reader).
+/// Settings that are fixed for the lifetime of a [`Reader`](super::Reader).
 #[derive(Clone, Copy, Debug)]
 pub struct ReaderSettings {
     /// The reader's term. It has one state machine and one slot.
@@ -18,7 +18,7 @@ pub struct ReaderSettings {
     pub max_pending: usize,
 }
 
-/// What the reader needs of a view.
+/// The parts of a view that the reader uses.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ReaderView {
     /// The view's epoch.
@@ -60,7 +60,7 @@ pub struct ProbeResult {
     pub flush: Lsn,
 }
 
-/// What the driver must do. A query must start after its action was returned, on the server of the stream.
+/// An action for the driver. A query must start after its action was returned, on the server of the stream.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Action {
     /// Read a snapshot and the WAL positions, then call [`probed`](super::Reader::probed).

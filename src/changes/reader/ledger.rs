@@ -1,4 +1,4 @@
-//! The unfinished work of committed transactions, by its place in the stream. Pure.
+//! The unfinished work of committed transactions, by stream position. Pure.
 //!
 //! Work is tagged with its *origin*: the stream's position just before the commit. A slot that is confirmed up to the
 //! origin sends the transaction again, and a barrier depends on all work with an origin below its position.
@@ -11,8 +11,7 @@ use crate::changes::{Lsn, PartitionSet};
 use crate::hash::{KeyHash, PARTITIONS};
 use crate::ids::{GroupId, Partition};
 
-/// The memory of a key or an input apart from its bytes: its place in a queue that may be half empty, its allocation and
-/// its entries in the ledger.
+/// The overhead per key or input: its slot in a queue that may be half empty, its allocation and its ledger entries.
 const ITEM_OVERHEAD: usize = 160;
 
 /// The memory that is counted for a key or an input.

@@ -7,7 +7,7 @@ use super::ledger::{Input, Ledger};
 use crate::changes::Lsn;
 use crate::ids::GroupId;
 
-/// The most inputs of one query. A query that returns too many keys resets its group, so batches are small.
+/// Maximum inputs per query. A query that returns too many keys resets its group, so batches are small.
 const MAX_BATCH_INPUTS: usize = 256;
 
 /// The visible inputs that are not yet mapped to keys.

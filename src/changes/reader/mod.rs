@@ -67,7 +67,7 @@ pub struct Reader {
     deadline: Option<Millis>,
 }
 
-/// What is known about the server's WAL.
+/// The known WAL positions of the server.
 #[derive(Debug, Default)]
 struct Wal {
     inserted: Lsn,
@@ -132,7 +132,8 @@ impl Reader {
         start
     }
 
-    /// Drops a group and its work. The confirmed position stands still while the view has it started on this stream.
+    /// Drops a group and its work. The confirmed position does not advance while the view has it started on this
+    /// stream.
     pub fn remove_group(&mut self, group: GroupId) {
         if self.groups.get(group).is_none() {
             return;
@@ -192,8 +193,8 @@ impl Reader {
         }
     }
 
-    /// Lets a reset that is not proposed yet stand for the group's visible inputs. A mapping query that fails or times
-    /// out would otherwise run again for each commit, and for each batch of a large one.
+    /// Merges the group's visible inputs into a reset that is not yet proposed. A mapping query that fails or times out
+    /// would otherwise run again for each commit, and for each batch of a large one.
     fn skip_mappings_before_reset(&mut self, group: GroupId) {
         if let Some(reason) = self.groups.queued_reset(group)
             && let Some(origin) = self.mappings.discard(group, &mut self.ledger)
@@ -319,7 +320,7 @@ impl Reader {
         self.groups.reset_finished(group, epoch, &mut self.ledger);
     }
 
-    /// Returns what is to be done now. Call it after any inputs, and at the [`deadline`](Self::deadline).
+    /// Returns the actions that are due. Call it after any inputs, and at the [`deadline`](Self::deadline).
     #[must_use]
     pub fn poll(&mut self, now: Millis) -> Vec<Action> {
         let mut output = Output::default();

@@ -100,7 +100,7 @@ impl Fixture {
         self.reader.probed(self.now, result);
     }
 
-    /// Polls, and answers probes with all commits visible. Returns the other actions.
+    /// Polls, and completes probes with all commits visible. Returns the other actions.
     fn run(&mut self) -> Vec<Action> {
         let mut actions = self.reader.poll(self.now);
         while let Some(index) = actions.iter().position(|it| *it == Action::Probe) {

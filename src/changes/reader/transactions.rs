@@ -11,7 +11,7 @@ use crate::changes::{Lsn, Snapshot, Work};
 use crate::ids::{GroupId, Millis};
 use crate::topology::model::follow::ResetReason;
 
-/// How many probes follow each other at once while a commit is invisible. Later ones are 1 ms further apart each.
+/// The number of probes without delay while a commit is invisible. The delay then grows by 1 ms per probe.
 const IMMEDIATE_PROBES: u64 = 3;
 
 /// The longest pause between probes for an invisible commit, as during a wait for a synchronous standby.

@@ -3,13 +3,14 @@
 //! A node without a Raft log polls all seeds in rounds, and joins a cluster as soon as one is reported. Otherwise:
 //!
 //! 1. The initial members have *met* when the N seeds are N distinct nodes with the same settings and no state.
-//! 2. Each then stores a vote for the member with the lowest node name. Votes keep two founders apart when nodes resolve
-//!    a seed differently. They name a node, not a disk, so a founder that lost its disk can create the cluster again.
+//! 2. Each then stores a vote for the member with the lowest node name. Votes prevent two bootstraps when nodes resolve
+//!    a seed differently. They name a node, not a disk, so a bootstrap node that lost its disk can create the cluster
+//!    again.
 //! 3. The node that has all N votes creates the cluster, once two consecutive rounds have met the same processes. One
 //!    round is not a snapshot: state can move to a seed that has already responded, from one that then loses its disk.
 //!
 //! Other nodes join only after a majority of the initial members has. Otherwise they could keep the cluster running
-//! after the founder's disk is lost, while no seed has state.
+//! after the bootstrap node's disk is lost, while no seed has state.
 
 mod report;
 mod seeds;
@@ -22,7 +23,7 @@ use super::obstacle::{Kind, Obstacle};
 use crate::ids::ClusterId;
 use crate::topology::state::State;
 
-/// What a node's data directory holds when a round begins.
+/// The contents of a node's data directory at the start of a round.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Stored {
     /// The cluster that the directory belongs to.
@@ -31,10 +32,10 @@ pub struct Stored {
     pub vote: Option<String>,
 }
 
-/// What a node does at the end of a round.
+/// A node's action at the end of a round.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Action {
-    /// Ask to join this cluster, and begin another round if that fails.
+    /// Request to join this cluster, and begin another round if that fails.
     Join(ClusterId),
     /// Store a vote for this node durably, then begin another round.
     Vote(String),
@@ -72,7 +73,7 @@ impl Bootstrap {
         }
     }
 
-    /// Returns what this node tells the nodes that poll it.
+    /// Returns this node's response to a poll.
     #[must_use]
     pub fn report(&self) -> Report {
         self.report.clone()
@@ -123,7 +124,7 @@ impl Bootstrap {
             let Some(cluster) = peer.cluster else {
                 continue;
             };
-            // The member's own settings say how its cluster could be created a second time.
+            // The member's own settings determine how its cluster could be created a second time.
             let Some(Report { seeds, .. }) = peer.report else {
                 return Some(Action::Join(cluster));
             };
@@ -193,8 +194,8 @@ impl Bootstrap {
     }
 }
 
-/// Whether a cluster has been recovered or has removed a member. Its size then says nothing about its bootstrap, so its
-/// members stop reporting, and any node may join.
+/// Whether a cluster has been recovered or has removed a member. Its size then no longer indicates bootstrap progress,
+/// so its members stop reporting, and any node may join.
 pub(crate) fn is_past_bootstrap(state: &State) -> bool {
     !state.supersedes().is_empty() || !state.tombstones().is_empty()
 }

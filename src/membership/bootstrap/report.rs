@@ -1,4 +1,4 @@
-//! What a node with `cluster.bootstrap_expect` reports to the nodes that poll it, and its wire format. Pure.
+//! The bootstrap status of a node with `cluster.bootstrap_expect`, and its wire format. Pure.
 
 use std::fmt;
 
@@ -28,7 +28,7 @@ impl SeedList {
 /// Whether a node has cluster state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Phase {
-    /// It has not found its data directory to be without a Raft log.
+    /// It has not yet confirmed that its data directory has no Raft log.
     Starting,
     /// It has no state, and no request in flight that could give it any.
     Empty,

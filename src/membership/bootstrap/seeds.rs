@@ -1,4 +1,5 @@
-//! Checks that the polled seeds are distinct nodes with the same settings and no state, or says which are not. Pure.
+//! Checks that the polled seeds are distinct nodes with the same settings and no state, and reports those that are not.
+//! Pure.
 
 use std::net::IpAddr;
 
@@ -6,7 +7,7 @@ use super::report::{Phase, Report};
 use crate::ids::ClusterId;
 use crate::membership::obstacle::{Kind, Obstacle};
 
-/// The most seeds whose problems one message lists.
+/// Maximum number of seed problems listed in a message.
 const LISTED_MAX: usize = 5;
 
 /// The result of polling one seed.
@@ -27,7 +28,7 @@ pub struct Response {
     pub result: Result<Peer, Failure>,
 }
 
-/// What a node says about itself.
+/// The status that a polled node reports.
 #[derive(Clone, Debug)]
 pub struct Peer {
     /// Its node name.

@@ -46,7 +46,7 @@ fn changed(change: impl FnOnce(&mut Report)) -> Vec<Response> {
     vec![at(Ok(peer))]
 }
 
-/// What n1, which is seed `a`, decides in its second round with these responses from seed `b`.
+/// Returns the action of n1 (seed `a`) in its second round, given these responses from seed `b`.
 fn decide(responses: Vec<Response>) -> Action {
     let poll = |seed: &str, responses| SeedPoll {
         seed: seed.into(),

@@ -1,4 +1,4 @@
-//! When a member has left, and how long its process waits for that.
+//! Tests of graceful leave and the shutdown timeout.
 
 use super::*;
 use crate::topology::commands::{Joiner, Resume};
@@ -11,7 +11,7 @@ fn leaving() -> Leaving {
     Leaving::new(OWN, Incarnation(1), Millis(0))
 }
 
-/// `state` with what all members with a lease have applied.
+/// Combines `state` with the settled epoch and the known leader.
 fn seen(state: &State, settled: Epoch, leads: Leads) -> Seen<'_> {
     Seen {
         state,
@@ -27,7 +27,7 @@ fn announced(count: u64) -> State {
     state
 }
 
-/// The same, where the last member owns nothing any more.
+/// As [`announced`], after the last member has lost all its partitions.
 fn relieved(count: u64) -> State {
     let mut state = announced(count);
     let plan = state.plan_fail_over(NodeId(count)).unwrap();
@@ -89,7 +89,7 @@ fn a_member_has_left_once_others_own_all_and_every_member_knows() {
     }
 }
 
-/// A cluster of `count` members that are gone for ever when they are stopped. Members 1 to `voters` vote.
+/// A cluster of `count` members with `leave_on_term`. Members 1 to `voters` vote.
 fn tasks(count: u64, voters: u64) -> State {
     let mut state = cluster(count);
     for id in 1..=count {
@@ -187,7 +187,7 @@ fn a_voter_that_leaves_for_good_waits_until_another_has_its_vote() {
         ),
     ] {
         let mut leaving = Leaving::new(NodeId(1), Incarnation(2), Millis(0));
-        // However long that takes: the process has a limit.
+        // There is no timeout here, because `Stopping` enforces one.
         for now in [0, 60_000] {
             let seen = seen(&state, state.epoch(), leads);
             assert_eq!(leaving.next(Millis(now), &seen), next, "{what}");
@@ -197,7 +197,7 @@ fn a_voter_that_leaves_for_good_waits_until_another_has_its_vote() {
 
 #[test]
 fn a_paused_ring_holds_partitions_and_no_votes() {
-    // Others that leave count on its announcement, also where its vote is of no use to anybody.
+    // Other leaving members rely on the announcement, even if the vote cannot be transferred.
     let none_else = paused(tasks(3, 3));
     let mut leaving = Leaving::new(NodeId(1), Incarnation(2), Millis(0));
     let next = leaving.next(Millis(0), &seen(&none_else, Epoch(0), Leads::Another));
@@ -250,7 +250,7 @@ fn a_member_gives_up_where_nothing_can_move() {
         let next = leaving.next(Millis(0), &seen(state, Epoch(0), Leads::Another));
         assert_eq!(next, Next::GiveUp(obstacle), "{what}");
     }
-    // What moves already goes on, and what owns nothing has nothing to hold.
+    // A pause blocks neither moves in progress nor a member without partitions.
     let gives = {
         let mut state = announced(3);
         let moves = state.plan_moves(64).unwrap();
