@@ -45,10 +45,10 @@ pub fn allowed(state: &State, member: NodeId, has_had_lease: bool) -> Option<u32
 }
 
 /// A member's working allocation during planning.
-struct Part {
+struct Allocation {
     id: NodeId,
     before: Share,
-    most: u32,
+    limit: u32,
     held: u32,
     /// The number of connections requested; `None` if the share is fixed.
     wanted: Option<u32>,
@@ -56,12 +56,12 @@ struct Part {
     reserved: u32,
 }
 
-impl Part {
+impl Allocation {
     /// `reported` is the latest report from the member's current incarnation.
     fn of(record: &MemberRecord, reported: Option<&Connections>, reserved: u32) -> Self {
         let share = record.share;
         let has_complied = reported.is_some_and(|reported| reported.keeps_to >= share.since);
-        let is_here = match record.status {
+        let is_eligible = match record.status {
             MemberStatus::Joining | MemberStatus::Up => true,
             // A member that went down before it got a connection needs one to come back up.
             MemberStatus::Down => share.most == 0 && record.replaced_by.is_none(),
@@ -71,15 +71,15 @@ impl Part {
         Self {
             id: record.id,
             before: share,
-            most: share.most,
+            limit: share.most,
             held: if has_complied { share.most } else { share.held },
-            wanted: wanted.filter(|wanted| is_here && *wanted > 0),
+            wanted: wanted.filter(|wanted| is_eligible && *wanted > 0),
             reserved,
         }
     }
 
     fn missing(&self, target: u32) -> u32 {
-        target.saturating_sub(self.most)
+        target.saturating_sub(self.limit)
     }
 }
 
@@ -90,48 +90,52 @@ pub fn plan(state: &State, reports: &BTreeMap<NodeId, Connections>) -> Option<Co
         return None;
     }
     let budget = state.connections();
-    let mut parts: Vec<Part> = state
+    let mut allocations: Vec<Allocation> = state
         .members()
         .map(|record| {
             let reserved = state.changes().reserved_connections(record.id);
-            Part::of(record, reports.get(&record.id), reserved)
+            Allocation::of(record, reports.get(&record.id), reserved)
         })
         .collect();
-    let fixed = parts.iter().filter(|part| part.wanted.is_none());
-    let fixed: u32 = fixed.map(|part| part.held).sum();
-    let targets = fair(&parts, budget.saturating_sub(fixed));
-    let held: u32 = parts.iter().map(|part| part.held).sum();
+    let fixed = allocations
+        .iter()
+        .filter(|allocation| allocation.wanted.is_none());
+    let fixed: u32 = fixed.map(|allocation| allocation.held).sum();
+    let targets = fair_shares(&allocations, budget.saturating_sub(fixed));
+    let held: u32 = allocations.iter().map(|allocation| allocation.held).sum();
     let free = budget.saturating_sub(held);
-    let missing: u32 = parts
+    let missing: u32 = allocations
         .iter()
         .zip(&targets)
-        .map(|(part, target)| part.missing(*target))
+        .map(|(allocation, target)| allocation.missing(*target))
         .sum();
     if missing + SPARE > free {
         // Shrink shares only if there are too few free connections.
-        for (part, target) in parts.iter_mut().zip(&targets) {
-            if part.wanted.is_some() && part.most > *target {
-                part.most = *target;
+        for (allocation, target) in allocations.iter_mut().zip(&targets) {
+            if allocation.wanted.is_some() && allocation.limit > *target {
+                allocation.limit = *target;
             }
         }
     }
-    grow(&mut parts, &targets, free);
-    command(state, &parts)
+    grow(&mut allocations, &targets, free);
+    command(state, &allocations)
 }
 
 /// Distributes `free` connections, smallest share first.
-fn grow(parts: &mut [Part], targets: &[u32], mut free: u32) {
-    let mut needy: Vec<usize> = (0..parts.len()).collect();
-    needy.sort_by_key(|at| parts[*at].most);
+fn grow(allocations: &mut [Allocation], targets: &[u32], mut free: u32) {
+    let mut order: Vec<usize> = (0..allocations.len()).collect();
+    order.sort_by_key(|index| allocations[*index].limit);
     // Give every member one connection before any gets more.
     for at_most in [1, u32::MAX] {
-        for at in &needy {
-            let (part, target) = (&mut parts[*at], targets[*at].min(at_most));
+        for index in &order {
+            let (allocation, target) = (&mut allocations[*index], targets[*index].min(at_most));
             // Connections that the member still holds do not come out of `free`.
-            let more = part.missing(target).min(free + part.held - part.most);
-            part.most += more;
-            free -= part.most.saturating_sub(part.held);
-            part.held = part.held.max(part.most);
+            let extra = allocation
+                .missing(target)
+                .min(free + allocation.held - allocation.limit);
+            allocation.limit += extra;
+            free -= allocation.limit.saturating_sub(allocation.held);
+            allocation.held = allocation.held.max(allocation.limit);
         }
     }
 }
@@ -139,48 +143,55 @@ fn grow(parts: &mut [Part], targets: &[u32], mut free: u32) {
 /// Computes the target shares; fixed shares keep their current value. The budget is allocated in this order: one
 /// connection per member, starting with those that already have one; the reservations of the change reader and its
 /// spare; then max-min fair shares of the remainder.
-fn fair(parts: &[Part], room: u32) -> Vec<u32> {
-    let mut targets: Vec<u32> = parts.iter().map(|part| part.most).collect();
-    let mut takers: Vec<(u32, usize)> = parts
+fn fair_shares(allocations: &[Allocation], available: u32) -> Vec<u32> {
+    let mut targets: Vec<u32> = allocations
+        .iter()
+        .map(|allocation| allocation.limit)
+        .collect();
+    let mut claims: Vec<(u32, usize)> = allocations
         .iter()
         .enumerate()
-        .filter_map(|(at, part)| Some((part.wanted?, at)))
+        .filter_map(|(index, allocation)| Some((allocation.wanted?, index)))
         .collect();
-    takers.sort_by_key(|(_, at)| (parts[*at].most == 0, *at));
-    let ones = u32::try_from(takers.len()).unwrap_or(u32::MAX).min(room);
-    for (number, (_, at)) in takers.iter().enumerate() {
-        let has_one = (number as u64) < u64::from(ones) || parts[*at].most > 0;
-        targets[*at] = u32::from(has_one);
+    claims.sort_by_key(|(_, index)| (allocations[*index].limit == 0, *index));
+    let base_total = u32::try_from(claims.len())
+        .unwrap_or(u32::MAX)
+        .min(available);
+    for (number, (_, index)) in claims.iter().enumerate() {
+        let has_one = (number as u64) < u64::from(base_total) || allocations[*index].limit > 0;
+        targets[*index] = u32::from(has_one);
     }
-    let mut left = room - ones;
+    let mut remaining = available - base_total;
     // The reader needs more than the spare, and comes first.
-    takers.sort_by_key(|(_, at)| Reverse(parts[*at].reserved));
-    for (_, at) in &takers {
-        let reserved = parts[*at].reserved.min(left);
-        targets[*at] += reserved;
-        left -= reserved;
+    claims.sort_by_key(|(_, index)| Reverse(allocations[*index].reserved));
+    for (_, index) in &claims {
+        let reserved = allocations[*index].reserved.min(remaining);
+        targets[*index] += reserved;
+        remaining -= reserved;
     }
-    left = left.saturating_sub(SPARE);
-    takers.sort_unstable();
-    for (number, (wanted, at)) in takers.iter().enumerate() {
-        let others = u32::try_from(takers.len() - number).unwrap_or(u32::MAX);
-        let more = (left / others).min(wanted - 1);
-        let more = if targets[*at] > 0 { more } else { 0 };
-        targets[*at] += more;
-        left -= more;
+    remaining = remaining.saturating_sub(SPARE);
+    claims.sort_unstable();
+    for (number, (wanted, index)) in claims.iter().enumerate() {
+        let others = u32::try_from(claims.len() - number).unwrap_or(u32::MAX);
+        let extra = (remaining / others).min(wanted - 1);
+        let extra = if targets[*index] > 0 { extra } else { 0 };
+        targets[*index] += extra;
+        remaining -= extra;
     }
     targets
 }
 
 /// Builds the command for the changed shares; `None` if none changed.
-fn command(state: &State, parts: &[Part]) -> Option<Command> {
-    let is_changed = |part: &&Part| (part.before.most, part.before.held) != (part.most, part.held);
-    let changed = parts.iter().filter(is_changed);
+fn command(state: &State, allocations: &[Allocation]) -> Option<Command> {
+    let is_changed = |allocation: &&Allocation| {
+        (allocation.before.most, allocation.before.held) != (allocation.limit, allocation.held)
+    };
+    let changed = allocations.iter().filter(is_changed);
     let shares: Vec<NewShare> = changed
-        .map(|part| NewShare {
-            id: part.id,
-            most: part.most,
-            held: part.held,
+        .map(|allocation| NewShare {
+            id: allocation.id,
+            most: allocation.limit,
+            held: allocation.held,
         })
         .collect();
     let expected = state.epoch();
@@ -226,7 +237,7 @@ mod tests {
         }
 
         fn apply(&mut self, command: &Command) {
-            self.state.apply(command).expect("it may be done");
+            self.state.apply(command).expect("the command is valid");
         }
 
         fn join(&mut self, id: u64) {
@@ -259,7 +270,7 @@ mod tests {
                 self.apply(&command);
                 assert!(self.held() <= before.max(self.state.connections()));
             }
-            panic!("it goes round in circles: {:?}", self.shares());
+            panic!("the shares do not converge: {:?}", self.shares());
         }
 
         fn shares(&self) -> Vec<u32> {
@@ -297,7 +308,7 @@ mod tests {
         assert_eq!(
             cluster.settle(&[1]),
             [6, 6, 5],
-            "what 1 holds is no other's"
+            "member 1's connections are not reallocated"
         );
         assert_eq!(cluster.held(), 20);
         assert_eq!(cluster.settle(&[]), [6, 6, 6]);
@@ -346,7 +357,7 @@ mod tests {
         };
         assert_eq!(allowed(&cluster, 1, false), Some(1));
         assert_eq!(allowed(&cluster, 1, true), Some(8));
-        assert_eq!(allowed(&cluster, 3, true), Some(0), "it is no member yet");
+        assert_eq!(allowed(&cluster, 3, true), Some(0), "node 3 has not joined");
         cluster.state.set_version(4);
         assert_eq!(allowed(&cluster, 1, true), None);
         assert_eq!(plan(&cluster.state, &cluster.reports), None);

@@ -15,21 +15,23 @@ pub struct Losses {
     pub lines: Vec<String>,
 }
 
-/// Computes the fault tolerance of `state`. `answers` reports whether a member is reachable.
-pub fn losses(state: &State, answers: impl Fn(NodeId) -> bool) -> Losses {
+/// Computes the fault tolerance of `state`, counting unreachable members as failed.
+pub fn losses(state: &State, is_reachable: impl Fn(NodeId) -> bool) -> Losses {
     let is_up = |id: NodeId| {
         let status = state.member(id).map(|member| member.status);
-        matches!(status, Some(MemberStatus::Up | MemberStatus::Leaving)) && answers(id)
+        matches!(status, Some(MemberStatus::Up | MemberStatus::Leaving)) && is_reachable(id)
     };
     let quorum = state.quorum();
     // A joint configuration needs a majority of both voter sets.
-    let halves = [&quorum.voters, &quorum.outgoing];
-    let halves = halves.into_iter().filter(|half| !half.is_empty());
-    let spare = |half: &BTreeSet<NodeId>| {
-        let up = half.iter().filter(|id| is_up(**id)).count();
-        up.checked_sub(half.len() / 2 + 1)
+    let voter_sets = [&quorum.voters, &quorum.outgoing];
+    let voter_sets = voter_sets
+        .into_iter()
+        .filter(|voter_set| !voter_set.is_empty());
+    let spare = |voter_set: &BTreeSet<NodeId>| {
+        let up = voter_set.iter().filter(|id| is_up(**id)).count();
+        up.checked_sub(voter_set.len() / 2 + 1)
     };
-    let voters = halves.clone().map(spare).min().flatten();
+    let voters = voter_sets.clone().map(spare).min().flatten();
     let mut lines = vec![match voters {
         None => "quorum lost: no changes can be committed".to_owned(),
         Some(0) => "tolerates no voter failures".to_owned(),
@@ -90,10 +92,10 @@ fn zones(state: &State, voters: &BTreeSet<NodeId>, is_up: impl Fn(NodeId) -> boo
 fn copies(state: &State) -> Vec<String> {
     let mut lines = Vec::new();
     let assignments = || state.table().iter().map(|(_, assignment)| assignment);
-    let alone = assignments().filter(|assignment| assignment.standby.is_none());
-    let alone = alone.count();
-    if alone > 0 {
-        lines.push(format!("{alone} partitions have no standby"));
+    let no_standby = assignments().filter(|assignment| assignment.standby.is_none());
+    let no_standby = no_standby.count();
+    if no_standby > 0 {
+        lines.push(format!("{no_standby} partitions have no standby"));
     } else if state.has_copies() {
         let without = assignments().filter(|assignment| !assignment.copies.are_kept);
         match without.count() {
@@ -160,10 +162,10 @@ mod tests {
     fn what_may_be_lost_is_said_in_words() {
         let (one, no) = ("tolerates one voter failure", "tolerates no voter failures");
         let lost = "quorum lost: no changes can be committed";
-        let alone = "4096 partitions have no standby";
-        let nobody: &[u64] = &[];
+        let no_standby = "4096 partitions have no standby";
+        let none: &[u64] = &[];
         for (zones, voters, silent, spare, lines) in [
-            (&["a"][..], 1, nobody, Some(0), &[no, alone][..]),
+            (&["a"][..], 1, none, Some(0), &[no, no_standby][..]),
             (
                 &["a", "b"],
                 1,

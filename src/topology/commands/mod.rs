@@ -412,7 +412,7 @@ impl Joiner {
     }
 
     /// Whether any field added in version 3 is set.
-    fn is_newer(&self) -> bool {
+    fn has_version_3_fields(&self) -> bool {
         self.cluster_name.is_some() || self.votes_last
     }
 }
@@ -453,15 +453,17 @@ impl Command {
             Self::SetPaused(_) | Self::SetCopies(_) => 2,
             // Applying this command requires support for the version that it enables.
             Self::Finalize(finalize) => finalize.version,
-            Self::Join(node) | Self::Resume(Resume { node, .. }) if node.is_newer() => 3,
+            Self::Join(node) | Self::Resume(Resume { node, .. }) if node.has_version_3_fields() => {
+                3
+            }
             Self::SetVoting(_) => 3,
             Self::SetTiming(_) | Self::LowerDown(_) => 3,
             Self::SetConnections(_) | Self::ShareConnections(_) => SHARES_VERSION,
             Self::Database(DatabaseCommand::Follow(_)) => FOLLOW_VERSION,
             Self::Database(_) => DATABASES_VERSION,
             Self::Audited(audited) => {
-                let ordered = audited.command.as_deref().map_or(1, Self::version);
-                ordered.max(AUDIT_VERSION)
+                let inner_version = audited.command.as_deref().map_or(1, Self::version);
+                inner_version.max(AUDIT_VERSION)
             }
             _ => 1,
         }

@@ -10,7 +10,9 @@ pub(in crate::topology) fn runs<T: PartialEq>(
     let mut runs: Vec<(Partition, u16, T)> = Vec::new();
     for (partition, content) in contents {
         match runs.last_mut() {
-            Some((first, count, known)) if first.0 + *count == partition.0 && *known == content => {
+            Some((first, count, previous))
+                if first.0 + *count == partition.0 && *previous == content =>
+            {
                 *count += 1;
             }
             _ => runs.push((partition, 1, content)),

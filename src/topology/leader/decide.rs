@@ -6,7 +6,7 @@
 
 use super::facts::{Facts, change};
 use super::removal;
-use super::vote::{hand_on, vote};
+use super::vote::{leadership_transfer_target, vote};
 use crate::ids::NodeId;
 use crate::topology::commands::{Command, SetStatus};
 use crate::topology::model::member::{MemberRecord, MemberStatus};
@@ -14,11 +14,11 @@ use crate::topology::model::quorum::{QuorumChange, QuorumRole};
 use crate::topology::moves::WAVE_MAX;
 
 /// Ticks without contact after which a member that discovery no longer lists is removed: 120 s.
-const REMOVED_AFTER: u64 = 1_200;
+const REMOVE_AFTER_TICKS: u64 = 1_200;
 
 /// The delay between a failover and rebalancing, which lets a restarted process rejoin first. Including the down
 /// timeout, rebalancing starts less than 10 s after the crash.
-const SHARE_OUT_AFTER_MS: u64 = 5_500;
+const REBALANCE_DELAY_MS: u64 = 5_500;
 
 /// An action that the leader submits to Raft.
 #[derive(Clone, Debug, PartialEq)]
@@ -42,26 +42,26 @@ pub enum Step {
 /// changes while most members are unresponsive.
 pub fn decide(facts: &Facts<'_>) -> Next {
     // The Raft driver leaves a joint configuration automatically.
-    if facts.state.quorum().is_joint() || facts.is_frozen() {
+    if facts.state.quorum().is_joint() || facts.is_majority_unresponsive() {
         return Next::Wait;
     }
     // Add all eligible members to the ring before selecting voters.
-    let listen = || listen(facts).map(Step::ChangeQuorum);
+    let add_learner = || add_learner(facts).map(Step::ChangeQuorum);
     let enter_ring = || enter_ring(facts).map(Step::Propose);
     let vote = || vote(facts).map(Step::ChangeQuorum);
-    let hand_on = || hand_on(facts).map(Step::HandOver);
-    let leave = || facts.leave();
-    match listen()
+    let leadership_transfer_target = || leadership_transfer_target(facts).map(Step::HandOver);
+    let remove_departed = || facts.remove_departed();
+    match add_learner()
         .or_else(enter_ring)
         .or_else(vote)
-        .or_else(hand_on)
-        .or_else(leave)
+        .or_else(leadership_transfer_target)
+        .or_else(remove_departed)
     {
-        Some(Step::ChangeQuorum(change)) if !facts.can_decide_after(&change) => Next::Wait,
+        Some(Step::ChangeQuorum(change)) if !facts.has_quorum_after(&change) => Next::Wait,
         Some(step) => Next::Step(step),
-        None if facts.waits_to_share_out() || facts.state.table().is_moving() => Next::Wait,
+        None if facts.is_rebalance_delayed() || facts.state.table().is_moving() => Next::Wait,
         None => {
-            let command = facts.share_out();
+            let command = facts.rebalance();
             command.map_or(Next::SharedOut, |command| {
                 Next::Step(Step::Propose(command))
             })
@@ -81,11 +81,11 @@ pub enum Next {
 }
 
 /// Adds a member that is not in the Raft configuration as a learner.
-fn listen(facts: &Facts<'_>) -> Option<QuorumChange> {
+fn add_learner(facts: &Facts<'_>) -> Option<QuorumChange> {
     let quorum = facts.state.quorum();
-    let may_hear =
-        |member: &&MemberRecord| member.status != MemberStatus::Down || facts.is_back(member);
-    let mut members = facts.state.members().filter(may_hear);
+    let is_eligible =
+        |member: &&MemberRecord| member.status != MemberStatus::Down || facts.has_recovered(member);
+    let mut members = facts.state.members().filter(is_eligible);
     let outside = members.find(|member| !quorum.contains(member.id))?;
     Some(change([(outside.id, QuorumRole::Learner)]))
 }
@@ -93,9 +93,13 @@ fn listen(facts: &Facts<'_>) -> Option<QuorumChange> {
 /// Marks a caught-up member as up if it is joining, or is down and renewing again.
 fn enter_ring(facts: &Facts<'_>) -> Option<Command> {
     let may_enter = |member: &&MemberRecord| match member.status {
-        MemberStatus::Joining => facts.has_caught_up(member.id) && facts.may_connect(member),
+        MemberStatus::Joining => {
+            facts.has_caught_up(member.id) && facts.has_origin_connections(member)
+        }
         MemberStatus::Down => {
-            facts.is_back(member) && facts.has_caught_up(member.id) && facts.may_connect(member)
+            facts.has_recovered(member)
+                && facts.has_caught_up(member.id)
+                && facts.has_origin_connections(member)
         }
         MemberStatus::Up | MemberStatus::Leaving => false,
     };
@@ -109,7 +113,7 @@ fn enter_ring(facts: &Facts<'_>) -> Option<Command> {
 
 impl Facts<'_> {
     /// Plans the next rebalancing command.
-    fn share_out(&self) -> Option<Command> {
+    fn rebalance(&self) -> Option<Command> {
         if self.noted.is_shared_out {
             return None;
         }
@@ -122,23 +126,24 @@ impl Facts<'_> {
 
     /// Whether rebalancing is delayed after a failover. If the member returns soon, partitions rebalanced in the
     /// meantime would move twice.
-    fn waits_to_share_out(&self) -> bool {
-        let is_recent = |at| self.noted.now.since(at) < SHARE_OUT_AFTER_MS;
+    fn is_rebalance_delayed(&self) -> bool {
+        let is_recent = |at| self.noted.now.since(at) < REBALANCE_DELAY_MS;
         self.noted.failed_over.is_some_and(is_recent)
     }
 
     /// Returns the next step to remove a member that was replaced, has left, or is no longer listed by discovery.
-    fn leave(&self) -> Option<Step> {
-        let is_gone = |member: &&MemberRecord| {
+    fn remove_departed(&self) -> Option<Step> {
+        let has_departed = |member: &&MemberRecord| {
             // A `leaves_on_term` member never returns under the same name, even if discovery lists its address.
-            let is_nowhere = self.noted.unlisted.contains(&member.id) || member.leaves_on_term;
-            let is_forgotten = is_nowhere && self.silence(member.id) >= REMOVED_AFTER;
+            let cannot_return = self.noted.unlisted.contains(&member.id) || member.leaves_on_term;
+            let has_timed_out =
+                cannot_return && self.ticks_since_contact(member.id) >= REMOVE_AFTER_TICKS;
             let has_left = member.leaves_on_term && member.has_left;
-            let is_gone = member.replaced_by.is_some() || has_left || is_forgotten;
-            member.status == MemberStatus::Down && !self.is_back(member) && is_gone
+            let has_departed = member.replaced_by.is_some() || has_left || has_timed_out;
+            member.status == MemberStatus::Down && !self.has_recovered(member) && has_departed
         };
-        let gone = self.state.members().filter(is_gone);
-        let mut steps = gone.filter_map(|member| match removal::next(self, member.id) {
+        let departed = self.state.members().filter(has_departed);
+        let mut steps = departed.filter_map(|member| match removal::next(self, member.id) {
             removal::Step::Propose(command, _) | removal::Step::Remove(command) => {
                 Some(Step::Propose(command))
             }

@@ -9,13 +9,13 @@ use crate::topology::model::quorum::{Progress, Quorum, QuorumChange, QuorumRole}
 use crate::topology::state::State;
 
 /// The maximum replication lag, in entries, of a caught-up member.
-pub(super) const LAG_MAX: u64 = 250;
+pub(super) const MAX_LAG: u64 = 250;
 
 /// The maximum ticks since the last contact with a responsive member: 1 s.
-const SILENT_MAX: u64 = 10;
+const RESPONSIVE_TICKS: u64 = 10;
 
 /// How long a renewal counts as evidence that its member is alive.
-const HEARD_MS: u64 = 1_000;
+const RECENT_RENEWAL_MS: u64 = 1_000;
 
 /// The inputs to the autopilot.
 #[derive(Debug)]
@@ -42,11 +42,11 @@ pub struct Noted<'a> {
     /// Whether partitions move with their entries, instead of being reassigned immediately with a cold cache.
     pub is_warm: bool,
     /// The time since which each caught-up member has been continuously caught up.
-    pub caught_up: &'a Since,
+    pub caught_up: &'a MemberTimes,
     /// Members that discovery no longer lists.
     pub unlisted: &'a BTreeSet<NodeId>,
     /// Each member's last processed renewal, with its processing time.
-    pub heard: &'a Heard,
+    pub heard: &'a LastRenewals,
     /// Every member that holds a lease has applied this epoch.
     pub settled: Epoch,
     /// The current time on the leader's clock.
@@ -58,14 +58,14 @@ pub struct Noted<'a> {
 }
 
 /// Each member's last renewal, with its processing time.
-pub(super) type Heard = BTreeMap<NodeId, (Renewal, Millis)>;
+pub(super) type LastRenewals = BTreeMap<NodeId, (Renewal, Millis)>;
 
 /// A timestamp for each member.
-pub(super) type Since = BTreeMap<NodeId, Millis>;
+pub(super) type MemberTimes = BTreeMap<NodeId, Millis>;
 
-static NONE_HEARD: Heard = Heard::new();
+static NO_RENEWALS: LastRenewals = LastRenewals::new();
 
-static NONE_SINCE: Since = Since::new();
+static NO_TIMES: MemberTimes = MemberTimes::new();
 
 static NO_MEMBERS: BTreeSet<NodeId> = BTreeSet::new();
 
@@ -74,9 +74,9 @@ impl Default for Noted<'_> {
         Self {
             voters: 3,
             is_warm: true,
-            caught_up: &NONE_SINCE,
+            caught_up: &NO_TIMES,
             unlisted: &NO_MEMBERS,
-            heard: &NONE_HEARD,
+            heard: &NO_RENEWALS,
             settled: Epoch(0),
             now: Millis(0),
             failed_over: None,
@@ -87,23 +87,23 @@ impl Default for Noted<'_> {
 
 impl Facts<'_> {
     /// Whether a down member is renewing again and has applied the settled epoch.
-    pub(super) fn is_back(&self, member: &MemberRecord) -> bool {
-        let heard = self.noted.heard.get(&member.id);
-        let is_back = |(renewal, at): &(Renewal, Millis)| {
+    pub(super) fn has_recovered(&self, member: &MemberRecord) -> bool {
+        let latest = self.noted.heard.get(&member.id);
+        let has_recovered = |(renewal, at): &(Renewal, Millis)| {
             renewal.incarnation == member.incarnation
                 && renewal.epoch >= self.noted.settled
-                && self.noted.now.since(*at) < HEARD_MS
+                && self.noted.now.since(*at) < RECENT_RENEWAL_MS
         };
-        member.replaced_by.is_none() && heard.is_some_and(is_back)
+        member.replaced_by.is_none() && latest.is_some_and(has_recovered)
     }
 
     /// Whether a member has origin connections for its loads, or needs none.
-    pub(super) fn may_connect(&self, member: &MemberRecord) -> bool {
-        let heard = self.noted.heard.get(&member.id);
-        let heard = heard.filter(|(renewal, _)| renewal.incarnation == member.incarnation);
-        let connections = heard.map(|(renewal, _)| renewal.connections);
-        let is_ready = connections.is_some_and(|its| its.keeps_to >= member.share.since);
-        let needs_none = is_ready && connections.is_some_and(|its| its.wanted == 0);
+    pub(super) fn has_origin_connections(&self, member: &MemberRecord) -> bool {
+        let latest = self.noted.heard.get(&member.id);
+        let latest = latest.filter(|(renewal, _)| renewal.incarnation == member.incarnation);
+        let connections = latest.map(|(renewal, _)| renewal.connections);
+        let is_ready = connections.is_some_and(|report| report.keeps_to >= member.share.since);
+        let needs_none = is_ready && connections.is_some_and(|report| report.wanted == 0);
         let has_any = member.share.most > 0 || needs_none;
         // A joining member opens connections first. A down member has no lease, so it can do so only once it is up.
         let may_open = is_ready || member.status == MemberStatus::Down;
@@ -112,31 +112,31 @@ impl Facts<'_> {
 
     /// Whether most members are unresponsive, which suggests that this node is partitioned from them. Unresponsive
     /// leaving members are not counted.
-    pub(super) fn is_frozen(&self) -> bool {
-        let (mut heard, mut silent) = (0, 0);
+    pub(super) fn is_majority_unresponsive(&self) -> bool {
+        let (mut responsive, mut unresponsive) = (0, 0);
         for member in self.state.members() {
-            match (member.status, self.is_there(member.id)) {
-                (MemberStatus::Up | MemberStatus::Leaving, true) => heard += 1,
-                (MemberStatus::Up, false) => silent += 1,
+            match (member.status, self.is_responsive(member.id)) {
+                (MemberStatus::Up | MemberStatus::Leaving, true) => responsive += 1,
+                (MemberStatus::Up, false) => unresponsive += 1,
                 _ => {}
             }
         }
-        silent > heard
+        unresponsive > responsive
     }
 
     /// Whether the responsive voters form a quorum both before and after `change`.
-    pub(super) fn can_decide_after(&self, change: &QuorumChange) -> bool {
+    pub(super) fn has_quorum_after(&self, change: &QuorumChange) -> bool {
         let quorum = self.state.quorum();
         let after = Quorum {
             voters: quorum.voters_after(change),
             ..Quorum::default()
         };
-        let is_there = |id| self.is_there(id);
-        quorum.is_quorum(is_there) && after.is_quorum(is_there)
+        let is_responsive = |id| self.is_responsive(id);
+        quorum.is_quorum(is_responsive) && after.is_quorum(is_responsive)
     }
 
     /// Ticks since the last contact with a member.
-    pub(super) fn silence(&self, id: NodeId) -> u64 {
+    pub(super) fn ticks_since_contact(&self, id: NodeId) -> u64 {
         if id == self.me {
             return 0;
         }
@@ -147,8 +147,8 @@ impl Facts<'_> {
     }
 
     /// Whether the last contact with a member is recent.
-    pub(super) fn is_there(&self, id: NodeId) -> bool {
-        self.silence(id) <= SILENT_MAX
+    pub(super) fn is_responsive(&self, id: NodeId) -> bool {
+        self.ticks_since_contact(id) <= RESPONSIVE_TICKS
     }
 
     /// Whether a member is responsive, and either has all committed entries or is replicating with a small lag.
@@ -158,12 +158,14 @@ impl Facts<'_> {
         }
         // A restarted peer stays in the probe state until there is a new entry to send.
         let has_all = |peer: &Progress| peer.matched >= self.last_index;
-        let is_near =
-            |peer: &Progress| peer.is_replicating && peer.matched + LAG_MAX >= self.last_index;
+        let has_low_lag =
+            |peer: &Progress| peer.is_replicating && peer.matched + MAX_LAG >= self.last_index;
         let mut peers = self.progress.iter().filter(|peer| peer.node == id);
         peers.any(|peer| {
-            let is_heard = peer.silent_ticks.is_some_and(|ticks| ticks <= SILENT_MAX);
-            is_heard && (has_all(peer) || is_near(peer))
+            let has_recent_contact = peer
+                .silent_ticks
+                .is_some_and(|ticks| ticks <= RESPONSIVE_TICKS);
+            has_recent_contact && (has_all(peer) || has_low_lag(peer))
         })
     }
 }

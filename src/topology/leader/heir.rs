@@ -1,13 +1,13 @@
 //! Selects the target of the leadership transfer at shutdown. Pure.
 
 use super::event::Standing;
-use super::facts::LAG_MAX;
+use super::facts::MAX_LAG;
 use crate::ids::NodeId;
 use crate::topology::model::quorum::Progress;
 use crate::topology::state::State;
 
 /// The maximum ticks since the last contact with an eligible voter.
-const HEARD_TICKS: u64 = 5;
+const RESPONSIVE_TICKS: u64 = 5;
 
 /// Selects the responsive voter to which leader `me` should transfer leadership. The criteria, in order, are: status
 /// up, low replication lag, preferred voter, and highest matched index.
@@ -17,18 +17,20 @@ const HEARD_TICKS: u64 = 5;
 #[must_use]
 pub fn heir(me: NodeId, state: &State, standing: &Standing) -> Option<NodeId> {
     standing.leads?;
-    let heirs = standing.progress.iter().filter(|peer| {
-        let is_heard = peer.silent_ticks.is_some_and(|ticks| ticks <= HEARD_TICKS);
-        peer.node != me && is_heard && state.quorum().voters.contains(&peer.node)
+    let candidates = standing.progress.iter().filter(|peer| {
+        let has_recent_contact = peer
+            .silent_ticks
+            .is_some_and(|ticks| ticks <= RESPONSIVE_TICKS);
+        peer.node != me && has_recent_contact && state.quorum().voters.contains(&peer.node)
     });
     let votes_last = |id| state.member(id).is_some_and(|record| record.votes_last);
     // The transfer blocks the cluster until the target has the entire Raft log.
-    let is_near = |peer: &Progress| peer.matched + LAG_MAX >= standing.commit;
+    let has_low_lag = |peer: &Progress| peer.matched + MAX_LAG >= standing.commit;
     let order = |peer: &&Progress| {
         let (is_up, votes_last) = (state.is_up(peer.node), votes_last(peer.node));
-        (is_up, is_near(peer), !votes_last, peer.matched)
+        (is_up, has_low_lag(peer), !votes_last, peer.matched)
     };
-    let best = heirs.max_by_key(order);
+    let best = candidates.max_by_key(order);
     best.map(|peer| peer.node)
 }
 

@@ -58,21 +58,21 @@ impl Leader {
 
     /// Handles one event, and returns the effects to execute in order.
     #[must_use]
-    pub fn turn(&mut self, around: &Around<'_>, event: Event) -> Vec<Effect> {
+    pub fn turn(&mut self, context: &Around<'_>, event: Event) -> Vec<Effect> {
         let mut effects = Vec::new();
-        self.attend(around, &mut effects);
+        self.sync_term(context, &mut effects);
         let Some(term) = &mut self.term else {
-            effects.extend(refused(event));
+            effects.extend(not_leader_response(event));
             return effects;
         };
-        let Around { now, state, .. } = *around;
-        let mut is_time = false;
+        let Around { now, state, .. } = *context;
+        let mut should_plan = false;
         match event {
             Event::Changed => {}
             Event::Look(unlisted) => {
-                term.note_unlisted(unlisted);
+                term.set_unlisted(unlisted);
                 term.end_overdue_removals(now, &mut effects);
-                is_time = true;
+                should_plan = true;
             }
             Event::Renew(caller, renewal) => term.arrived((caller, renewal), state, &mut effects),
             Event::Remove(caller, member) => {
@@ -81,15 +81,15 @@ impl Leader {
                     let term = term.number;
                     effects.push(Effect::Ask(Question { term, about }));
                 } else {
-                    let why = "too many member removals are in progress";
-                    let end = Removal::Unfinished(why.into());
+                    let reason = "too many member removals are in progress";
+                    let end = Removal::Unfinished(reason.into());
                     effects.push(Effect::Removal(caller, end));
                 }
             }
             // Ignore results from other terms.
             Event::Answered { question, .. } if question.term != term.number => {}
             Event::Ended { term: other, .. } if other != term.number => {}
-            Event::Left(caller) => term.removals.left(caller),
+            Event::Left(caller) => term.removals.cancel(caller),
             Event::Answered { question, outcome } => match question.about {
                 About::Renewals(round) => {
                     let round = (round, outcome == Outcome::Applied);
@@ -99,7 +99,7 @@ impl Leader {
                 }
                 About::Removal(caller) if outcome == Outcome::Applied => {
                     term.removals.confirmed(caller, now);
-                    is_time = true;
+                    should_plan = true;
                 }
                 About::Removal(caller) => {
                     effects.extend(term.removals.unconfirmed(caller, &outcome));
@@ -107,7 +107,7 @@ impl Leader {
             },
             Event::Ended { outcome, .. } => {
                 // An immediate retry of a refused step would fail again, so wait for the next tick.
-                is_time = outcome == Outcome::Applied;
+                should_plan = outcome == Outcome::Applied;
                 term.step_ended(outcome, (now, state), &mut effects);
             }
         }
@@ -115,10 +115,10 @@ impl Leader {
             let (term, about) = (term.number, About::Renewals(round));
             effects.push(Effect::Ask(Question { term, about }));
         }
-        if is_time {
+        if should_plan {
             let settled = term.settled(now, state, &self.settings);
             effects.push(Effect::Publish(settled));
-            if let Some(step) = term.next(self.me, around, &self.settings, &mut effects) {
+            if let Some(step) = term.next(self.me, context, &self.settings, &mut effects) {
                 effects.push(Effect::Take(term.number, step));
             }
         }
@@ -126,17 +126,17 @@ impl Leader {
     }
 
     /// Starts or ends a term to match the Raft status.
-    fn attend(&mut self, around: &Around<'_>, effects: &mut Vec<Effect>) {
-        let leads = around.standing.leads;
+    fn sync_term(&mut self, context: &Around<'_>, effects: &mut Vec<Effect>) {
+        let leads = context.standing.leads;
         if leads == self.term.as_ref().map(|term| term.number) {
             return;
         }
         if let Some(term) = self.term.take() {
             term.end(effects);
         }
-        self.term = leads.map(|number| Term::new(number, around.now));
+        self.term = leads.map(|number| Term::new(number, context.now));
         let settled = match &mut self.term {
-            Some(term) => term.settled(around.now, around.state, &self.settings),
+            Some(term) => term.settled(context.now, context.state, &self.settings),
             None => Settled::default(),
         };
         effects.push(Effect::Publish(settled));
@@ -144,7 +144,7 @@ impl Leader {
 }
 
 /// Returns the response to a request on a node that is not the leader.
-fn refused(event: Event) -> Option<Effect> {
+fn not_leader_response(event: Event) -> Option<Effect> {
     match event {
         Event::Renew(caller, _) => Some(Effect::Answer(caller, Answer::NotLeader)),
         Event::Remove(caller, _) => Some(Effect::Removal(caller, Removal::Elsewhere(None))),

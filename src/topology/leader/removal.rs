@@ -14,10 +14,10 @@ use crate::topology::state::State;
 const ALIVE_TICKS: u64 = 30;
 
 /// The threshold for a member that is marked down but may be recovering: 1 s.
-const BACK_TICKS: u64 = 10;
+const DOWN_ALIVE_TICKS: u64 = 10;
 
 /// The minimum number of voters after a removal without a replacement. Two voters are less available than one.
-const LEAST_VOTERS: usize = 3;
+const MIN_VOTERS: usize = 3;
 
 /// One step of a removal.
 #[derive(Clone, Debug, PartialEq)]
@@ -52,17 +52,17 @@ pub(super) fn next(facts: &Facts<'_>, id: NodeId) -> Step {
                 .into(),
         );
     }
-    if let Some(step) = obstacle(facts, record) {
+    if let Some(step) = check_removable(facts, record) {
         return step;
     }
     let vote = match state.quorum().is_voter(id) {
-        true => match give_vote(facts, record) {
+        true => match remove_voter(facts, record) {
             step @ Step::ChangeQuorum(..) => Some(step),
             step => return step,
         },
         false => None,
     };
-    if let Some(step) = give_partitions(state, record) {
+    if let Some(step) = reassign_partitions(state, record) {
         return step;
     }
     if let Some(step) = vote {
@@ -77,7 +77,7 @@ pub(super) fn next(facts: &Facts<'_>, id: NodeId) -> Step {
 }
 
 /// Blocks the removal if the member is the leader or may be alive.
-fn obstacle(facts: &Facts<'_>, record: &MemberRecord) -> Option<Step> {
+fn check_removable(facts: &Facts<'_>, record: &MemberRecord) -> Option<Step> {
     let (id, name) = (record.id, &record.name);
     if id == facts.me {
         return Some(Step::Refuse(format!(
@@ -88,11 +88,11 @@ fn obstacle(facts: &Facts<'_>, record: &MemberRecord) -> Option<Step> {
     let silent_ticks = peer.and_then(|peer| peer.silent_ticks);
     // A replaced member's process may run indefinitely, so it is removed even if alive, to fence it off.
     let alive_ticks = match record.status {
-        MemberStatus::Down => BACK_TICKS,
+        MemberStatus::Down => DOWN_ALIVE_TICKS,
         MemberStatus::Up | MemberStatus::Joining | MemberStatus::Leaving => ALIVE_TICKS,
     };
-    let is_heard = silent_ticks.is_some_and(|ticks| ticks <= alive_ticks);
-    if is_heard && record.replaced_by.is_none() {
+    let has_recent_contact = silent_ticks.is_some_and(|ticks| ticks <= alive_ticks);
+    if has_recent_contact && record.replaced_by.is_none() {
         return Some(Step::Refuse(format!(
             "{name} is alive: stop it first; it is marked down {} ms after its last contact",
             facts.state.timing().down_ms
@@ -112,51 +112,58 @@ fn obstacle(facts: &Facts<'_>, record: &MemberRecord) -> Option<Step> {
 }
 
 /// Removes a voter if enough others remain, and otherwise replaces it with a learner.
-fn give_vote(facts: &Facts<'_>, record: &MemberRecord) -> Step {
+fn remove_voter(facts: &Facts<'_>, record: &MemberRecord) -> Step {
     let (id, name) = (record.id, &record.name);
     let quorum = facts.state.quorum();
     if quorum.is_joint() {
         return Step::Wait("another voter change is in progress".into());
     }
-    let stay: Vec<_> = quorum.voters.iter().copied().filter(|v| *v != id).collect();
-    if stay.len() >= LEAST_VOTERS {
+    let remaining: Vec<_> = quorum.voters.iter().copied().filter(|v| *v != id).collect();
+    if remaining.len() >= MIN_VOTERS {
         let change = change([(id, QuorumRole::Removed)]);
         return Step::ChangeQuorum(change, format!("{name} is no longer a voter"));
     }
-    if let Some(heir) = candidate(facts, &stay) {
-        let heir_name = facts.state.member(heir).map(|heir| heir.name.to_string());
-        let change = change([(heir, QuorumRole::Voter), (id, QuorumRole::Removed)]);
+    if let Some(successor) = candidate(facts, &remaining) {
+        let successor_name = facts
+            .state
+            .member(successor)
+            .map(|successor| successor.name.to_string());
+        let change = change([(successor, QuorumRole::Voter), (id, QuorumRole::Removed)]);
         let done = format!(
             "{} replaced {name} as a voter",
-            heir_name.unwrap_or_default()
+            successor_name.unwrap_or_default()
         );
         return Step::ChangeQuorum(change, done);
     }
-    let is_coming = facts.state.members().any(|member| {
+    let has_pending_candidate = facts.state.members().any(|member| {
         let is_voter = quorum.is_voter(member.id);
         let peer = facts.progress.iter().find(|peer| peer.node == member.id);
         let silent_ticks = peer.and_then(|peer| peer.silent_ticks);
         !is_voter && silent_ticks.is_some_and(|ticks| ticks <= ALIVE_TICKS)
     });
-    if is_coming {
+    if has_pending_candidate {
         return Step::Wait(format!(
             "the member that will replace {name} as a voter has not caught up yet"
         ));
     }
     Step::Refuse(format!(
-        "{name} is a voter, and at least {LEAST_VOTERS} voters are required: start a replacement node, wait a few \
+        "{name} is a voter, and at least {MIN_VOTERS} voters are required: start a replacement node, wait a few \
          seconds for it to become a voter, then try again"
     ))
 }
 
 /// Reassigns the partitions of which the member is owner or standby. Also marks it down, which excludes it from later
 /// plans.
-fn give_partitions(state: &State, record: &MemberRecord) -> Option<Step> {
+fn reassign_partitions(state: &State, record: &MemberRecord) -> Option<Step> {
     let (id, name) = (record.id, &record.name);
-    let is_its = |at: &crate::topology::Assignment| {
+    let involves_member = |at: &crate::topology::Assignment| {
         [at.owner, at.standby].contains(&Some(id)) || at.move_to.is_some_and(|to| to.to == id)
     };
-    let left = state.table().iter().filter(|(_, at)| is_its(at)).count();
+    let left = state
+        .table()
+        .iter()
+        .filter(|(_, at)| involves_member(at))
+        .count();
     if let Some(command) = state.plan_fail_over(id) {
         let done = match left {
             0 => format!("{name} is down"),
@@ -253,14 +260,14 @@ mod tests {
         loop {
             assert!(done.len() < 9, "{done:?}");
             match step(state, &[id], id) {
-                Step::Propose(command, words) => {
+                Step::Propose(command, description) => {
                     state.apply(&command).unwrap();
-                    done.push(words);
+                    done.push(description);
                 }
                 Step::Remove(command) => {
                     state.apply(&command).unwrap();
                 }
-                Step::ChangeQuorum(change, words) => {
+                Step::ChangeQuorum(change, description) => {
                     state.may_change_quorum(&change).unwrap();
                     let mut quorum = state.quorum().clone();
                     quorum.voters = quorum.voters_after(&change);
@@ -268,18 +275,18 @@ mod tests {
                         quorum.learners.remove(&id);
                     }
                     state.set_quorum(quorum);
-                    done.push(words);
+                    done.push(description);
                 }
                 last => return (done, last),
             }
         }
     }
 
-    fn refused(step: Step, words: &str) {
+    fn refused(step: Step, description: &str) {
         let Step::Refuse(reason) = step else {
             panic!("{step:?}");
         };
-        assert!(reason.contains(words), "{reason}");
+        assert!(reason.contains(description), "{reason}");
     }
 
     #[test]
@@ -352,7 +359,7 @@ mod tests {
     fn a_silent_joining_member_goes_once_its_silence_is_certain() {
         let mut four = state(3, 3);
         four.apply(&Command::Join(named("n4"))).unwrap();
-        let unheard = |led_ticks| {
+        let step_without_contact = |led_ticks| {
             let facts = Facts {
                 me: NodeId(1),
                 state: &four,
@@ -363,9 +370,10 @@ mod tests {
             };
             next(&facts, NodeId(4))
         };
-        assert!(matches!(unheard(ALIVE_TICKS), Step::Wait(_)));
-        let Step::Propose(Command::FailOver(_), done) = unheard(ALIVE_TICKS + 1) else {
-            panic!("it is set down first");
+        assert!(matches!(step_without_contact(ALIVE_TICKS), Step::Wait(_)));
+        let Step::Propose(Command::FailOver(_), done) = step_without_contact(ALIVE_TICKS + 1)
+        else {
+            panic!("expected a failover first");
         };
         assert_eq!(done, "n4 is down");
         assert_eq!(steps(&mut four, 4).1, Step::Gone);

@@ -18,29 +18,29 @@ pub const REMOVAL_MAX_MS: u64 = 8_000;
 
 /// Pending removals, oldest first.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Removals(Vec<Removing>);
+pub(super) struct Removals(Vec<PendingRemoval>);
 
 #[derive(Clone, Debug)]
-struct Removing {
+struct PendingRemoval {
     caller: Caller,
     member: NodeId,
-    began: Millis,
+    started_at: Millis,
     /// When a quorum confirmed leadership for this request. The leader observes the member from this time.
     confirmed: Option<Millis>,
     /// Set if the last step was not applied, so that other work runs first at the next tick.
-    gives_way: bool,
+    skips_next_tick: bool,
     /// Descriptions of the completed steps.
     done: Vec<String>,
     /// The reason why the removal is blocked.
-    waits: String,
+    blocked_reason: String,
 }
 
 /// A removal step in flight.
 #[derive(Clone, Debug)]
-pub(super) struct Taken {
+pub(super) struct RemovalStep {
     caller: Caller,
     /// `None` for the final step.
-    words: Option<String>,
+    description: Option<String>,
 }
 
 impl Removals {
@@ -49,39 +49,39 @@ impl Removals {
         if self.0.len() >= REMOVALS_MAX {
             return false;
         }
-        self.0.push(Removing {
+        self.0.push(PendingRemoval {
             caller,
             member,
-            began: now,
+            started_at: now,
             confirmed: None,
-            gives_way: false,
+            skips_next_tick: false,
             done: Vec::new(),
-            waits: "this node's leadership is not confirmed yet".into(),
+            blocked_reason: "this node's leadership is not confirmed yet".into(),
         });
         true
     }
 
     /// Records that a quorum confirmed leadership after the request arrived.
     pub(super) fn confirmed(&mut self, caller: Caller, now: Millis) {
-        if let Some(removing) = self.find(caller) {
-            removing.confirmed = Some(now);
+        if let Some(pending) = self.find(caller) {
+            pending.confirmed = Some(now);
         }
     }
 
     /// Ends a removal whose leadership check failed.
     pub(super) fn unconfirmed(&mut self, caller: Caller, outcome: &Outcome) -> Option<Effect> {
-        let removing = self.end(caller)?;
+        let pending = self.end(caller)?;
         Some(match outcome {
-            Outcome::NotLeader(leader) => removing.elsewhere(*leader),
-            Outcome::Refused(why) => removing.unfinished(why),
+            Outcome::NotLeader(leader) => pending.not_leader(*leader),
+            Outcome::Refused(reason) => pending.unfinished(reason),
             Outcome::Applied | Outcome::Void(_) | Outcome::Unknown => {
-                removing.unfinished("no quorum has confirmed that this node is the leader")
+                pending.unfinished("no quorum has confirmed that this node is the leader")
             }
         })
     }
 
     /// Cancels a removal. Completed steps are not rolled back.
-    pub(super) fn left(&mut self, caller: Caller) {
+    pub(super) fn cancel(&mut self, caller: Caller) {
         self.end(caller);
     }
 
@@ -89,15 +89,15 @@ impl Removals {
     pub(super) fn end_overdue(
         &mut self,
         now: Millis,
-        under_way: Option<&Taken>,
+        in_flight: Option<&RemovalStep>,
         effects: &mut Vec<Effect>,
     ) {
-        let under_way = under_way.map(|taken| taken.caller);
-        self.0.retain(|removing| {
-            let is_overdue = now.since(removing.began) >= REMOVAL_MAX_MS;
-            let ends = is_overdue && under_way != Some(removing.caller);
+        let in_flight = in_flight.map(|step| step.caller);
+        self.0.retain(|pending| {
+            let is_overdue = now.since(pending.started_at) >= REMOVAL_MAX_MS;
+            let ends = is_overdue && in_flight != Some(pending.caller);
             if ends {
-                effects.push(removing.unfinished(&removing.waits));
+                effects.push(pending.unfinished(&pending.blocked_reason));
             }
             !ends
         });
@@ -109,109 +109,105 @@ impl Removals {
         &mut self,
         facts: &Facts<'_>,
         effects: &mut Vec<Effect>,
-    ) -> Option<(Step, Taken)> {
+    ) -> Option<(Step, RemovalStep)> {
         let now = facts.noted.now;
-        let mut at = 0;
-        while let Some(removing) = self.0.get_mut(at) {
-            at += 1;
-            let gives_way = std::mem::take(&mut removing.gives_way);
-            let Some(since) = removing.confirmed.filter(|_| !gives_way) else {
+        let mut index = 0;
+        while let Some(pending) = self.0.get_mut(index) {
+            index += 1;
+            let skips_next_tick = std::mem::take(&mut pending.skips_next_tick);
+            let Some(since) = pending.confirmed.filter(|_| !skips_next_tick) else {
                 continue;
             };
             let facts = Facts {
                 led_ticks: now.since(since) / TICK_MS,
                 ..*facts
             };
-            let caller = removing.caller;
-            let taken = |words| Taken { caller, words };
-            let end = match removal::next(&facts, removing.member) {
-                removal::Step::Propose(command, words) => {
-                    return Some((Step::Propose(command), taken(Some(words))));
+            let caller = pending.caller;
+            let step = |description| RemovalStep {
+                caller,
+                description,
+            };
+            let end = match removal::next(&facts, pending.member) {
+                removal::Step::Propose(command, description) => {
+                    return Some((Step::Propose(command), step(Some(description))));
                 }
-                removal::Step::ChangeQuorum(change, words) => {
-                    return Some((Step::ChangeQuorum(change), taken(Some(words))));
+                removal::Step::ChangeQuorum(change, description) => {
+                    return Some((Step::ChangeQuorum(change), step(Some(description))));
                 }
                 removal::Step::Remove(command) => {
-                    return Some((Step::Propose(command), taken(None)));
+                    return Some((Step::Propose(command), step(None)));
                 }
-                removal::Step::Wait(why) => {
-                    removing.waits = why;
+                removal::Step::Wait(reason) => {
+                    pending.blocked_reason = reason;
                     continue;
                 }
-                removal::Step::Gone => removing.removed(true, facts.state.epoch()),
-                removal::Step::Refuse(why) => Removal::Refused(why),
+                removal::Step::Gone => pending.removed(true, facts.state.epoch()),
+                removal::Step::Refuse(reason) => Removal::Refused(reason),
             };
-            at -= 1;
+            index -= 1;
             effects.push(Effect::Removal(caller, end));
-            self.0.remove(at);
+            self.0.remove(index);
         }
         None
     }
 
     /// Defers a step and records the reason. Other work runs first at the next tick.
-    pub(super) fn waits(&mut self, taken: &Taken, why: String) {
-        if let Some(removing) = self.find(taken.caller) {
-            removing.waits = why;
-            removing.gives_way = true;
+    pub(super) fn defer(&mut self, step: &RemovalStep, reason: String) {
+        if let Some(pending) = self.find(step.caller) {
+            pending.blocked_reason = reason;
+            pending.skips_next_tick = true;
         }
     }
 
     /// Records the outcome of a step.
     pub(super) fn ended(
         &mut self,
-        taken: Taken,
+        step: RemovalStep,
         outcome: &Outcome,
         epoch: Epoch,
     ) -> Option<Effect> {
-        let removing = self.find(taken.caller)?;
-        let end = match (outcome, taken.words) {
-            (Outcome::Applied, Some(words)) => {
-                removing.done.push(words);
+        let pending = self.find(step.caller)?;
+        let end = match (outcome, step.description) {
+            (Outcome::Applied, Some(description)) => {
+                pending.done.push(description);
                 return None;
             }
-            (Outcome::Applied, None) => {
-                Effect::Removal(taken.caller, removing.removed(false, epoch))
-            }
+            (Outcome::Applied, None) => Effect::Removal(step.caller, pending.removed(false, epoch)),
             // The state changed after the step was planned, or is about to change.
             (Outcome::Void(refusal), _) => {
-                removing.waits = refusal.to_string();
-                removing.gives_way = true;
+                pending.blocked_reason = refusal.to_string();
+                pending.skips_next_tick = true;
                 return None;
             }
-            (Outcome::Refused(why), _) => {
-                removing.waits = (*why).into();
-                removing.gives_way = true;
+            (Outcome::Refused(reason), _) => {
+                pending.blocked_reason = (*reason).into();
+                pending.skips_next_tick = true;
                 return None;
             }
-            (Outcome::NotLeader(leader), _) => removing.elsewhere(*leader),
-            (Outcome::Unknown, _) => {
-                removing.unfinished("a removal step was not committed in time")
-            }
+            (Outcome::NotLeader(leader), _) => pending.not_leader(*leader),
+            (Outcome::Unknown, _) => pending.unfinished("a removal step was not committed in time"),
         };
-        self.end(taken.caller);
+        self.end(step.caller);
         Some(end)
     }
 
     /// Ends all removals after the loss of leadership.
     pub(super) fn deposed(self) -> impl Iterator<Item = Effect> {
         let removals = self.0.into_iter();
-        removals.map(|removing| removing.elsewhere(None))
+        removals.map(|pending| pending.not_leader(None))
     }
 
-    fn find(&mut self, caller: Caller) -> Option<&mut Removing> {
-        self.0.iter_mut().find(|removing| removing.caller == caller)
+    fn find(&mut self, caller: Caller) -> Option<&mut PendingRemoval> {
+        self.0.iter_mut().find(|pending| pending.caller == caller)
     }
 
-    fn end(&mut self, caller: Caller) -> Option<Removing> {
-        let at = self
-            .0
-            .iter()
-            .position(|removing| removing.caller == caller)?;
-        Some(self.0.remove(at))
+    fn end(&mut self, caller: Caller) -> Option<PendingRemoval> {
+        let index = self.0.iter().position(|pending| pending.caller == caller)?;
+        Some(self.0.remove(index))
     }
 }
 
-impl Removing {
+impl PendingRemoval {
     fn removed(&mut self, was_gone: bool, epoch: Epoch) -> Removal {
         Removal::Removed {
             was_gone: was_gone && self.done.is_empty(),
@@ -221,7 +217,7 @@ impl Removing {
     }
 
     /// Builds the response for a removal interrupted by the loss of leadership.
-    fn elsewhere(&self, leader: Option<NodeId>) -> Effect {
+    fn not_leader(&self, leader: Option<NodeId>) -> Effect {
         match self.done.is_empty() {
             true => Effect::Removal(self.caller, Removal::Elsewhere(leader)),
             false => self.unfinished("this node is no longer the leader"),
@@ -229,12 +225,12 @@ impl Removing {
     }
 
     /// Builds the response for an incomplete removal, with the cause and the completed steps.
-    fn unfinished(&self, why: &str) -> Effect {
+    fn unfinished(&self, reason: &str) -> Effect {
         let done = match &self.done[..] {
             [] => "no steps completed yet".to_owned(),
             done => format!("completed so far: {}", done.join("; ")),
         };
-        let text = format!("{why}; {done}; run the command again to resume");
+        let text = format!("{reason}; {done}; run the command again to resume");
         Effect::Removal(self.caller, Removal::Unfinished(text))
     }
 }

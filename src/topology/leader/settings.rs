@@ -28,14 +28,14 @@ impl Settings {
 
     /// Whether this bug is injected.
     #[cfg(feature = "simulation")]
-    pub(super) fn makes(&self, mistake: Mistake) -> bool {
-        self.mistake == Some(mistake)
+    pub(super) fn is_injected(&self, bug: Mistake) -> bool {
+        self.mistake == Some(bug)
     }
 
     /// Always false without the `simulation` feature.
     #[cfg(not(feature = "simulation"))]
-    #[expect(clippy::unused_self, reason = "simulations have a mistake to look up")]
-    pub(super) fn makes(&self, _mistake: Mistake) -> bool {
+    #[expect(clippy::unused_self, reason = "the simulation build uses self")]
+    pub(super) fn is_injected(&self, _bug: Mistake) -> bool {
         false
     }
 }

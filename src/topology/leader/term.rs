@@ -5,10 +5,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::TICK_MS;
 use super::decide::{Next, Step, decide};
 use super::event::{Answer, Around, Caller, Effect, Outcome, Report, Settled};
-use super::facts::{Facts, Heard, Noted, Since};
+use super::facts::{Facts, LastRenewals, MemberTimes, Noted};
 use super::mistake::Mistake;
 use super::reader;
-use super::removing::{Removals, Taken};
+use super::removing::{RemovalStep, Removals};
 use super::settings::Settings;
 use crate::ids::{Epoch, Millis, NodeId};
 use crate::topology::commands::{AbortRun, Command, FailOver};
@@ -18,7 +18,7 @@ use crate::topology::moves::{MOVE_MAX_MS, MoveBook};
 use crate::topology::state::State;
 
 /// The maximum number of pending renewals per member.
-const AWAITED_MAX: usize = 4;
+const MAX_PENDING_RENEWALS: usize = 4;
 
 /// Returns the failover that `step` proposes, if any. Both failure detection and removal propose failovers.
 fn failed_over_by(step: &Step) -> Option<&FailOver> {
@@ -33,23 +33,23 @@ fn failed_over_by(step: &Step) -> Option<&FailOver> {
 pub(super) struct Term {
     pub(super) number: u64,
     since: Millis,
-    book: LeaseBook,
+    leases: LeaseBook,
     moves: MoveBook,
-    awaited: BTreeMap<NodeId, Vec<(Caller, Renewal)>>,
-    heard: Heard,
+    pending_renewals: BTreeMap<NodeId, Vec<(Caller, Renewal)>>,
+    last_renewals: LastRenewals,
     pub(super) removals: Removals,
     /// The step in flight, and its removal request, if any.
-    step: Option<(Step, Option<Taken>)>,
+    step: Option<(Step, Option<RemovalStep>)>,
     /// The time of the last failover or aborted move.
     failed_over: Option<Millis>,
     /// The last epoch in which the partitions were found to be balanced.
-    shared_out: Option<Epoch>,
+    balanced_epoch: Option<Epoch>,
     /// The time since which each caught-up member has been continuously caught up.
-    caught_up: Since,
+    caught_up: MemberTimes,
     /// Members that are down and that discovery no longer lists.
     unlisted: BTreeSet<NodeId>,
     /// The result of `PartitionTable::latest_sinces`, cached for one epoch.
-    sinces: (Epoch, BTreeMap<NodeId, Epoch>),
+    ownership_epochs: (Epoch, BTreeMap<NodeId, Epoch>),
 }
 
 impl Term {
@@ -58,24 +58,25 @@ impl Term {
         Self {
             number,
             since,
-            book: LeaseBook::default(),
+            leases: LeaseBook::default(),
             moves: MoveBook::default(),
-            awaited: BTreeMap::new(),
-            heard: Heard::new(),
+            pending_renewals: BTreeMap::new(),
+            last_renewals: LastRenewals::new(),
             removals: Removals::default(),
             step: None,
             failed_over: None,
-            shared_out: None,
-            caught_up: Since::new(),
+            balanced_epoch: None,
+            caught_up: MemberTimes::new(),
             unlisted: BTreeSet::new(),
-            sinces: (Epoch(0), BTreeMap::new()),
+            ownership_epochs: (Epoch(0), BTreeMap::new()),
         }
     }
 
     /// Ends the term, failing all pending requests.
     pub(super) fn end(self, effects: &mut Vec<Effect>) {
-        let awaited = self.awaited.into_values().flatten();
-        effects.extend(awaited.map(|(caller, _)| Effect::Answer(caller, Answer::NotLeader)));
+        let pending_renewals = self.pending_renewals.into_values().flatten();
+        effects
+            .extend(pending_renewals.map(|(caller, _)| Effect::Answer(caller, Answer::NotLeader)));
         effects.extend(self.removals.deposed());
     }
 
@@ -87,24 +88,24 @@ impl Term {
         effects: &mut Vec<Effect>,
     ) {
         self.moves.reported(renewal.member, renewal.moves);
-        if let Err(refusal) = self.book.arrived(renewal, state) {
-            let answer = match state.is_tombstone(renewal.member) {
+        if let Err(refusal) = self.leases.arrived(renewal, state) {
+            let response = match state.is_tombstone(renewal.member) {
                 true => Answer::Removed,
                 false => Answer::Refused(refusal),
             };
-            return effects.push(Effect::Answer(caller, answer));
+            return effects.push(Effect::Answer(caller, response));
         }
-        let awaited = self.awaited.entry(renewal.member).or_default();
-        if awaited.len() >= AWAITED_MAX {
-            let (displaced, _) = awaited.remove(0);
+        let pending_renewals = self.pending_renewals.entry(renewal.member).or_default();
+        if pending_renewals.len() >= MAX_PENDING_RENEWALS {
+            let (displaced, _) = pending_renewals.remove(0);
             effects.push(Effect::Answer(displaced, Answer::NotLeader));
         }
-        awaited.push((caller, renewal));
+        pending_renewals.push((caller, renewal));
     }
 
     /// Starts a round for the queued renewals, unless there are none or a round is in progress.
     pub(super) fn begin_round(&mut self) -> Option<Round> {
-        self.book.begin()
+        self.leases.begin()
     }
 
     /// Responds to the renewals of a completed round.
@@ -116,52 +117,52 @@ impl Term {
         effects: &mut Vec<Effect>,
     ) {
         if !is_confirmed {
-            for renewal in self.book.failed(round) {
-                self.answer(&renewal, &Answer::NotLeader, effects);
+            for renewal in self.leases.failed(round) {
+                self.respond(&renewal, &Answer::NotLeader, effects);
             }
             return;
         }
         // Raft confirms a read only after the leader has committed an entry in its own term.
-        let first_commit = match settings.makes(Mistake::NoWaitOfNewLeader) {
+        let first_commit = match settings.is_injected(Mistake::NoWaitOfNewLeader) {
             true => Millis(now.0.saturating_sub(state.timing().down_ms)),
             false => now,
         };
-        self.book.first_committed(first_commit, state);
-        for (renewal, answer) in self.book.confirmed(round, now, state) {
-            self.heard.insert(renewal.member, (renewal, now));
-            let answer = match answer {
+        self.leases.first_committed(first_commit, state);
+        for (renewal, response) in self.leases.confirmed(round, now, state) {
+            self.last_renewals.insert(renewal.member, (renewal, now));
+            let response = match response {
                 Ok(grant) => Answer::Granted(grant),
                 Err(refusal) => Answer::Refused(refusal),
             };
-            self.answer(&renewal, &answer, effects);
+            self.respond(&renewal, &response, effects);
         }
     }
 
     /// Responds to `renewal` and to the member's earlier renewals, which it supersedes.
-    fn answer(&mut self, renewal: &Renewal, answer: &Answer, effects: &mut Vec<Effect>) {
-        let Some(awaited) = self.awaited.get_mut(&renewal.member) else {
+    fn respond(&mut self, renewal: &Renewal, response: &Answer, effects: &mut Vec<Effect>) {
+        let Some(pending_renewals) = self.pending_renewals.get_mut(&renewal.member) else {
             return;
         };
         let order = |renewal: &Renewal| (renewal.incarnation, renewal.sent_at);
-        let (answered, kept): (Vec<_>, Vec<_>) = std::mem::take(awaited)
+        let (completed, remaining): (Vec<_>, Vec<_>) = std::mem::take(pending_renewals)
             .into_iter()
-            .partition(|(_, asked)| order(asked) <= order(renewal));
-        *awaited = kept;
-        for (caller, asked) in answered {
-            let answer = match asked == *renewal {
-                true => answer.clone(),
+            .partition(|(_, request)| order(request) <= order(renewal));
+        *pending_renewals = remaining;
+        for (caller, request) in completed {
+            let response = match request == *renewal {
+                true => response.clone(),
                 false => Answer::NotLeader,
             };
-            effects.push(Effect::Answer(caller, answer));
+            effects.push(Effect::Answer(caller, response));
         }
     }
 
     /// Computes the settled epoch and related status.
     pub(super) fn settled(&mut self, now: Millis, state: &State, settings: &Settings) -> Settled {
-        if self.sinces.0 != state.epoch() {
-            self.sinces = (state.epoch(), state.table().latest_sinces());
+        if self.ownership_epochs.0 != state.epoch() {
+            self.ownership_epochs = (state.epoch(), state.table().latest_sinces());
         }
-        if settings.makes(Mistake::SettledAtOnce) {
+        if settings.is_injected(Mistake::SettledAtOnce) {
             return Settled {
                 epoch: Some(state.epoch()),
                 all_act: true,
@@ -169,20 +170,23 @@ impl Term {
             };
         }
         Settled {
-            epoch: Some(self.book.settled(now, state)),
-            behind: self.book.behind(now, state).collect(),
-            all_act: self.book.all_act(now, state, &self.sinces.1),
+            epoch: Some(self.leases.settled(now, state)),
+            behind: self.leases.behind(now, state).collect(),
+            all_act: self.leases.all_act(now, state, &self.ownership_epochs.1),
         }
     }
 
     /// Ends timed-out removals. A removal with a step in flight waits for its outcome.
     pub(super) fn end_overdue_removals(&mut self, now: Millis, effects: &mut Vec<Effect>) {
-        let under_way = self.step.as_ref().and_then(|(_, taken)| taken.as_ref());
-        self.removals.end_overdue(now, under_way, effects);
+        let in_flight = self
+            .step
+            .as_ref()
+            .and_then(|(_, removal_step)| removal_step.as_ref());
+        self.removals.end_overdue(now, in_flight, effects);
     }
 
     /// Records the down members that discovery no longer lists.
-    pub(super) fn note_unlisted(&mut self, unlisted: BTreeSet<NodeId>) {
+    pub(super) fn set_unlisted(&mut self, unlisted: BTreeSet<NodeId>) {
         self.unlisted = unlisted;
     }
 
@@ -190,7 +194,7 @@ impl Term {
     pub(super) fn next(
         &mut self,
         me: NodeId,
-        around: &Around<'_>,
+        context: &Around<'_>,
         settings: &Settings,
         effects: &mut Vec<Effect>,
     ) -> Option<Step> {
@@ -198,7 +202,7 @@ impl Term {
             now,
             state,
             standing,
-        } = *around;
+        } = *context;
         // The leader's state may be stale until it has applied an entry from its own term.
         if self.step.is_some()
             || standing.leads != Some(self.number)
@@ -213,12 +217,12 @@ impl Term {
         let due = due.or_else(|| self.share_connections(state, settings));
         let step = match due {
             Some(command) => (Step::Propose(command), None),
-            None => self.plan(me, around, settings, effects)?,
+            None => self.plan(me, context, settings, effects)?,
         };
         if let Some(fail_over) = failed_over_by(&step.0)
-            && !settings.makes(Mistake::GrantWhileFailing)
+            && !settings.is_injected(Mistake::GrantWhileFailing)
         {
-            self.book.failing(fail_over.id, fail_over.expected);
+            self.leases.failing(fail_over.id, fail_over.expected);
         }
         self.step = Some(step.clone());
         Some(step.0)
@@ -228,15 +232,15 @@ impl Term {
     fn plan(
         &mut self,
         me: NodeId,
-        around: &Around<'_>,
+        context: &Around<'_>,
         settings: &Settings,
         effects: &mut Vec<Effect>,
-    ) -> Option<(Step, Option<Taken>)> {
+    ) -> Option<(Step, Option<RemovalStep>)> {
         let Around {
             now,
             state,
             standing,
-        } = *around;
+        } = *context;
         let facts = Facts {
             me,
             state,
@@ -248,11 +252,11 @@ impl Term {
                 is_warm: settings.is_warm,
                 caught_up: &self.caught_up,
                 unlisted: &self.unlisted,
-                heard: &self.heard,
-                settled: self.book.settled(now, state),
+                heard: &self.last_renewals,
+                settled: self.leases.settled(now, state),
                 now,
                 failed_over: self.failed_over,
-                is_shared_out: self.shared_out == Some(state.epoch()),
+                is_shared_out: self.balanced_epoch == Some(state.epoch()),
             },
         };
         let members = state.members().map(|member| member.id);
@@ -260,16 +264,16 @@ impl Term {
         // A member that may hold a lease may still act as an owner, so even a removal must not fail it over.
         let has_lease = |step: &Step| {
             let fails = failed_over_by(step);
-            fails.is_some_and(|fail_over| self.book.may_hold(fail_over.id, now, state))
+            fails.is_some_and(|fail_over| self.leases.may_hold(fail_over.id, now, state))
         };
         let mut removal = self.removals.next(&facts, effects);
-        if let Some((_, taken)) = removal.take_if(|(step, _)| has_lease(step)) {
+        if let Some((_, removal_step)) = removal.take_if(|(step, _)| has_lease(step)) {
             let down_ms = state.timing().down_ms;
-            let why = format!("the member's lease may last up to {down_ms} ms after it stops");
-            self.removals.waits(&taken, why);
+            let reason = format!("the member's lease may last up to {down_ms} ms after it stops");
+            self.removals.defer(&removal_step, reason);
         }
         let next = match removal {
-            Some((step, taken)) => Err((step, Some(taken))),
+            Some((step, removal_step)) => Err((step, Some(removal_step))),
             None => Ok(decide(&facts)),
         };
         let next = match next {
@@ -287,7 +291,7 @@ impl Term {
         match next {
             Next::Step(step) => Some((step, None)),
             Next::SharedOut => {
-                self.shared_out = Some(state.epoch());
+                self.balanced_epoch = Some(state.epoch());
                 None
             }
             Next::Wait => None,
@@ -296,11 +300,11 @@ impl Term {
 
     /// Plans the failover of a member that has exceeded the down timeout.
     fn fail_over(&mut self, now: Millis, state: &State, settings: &Settings) -> Option<Command> {
-        let by = match settings.makes(Mistake::DownAfterOneSecond) {
+        let by = match settings.is_injected(Mistake::DownAfterOneSecond) {
             true => now.plus(state.timing().down_ms - 1_000),
             false => now,
         };
-        let down = self.book.down(by, state)?;
+        let down = self.leases.down(by, state)?;
         state.plan_fail_over(down)
     }
 
@@ -312,11 +316,11 @@ impl Term {
         settings: &Settings,
         effects: &mut Vec<Effect>,
     ) -> Option<Command> {
-        let settled = self.book.settled(now, state);
-        let (by, settled) = match settings.makes(Mistake::ActivatedUnsettled) {
+        let settled = self.leases.settled(now, state);
+        let (by, settled) = match settings.is_injected(Mistake::ActivatedUnsettled) {
             // Activate immediately, as if the move had timed out.
             true => {
-                let _noted = self.moves.next(now, state, Epoch(u64::MAX));
+                let _command = self.moves.next(now, state, Epoch(u64::MAX));
                 (now.plus(MOVE_MAX_MS), Epoch(u64::MAX))
             }
             false => (now, settled),
@@ -339,21 +343,21 @@ impl Term {
     fn lower_down(&mut self, now: Millis, state: &State, settings: &Settings) -> Option<Command> {
         let timing = state.timing();
         timing.lowers_to?;
-        let is_over =
-            self.book.are_older_over(now, state) || settings.makes(Mistake::LoweredAtOnce);
-        is_over.then_some(Command::LowerDown(timing.since))
+        let have_expired =
+            self.leases.are_older_over(now, state) || settings.is_injected(Mistake::LoweredAtOnce);
+        have_expired.then_some(Command::LowerDown(timing.since))
     }
 
     /// Plans a redistribution of the origin connection budget.
     fn share_connections(&self, state: &State, settings: &Settings) -> Option<Command> {
-        let is_present = |renewal: &Renewal| {
+        let is_current = |renewal: &Renewal| {
             let record = state.member(renewal.member);
             record.is_some_and(|record| record.incarnation == renewal.incarnation)
         };
-        let heard = self.heard.values().map(|(renewal, _)| renewal);
-        let reports = heard.filter(|renewal| is_present(renewal)).map(|renewal| {
+        let latest = self.last_renewals.values().map(|(renewal, _)| renewal);
+        let reports = latest.filter(|renewal| is_current(renewal)).map(|renewal| {
             let mut report = renewal.connections;
-            if settings.makes(Mistake::SharedTwice) {
+            if settings.is_injected(Mistake::SharedTwice) {
                 report.keeps_to = Epoch(u64::MAX);
             }
             (renewal.member, report)
@@ -368,26 +372,26 @@ impl Term {
         (now, state): (Millis, &State),
         effects: &mut Vec<Effect>,
     ) {
-        let Some((step, taken)) = self.step.take() else {
+        let Some((step, removal_step)) = self.step.take() else {
             return;
         };
         let fail_over = failed_over_by(&step);
         // If the outcome is unknown, keep refusing leases until a later epoch resolves it.
         match (fail_over, &outcome) {
-            (Some(fail_over), Outcome::Unknown) => self.book.unresolved(fail_over.id),
-            (Some(fail_over), _) => self.book.resolved(fail_over.id),
+            (Some(fail_over), Outcome::Unknown) => self.leases.unresolved(fail_over.id),
+            (Some(fail_over), _) => self.leases.resolved(fail_over.id),
             (None, _) => {}
         }
-        if let Some(taken) = taken {
-            effects.extend(self.removals.ended(taken, &outcome, state.epoch()));
+        if let Some(removal_step) = removal_step {
+            effects.extend(self.removals.ended(removal_step, &outcome, state.epoch()));
         } else if let Some(fail_over) = fail_over {
             if outcome == Outcome::Applied {
                 self.failed_over = Some(now);
                 effects.push(Effect::Report(Report::Down(fail_over.id)));
             }
-        } else if let Step::HandOver(heir) = &step {
+        } else if let Step::HandOver(successor) = &step {
             // The transfer failed. Restart the target's stabilization period before retrying.
-            self.caught_up.remove(heir);
+            self.caught_up.remove(successor);
         }
         effects.push(Effect::Report(Report::Ended(step, outcome)));
     }

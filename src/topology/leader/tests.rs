@@ -17,7 +17,7 @@ use crate::topology::moves::MoveReport;
 use crate::topology::state::State;
 
 /// A leader with its context: member 1 of a cluster in which all members vote.
-struct Desk {
+struct Harness {
     leader: Leader,
     now: Millis,
     state: State,
@@ -25,7 +25,7 @@ struct Desk {
     callers: u64,
 }
 
-impl Desk {
+impl Harness {
     /// A leader in term 5, with all members responsive.
     fn of(members: u64) -> Self {
         let mut state = cluster(members);
@@ -55,17 +55,17 @@ impl Desk {
     }
 
     fn turn(&mut self, event: Event) -> Vec<Effect> {
-        let around = Around {
+        let context = Around {
             now: self.now,
             state: &self.state,
             standing: &self.standing,
         };
-        let effects = self.leader.turn(&around, event);
-        let is_news = |effect: &Effect| !matches!(effect, Effect::Publish(_) | Effect::Report(_));
-        effects.into_iter().filter(is_news).collect()
+        let effects = self.leader.turn(&context, event);
+        let is_action = |effect: &Effect| !matches!(effect, Effect::Publish(_) | Effect::Report(_));
+        effects.into_iter().filter(is_action).collect()
     }
 
-    fn look(&mut self) -> Vec<Effect> {
+    fn tick(&mut self) -> Vec<Effect> {
         self.turn(Event::Look([].into()))
     }
 
@@ -92,16 +92,16 @@ impl Desk {
             let (caller, renewal) = (self.caller(), self.renewal(*member));
             questions.extend(self.turn(Event::Renew(caller, renewal)));
         }
-        let mut answers = Vec::new();
+        let mut responses = Vec::new();
         while let Some(Effect::Ask(question)) = questions.pop() {
             for effect in self.confirm(question) {
                 match effect {
                     Effect::Ask(_) => questions.push(effect),
-                    answer => answers.push(answer),
+                    response => responses.push(response),
                 }
             }
         }
-        answers
+        responses
     }
 
     fn confirm(&mut self, question: Question) -> Vec<Effect> {
@@ -116,7 +116,7 @@ impl Desk {
     }
 
     /// Makes member `id` unresponsive in Raft.
-    fn silence(&mut self, id: u64) {
+    fn disconnect(&mut self, id: u64) {
         for peer in &mut self.standing.progress {
             if peer.node == NodeId(id) {
                 peer.silent_ticks = Some(500);
@@ -127,7 +127,7 @@ impl Desk {
     /// Applies a command as Raft would, and reports it.
     fn commit(&mut self, effect: &Effect) -> Vec<Effect> {
         let Effect::Take(_, step) = effect else {
-            panic!("{effect:?} is no step")
+            panic!("{effect:?} is not a step")
         };
         match step {
             Step::Propose(command) => drop(self.state.apply(command).unwrap()),
@@ -146,25 +146,28 @@ impl Desk {
 
 #[test]
 fn renewals_are_granted_once_a_quorum_has_confirmed_the_leadership() {
-    let mut desk = Desk::of(3);
-    let renewal = desk.renewal(2);
-    let asked = desk.turn(Event::Renew(Caller(1), renewal));
-    let [Effect::Ask(question)] = asked[..] else {
-        panic!("{asked:?}")
+    let mut harness = Harness::of(3);
+    let renewal = harness.renewal(2);
+    let requested = harness.turn(Event::Renew(Caller(1), renewal));
+    let [Effect::Ask(question)] = requested[..] else {
+        panic!("{requested:?}")
     };
     // Another renewal waits for the next round.
-    let later = desk.renewal(3);
-    assert_eq!(desk.turn(Event::Renew(Caller(2), later)), []);
-    let answered = desk.confirm(question);
+    let later = harness.renewal(3);
+    assert_eq!(harness.turn(Event::Renew(Caller(2), later)), []);
+    let confirmed = harness.confirm(question);
     let [
         Effect::Answer(Caller(1), Answer::Granted(grant)),
         Effect::Ask(next),
-    ] = answered[..]
+    ] = confirmed[..]
     else {
-        panic!("{answered:?}")
+        panic!("{confirmed:?}")
     };
-    assert_eq!((grant.renewal, grant.epoch), (renewal, desk.state.epoch()));
-    let denied = desk.turn(Event::Answered {
+    assert_eq!(
+        (grant.renewal, grant.epoch),
+        (renewal, harness.state.epoch())
+    );
+    let denied = harness.turn(Event::Answered {
         question: next,
         outcome: Outcome::Unknown,
     });
@@ -173,47 +176,47 @@ fn renewals_are_granted_once_a_quorum_has_confirmed_the_leadership() {
 
 #[test]
 fn every_caller_is_answered_when_the_term_ends() {
-    let mut desk = Desk::of(3);
-    let renewal = desk.renewal(2);
-    let asked = desk.turn(Event::Renew(Caller(1), renewal));
-    assert!(matches!(asked[..], [Effect::Ask(_)]));
-    let _asked = desk.turn(Event::Remove(Caller(2), NodeId(3)));
-    desk.standing.leads = Some(6);
-    let ended = desk.turn(Event::Changed);
+    let mut harness = Harness::of(3);
+    let renewal = harness.renewal(2);
+    let requested = harness.turn(Event::Renew(Caller(1), renewal));
+    assert!(matches!(requested[..], [Effect::Ask(_)]));
+    let _asked = harness.turn(Event::Remove(Caller(2), NodeId(3)));
+    harness.standing.leads = Some(6);
+    let ended = harness.turn(Event::Changed);
     let expected = [
         Effect::Answer(Caller(1), Answer::NotLeader),
         Effect::Removal(Caller(2), Removal::Elsewhere(None)),
     ];
     assert_eq!(ended, expected);
     // A leadership check from term 5 is ignored in term 6.
-    let [Effect::Ask(question)] = asked[..] else {
-        panic!("{asked:?}")
+    let [Effect::Ask(question)] = requested[..] else {
+        panic!("{requested:?}")
     };
-    assert_eq!(desk.confirm(question), []);
-    desk.standing.leads = None;
-    let renewal = desk.renewal(2);
-    let refused = desk.turn(Event::Renew(Caller(3), renewal));
+    assert_eq!(harness.confirm(question), []);
+    harness.standing.leads = None;
+    let renewal = harness.renewal(2);
+    let refused = harness.turn(Event::Renew(Caller(3), renewal));
     assert_eq!(refused, [Effect::Answer(Caller(3), Answer::NotLeader)]);
-    let refused = desk.turn(Event::Remove(Caller(4), NodeId(2)));
-    let elsewhere = Removal::Elsewhere(None);
-    assert_eq!(refused, [Effect::Removal(Caller(4), elsewhere)]);
+    let refused = harness.turn(Event::Remove(Caller(4), NodeId(2)));
+    let not_leader = Removal::Elsewhere(None);
+    assert_eq!(refused, [Effect::Removal(Caller(4), not_leader)]);
 }
 
 #[test]
 fn a_silent_member_is_failed_over_and_the_next_step_waits_for_the_end_of_the_last() {
-    let mut desk = Desk::of(3);
-    let granted = desk.renew(&[1, 2, 3]);
+    let mut harness = Harness::of(3);
+    let granted = harness.renew(&[1, 2, 3]);
     assert_eq!(granted.len(), 3, "{granted:?}");
-    desk.now = desk.now.plus(DOWN_MS);
-    desk.renew(&[1, 2]);
-    let steps = desk.look();
+    harness.now = harness.now.plus(DOWN_MS);
+    harness.renew(&[1, 2]);
+    let steps = harness.tick();
     let [Effect::Take(5, Step::Propose(Command::FailOver(fail_over)))] = &steps[..] else {
         panic!("{steps:?}")
     };
     assert_eq!(fail_over.id, NodeId(3));
-    assert_eq!(desk.look(), [], "a step is under way");
+    assert_eq!(harness.tick(), [], "a step is in flight");
     assert_eq!(
-        desk.turn(Event::Ended {
+        harness.turn(Event::Ended {
             term: 4,
             outcome: Outcome::Unknown
         }),
@@ -221,54 +224,58 @@ fn a_silent_member_is_failed_over_and_the_next_step_waits_for_the_end_of_the_las
         "the step of another term"
     );
     // A grant would race with the failover.
-    let refused = desk.renew(&[3]);
+    let refused = harness.renew(&[3]);
     assert!(
         matches!(refused[..], [Effect::Answer(_, Answer::Refused(_))]),
         "{refused:?}"
     );
-    assert_eq!(desk.end(Outcome::Refused("full")), [], "not at once again");
-    let again = desk.look();
+    assert_eq!(
+        harness.end(Outcome::Refused("full")),
+        [],
+        "no immediate retry"
+    );
+    let again = harness.tick();
     assert_eq!(again, steps);
-    desk.commit(&again[0]);
-    assert!(!desk.state.is_up(NodeId(3)));
+    harness.commit(&again[0]);
+    assert!(!harness.state.is_up(NodeId(3)));
 }
 
 #[test]
 fn a_fail_over_that_nobody_knows_the_outcome_of_is_taken_again() {
-    let mut desk = Desk::of(3);
-    desk.renew(&[1, 2, 3]);
-    desk.now = desk.now.plus(DOWN_MS);
-    desk.renew(&[1, 2]);
-    let first = desk.look();
+    let mut harness = Harness::of(3);
+    harness.renew(&[1, 2, 3]);
+    harness.now = harness.now.plus(DOWN_MS);
+    harness.renew(&[1, 2]);
+    let first = harness.tick();
     assert!(matches!(first[..], [Effect::Take(5, _)]), "{first:?}");
     // The proposal timed out, and Raft later rejected it.
-    desk.end(Outcome::Unknown);
-    let again = desk.look();
+    harness.end(Outcome::Unknown);
+    let again = harness.tick();
     assert_eq!(again, first);
-    desk.commit(&again[0]);
-    assert!(!desk.state.is_up(NodeId(3)));
+    harness.commit(&again[0]);
+    assert!(!harness.state.is_up(NodeId(3)));
 }
 
 #[test]
 fn a_removal_takes_its_steps_once_a_quorum_has_confirmed_it() {
-    let mut desk = Desk::of(5);
-    desk.renew(&[1, 2, 3, 4, 5]);
-    desk.silence(5);
-    desk.now = desk.now.plus(DOWN_MS);
-    desk.renew(&[1, 2, 3, 4]);
-    let asked = desk.turn(Event::Remove(Caller(90), NodeId(5)));
-    let [Effect::Ask(question)] = asked[..] else {
-        panic!("{asked:?}")
+    let mut harness = Harness::of(5);
+    harness.renew(&[1, 2, 3, 4, 5]);
+    harness.disconnect(5);
+    harness.now = harness.now.plus(DOWN_MS);
+    harness.renew(&[1, 2, 3, 4]);
+    let requested = harness.turn(Event::Remove(Caller(90), NodeId(5)));
+    let [Effect::Ask(question)] = requested[..] else {
+        panic!("{requested:?}")
     };
-    let down = desk.look();
-    let after = desk.commit(&down[0]);
-    assert_eq!(after, [], "it is not confirmed yet");
+    let down = harness.tick();
+    let after = harness.commit(&down[0]);
+    assert_eq!(after, [], "leadership is not confirmed yet");
     // The member is removed from the Raft configuration, and then from the member list.
-    let mut effects = desk.confirm(question);
+    let mut effects = harness.confirm(question);
     let mut steps = 0;
     while let [step @ Effect::Take(..)] = &effects[..] {
         let step = step.clone();
-        effects = desk.commit(&step);
+        effects = harness.commit(&step);
         steps += 1;
     }
     let [
@@ -290,41 +297,41 @@ fn a_removal_takes_its_steps_once_a_quorum_has_confirmed_it() {
         "{rest:?} after {steps} steps"
     );
     assert_eq!(done[..], ["node-5 is no longer a voter"]);
-    assert_eq!(*epoch, desk.state.epoch());
-    assert!(desk.state.is_tombstone(NodeId(5)));
+    assert_eq!(*epoch, harness.state.epoch());
+    assert!(harness.state.is_tombstone(NodeId(5)));
 }
 
 #[test]
 fn a_removal_that_cannot_be_says_why() {
-    let mut desk = Desk::of(3);
-    desk.renew(&[1, 2, 3]);
-    let end = |desk: &mut Desk, id| {
-        let caller = desk.caller();
-        let asked = desk.turn(Event::Remove(caller, NodeId(id)));
-        let [Effect::Ask(question)] = asked[..] else {
-            panic!("{asked:?}")
+    let mut harness = Harness::of(3);
+    harness.renew(&[1, 2, 3]);
+    let end = |harness: &mut Harness, id| {
+        let caller = harness.caller();
+        let requested = harness.turn(Event::Remove(caller, NodeId(id)));
+        let [Effect::Ask(question)] = requested[..] else {
+            panic!("{requested:?}")
         };
-        desk.confirm(question)
+        harness.confirm(question)
     };
-    for (id, why) in [
+    for (id, reason) in [
         (1, "node-1 is the leader"),
         (2, "node-2 is alive"),
         (9, "member 9 does not exist"),
     ] {
-        let ended = end(&mut desk, id);
+        let ended = end(&mut harness, id);
         let [Effect::Removal(_, Removal::Refused(text))] = &ended[..] else {
             panic!("{ended:?}")
         };
-        assert!(text.starts_with(why), "{text}");
+        assert!(text.starts_with(reason), "{text}");
     }
     // The member is unresponsive but not yet down, so the removal waits and then times out.
-    desk.silence(3);
-    assert_eq!(end(&mut desk, 3), []);
-    desk.now = desk.now.plus(REMOVAL_MAX_MS);
-    desk.standing.progress.clear();
-    let given_up = desk.look();
-    let [Effect::Removal(_, Removal::Unfinished(text)), ..] = &given_up[..] else {
-        panic!("{given_up:?}")
+    harness.disconnect(3);
+    assert_eq!(end(&mut harness, 3), []);
+    harness.now = harness.now.plus(REMOVAL_MAX_MS);
+    harness.standing.progress.clear();
+    let timed_out = harness.tick();
+    let [Effect::Removal(_, Removal::Unfinished(text)), ..] = &timed_out[..] else {
+        panic!("{timed_out:?}")
     };
     let expected = "node-3 is unresponsive but still up: it can be removed once it is marked down; \
                     no steps completed yet; run the command again to resume";
@@ -333,62 +340,62 @@ fn a_removal_that_cannot_be_says_why() {
 
 #[test]
 fn a_removal_ends_when_its_operator_leaves_and_gives_way_when_its_step_is_refused() {
-    let mut desk = Desk::of(5);
-    desk.renew(&[1, 2, 3, 4, 5]);
-    desk.silence(5);
-    desk.now = desk.now.plus(DOWN_MS);
-    desk.renew(&[1, 2, 3, 4]);
-    let down = desk.look();
-    desk.commit(&down[0]);
-    let begin = |desk: &mut Desk| {
-        let caller = desk.caller();
-        let asked = desk.turn(Event::Remove(caller, NodeId(5)));
-        let [Effect::Ask(question)] = asked[..] else {
-            panic!("{asked:?}")
+    let mut harness = Harness::of(5);
+    harness.renew(&[1, 2, 3, 4, 5]);
+    harness.disconnect(5);
+    harness.now = harness.now.plus(DOWN_MS);
+    harness.renew(&[1, 2, 3, 4]);
+    let down = harness.tick();
+    harness.commit(&down[0]);
+    let begin = |harness: &mut Harness| {
+        let caller = harness.caller();
+        let requested = harness.turn(Event::Remove(caller, NodeId(5)));
+        let [Effect::Ask(question)] = requested[..] else {
+            panic!("{requested:?}")
         };
         (caller, question)
     };
     // A cancelled removal takes no step.
-    let (caller, question) = begin(&mut desk);
-    assert_eq!(desk.turn(Event::Left(caller)), []);
-    assert_eq!(desk.confirm(question), []);
+    let (caller, question) = begin(&mut harness);
+    assert_eq!(harness.turn(Event::Left(caller)), []);
+    assert_eq!(harness.confirm(question), []);
     // After Raft rejects its step, the removal skips one tick and then retries.
-    let (_, question) = begin(&mut desk);
-    let step = desk.confirm(question);
+    let (_, question) = begin(&mut harness);
+    let step = harness.confirm(question);
     assert!(matches!(step[..], [Effect::Take(..)]), "{step:?}");
-    assert_eq!(desk.end(Outcome::Refused("full")), []);
-    assert_eq!(desk.look(), []);
-    assert_eq!(desk.look(), step);
+    assert_eq!(harness.end(Outcome::Refused("full")), []);
+    assert_eq!(harness.tick(), []);
+    assert_eq!(harness.tick(), step);
     // The removal does not time out while its step is in flight.
-    desk.now = desk.now.plus(REMOVAL_MAX_MS);
-    assert_eq!(desk.look(), []);
-    assert_eq!(desk.end(Outcome::Refused("full")), []);
-    desk.standing.progress.clear();
-    let ended = desk.look();
+    harness.now = harness.now.plus(REMOVAL_MAX_MS);
+    assert_eq!(harness.tick(), []);
+    assert_eq!(harness.end(Outcome::Refused("full")), []);
+    harness.standing.progress.clear();
+    let ended = harness.tick();
     let [Effect::Removal(_, Removal::Unfinished(text)), ..] = &ended[..] else {
         panic!("{ended:?}")
     };
     assert!(text.starts_with("full; no steps completed yet"), "{text}");
     // Another node is the leader.
-    desk.standing.progress = Desk::of(5).standing.progress;
-    let (caller, question) = begin(&mut desk);
-    let elsewhere = desk.turn(Event::Answered {
+    harness.standing.progress = Harness::of(5).standing.progress;
+    let (caller, question) = begin(&mut harness);
+    let not_leader = harness.turn(Event::Answered {
         question,
         outcome: Outcome::NotLeader(Some(NodeId(2))),
     });
     let end = Removal::Elsewhere(Some(NodeId(2)));
-    assert_eq!(elsewhere, [Effect::Removal(caller, end)]);
+    assert_eq!(not_leader, [Effect::Removal(caller, end)]);
 }
 
 #[test]
 fn more_removals_than_there_is_room_for_are_not_begun() {
-    let mut desk = Desk::of(3);
+    let mut harness = Harness::of(3);
     for _ in 0..REMOVALS_MAX {
-        let caller = desk.caller();
-        let asked = desk.turn(Event::Remove(caller, NodeId(3)));
-        assert!(matches!(asked[..], [Effect::Ask(_)]), "{asked:?}");
+        let caller = harness.caller();
+        let requested = harness.turn(Event::Remove(caller, NodeId(3)));
+        assert!(matches!(requested[..], [Effect::Ask(_)]), "{requested:?}");
     }
-    let refused = desk.turn(Event::Remove(Caller(99), NodeId(3)));
+    let refused = harness.turn(Event::Remove(Caller(99), NodeId(3)));
     assert!(
         matches!(
             refused[..],

@@ -5,7 +5,7 @@
 //!
 //! Non-preferred voters (`raft.may_vote = false`) can be stopped at any time, as on Spot capacity. They are promoted
 //! only to reach three voters or to replace a leaving voter, and are demoted as soon as a preferred member is eligible.
-//! A non-preferred leader transfers leadership first ([`hand_on`]).
+//! A non-preferred leader transfers leadership first ([`leadership_transfer_target`]).
 
 use super::facts::{Facts, change};
 use crate::ids::NodeId;
@@ -20,7 +20,7 @@ const SAFE_VOTERS: usize = 3;
 const STABLE_MS: u64 = 10_000;
 
 /// Ticks without contact after which a voter is replaced: 30 s. It remains a member.
-const REPLACED_AFTER: u64 = 300;
+const REPLACE_AFTER_TICKS: u64 = 300;
 
 /// Returns the next configuration change toward the target voter set.
 ///
@@ -28,16 +28,16 @@ const REPLACED_AFTER: u64 = 300;
 /// without enough candidates.
 pub(super) fn vote(facts: &Facts<'_>) -> Option<QuorumChange> {
     let voters = &facts.state.quorum().voters;
-    more(facts)
+    promote_learners(facts)
         .or_else(|| replace(facts))
-        .or_else(|| relieve(facts))
+        .or_else(|| replace_non_preferred(facts))
         .or_else(|| shrink(facts))
-        .or_else(|| fewer(facts))
+        .or_else(|| demote_surplus(facts))
         .filter(|change| !change.changes.is_empty() && !voters.is_empty())
 }
 
 /// Promotes learners if there are too few voters.
-fn more(facts: &Facts<'_>) -> Option<QuorumChange> {
+fn promote_learners(facts: &Facts<'_>) -> Option<QuorumChange> {
     let mut voters: Vec<NodeId> = facts.state.quorum().voters.iter().copied().collect();
     let before = voters.len();
     let mut changes = Vec::new();
@@ -50,17 +50,17 @@ fn more(facts: &Facts<'_>) -> Option<QuorumChange> {
     }
     // Skip the last promotion if it would make the count even, so two members have one voter. The exception is a sole
     // voter that is leaving permanently or is non-preferred, and therefore needs a successor.
-    let needs_heir = match changes[..] {
-        [(heir, _)] if before == 1 => {
+    let needs_successor = match changes[..] {
+        [(successor, _)] if before == 1 => {
             // Require a stable successor, because the quorum needs both voters until leadership is transferred.
-            let is_relieved = votes_last(facts.state, facts.me)
-                && !votes_last(facts.state, heir)
-                && is_stable(facts, heir);
-            is_gone(facts.state, facts.me) || is_relieved
+            let has_preferred_successor = votes_last(facts.state, facts.me)
+                && !votes_last(facts.state, successor)
+                && is_stable(facts, successor);
+            has_departed(facts.state, facts.me) || has_preferred_successor
         }
         _ => false,
     };
-    if voters.len().is_multiple_of(2) && voters.len() > before && !needs_heir {
+    if voters.len().is_multiple_of(2) && voters.len() > before && !needs_successor {
         changes.pop();
     }
     (!changes.is_empty()).then(|| change(changes))
@@ -70,41 +70,46 @@ fn more(facts: &Facts<'_>) -> Option<QuorumChange> {
 fn replace(facts: &Facts<'_>) -> Option<QuorumChange> {
     let voters = &facts.state.quorum().voters;
     let others = || voters.iter().copied().filter(|id| *id != facts.me);
-    let in_place_of = |lost: NodeId, next: NodeId| {
-        change([(next, QuorumRole::Voter), (lost, after_vote(facts, lost))])
+    let swap = |lost: NodeId, next: NodeId| {
+        change([
+            (next, QuorumRole::Voter),
+            (lost, role_after_demotion(facts, lost)),
+        ])
     };
     let without = |lost: NodeId| -> Vec<NodeId> {
-        let stay = voters.iter().copied().filter(|id| *id != lost);
-        stay.collect()
+        let remaining = voters.iter().copied().filter(|id| *id != lost);
+        remaining.collect()
     };
     // A departed voter can stop at any time, so its replacement skips the stabilization period.
-    let gone = others().find(|id| is_gone(facts.state, *id));
-    let heir = gone.and_then(|gone| Some((gone, candidate(facts, &without(gone))?)));
-    if let Some((gone, next)) = heir {
-        return Some(in_place_of(gone, next));
+    let departed = others().find(|id| has_departed(facts.state, *id));
+    let successor =
+        departed.and_then(|departed| Some((departed, candidate(facts, &without(departed))?)));
+    if let Some((departed, next)) = successor {
+        return Some(swap(departed, next));
     }
-    let silent = others().find(|id| facts.silence(*id) >= REPLACED_AFTER)?;
+    let silent = others().find(|id| facts.ticks_since_contact(*id) >= REPLACE_AFTER_TICKS)?;
     let next = stable_candidate(facts, &without(silent))?;
-    Some(in_place_of(silent, next))
+    Some(swap(silent, next))
 }
 
 /// Replaces a non-preferred voter with a preferred one.
-fn relieve(facts: &Facts<'_>) -> Option<QuorumChange> {
+fn replace_non_preferred(facts: &Facts<'_>) -> Option<QuorumChange> {
     let voters = &facts.state.quorum().voters;
     let mut others = voters.iter().copied().filter(|id| *id != facts.me);
     let last = others.find(|id| votes_last(facts.state, *id))?;
-    let stay: Vec<NodeId> = voters.iter().copied().filter(|id| *id != last).collect();
-    let next = stable_candidate(facts, &stay).filter(|next| !votes_last(facts.state, *next))?;
+    let remaining: Vec<NodeId> = voters.iter().copied().filter(|id| *id != last).collect();
+    let next =
+        stable_candidate(facts, &remaining).filter(|next| !votes_last(facts.state, *next))?;
     Some(change([
         (next, QuorumRole::Voter),
-        (last, after_vote(facts, last)),
+        (last, role_after_demotion(facts, last)),
     ]))
 }
 
 /// Selects the voter to which a non-preferred leader transfers leadership so that it can be demoted. The target must be
 /// up, stable and preferred. There is no transfer while partitions are moving, because a new leader temporarily cannot
 /// settle epochs.
-pub(super) fn hand_on(facts: &Facts<'_>) -> Option<NodeId> {
+pub(super) fn leadership_transfer_target(facts: &Facts<'_>) -> Option<NodeId> {
     if !votes_last(facts.state, facts.me) || facts.state.table().is_moving() {
         return None;
     }
@@ -127,28 +132,30 @@ fn votes_last(state: &State, id: NodeId) -> bool {
 fn shrink(facts: &Facts<'_>) -> Option<QuorumChange> {
     let state = facts.state;
     let voters = &state.quorum().voters;
-    if !voters.iter().any(|id| is_gone(state, *id)) {
+    if !voters.iter().any(|id| has_departed(state, *id)) {
         return None;
     }
     let others = voters.iter().copied().filter(|id| *id != facts.me);
-    let mut gone: Vec<NodeId> = others.filter(|id| is_lost(state, *id)).collect();
-    gone.sort_by_key(|id| facts.is_there(*id));
-    gone.truncate(surplus(voters.len(), gone.len()));
-    let changes = gone.iter().map(|id| (*id, after_vote(facts, *id)));
-    (!gone.is_empty()).then(|| change(changes))
+    let mut departed: Vec<NodeId> = others.filter(|id| is_lost(state, *id)).collect();
+    departed.sort_by_key(|id| facts.is_responsive(*id));
+    departed.truncate(surplus(voters.len(), departed.len()));
+    let changes = departed
+        .iter()
+        .map(|id| (*id, role_after_demotion(facts, *id)));
+    (!departed.is_empty()).then(|| change(changes))
 }
 
-/// Returns how many of the `gone` voters can be demoted while leaving an odd count.
-fn surplus(voters: usize, gone: usize) -> usize {
-    let most = gone.min(voters.saturating_sub(1));
-    match (voters - most).is_multiple_of(2) {
-        true => most.saturating_sub(1),
-        false => most,
+/// Returns how many of the `departed` voters can be demoted while leaving an odd count.
+fn surplus(voters: usize, departed: usize) -> usize {
+    let max_demoted = departed.min(voters.saturating_sub(1));
+    match (voters - max_demoted).is_multiple_of(2) {
+        true => max_demoted.saturating_sub(1),
+        false => max_demoted,
     }
 }
 
 /// Whether a member has departed: it was replaced, or has announced that it is leaving permanently.
-fn is_gone(state: &State, id: NodeId) -> bool {
+fn has_departed(state: &State, id: NodeId) -> bool {
     state.member(id).is_some_and(|record| {
         let is_down = record.status == MemberStatus::Down;
         let is_leaving = record.status == MemberStatus::Leaving;
@@ -157,11 +164,11 @@ fn is_gone(state: &State, id: NodeId) -> bool {
     })
 }
 
-/// Whether a member has [departed](is_gone), or is a down `leaves_on_term` member, which may have crashed.
+/// Whether a member has [departed](has_departed), or is a down `leaves_on_term` member, which may have crashed.
 fn is_lost(state: &State, id: NodeId) -> bool {
     let is_lost =
         |record: &MemberRecord| record.status == MemberStatus::Down && record.leaves_on_term;
-    is_gone(state, id) || state.member(id).is_some_and(is_lost)
+    has_departed(state, id) || state.member(id).is_some_and(is_lost)
 }
 
 /// Whether member `id` is a `leaves_on_term` voter that the leader will demote when it leaves: either an up or joining
@@ -186,14 +193,15 @@ pub fn may_give_vote(state: &State, id: NodeId) -> bool {
         return false;
     }
     let voters = &quorum.voters;
-    let gone = voters
+    let departed = voters
         .iter()
         .filter(|voter| **voter == id || is_lost(state, **voter));
-    others.iter().any(|other| !voters.contains(other)) || surplus(voters.len(), gone.count()) > 0
+    others.iter().any(|other| !voters.contains(other))
+        || surplus(voters.len(), departed.count()) > 0
 }
 
 /// The role of a former voter.
-fn after_vote(facts: &Facts<'_>, id: NodeId) -> QuorumRole {
+fn role_after_demotion(facts: &Facts<'_>, id: NodeId) -> QuorumRole {
     let record = facts.state.member(id);
     // A replaced member never returns.
     match record.is_some_and(|record| record.replaced_by.is_some()) {
@@ -205,14 +213,14 @@ fn after_vote(facts: &Facts<'_>, id: NodeId) -> QuorumRole {
 /// Demotes surplus voters: two at a time, or one if the count is even. Non-preferred voters are surplus if
 /// [`SAFE_VOTERS`] remain without them. Unresponsive voters are demoted first, then non-preferred voters, then voters
 /// in the zone that has the most. The leader is never demoted.
-fn fewer(facts: &Facts<'_>) -> Option<QuorumChange> {
+fn demote_surplus(facts: &Facts<'_>) -> Option<QuorumChange> {
     let mut voters: Vec<NodeId> = facts.state.quorum().voters.iter().copied().collect();
     let target = facts.noted.voters.max(SAFE_VOTERS);
     // An even count, as after a removal, tolerates no more failures than the odd count below it.
     let others = voters.iter().filter(|id| **id != facts.me);
     let last = others.filter(|id| votes_last(facts.state, **id)).count();
     // A leaving leader may need a non-preferred voter as its successor.
-    let is_surplus = last > 0 && !is_gone(facts.state, facts.me);
+    let is_surplus = last > 0 && !has_departed(facts.state, facts.me);
     let wanted = match voters.len() {
         even if even.is_multiple_of(2) && (even > SAFE_VOTERS || is_surplus) => 1,
         many if many >= target + 2 || last >= 2 && many >= SAFE_VOTERS + 2 => 2,
@@ -222,19 +230,23 @@ fn fewer(facts: &Facts<'_>) -> Option<QuorumChange> {
     for _ in 0..wanted {
         let others = voters.iter().copied().filter(|id| *id != facts.me);
         let order = |id: &NodeId| {
-            let crowd = usize::MAX - crowd(facts, &voters, *id);
-            (facts.is_there(*id), !votes_last(facts.state, *id), crowd)
+            let zone_rank = usize::MAX - voters_in_zone(facts, &voters, *id);
+            (
+                facts.is_responsive(*id),
+                !votes_last(facts.state, *id),
+                zone_rank,
+            )
         };
         // Break ties by demoting the newest member.
         let last = others.min_by_key(|id| (order(id), u64::MAX - id.0))?;
         voters.retain(|id| *id != last);
-        changes.push((last, after_vote(facts, last)));
+        changes.push((last, role_after_demotion(facts, last)));
     }
     Some(change(changes))
 }
 
 /// Counts the `voters` in the zone of `id`.
-fn crowd(facts: &Facts<'_>, voters: &[NodeId], id: NodeId) -> usize {
+fn voters_in_zone(facts: &Facts<'_>, voters: &[NodeId], id: NodeId) -> usize {
     let zone = |id: NodeId| facts.state.member(id).map(|member| &member.zone);
     let own = zone(id);
     voters.iter().filter(|voter| zone(**voter) == own).count()
@@ -244,7 +256,7 @@ fn crowd(facts: &Facts<'_>, voters: &[NodeId], id: NodeId) -> usize {
 /// always be stable, which gives a preferred one time to join, and is promoted only to reach [`SAFE_VOTERS`].
 fn stable_candidate(facts: &Facts<'_>, voters: &[NodeId]) -> Option<NodeId> {
     let is_urgent = facts.state.quorum().voters.len() < SAFE_VOTERS;
-    best(facts, voters, |id| match votes_last(facts.state, id) {
+    best_candidate(facts, voters, |id| match votes_last(facts.state, id) {
         true => voters.len() < SAFE_VOTERS && is_stable(facts, id),
         false => is_urgent || is_stable(facts, id),
     })
@@ -259,10 +271,14 @@ fn is_stable(facts: &Facts<'_>, id: NodeId) -> bool {
 /// Selects a learner that is up and caught up. The criteria, in order, are: preferred voter, zone with the fewest
 /// voters, and lowest ID.
 pub(super) fn candidate(facts: &Facts<'_>, voters: &[NodeId]) -> Option<NodeId> {
-    best(facts, voters, |_| true)
+    best_candidate(facts, voters, |_| true)
 }
 
-fn best(facts: &Facts<'_>, voters: &[NodeId], is_right: impl Fn(NodeId) -> bool) -> Option<NodeId> {
+fn best_candidate(
+    facts: &Facts<'_>,
+    voters: &[NodeId],
+    is_eligible: impl Fn(NodeId) -> bool,
+) -> Option<NodeId> {
     let is_up = |id: NodeId| {
         let record = facts.state.member(id);
         record.is_some_and(|record| record.status == MemberStatus::Up)
@@ -270,9 +286,9 @@ fn best(facts: &Facts<'_>, voters: &[NodeId], is_right: impl Fn(NodeId) -> bool)
     let learners = facts.state.quorum().learners.iter().copied();
     learners
         .filter(|id| !voters.contains(id) && is_up(*id) && facts.has_caught_up(*id))
-        .filter(|id| is_right(*id))
+        .filter(|id| is_eligible(*id))
         .min_by_key(|id| {
-            let crowd = crowd(facts, voters, *id);
-            (votes_last(facts.state, *id), crowd, *id)
+            let voters_in_zone = voters_in_zone(facts, voters, *id);
+            (votes_last(facts.state, *id), voters_in_zone, *id)
         })
 }

@@ -17,7 +17,7 @@ const CONFIRMED_MS: u64 = 3_000;
 
 /// The maximum number of timestamped epochs tracked within one down timeout. Further epochs are merged under the latest
 /// timestamp, which delays settlement but is safe.
-const EPOCHS_MAX: usize = 64;
+const MAX_EPOCHS: usize = 64;
 
 /// One leadership check, shared by all renewals that arrived before it started.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -30,7 +30,7 @@ pub type Answers = Vec<(Renewal, Result<Grant, LeaseRefusal>)>;
 #[derive(Clone, Debug, Default)]
 pub struct LeaseBook {
     first_commit: Option<Millis>,
-    kept: BTreeMap<NodeId, Kept>,
+    members: BTreeMap<NodeId, MemberLease>,
     /// Members with a proposed but unresolved failover.
     failing: BTreeMap<NodeId, Failing>,
     /// Renewals queued for the next round, at most one per member.
@@ -45,7 +45,7 @@ pub struct LeaseBook {
     /// The latest epoch that has aged out of `confirmed`.
     aged: Epoch,
     /// Whether all leases from previous leaders have expired. Stays true even if the down timeout increases.
-    are_others_over: bool,
+    prior_leases_expired: bool,
     /// When most members became unresponsive.
     frozen_since: Option<Millis>,
     /// No other node was ever a member, so no other leader has granted a lease.
@@ -54,15 +54,15 @@ pub struct LeaseBook {
 
 /// The lease state of one member.
 #[derive(Clone, Debug)]
-struct Kept {
+struct MemberLease {
     /// The time of the last grant or, if there was none, when the member was first seen.
-    answered: Millis,
+    last_granted: Millis,
     /// Whether the member has been granted a lease.
     is_granted: bool,
     /// The highest applied epoch that the member has reported.
     epoch: Epoch,
     /// The highest settled epoch sent to the member in a grant.
-    known: Epoch,
+    settled_sent: Epoch,
     /// The epochs of the member's grants, each with the time of its latest grant.
     grants: VecDeque<(Millis, Epoch)>,
 }
@@ -76,29 +76,29 @@ struct Failing {
     is_unknown: bool,
 }
 
-impl Kept {
+impl MemberLease {
     /// Whether the member may still hold a lease.
     fn may_hold(&self, now: Millis, down_ms: u64) -> bool {
-        self.is_granted && now.since(self.answered) < down_ms
+        self.is_granted && now.since(self.last_granted) < down_ms
     }
 
     /// A lower bound on the member's applied epoch while it holds a lease: the higher of its reported epoch and the
     /// oldest unexpired grant's epoch. A grant takes effect only once its epoch is applied.
     fn applied(&self, now: Millis, down_ms: u64) -> Epoch {
-        let mut running = self
+        let mut unexpired = self
             .grants
             .iter()
             .filter(|(at, _)| now.since(*at) < down_ms);
-        let granted = running.next().map_or(Epoch(0), |(_, epoch)| *epoch);
+        let granted = unexpired.next().map_or(Epoch(0), |(_, epoch)| *epoch);
         self.epoch.max(granted)
     }
 
     /// Records a grant at `epoch`.
     fn grant(&mut self, now: Millis, down_ms: u64, epoch: Epoch) {
-        self.answered = now;
+        self.last_granted = now;
         self.is_granted = true;
         self.grants.retain(|(at, _)| now.since(*at) < down_ms);
-        let is_full = self.grants.len() >= EPOCHS_MAX;
+        let is_full = self.grants.len() >= MAX_EPOCHS;
         match self.grants.back_mut() {
             Some((at, last)) if *last == epoch || is_full => *at = now,
             _ => self.grants.push_back((now, epoch)),
@@ -114,7 +114,7 @@ impl LeaseBook {
             self.first_commit = Some(now);
             // The bootstrap node need not wait for leases to expire, because there was no previous leader.
             self.is_first = state.members().len() == 1 && state.tombstones().is_empty();
-            self.look(now, state);
+            self.sync_members(now, state);
         }
     }
 
@@ -148,38 +148,38 @@ impl LeaseBook {
 
     /// Ends a round whose read failed. Returns its unprocessed renewals, which the members will retry.
     pub fn failed(&mut self, round: Round) -> Vec<Renewal> {
-        let failed = self.round.take_if(|(under_way, _)| *under_way == round);
+        let failed = self.round.take_if(|(current, _)| *current == round);
         failed.map_or_else(Vec::new, |(_, renewals)| renewals.into_values().collect())
     }
 
     /// Ends a round whose read succeeded, which proves that this node was the leader after all its renewals arrived.
     /// `state` must be the result of that read. Returns the responses, or none if `round` is not the current round.
     pub fn confirmed(&mut self, round: Round, now: Millis, state: &State) -> Answers {
-        let Some((_, renewals)) = self.round.take_if(|(under_way, _)| *under_way == round) else {
+        let Some((_, renewals)) = self.round.take_if(|(current, _)| *current == round) else {
             return Vec::new();
         };
-        self.look(now, state);
+        self.sync_members(now, state);
         let timing = state.timing();
         self.age(now, timing.down_ms);
         for renewal in renewals.values() {
-            if let Some(kept) = self.kept.get_mut(&renewal.member) {
-                kept.epoch = kept.epoch.max(renewal.epoch);
+            if let Some(lease) = self.members.get_mut(&renewal.member) {
+                lease.epoch = lease.epoch.max(renewal.epoch);
             }
         }
         let settled = self.settled(now, state);
-        let mut answers = Vec::with_capacity(renewals.len());
+        let mut responses = Vec::with_capacity(renewals.len());
         for renewal in renewals.into_values() {
-            let answer = self.decide(&renewal, state).map(|()| Grant {
+            let response = self.decide(&renewal, state).map(|()| Grant {
                 renewal,
                 epoch: state.epoch(),
                 settled,
                 lease_ms: timing.lease_ms,
             });
-            if let (Ok(grant), Some(kept)) = (&answer, self.kept.get_mut(&renewal.member)) {
-                kept.grant(now, timing.down_ms, grant.epoch);
-                kept.known = kept.known.max(grant.settled);
+            if let (Ok(grant), Some(lease)) = (&response, self.members.get_mut(&renewal.member)) {
+                lease.grant(now, timing.down_ms, grant.epoch);
+                lease.settled_sent = lease.settled_sent.max(grant.settled);
             }
-            answers.push((renewal, answer));
+            responses.push((renewal, response));
         }
         self.last_confirmed = Some(now);
         let is_new = self
@@ -187,12 +187,12 @@ impl LeaseBook {
             .back()
             .is_none_or(|(_, last)| *last < state.epoch());
         if is_new {
-            if self.confirmed.len() >= EPOCHS_MAX {
+            if self.confirmed.len() >= MAX_EPOCHS {
                 self.confirmed.pop_back();
             }
             self.confirmed.push_back((now, state.epoch()));
         }
-        answers
+        responses
     }
 
     fn decide(&self, renewal: &Renewal, state: &State) -> Result<(), LeaseRefusal> {
@@ -220,25 +220,32 @@ impl LeaseBook {
     /// lost; at most one proposal takes effect. The caller therefore must not call this while a failover is in flight.
     pub fn down(&mut self, now: Millis, state: &State) -> Option<NodeId> {
         self.first_commit?;
-        self.look(now, state);
-        if !self.are_others_over {
+        self.sync_members(now, state);
+        if !self.prior_leases_expired {
             return None;
         }
         let down_ms = state.timing().down_ms;
-        let takes_part = |id: &NodeId| {
+        let is_active = |id: &NodeId| {
             let record = state.member(*id);
             record.is_some_and(|record| record.status != MemberStatus::Down)
         };
-        let members: Vec<_> = self.kept.iter().filter(|(id, _)| takes_part(id)).collect();
-        let is_silent = |kept: &Kept| now.since(kept.answered) >= down_ms;
+        let members: Vec<_> = self
+            .members
+            .iter()
+            .filter(|(id, _)| is_active(id))
+            .collect();
+        let is_silent = |lease: &MemberLease| now.since(lease.last_granted) >= down_ms;
         // Leaving members are expected to stop responding, and are not counted.
         let is_leaving = |id: NodeId| {
             let record = state.member(id);
             record.is_some_and(|record| record.status == MemberStatus::Leaving)
         };
-        let heard = members.iter().filter(|(_, kept)| !is_silent(kept)).count();
-        let silent = |(id, kept): &&(&NodeId, &Kept)| is_silent(kept) && !is_leaving(**id);
-        if members.iter().filter(silent).count() > heard {
+        let responsive = members
+            .iter()
+            .filter(|(_, lease)| !is_silent(lease))
+            .count();
+        let silent = |(id, lease): &&(&NodeId, &MemberLease)| is_silent(lease) && !is_leaving(**id);
+        if members.iter().filter(silent).count() > responsive {
             let since = *self.frozen_since.get_or_insert(now);
             let is_recent = |at| now.since(at) < CONFIRMED_MS;
             if now.since(since) < FROZEN_MS || !self.last_confirmed.is_some_and(is_recent) {
@@ -247,7 +254,7 @@ impl LeaseBook {
         } else {
             self.frozen_since = None;
         }
-        let mut down = members.into_iter().filter(|(_, kept)| is_silent(kept));
+        let mut down = members.into_iter().filter(|(_, lease)| is_silent(lease));
         down.next().map(|(id, _)| *id)
     }
 
@@ -259,9 +266,9 @@ impl LeaseBook {
         if record.is_none_or(|record| record.status == MemberStatus::Down) {
             return false;
         }
-        let by_others = !self.is_first && !self.are_others_over_by(now, down_ms);
-        let kept = self.kept.get(&member);
-        by_others || kept.is_some_and(|kept| kept.may_hold(now, down_ms))
+        let by_others = !self.is_first && !self.prior_leases_expired_at(now, down_ms);
+        let lease = self.members.get(&member);
+        by_others || lease.is_some_and(|lease| lease.may_hold(now, down_ms))
     }
 
     /// Records that a failover of `member`, planned for epoch `expected`, is about to be proposed. Blocks further
@@ -295,36 +302,43 @@ impl LeaseBook {
     pub fn settled(&self, now: Millis, state: &State) -> Epoch {
         let down_ms = state.timing().down_ms;
         let is_first = self.is_first && self.first_commit.is_some();
-        if !is_first && !self.are_others_over_by(now, down_ms) {
+        if !is_first && !self.prior_leases_expired_at(now, down_ms) {
             // The previous leader's leases may still be valid.
             return Epoch(0);
         }
-        let kept = self.kept.values();
-        let holders = kept.filter(|kept| kept.may_hold(now, down_ms));
-        let reported = holders.map(|kept| kept.applied(now, down_ms)).min();
+        let leases = self.members.values();
+        let holders = leases.filter(|lease| lease.may_hold(now, down_ms));
+        let reported = holders.map(|lease| lease.applied(now, down_ms)).min();
         let reported = reported.unwrap_or(state.epoch()).min(state.epoch());
         reported.max(self.aged)
     }
 
     /// Whether every possible lease holder has been notified that its tenures are settled, and can act as an owner.
-    /// `sinces` maps each member to the epoch in which it acquired its newest partition.
+    /// `ownership_epochs` maps each member to the epoch in which it acquired its newest partition.
     #[must_use]
-    pub fn all_act(&self, now: Millis, state: &State, sinces: &BTreeMap<NodeId, Epoch>) -> bool {
+    pub fn all_act(
+        &self,
+        now: Millis,
+        state: &State,
+        ownership_epochs: &BTreeMap<NodeId, Epoch>,
+    ) -> bool {
         let down_ms = state.timing().down_ms;
-        let acts = |(id, kept): (&NodeId, &Kept)| {
-            let since = sinces.get(id).copied().unwrap_or_default();
-            !kept.may_hold(now, down_ms) || kept.known >= since
+        let acts = |(id, lease): (&NodeId, &MemberLease)| {
+            let since = ownership_epochs.get(id).copied().unwrap_or_default();
+            !lease.may_hold(now, down_ms) || lease.settled_sent >= since
         };
-        self.kept.iter().all(acts)
+        self.members.iter().all(acts)
     }
 
     /// Members that may hold a lease and have not reported the epoch of `state`.
     pub fn behind(&self, now: Millis, state: &State) -> impl Iterator<Item = NodeId> {
         let (epoch, down_ms) = (state.epoch(), state.timing().down_ms);
-        let is_behind =
-            move |kept: &Kept| kept.may_hold(now, down_ms) && kept.applied(now, down_ms) < epoch;
-        let kept = self.kept.iter();
-        kept.filter(move |(_, kept)| is_behind(kept))
+        let is_behind = move |lease: &MemberLease| {
+            lease.may_hold(now, down_ms) && lease.applied(now, down_ms) < epoch
+        };
+        let leases = self.members.iter();
+        leases
+            .filter(move |(_, lease)| is_behind(lease))
             .map(|(id, _)| *id)
     }
 
@@ -333,39 +347,39 @@ impl LeaseBook {
         if self.first_commit.is_none() {
             return false;
         }
-        self.look(now, state);
+        self.sync_members(now, state);
         let timing = state.timing();
         self.age(now, timing.down_ms);
-        self.are_others_over && self.aged >= timing.since
+        self.prior_leases_expired && self.aged >= timing.since
     }
 
     /// Whether all leases from previous leaders have expired, given this down timeout.
-    fn are_others_over_by(&self, now: Millis, down_ms: u64) -> bool {
-        let is_over = |first_commit| now.since(first_commit) >= down_ms;
-        self.are_others_over || self.first_commit.is_some_and(is_over)
+    fn prior_leases_expired_at(&self, now: Millis, down_ms: u64) -> bool {
+        let has_expired = |first_commit| now.since(first_commit) >= down_ms;
+        self.prior_leases_expired || self.first_commit.is_some_and(has_expired)
     }
 
     /// Synchronizes the tracked members with `state`. A removed member is tracked while it may hold a lease.
-    fn look(&mut self, now: Millis, state: &State) {
+    fn sync_members(&mut self, now: Millis, state: &State) {
         let down_ms = state.timing().down_ms;
-        self.are_others_over = self.are_others_over_by(now, down_ms);
+        self.prior_leases_expired = self.prior_leases_expired_at(now, down_ms);
         // A later epoch resolves the failover either way. If it was applied, the member's renewals are refused because
         // it is down.
         self.failing
             .retain(|_, failing| state.epoch() <= failing.expected);
-        self.kept.retain(|id, kept| match state.member(*id) {
+        self.members.retain(|id, lease| match state.member(*id) {
             Some(record) if record.status != MemberStatus::Down => true,
-            Some(_) | None => kept.may_hold(now, down_ms),
+            Some(_) | None => lease.may_hold(now, down_ms),
         });
         let present = state
             .members()
             .filter(|record| record.status != MemberStatus::Down);
         for record in present {
-            self.kept.entry(record.id).or_insert(Kept {
-                answered: now,
+            self.members.entry(record.id).or_insert(MemberLease {
+                last_granted: now,
                 is_granted: false,
                 epoch: Epoch(0),
-                known: Epoch(0),
+                settled_sent: Epoch(0),
                 grants: VecDeque::new(),
             });
         }

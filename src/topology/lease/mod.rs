@@ -64,11 +64,11 @@ pub const URGENT_EVERY_MS: u64 = 50;
 
 /// The maximum renewal timeout, regardless of the lease duration. Few renewals can be in flight, so a hung request must
 /// not block later ones.
-const PATIENCE_MS: u64 = 2_000;
+const MAX_RENEWAL_TIMEOUT_MS: u64 = 2_000;
 
 /// The maximum number of unapplied epochs with pending grants. The oldest are dropped, so a member that lags further
 /// briefly has no lease.
-const PENDING_MAX: usize = 40;
+const MAX_PENDING_EPOCHS: usize = 40;
 
 /// A lease renewal request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -127,16 +127,16 @@ pub struct Lease {
     member: NodeId,
     incarnation: Incarnation,
     /// The send time of the last renewal, if any.
-    asked: Option<Millis>,
+    last_sent: Option<Millis>,
     until: Millis,
     /// The lease duration from the last grant.
-    length_ms: u64,
+    duration_ms: u64,
     applied: Epoch,
     settled: Epoch,
     /// The epoch in which the member acquired its newest partition, as of `applied`.
     since: Epoch,
     /// Whether the applied epoch or a report has changed since the last renewal.
-    has_news: bool,
+    has_update: bool,
     moves: MoveReport,
     connections: Connections,
     /// Grants whose epoch is not applied yet, as the latest expiry time per epoch.
@@ -150,16 +150,16 @@ impl Lease {
         Self {
             member,
             incarnation,
-            asked: None,
+            last_sent: None,
             until: Millis(0),
-            length_ms: LEASE_MS,
+            duration_ms: LEASE_MS,
             applied: Epoch(0),
             settled: Epoch(0),
             since: Epoch(0),
-            has_news: false,
+            has_update: false,
             moves: MoveReport::default(),
             connections: Connections::default(),
-            pending: VecDeque::with_capacity(PENDING_MAX),
+            pending: VecDeque::with_capacity(MAX_PENDING_EPOCHS),
         }
     }
 
@@ -168,8 +168,8 @@ impl Lease {
         if now < self.due() {
             return None;
         }
-        self.asked = Some(now);
-        self.has_news = false;
+        self.last_sent = Some(now);
+        self.has_update = false;
         Some(Renewal {
             member: self.member,
             incarnation: self.incarnation,
@@ -183,23 +183,24 @@ impl Lease {
     /// When the next renewal is due.
     #[must_use]
     pub fn due(&self) -> Millis {
-        let is_urgent = self.has_news || self.settled < self.since;
-        let every = match is_urgent {
+        let is_urgent = self.has_update || self.settled < self.since;
+        let interval_ms = match is_urgent {
             true => URGENT_EVERY_MS,
-            false => RENEW_EVERY_MS.min(self.length_ms / RENEWALS),
+            false => RENEW_EVERY_MS.min(self.duration_ms / RENEWALS),
         };
-        self.asked.map_or(Millis(0), |asked| asked.plus(every))
+        self.last_sent
+            .map_or(Millis(0), |last_sent| last_sent.plus(interval_ms))
     }
 
     /// The renewal timeout. At most the lease duration, because a later grant would already have expired.
     #[must_use]
     pub fn patience_ms(&self) -> u64 {
-        self.length_ms.min(PATIENCE_MS)
+        self.duration_ms.min(MAX_RENEWAL_TIMEOUT_MS)
     }
 
     /// Expedites the next renewal, because a new leader may have no record of this member.
     pub fn hurry(&mut self) {
-        self.has_news = true;
+        self.has_update = true;
     }
 
     /// Records a grant.
@@ -218,18 +219,18 @@ impl Lease {
             return;
         }
         self.settled = self.settled.max(grant.settled);
-        self.length_ms = grant.lease_ms;
+        self.duration_ms = grant.lease_ms;
         let ends = sent_at.plus(grant.lease_ms);
         match self.pending.iter_mut().find(|(of, _)| *of == grant.epoch) {
-            Some((_, known)) => *known = ends.max(*known),
+            Some((_, latest)) => *latest = ends.max(*latest),
             None => {
-                if self.pending.len() >= PENDING_MAX {
+                if self.pending.len() >= MAX_PENDING_EPOCHS {
                     self.pending.pop_front();
                 }
                 self.pending.push_back((grant.epoch, ends));
             }
         }
-        self.count();
+        self.activate_pending();
     }
 
     /// The incarnation that the lease belongs to.
@@ -243,20 +244,20 @@ impl Lease {
         if epoch > self.applied {
             self.applied = epoch;
             self.since = since;
-            self.has_news = true;
+            self.has_update = true;
         }
-        self.count();
+        self.activate_pending();
     }
 
     /// Sets the move status to send with renewals.
     pub fn reports(&mut self, moves: MoveReport) {
-        self.has_news |= self.moves != moves;
+        self.has_update |= self.moves != moves;
         self.moves = moves;
     }
 
     /// Sets the origin connection status to send with renewals.
     pub fn connects(&mut self, connections: Connections) {
-        self.has_news |= self.connections != connections;
+        self.has_update |= self.connections != connections;
         self.connections = connections;
     }
 
@@ -267,14 +268,14 @@ impl Lease {
     }
 
     /// Extends the lease by the pending grants whose epoch is applied.
-    fn count(&mut self) {
+    fn activate_pending(&mut self) {
         let (applied, until) = (self.applied, &mut self.until);
         self.pending.retain(|(epoch, ends)| {
-            let is_counted = *epoch <= applied;
-            if is_counted {
+            let is_active = *epoch <= applied;
+            if is_active {
                 *until = (*until).max(*ends);
             }
-            !is_counted
+            !is_active
         });
     }
 

@@ -22,22 +22,22 @@ fn renewal(member: u64, sent_at: u64, epoch: Epoch) -> Renewal {
 
 /// Runs one round for these members, which have all applied the state. Returns the members that were granted
 /// a lease.
-fn round(book: &mut LeaseBook, now: u64, state: &State, members: &[u64]) -> Vec<u64> {
+fn round(leases: &mut LeaseBook, now: u64, state: &State, members: &[u64]) -> Vec<u64> {
     for member in members {
-        let _unknown = book.arrived(renewal(*member, now, state.epoch()), state);
+        let _unknown = leases.arrived(renewal(*member, now, state.epoch()), state);
     }
-    let round = book.begin().unwrap();
-    let answers = book.confirmed(round, Millis(now), state);
-    let granted = answers.iter().filter(|(_, answer)| answer.is_ok());
+    let round = leases.begin().unwrap();
+    let responses = leases.confirmed(round, Millis(now), state);
+    let granted = responses.iter().filter(|(_, response)| response.is_ok());
     granted.map(|(renewal, _)| renewal.member.0).collect()
 }
 
 /// The leader's lease state after a first commit and renewals from `members`, all at time 0.
-fn book(state: &State, members: &[u64]) -> LeaseBook {
-    let mut book = LeaseBook::default();
-    book.first_committed(Millis(0), state);
-    assert_eq!(round(&mut book, 0, state, members), members);
-    book
+fn leases(state: &State, members: &[u64]) -> LeaseBook {
+    let mut leases = LeaseBook::default();
+    leases.first_committed(Millis(0), state);
+    assert_eq!(round(&mut leases, 0, state, members), members);
+    leases
 }
 
 fn grant(sent_at: u64, epoch: u64) -> Grant {
@@ -96,7 +96,7 @@ fn grants_that_wait_are_bounded() {
     let mut lease = Lease::new(NodeId(1), Incarnation(1));
     for sent_at in 0..100 {
         lease.granted(&grant(sent_at, 7), Millis(sent_at));
-        assert!(lease.pending.len() <= PENDING_MAX);
+        assert!(lease.pending.len() <= MAX_PENDING_EPOCHS);
     }
 }
 
@@ -115,29 +115,29 @@ fn a_renewal_is_due_twice_a_second() {
 #[test]
 fn a_renewal_that_arrives_during_a_round_waits_for_the_next() {
     let state = cluster(3);
-    let mut book = LeaseBook::default();
-    let arrived = book.arrived(renewal(1, 0, state.epoch()), &state);
+    let mut leases = LeaseBook::default();
+    let arrived = leases.arrived(renewal(1, 0, state.epoch()), &state);
     assert_eq!(arrived, Ok(()));
-    let first = book.begin().unwrap();
-    let arrived = book.arrived(renewal(2, 0, state.epoch()), &state);
+    let first = leases.begin().unwrap();
+    let arrived = leases.arrived(renewal(2, 0, state.epoch()), &state);
     assert_eq!(arrived, Ok(()));
-    assert_eq!(book.begin(), None);
-    let answers = book.confirmed(first, Millis(5), &state);
-    assert_eq!(answers.len(), 1);
-    assert_eq!(answers[0].0.member, NodeId(1));
-    assert_eq!(book.confirmed(first, Millis(6), &state), []);
-    let second = book.begin().unwrap();
-    book.failed(second);
-    assert_eq!(book.confirmed(second, Millis(7), &state), []);
-    assert_eq!(book.begin(), None);
+    assert_eq!(leases.begin(), None);
+    let responses = leases.confirmed(first, Millis(5), &state);
+    assert_eq!(responses.len(), 1);
+    assert_eq!(responses[0].0.member, NodeId(1));
+    assert_eq!(leases.confirmed(first, Millis(6), &state), []);
+    let second = leases.begin().unwrap();
+    leases.failed(second);
+    assert_eq!(leases.confirmed(second, Millis(7), &state), []);
+    assert_eq!(leases.begin(), None);
 }
 
 #[test]
 fn a_member_that_may_not_hold_a_lease_gets_the_reason() {
     let mut state = cluster(4);
     state.apply(&status(2, MemberStatus::Down)).unwrap();
-    let mut book = book(&state, &[1, 3]);
-    book.failing(NodeId(3), state.epoch());
+    let mut leases = leases(&state, &[1, 3]);
+    leases.failing(NodeId(3), state.epoch());
     let epoch = state.epoch();
     let other = Renewal {
         incarnation: Incarnation(2),
@@ -150,75 +150,75 @@ fn a_member_that_may_not_hold_a_lease_gets_the_reason() {
         (other, Some(LeaseRefusal::OtherIncarnation(Incarnation(1)))),
     ];
     for (renewal, refusal) in table {
-        book.arrived(renewal, &state).unwrap();
-        let round = book.begin().unwrap();
-        let answers = book.confirmed(round, Millis(10), &state);
-        assert_eq!(answers[0].1.err(), refusal);
+        leases.arrived(renewal, &state).unwrap();
+        let round = leases.begin().unwrap();
+        let responses = leases.confirmed(round, Millis(10), &state);
+        assert_eq!(responses[0].1.err(), refusal);
     }
-    let unknown = book.arrived(renewal(9, 0, epoch), &state);
+    let unknown = leases.arrived(renewal(9, 0, epoch), &state);
     assert_eq!(unknown, Err(LeaseRefusal::NoMember));
-    book.resolved(NodeId(3));
-    assert_eq!(round(&mut book, 20, &state, &[3]), [3]);
+    leases.resolved(NodeId(3));
+    assert_eq!(round(&mut leases, 20, &state, &[3]), [3]);
 }
 
 #[test]
 fn a_member_that_is_behind_gets_no_lease_unless_it_joins() {
     let mut state = cluster(3);
     let old = state.epoch();
-    let mut book = book(&state, &[1, 2, 3]);
+    let mut leases = leases(&state, &[1, 2, 3]);
     state.apply(&status(3, MemberStatus::Leaving)).unwrap();
-    round(&mut book, 500, &state, &[1, 2]);
+    round(&mut leases, 500, &state, &[1, 2]);
     // The member still reports the old epoch one down timeout after the first round at the new one.
     for (now, refusal) in [
         (3_499, None),
         (3_500, Some(LeaseRefusal::Behind(state.epoch()))),
     ] {
-        book.arrived(renewal(3, now, old), &state).unwrap();
-        let round = book.begin().unwrap();
-        let answers = book.confirmed(round, Millis(now), &state);
-        assert_eq!(answers[0].1.err(), refusal, "{now}");
+        leases.arrived(renewal(3, now, old), &state).unwrap();
+        let round = leases.begin().unwrap();
+        let responses = leases.confirmed(round, Millis(now), &state);
+        assert_eq!(responses[0].1.err(), refusal, "{now}");
     }
 }
 
 #[test]
 fn a_member_is_down_after_three_silent_seconds() {
     let state = cluster(3);
-    let mut book = book(&state, &[1, 2, 3]);
+    let mut leases = leases(&state, &[1, 2, 3]);
     for now in [1_000, 2_000, 3_000, 3_500] {
-        round(&mut book, now, &state, &[1, 2]);
+        round(&mut leases, now, &state, &[1, 2]);
     }
     for (now, down) in [(0, None), (2_999, None), (3_000, Some(3)), (3_500, Some(3))] {
-        assert_eq!(book.down(Millis(now), &state), down.map(NodeId), "{now}");
+        assert_eq!(leases.down(Millis(now), &state), down.map(NodeId), "{now}");
     }
 }
 
 #[test]
 fn a_new_leader_waits_three_seconds_from_its_first_commit() {
     let state = cluster(3);
-    let mut book = LeaseBook::default();
-    assert_eq!(book.down(Millis(90_000), &state), None);
-    book.first_committed(Millis(10_000), &state);
-    book.first_committed(Millis(1), &state);
+    let mut leases = LeaseBook::default();
+    assert_eq!(leases.down(Millis(90_000), &state), None);
+    leases.first_committed(Millis(10_000), &state);
+    leases.first_committed(Millis(1), &state);
     for now in [11_000, 12_900] {
-        round(&mut book, now, &state, &[1, 2]);
+        round(&mut leases, now, &state, &[1, 2]);
     }
-    assert_eq!(book.down(Millis(12_999), &state), None);
-    assert_eq!(book.down(Millis(13_000), &state), Some(NodeId(3)));
+    assert_eq!(leases.down(Millis(12_999), &state), None);
+    assert_eq!(leases.down(Millis(13_000), &state), Some(NodeId(3)));
 }
 
 #[test]
 fn a_member_that_comes_has_three_seconds_from_then() {
     let mut state = cluster(4);
     state.apply(&status(4, MemberStatus::Down)).unwrap();
-    let mut book = book(&state, &[1, 2, 3]);
+    let mut leases = leases(&state, &[1, 2, 3]);
     for now in [3_000, 5_000, 7_000] {
-        round(&mut book, now, &state, &[1, 2, 3]);
+        round(&mut leases, now, &state, &[1, 2, 3]);
     }
     state.apply(&status(4, MemberStatus::Up)).unwrap();
-    assert_eq!(book.down(Millis(7_000), &state), None);
-    round(&mut book, 9_000, &state, &[1, 2, 3]);
-    assert_eq!(book.down(Millis(9_999), &state), None);
-    assert_eq!(book.down(Millis(10_000), &state), Some(NodeId(4)));
+    assert_eq!(leases.down(Millis(7_000), &state), None);
+    round(&mut leases, 9_000, &state, &[1, 2, 3]);
+    assert_eq!(leases.down(Millis(9_999), &state), None);
+    assert_eq!(leases.down(Millis(10_000), &state), Some(NodeId(4)));
 }
 
 #[test]
@@ -235,11 +235,11 @@ fn no_member_is_down_while_most_members_are_silent() {
     for (count, renewing, down) in table {
         let state = cluster(count);
         let all: Vec<u64> = (1..=count).collect();
-        let mut book = book(&state, &all);
+        let mut leases = leases(&state, &all);
         if !renewing.is_empty() {
-            round(&mut book, 2_500, &state, renewing);
+            round(&mut leases, 2_500, &state, renewing);
         }
-        let found = book.down(Millis(3_100), &state);
+        let found = leases.down(Millis(3_100), &state);
         assert_eq!(found, down.map(NodeId), "{count} {renewing:?}");
     }
 }
@@ -247,24 +247,24 @@ fn no_member_is_down_while_most_members_are_silent() {
 #[test]
 fn a_leader_that_is_confirmed_for_half_a_minute_is_not_itself_cut_off() {
     let state = cluster(5);
-    let mut book = book(&state, &[1, 2, 3, 4, 5]);
+    let mut leases = leases(&state, &[1, 2, 3, 4, 5]);
     for now in (500..40_000).step_by(500) {
-        round(&mut book, now, &state, &[1, 2]);
-        let down = book.down(Millis(now), &state);
+        round(&mut leases, now, &state, &[1, 2]);
+        let down = leases.down(Millis(now), &state);
         // Three members last renewed at 0, which is detected at 3,000.
         assert_eq!(down.is_some(), now >= 3_000 + FROZEN_MS, "{now}");
     }
     // Without a recently confirmed round, the leader may be partitioned.
-    assert_eq!(book.down(Millis(60_000), &state), None);
+    assert_eq!(leases.down(Millis(60_000), &state), None);
 }
 
 #[test]
 fn the_founder_of_a_cluster_waits_for_no_leases_of_others() {
     let state = cluster(1);
-    let mut book = LeaseBook::default();
-    book.first_committed(Millis(0), &state);
-    round(&mut book, 10, &state, &[1]);
-    assert_eq!(book.settled(Millis(10), &state), state.epoch());
+    let mut leases = LeaseBook::default();
+    leases.first_committed(Millis(0), &state);
+    round(&mut leases, 10, &state, &[1]);
+    assert_eq!(leases.settled(Millis(10), &state), state.epoch());
     // A removed member may have been the leader.
     let mut left = cluster(2);
     left.apply(&status(2, MemberStatus::Down)).unwrap();
@@ -272,10 +272,10 @@ fn the_founder_of_a_cluster_waits_for_no_leases_of_others() {
         left.apply(&fail_over).unwrap();
     }
     left.apply(&Command::RemoveMember(NodeId(2))).unwrap();
-    let mut book = LeaseBook::default();
-    book.first_committed(Millis(0), &left);
-    round(&mut book, 10, &left, &[1]);
-    assert_eq!(book.settled(Millis(10), &left), Epoch(0));
+    let mut leases = LeaseBook::default();
+    leases.first_committed(Millis(0), &left);
+    round(&mut leases, 10, &left, &[1]);
+    assert_eq!(leases.settled(Millis(10), &left), Epoch(0));
 }
 
 #[test]
@@ -306,41 +306,41 @@ fn a_renewal_is_urgent_when_there_is_something_to_report_or_to_learn() {
 fn an_epoch_is_settled_when_every_member_reports_it_or_holds_no_lease() {
     let mut state = cluster(3);
     let old = state.epoch();
-    let mut book = book(&state, &[1, 2, 3]);
-    round(&mut book, 3_100, &state, &[1, 2, 3]);
-    assert_eq!(book.settled(Millis(3_100), &state), old);
+    let mut leases = leases(&state, &[1, 2, 3]);
+    round(&mut leases, 3_100, &state, &[1, 2, 3]);
+    assert_eq!(leases.settled(Millis(3_100), &state), old);
     let reset = status(3, MemberStatus::Leaving);
     state.apply(&reset).unwrap();
     // Two members have reported the epoch, the third has not.
-    round(&mut book, 3_200, &state, &[1, 2]);
-    assert_eq!(book.settled(Millis(3_200), &state), old);
+    round(&mut leases, 3_200, &state, &[1, 2]);
+    assert_eq!(leases.settled(Millis(3_200), &state), old);
     // The epoch settles when the third member's lease expires.
-    assert_eq!(book.settled(Millis(6_100), &state), state.epoch());
+    assert_eq!(leases.settled(Millis(6_100), &state), state.epoch());
     // It also settles when the third member reports it.
-    round(&mut book, 3_300, &state, &[3]);
-    assert_eq!(book.settled(Millis(3_300), &state), state.epoch());
+    round(&mut leases, 3_300, &state, &[3]);
+    assert_eq!(leases.settled(Millis(3_300), &state), state.epoch());
 }
 
 #[test]
 fn a_member_that_is_down_or_was_removed_long_ago_is_not_waited_for() {
     let mut state = cluster(3);
-    let mut book = book(&state, &[1, 2, 3]);
+    let mut leases = leases(&state, &[1, 2, 3]);
     let old = state.epoch();
-    round(&mut book, 3_000, &state, &[1, 2, 3]);
+    round(&mut leases, 3_000, &state, &[1, 2, 3]);
     let fail_over = state.plan_fail_over(NodeId(3)).unwrap();
     state.apply(&fail_over).unwrap();
-    round(&mut book, 3_100, &state, &[1, 2]);
+    round(&mut leases, 3_100, &state, &[1, 2]);
     // A down member delays settlement until its lease expires. A real leader would not mark it down this early.
-    assert!(book.settled(Millis(3_100), &state) < state.epoch());
-    round(&mut book, 6_000, &state, &[1, 2]);
-    assert_eq!(book.settled(Millis(6_000), &state), state.epoch());
+    assert!(leases.settled(Millis(3_100), &state) < state.epoch());
+    round(&mut leases, 6_000, &state, &[1, 2]);
+    assert_eq!(leases.settled(Millis(6_000), &state), state.epoch());
     // A removed member also delays settlement until its lease expires.
     let mut removed = cluster(4);
     removed.apply(&status(4, MemberStatus::Down)).unwrap();
     if let Some(fail_over) = removed.plan_fail_over(NodeId(4)) {
         removed.apply(&fail_over).unwrap();
     }
-    let mut other = self::book(&cluster(4), &[1, 2, 3, 4]);
+    let mut other = self::leases(&cluster(4), &[1, 2, 3, 4]);
     removed.apply(&Command::RemoveMember(NodeId(4))).unwrap();
     round(&mut other, 1_000, &removed, &[1, 2, 3]);
     round(&mut other, 2_900, &removed, &[1, 2, 3]);
@@ -352,10 +352,10 @@ fn a_member_that_is_down_or_was_removed_long_ago_is_not_waited_for() {
 #[test]
 fn a_new_leader_settles_nothing_while_grants_of_the_previous_one_may_run() {
     let state = cluster(3);
-    let mut book = book(&state, &[1, 2, 3]);
-    assert_eq!(book.settled(Millis(2_999), &state), Epoch(0));
-    round(&mut book, 2_999, &state, &[1, 2, 3]);
-    assert_eq!(book.settled(Millis(3_000), &state), state.epoch());
+    let mut leases = leases(&state, &[1, 2, 3]);
+    assert_eq!(leases.settled(Millis(2_999), &state), Epoch(0));
+    round(&mut leases, 2_999, &state, &[1, 2, 3]);
+    assert_eq!(leases.settled(Millis(3_000), &state), state.epoch());
     assert_eq!(
         LeaseBook::default().settled(Millis(9_000), &state),
         Epoch(0)
@@ -365,36 +365,36 @@ fn a_new_leader_settles_nothing_while_grants_of_the_previous_one_may_run() {
 #[test]
 fn a_fail_over_that_can_never_be_applied_is_forgotten() {
     let mut state = cluster(3);
-    let mut book = book(&state, &[1, 2, 3]);
-    book.failing(NodeId(3), state.epoch());
-    assert_eq!(round(&mut book, 3_500, &state, &[1, 2, 3]), [1, 2]);
+    let mut leases = leases(&state, &[1, 2, 3]);
+    leases.failing(NodeId(3), state.epoch());
+    assert_eq!(round(&mut leases, 3_500, &state, &[1, 2, 3]), [1, 2]);
     // Another command commits first, so the failover planned for the previous epoch can no longer apply.
     state.apply(&status(2, MemberStatus::Leaving)).unwrap();
-    assert_eq!(round(&mut book, 3_600, &state, &[1, 2, 3]), [1, 2, 3]);
+    assert_eq!(round(&mut leases, 3_600, &state, &[1, 2, 3]), [1, 2, 3]);
 }
 
 #[test]
 fn a_fail_over_without_an_outcome_is_proposed_again_and_nothing_is_granted_meanwhile() {
     let mut state = cluster(3);
-    let mut book = book(&state, &[1, 2, 3]);
-    round(&mut book, 3_000, &state, &[1, 2]);
-    assert_eq!(book.down(Millis(3_000), &state), Some(NodeId(3)));
-    book.failing(NodeId(3), state.epoch());
-    book.unresolved(NodeId(3));
+    let mut leases = leases(&state, &[1, 2, 3]);
+    round(&mut leases, 3_000, &state, &[1, 2]);
+    assert_eq!(leases.down(Millis(3_000), &state), Some(NodeId(3)));
+    leases.failing(NodeId(3), state.epoch());
+    leases.unresolved(NodeId(3));
     // The first proposal may have been lost.
-    assert_eq!(book.down(Millis(3_100), &state), Some(NodeId(3)));
-    book.failing(NodeId(3), state.epoch());
+    assert_eq!(leases.down(Millis(3_100), &state), Some(NodeId(3)));
+    leases.failing(NodeId(3), state.epoch());
     // The second was refused, but the first may still be applied.
-    book.resolved(NodeId(3));
-    assert_eq!(round(&mut book, 3_200, &state, &[1, 2, 3]), [1, 2]);
+    leases.resolved(NodeId(3));
+    assert_eq!(round(&mut leases, 3_200, &state, &[1, 2, 3]), [1, 2]);
     state.apply(&status(2, MemberStatus::Leaving)).unwrap();
-    assert_eq!(round(&mut book, 3_300, &state, &[1, 2, 3]), [1, 2, 3]);
+    assert_eq!(round(&mut leases, 3_300, &state, &[1, 2, 3]), [1, 2, 3]);
 }
 
 #[test]
 fn a_member_that_never_applies_anything_does_not_delay_settlement() {
     let mut state = cluster(3);
-    let mut book = book(&state, &[1, 2]);
+    let mut leases = leases(&state, &[1, 2]);
     let joins = |now| Renewal {
         moves: MoveReport::default(),
         connections: Connections::default(),
@@ -403,7 +403,7 @@ fn a_member_that_never_applies_anything_does_not_delay_settlement() {
     };
     state.apply(&status(3, MemberStatus::Down)).unwrap();
     for now in [3_100, 3_200] {
-        round(&mut book, now, &state, &[1, 2]);
+        round(&mut leases, now, &state, &[1, 2]);
     }
     let joined = crate::topology::fixtures::joiner(4);
     state.apply(&Command::Join(joined)).unwrap();
@@ -413,10 +413,10 @@ fn a_member_that_never_applies_anything_does_not_delay_settlement() {
             member,
             ..joins(now)
         };
-        book.arrived(renewal, &state).unwrap();
-        round(&mut book, now, &state, &[1, 2]);
+        leases.arrived(renewal, &state).unwrap();
+        round(&mut leases, now, &state, &[1, 2]);
     }
     // The member's lease takes effect only once it has applied this epoch.
-    assert_eq!(book.settled(Millis(4_100), &state), state.epoch());
-    assert_eq!(book.behind(Millis(4_100), &state).count(), 0);
+    assert_eq!(leases.settled(Millis(4_100), &state), state.epoch());
+    assert_eq!(leases.behind(Millis(4_100), &state).count(), 0);
 }

@@ -30,11 +30,11 @@ pub struct Noted {
     pub what: Arc<str>,
 }
 
-/// Truncates `text` to at most `most` bytes, at a character boundary.
+/// Truncates `text` to at most `max_bytes` bytes, at a character boundary.
 #[must_use]
-pub fn shortened(text: &str, most: usize) -> &str {
-    match text.len() <= most {
+pub fn shortened(text: &str, max_bytes: usize) -> &str {
+    match text.len() <= max_bytes {
         true => text,
-        false => &text[..text.floor_char_boundary(most)],
+        false => &text[..text.floor_char_boundary(max_bytes)],
     }
 }

@@ -14,7 +14,7 @@ pub const CONNECTIONS_MAX: u32 = 10_000;
 pub const SPARE: u32 = 2;
 
 /// The maximum initial share, equal to a node's default connection limit.
-const FIRST_MAX: u32 = 8;
+const MAX_INITIAL_SHARE: u32 = 8;
 
 /// The user-facing name of the setting.
 pub const NAME: &str = "origin.connections";
@@ -35,7 +35,7 @@ impl Share {
     /// joins.
     #[must_use]
     pub fn first(free: u32, since: Epoch) -> Self {
-        let most = free.div_ceil(2).min(FIRST_MAX);
+        let most = free.div_ceil(2).min(MAX_INITIAL_SHARE);
         Self {
             most,
             held: most,
@@ -72,13 +72,13 @@ mod tests {
 
     #[test]
     fn newcomers_leave_some_to_those_who_come_with_them() {
-        let (mut free, mut firsts) = (60, Vec::new());
+        let (mut free, mut initial_shares) = (60, Vec::new());
         while free > 0 {
             let share = Share::first(free, Epoch(1));
             free -= share.most;
-            firsts.push(share.most);
+            initial_shares.push(share.most);
         }
-        assert_eq!(firsts, [8, 8, 8, 8, 8, 8, 6, 3, 2, 1]);
+        assert_eq!(initial_shares, [8, 8, 8, 8, 8, 8, 6, 3, 2, 1]);
         assert_eq!(Share::first(0, Epoch(1)).most, 0);
     }
 

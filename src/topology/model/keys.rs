@@ -95,10 +95,10 @@ impl KeyType {
             Self::Uuid => canonical_uuid(trimmed)?,
             Self::Date => canonical_date(trimmed)?,
         };
-        self.is_one(&canonical).then_some(canonical)
+        self.is_canonical(&canonical).then_some(canonical)
     }
 
-    fn is_one(self, text: &str) -> bool {
+    fn is_canonical(self, text: &str) -> bool {
         match self {
             Self::Text => !text.contains('\0'),
             Self::Smallint => is_number(text) && text.parse::<i16>().is_ok(),
@@ -173,7 +173,7 @@ impl KeyFormat {
 
     fn accepts(self, text: &str) -> bool {
         match self {
-            Self::Plain(key_type) => key_type.is_one(text),
+            Self::Plain(key_type) => key_type.is_canonical(text),
             Self::Date => full_date::day_number(text).is_some(),
             _ => self.canonical(text).as_deref() == Some(text),
         }
@@ -271,7 +271,7 @@ pub(crate) fn looks_misspelled(count: usize, key: &[u8]) -> bool {
     const FORMATS: [KeyFormat; 2] = [KeyFormat::Char, KeyFormat::Numeric(None)];
     let is_misspelled = |part: &str| {
         let mut formats = TYPES.into_iter().map(KeyFormat::from).chain(FORMATS);
-        !TYPES.iter().any(|of| of.is_one(part))
+        !TYPES.iter().any(|of| of.is_canonical(part))
             && formats.any(|of| {
                 of.canonical(part)
                     .is_some_and(|canonical| canonical != part)
@@ -317,8 +317,8 @@ fn canonical_uuid(text: &str) -> Option<String> {
     if uuid.len() != 32 || !uuid.is_ascii() {
         return None;
     }
-    for place in HYPHENS {
-        uuid.insert(place, '-');
+    for index in HYPHENS {
+        uuid.insert(index, '-');
     }
     Some(uuid)
 }
@@ -343,8 +343,8 @@ fn canonical_date(text: &str) -> Option<String> {
 #[must_use]
 pub fn parts(key: &str) -> Option<Vec<Cow<'_, str>>> {
     let part = |part: &str| {
-        let stands = |rest: &str| rest.starts_with(['0', '1']);
-        part.split('~').skip(1).all(stands)
+        let is_escape = |rest: &str| rest.starts_with(['0', '1']);
+        part.split('~').skip(1).all(is_escape)
     };
     key.split('/')
         .map(|text| {
@@ -368,16 +368,16 @@ pub fn joined<'a>(parts: impl IntoIterator<Item = &'a str>) -> String {
 /// Parses a date in `YYYY-MM-DD` format. Returns `None` for an invalid date or any other format.
 #[must_use]
 pub fn date(text: &str) -> Option<Date> {
-    let is_digit = |place: usize, byte: u8| match place {
+    let is_digit = |index: usize, byte: u8| match index {
         4 | 7 => byte == b'-',
         _ => byte.is_ascii_digit(),
     };
-    let is_one = text.len() == 10
+    let is_canonical = text.len() == 10
         && text
             .bytes()
             .enumerate()
             .all(|(at, byte)| is_digit(at, byte));
-    if !is_one {
+    if !is_canonical {
         return None;
     }
     let month: u8 = text[5..7].parse().ok()?;
@@ -407,8 +407,8 @@ const UUID_BYTES: usize = 36;
 /// Whether `key` is 8-4-4-4-12 lower-case hexadecimal digits.
 fn is_uuid(key: &[u8]) -> bool {
     key.len() == UUID_BYTES
-        && key.iter().enumerate().all(|(place, byte)| {
-            if HYPHENS.contains(&place) {
+        && key.iter().enumerate().all(|(index, byte)| {
+            if HYPHENS.contains(&index) {
                 *byte == b'-'
             } else {
                 matches!(byte, b'0'..=b'9' | b'a'..=b'f')

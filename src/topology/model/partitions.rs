@@ -61,14 +61,14 @@ impl Assignment {
         self.since.max(self.copies.since)
     }
 
-    /// Sets `copies` for an assignment that replaces `was` in epoch `at`. Copies carry over if the owner and standby
-    /// are unchanged. Otherwise they restart if `wanted`, and are disabled if not.
+    /// Sets `copies` for an assignment that replaces `previous` in epoch `at`. Copies carry over if the owner and
+    /// standby are unchanged. Otherwise they restart if `wanted`, and are disabled if not.
     #[must_use]
-    pub(in crate::topology) fn with_copies(self, was: &Self, at: Epoch, wanted: bool) -> Self {
-        let is_same = (was.owner, was.standby) == (self.owner, self.standby);
+    pub(in crate::topology) fn with_copies(self, previous: &Self, at: Epoch, wanted: bool) -> Self {
+        let is_same = (previous.owner, previous.standby) == (self.owner, self.standby);
         let are_kept = wanted && self.standby.is_some();
-        let copies = match is_same || !(are_kept || was.copies.are_kept) {
-            true => was.copies,
+        let copies = match is_same || !(are_kept || previous.copies.are_kept) {
+            true => previous.copies,
             false => Copies {
                 since: at,
                 are_kept,
@@ -127,14 +127,14 @@ impl PartitionTable {
     /// [`latest_since`](Self::latest_since) for every owner.
     #[must_use]
     pub fn latest_sinces(&self) -> BTreeMap<NodeId, Epoch> {
-        let mut sinces = BTreeMap::new();
+        let mut epochs = BTreeMap::new();
         for assignment in &self.0 {
             if let Some(owner) = assignment.owner {
-                let latest = sinces.entry(owner).or_insert(Epoch(0));
+                let latest = epochs.entry(owner).or_insert(Epoch(0));
                 *latest = assignment.acts_since().max(*latest);
             }
         }
-        sinces
+        epochs
     }
 
     /// Whether any partition is moving.

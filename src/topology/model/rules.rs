@@ -242,6 +242,6 @@ pub(crate) fn wrong_field(spec: &GroupSpec) -> Option<&'static str> {
         ("max_age", spec.max_age <= MAX_TTL),
         ("near_cache", is_near_cache),
     ];
-    let wrong = others.into_iter().find(|(_, is_right)| !is_right);
+    let wrong = others.into_iter().find(|(_, is_valid)| !is_valid);
     wrong_source_field(&spec.source, spec.has_extended_syntax()).or(wrong.map(|(field, _)| field))
 }

@@ -26,23 +26,23 @@ pub const COPIES_PAUSE_MAX_MS: u64 = 320_000;
 
 /// The leader's per-term backoff state for standby copies.
 #[derive(Clone, Debug, Default)]
-pub(super) struct CopyBook {
+pub(super) struct CopyBackoff {
     /// The time of the last report of an unresponsive standby, and the resulting backoff in milliseconds.
-    unheard: Option<(Millis, u64)>,
+    last_failure: Option<(Millis, u64)>,
 }
 
-impl CopyBook {
+impl CopyBackoff {
     /// Disables copies on unresponsive standbys. Each report is paired with the owner that sent it.
-    pub(super) fn drop(
+    pub(super) fn disable(
         &mut self,
         now: Millis,
         state: &State,
         reports: Vec<(NodeId, Unheard)>,
     ) -> Option<Command> {
-        let is_unheard = |owner, standby, since| {
+        let is_reported = |owner, standby, since| {
             let mut reports = reports.iter();
-            reports.any(|(id, unheard)| {
-                (owner, standby) == (Some(*id), Some(unheard.standby)) && since <= unheard.since
+            reports.any(|(id, report)| {
+                (owner, standby) == (Some(*id), Some(report.standby)) && since <= report.since
             })
         };
         if reports.is_empty() {
@@ -50,26 +50,26 @@ impl CopyBook {
         }
         let table = state.table().iter();
         let dropped = table.filter(|(_, at)| {
-            at.copies.are_kept && is_unheard(at.owner, at.standby, at.copies.since)
+            at.copies.are_kept && is_reported(at.owner, at.standby, at.copies.since)
         });
         let command = set(
             dropped.map(|(partition, at)| (partition, at.copies.since)),
             false,
         )?;
-        self.unheard = Some((now, self.pause(now)));
+        self.last_failure = Some((now, self.backoff_ms(now)));
         Some(command)
     }
 
     /// Re-enables copies once the backoff has elapsed.
-    pub(super) fn keep(&self, now: Millis, state: &State) -> Option<Command> {
-        let is_early = |(at, pause)| now.since(at) < pause;
-        if self.unheard.is_some_and(is_early) || !state.has_copies() {
+    pub(super) fn reenable(&self, now: Millis, state: &State) -> Option<Command> {
+        let is_early = |(at, backoff_ms)| now.since(at) < backoff_ms;
+        if self.last_failure.is_some_and(is_early) || !state.has_copies() {
             return None;
         }
-        let is_there = |id: Option<NodeId>| id.is_some_and(|id| state.is_up(id));
+        let is_up = |id: Option<NodeId>| id.is_some_and(|id| state.is_up(id));
         let table = state.table().iter();
-        let kept = table
-            .filter(|(_, at)| !at.copies.are_kept && is_there(at.owner) && is_there(at.standby));
+        let kept =
+            table.filter(|(_, at)| !at.copies.are_kept && is_up(at.owner) && is_up(at.standby));
         set(
             kept.map(|(partition, at)| (partition, at.copies.since)),
             true,
@@ -77,12 +77,17 @@ impl CopyBook {
     }
 
     /// Returns the backoff for a report received at `now`.
-    fn pause(&self, now: Millis) -> u64 {
-        match self.unheard.map(|(at, pause)| (now.since(at), pause)) {
+    fn backoff_ms(&self, now: Millis) -> u64 {
+        match self
+            .last_failure
+            .map(|(at, backoff_ms)| (now.since(at), backoff_ms))
+        {
             // Part of the same outage.
-            Some((ago, pause)) if ago < pause => pause,
+            Some((elapsed_ms, backoff_ms)) if elapsed_ms < backoff_ms => backoff_ms,
             // Another failure soon after copies were re-enabled.
-            Some((ago, pause)) if ago < 2 * pause => (2 * pause).min(COPIES_PAUSE_MAX_MS),
+            Some((elapsed_ms, backoff_ms)) if elapsed_ms < 2 * backoff_ms => {
+                (2 * backoff_ms).min(COPIES_PAUSE_MAX_MS)
+            }
             _ => COPIES_PAUSE_MS,
         }
     }

@@ -98,17 +98,17 @@ impl Forecast {
         members.sort_unstable_by_key(|member| member.id);
         let mut moved = BTreeMap::new();
         let (mut gained, mut lost) = (BTreeMap::new(), BTreeMap::new());
-        for (partition, was) in before.iter() {
-            let is = after[partition];
-            if was.owner == is.owner {
+        for (partition, old) in before.iter() {
+            let planned = after[partition];
+            if old.owner == planned.owner {
                 continue;
             }
-            for (id, count) in [(was.owner, &mut lost), (is.owner, &mut gained)] {
+            for (id, count) in [(old.owner, &mut lost), (planned.owner, &mut gained)] {
                 if let Some(id) = id {
                     *count.entry(id).or_default() += 1;
                 }
             }
-            if let (Some(from), Some(to)) = (was.owner, is.owner) {
+            if let (Some(from), Some(to)) = (old.owner, planned.owner) {
                 *moved.entry((from, to)).or_default() += 1;
             }
         }
@@ -159,9 +159,9 @@ fn checked(weight: u32) -> Result<u32, Impossible> {
 }
 
 fn named<'a>(members: &'a mut [Member], name: &str) -> Result<&'a mut Member, Impossible> {
-    let place = members.iter().position(|member| *member.name == *name);
-    match place {
-        Some(place) => Ok(&mut members[place]),
+    let index = members.iter().position(|member| *member.name == *name);
+    match index {
+        Some(index) => Ok(&mut members[index]),
         None => {
             let known: Vec<_> = members.iter().map(|member| &*member.name).collect();
             Err(Impossible::Unknown {
@@ -174,8 +174,8 @@ fn named<'a>(members: &'a mut [Member], name: &str) -> Result<&'a mut Member, Im
 
 fn mean_weight(members: &[Member]) -> u32 {
     let up: Vec<_> = members.iter().filter(|member| member.may_own()).collect();
-    let whole: u64 = up.iter().map(|member| u64::from(member.weight)).sum();
-    let mean = whole.checked_div(up.len() as u64).unwrap_or(1);
+    let total_weight: u64 = up.iter().map(|member| u64::from(member.weight)).sum();
+    let mean = total_weight.checked_div(up.len() as u64).unwrap_or(1);
     u32::try_from(mean).unwrap_or(MAX_WEIGHT).max(1)
 }
 
@@ -215,13 +215,13 @@ mod tests {
             first: joiner("n1", "a"),
         });
         for (name, zone) in [("n2", "a"), ("n3", "b")] {
-            admit(&mut state, joiner(name, zone));
+            join_and_rebalance(&mut state, joiner(name, zone));
         }
         state
     }
 
     /// Joins a node, marks it up and rebalances.
-    fn admit(state: &mut State, joiner: Joiner) {
+    fn join_and_rebalance(state: &mut State, joiner: Joiner) {
         let (id, incarnation) = (state.next_node(), joiner.incarnation);
         state.apply(&Command::Join(joiner)).unwrap();
         let up = SetStatus {
@@ -257,7 +257,7 @@ mod tests {
             (0, 1024, 1024)
         );
         assert_eq!(forecast.moved.values().sum::<usize>(), 1024);
-        admit(&mut state, joiner("n4", "b"));
+        join_and_rebalance(&mut state, joiner("n4", "b"));
         for share in forecast.shares {
             assert_eq!(state.table().owned_by(share.member.id), share.after);
         }

@@ -19,7 +19,7 @@ use crate::topology::commands::runs::runs;
 use crate::topology::commands::{AbortRun, ActivateRun, Command, MoveRun, PrepareMoves};
 use crate::topology::model::member::MemberStatus;
 use crate::topology::model::partitions::PartitionTable;
-use crate::topology::moves::copies::{CopyBook, Unheard};
+use crate::topology::moves::copies::{CopyBackoff, Unheard};
 use crate::topology::placement::place;
 use crate::topology::state::State;
 use crate::topology::state::apply::epoch::next_epoch;
@@ -55,9 +55,9 @@ pub struct MoveReport {
 #[derive(Clone, Debug, Default)]
 pub struct MoveBook {
     /// When the preparation of each tenure's moves became settled.
-    known: BTreeMap<Tenure, Millis>,
+    settled_at: BTreeMap<Tenure, Millis>,
     reports: BTreeMap<NodeId, MoveReport>,
-    copies: CopyBook,
+    copies: CopyBackoff,
 }
 
 impl MoveBook {
@@ -69,16 +69,16 @@ impl MoveBook {
     /// Returns the next command, if any. In priority order: disable copies, abort moves, activate moves, re-enable
     /// copies.
     pub fn next(&mut self, now: Millis, state: &State, settled: Epoch) -> Option<Command> {
-        let unheard = self.reports.iter().flat_map(|(owner, report)| {
+        let standbys = self.reports.iter().flat_map(|(owner, report)| {
             let reported = report.unheard.into_iter().flatten();
-            reported.map(|unheard| (*owner, unheard))
+            reported.map(|standby| (*owner, standby))
         });
-        if let Some(dropped) = self.copies.drop(now, state, unheard.collect()) {
+        if let Some(dropped) = self.copies.disable(now, state, standbys.collect()) {
             return Some(dropped);
         }
         let table = state.table();
         let pending = pending(table);
-        self.known
+        self.settled_at
             .retain(|tenure, _| pending.keys().any(|(pending, _)| pending == tenure));
         let (mut broken, mut ready) = (Vec::new(), Vec::new());
         for ((tenure, to), partitions) in &pending {
@@ -94,10 +94,10 @@ impl MoveBook {
             if tenure.0 > settled.0 {
                 continue;
             }
-            let since = *self.known.entry(*tenure).or_insert(now);
+            let since = *self.settled_at.entry(*tenure).or_insert(now);
             let report = self.reports.get(to).copied().unwrap_or_default();
             let is_warm = report.warmed >= *tenure;
-            let is_ready = |from| is_warm || now.since(since) >= self.patience(state, from);
+            let is_ready = |from| is_warm || now.since(since) >= self.timeout_ms(state, from);
             let due = partitions.iter().filter(|(_, from)| is_ready(*from));
             ready.extend(due.map(|(at, _)| (*at, *to, *tenure)));
         }
@@ -107,13 +107,13 @@ impl MoveBook {
         if !ready.is_empty() {
             return Some(Command::ActivateMoves(activations(state, &mut ready)));
         }
-        self.copies.keep(now, state)
+        self.copies.reenable(now, state)
     }
 
     /// The timeout for moves from this member, in milliseconds.
-    fn patience(&self, state: &State, from: NodeId) -> u64 {
+    fn timeout_ms(&self, state: &State, from: NodeId) -> u64 {
         let stops_soon = self.reports.get(&from).is_some_and(|it| it.stops_soon);
-        match is(state, from, MemberStatus::Leaving) {
+        match has_status(state, from, MemberStatus::Leaving) {
             true if stops_soon => 0,
             true => LEAVE_MOVE_MAX_MS,
             false => MOVE_MAX_MS,
@@ -121,7 +121,7 @@ impl MoveBook {
     }
 }
 
-fn is(state: &State, id: NodeId, status: MemberStatus) -> bool {
+fn has_status(state: &State, id: NodeId, status: MemberStatus) -> bool {
     let member = state.member(id);
     member.is_some_and(|member| member.status == status)
 }
@@ -190,7 +190,7 @@ impl State {
             return None;
         }
         let target = place(&ring, Some(table), next_epoch(self));
-        let hands_over = |id: NodeId| {
+        let can_transfer = |id: NodeId| {
             let status = self.member(id).map(|member| member.status);
             matches!(status, Some(MemberStatus::Up | MemberStatus::Leaving))
         };
@@ -201,11 +201,11 @@ impl State {
             // A leaving owner has a deadline, so later waves could run out of time.
             let leaves = at
                 .owner
-                .is_some_and(|id| is(self, id, MemberStatus::Leaving));
+                .is_some_and(|id| has_status(self, id, MemberStatus::Leaving));
             let Some(to) = to.filter(|_| leaves || moved < max) else {
                 continue;
             };
-            if !at.owner.is_some_and(hands_over) {
+            if !at.owner.is_some_and(can_transfer) {
                 return None;
             }
             moved += usize::from(!leaves);

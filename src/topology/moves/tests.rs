@@ -16,7 +16,7 @@ fn joined(count: u64) -> State {
 }
 
 fn applied(state: &mut State, plan: impl FnOnce(&State) -> Option<Command>) {
-    let command = plan(state).expect("there is something to do");
+    let command = plan(state).expect("a command is planned");
     state.apply(&command).unwrap();
 }
 
@@ -25,13 +25,13 @@ fn moving(state: &State) -> usize {
     moves.count()
 }
 
-const NEWCOMER: NodeId = NodeId(4);
+const NEW_MEMBER: NodeId = NodeId(4);
 
 #[test]
 fn a_newcomer_gets_its_fair_share_in_waves_and_no_other_partition_moves() {
     let mut state = joined(3);
     let before = PartitionTable::clone(state.table());
-    let mut book = MoveBook::default();
+    let mut scheduler = MoveBook::default();
     let mut waves = 0;
     while let Some(prepare) = state.plan_moves(512) {
         state.apply(&prepare).unwrap();
@@ -42,22 +42,22 @@ fn a_newcomer_gets_its_fair_share_in_waves_and_no_other_partition_moves() {
             warmed: tenure,
             ..MoveReport::default()
         };
-        book.reported(NEWCOMER, warmed);
+        scheduler.reported(NEW_MEMBER, warmed);
         applied(&mut state, |state| {
-            book.next(Millis(0), state, state.epoch())
+            scheduler.next(Millis(0), state, state.epoch())
         });
         assert_eq!(moving(&state), 0);
         waves += 1;
     }
     assert_eq!(waves, 2);
-    assert_eq!(state.table().owned_by(NEWCOMER), 1_024);
+    assert_eq!(state.table().owned_by(NEW_MEMBER), 1_024);
     for (partition, at) in state.table().iter() {
-        let was = before[partition];
-        if at.owner == Some(NEWCOMER) {
+        let previous = before[partition];
+        if at.owner == Some(NEW_MEMBER) {
             assert!(at.since.0 > at.tenure.0 && at.inherits.is_none());
-            assert!(at.standby.is_some_and(|standby| standby != NEWCOMER));
+            assert!(at.standby.is_some_and(|standby| standby != NEW_MEMBER));
         } else {
-            assert_eq!((at.owner, at.tenure), (was.owner, was.tenure));
+            assert_eq!((at.owner, at.tenure), (previous.owner, previous.tenure));
         }
     }
 }
@@ -72,16 +72,16 @@ fn a_move_ends_once_all_members_know_of_it_and_it_is_warm_or_late() {
         warmed,
         ..MoveReport::default()
     };
-    let mut book = MoveBook::default();
-    book.reported(NEWCOMER, report(tenure));
-    assert_eq!(book.next(Millis(9_000), &state, unsettled), None);
-    book.reported(NEWCOMER, report(Tenure(tenure.0 - 1)));
-    assert_eq!(book.next(Millis(10_000), &state, settled), None);
-    assert_eq!(book.next(Millis(11_999), &state, settled), None);
-    let late = book.next(Millis(12_000), &state, settled);
+    let mut scheduler = MoveBook::default();
+    scheduler.reported(NEW_MEMBER, report(tenure));
+    assert_eq!(scheduler.next(Millis(9_000), &state, unsettled), None);
+    scheduler.reported(NEW_MEMBER, report(Tenure(tenure.0 - 1)));
+    assert_eq!(scheduler.next(Millis(10_000), &state, settled), None);
+    assert_eq!(scheduler.next(Millis(11_999), &state, settled), None);
+    let late = scheduler.next(Millis(12_000), &state, settled);
     assert!(matches!(late, Some(Command::ActivateMoves(_))));
-    book.reported(NEWCOMER, report(tenure));
-    let warm = book.next(Millis(10_001), &state, settled);
+    scheduler.reported(NEW_MEMBER, report(tenure));
+    let warm = scheduler.next(Millis(10_001), &state, settled);
     assert_eq!(warm, late);
 }
 
@@ -90,21 +90,21 @@ fn a_move_whose_owner_cannot_send_is_given_up_and_the_others_go_on() {
     let mut state = joined(3);
     applied(&mut state, |state| state.plan_moves(WAVE_MAX));
     let tenure = Tenure(state.epoch().0);
-    let mut book = MoveBook::default();
+    let mut scheduler = MoveBook::default();
     let broken = MoveReport {
         broken: tenure,
         ..MoveReport::default()
     };
-    book.reported(NodeId(1), broken);
+    scheduler.reported(NodeId(1), broken);
     let settled = state.epoch();
-    let abort = book.next(Millis(0), &state, Epoch(0));
+    let abort = scheduler.next(Millis(0), &state, Epoch(0));
     assert!(matches!(abort, Some(Command::AbortMoves(_))));
     applied(&mut state, |_| abort);
     assert!(moving(&state) > 0);
     for (_, at) in state.table().iter() {
         assert!(at.owner != Some(NodeId(1)) || at.move_to.is_none());
     }
-    assert_eq!(book.next(Millis(1), &state, settled), None);
+    assert_eq!(scheduler.next(Millis(1), &state, settled), None);
 }
 
 #[test]
@@ -137,11 +137,15 @@ fn leaving() -> (State, Tenure) {
 fn partitions_of_a_leaving_member_move_for_as_long_as_it_takes() {
     let (mut state, tenure) = leaving();
     let all = moving(&state);
-    let mut book = MoveBook::default();
+    let mut scheduler = MoveBook::default();
     for now in [0, MOVE_MAX_MS, LEAVE_MOVE_MAX_MS - 1] {
-        assert_eq!(book.next(Millis(now), &state, state.epoch()), None, "{now}");
+        assert_eq!(
+            scheduler.next(Millis(now), &state, state.epoch()),
+            None,
+            "{now}"
+        );
     }
-    let mut late = book.clone();
+    let mut late = scheduler.clone();
     let late = late.next(Millis(LEAVE_MOVE_MAX_MS), &state, state.epoch());
     let mut other = state.clone();
     applied(&mut other, |_| late);
@@ -153,9 +157,9 @@ fn partitions_of_a_leaving_member_move_for_as_long_as_it_takes() {
             warmed: tenure,
             ..MoveReport::default()
         };
-        book.reported(target, warmed);
+        scheduler.reported(target, warmed);
         applied(&mut state, |state| {
-            book.next(Millis(9), state, state.epoch())
+            scheduler.next(Millis(9), state, state.epoch())
         });
         assert!(moving(&state) < all);
     }
@@ -165,25 +169,25 @@ fn partitions_of_a_leaving_member_move_for_as_long_as_it_takes() {
 #[test]
 fn a_leaving_member_reports_when_its_time_is_up() {
     let (mut state, _) = leaving();
-    let mut book = MoveBook::default();
+    let mut scheduler = MoveBook::default();
     let stops_soon = MoveReport {
         stops_soon: true,
         ..MoveReport::default()
     };
-    book.reported(NodeId(2), stops_soon);
+    scheduler.reported(NodeId(2), stops_soon);
     let unsettled = Epoch(state.epoch().0 - 1);
-    assert_eq!(book.next(Millis(0), &state, unsettled), None);
+    assert_eq!(scheduler.next(Millis(0), &state, unsettled), None);
     applied(&mut state, |state| {
-        book.next(Millis(0), state, state.epoch())
+        scheduler.next(Millis(0), state, state.epoch())
     });
     assert_eq!(state.table().owned_by(NodeId(2)), 0);
     // The same report from a member that is not leaving has no effect.
     let mut state = joined(3);
     applied(&mut state, |state| state.plan_moves(WAVE_MAX));
     for id in 1..=4 {
-        book.reported(NodeId(id), stops_soon);
+        scheduler.reported(NodeId(id), stops_soon);
     }
-    assert_eq!(book.next(Millis(0), &state, state.epoch()), None);
+    assert_eq!(scheduler.next(Millis(0), &state, state.epoch()), None);
 }
 
 #[test]
@@ -195,10 +199,10 @@ fn moves_from_others_do_not_wait_for_a_leaving_member() {
     let owned = state.table().owned_by(NodeId(2));
     applied(&mut state, |state| state.plan_moves(64));
     assert_eq!(moving(&state), owned + 64);
-    let mut book = MoveBook::default();
-    assert_eq!(book.next(Millis(0), &state, state.epoch()), None);
+    let mut scheduler = MoveBook::default();
+    assert_eq!(scheduler.next(Millis(0), &state, state.epoch()), None);
     applied(&mut state, |state| {
-        book.next(Millis(MOVE_MAX_MS), state, state.epoch())
+        scheduler.next(Millis(MOVE_MAX_MS), state, state.epoch())
     });
     assert_eq!(moving(&state), owned);
     assert_eq!(state.table().owned_by(NodeId(2)), owned);
@@ -215,14 +219,14 @@ fn the_next_owner_of_a_moving_partition_takes_it_warm_when_its_owner_dies() {
     applied(&mut state, |state| state.plan_fail_over(NodeId(1)));
     let mut warm = 0;
     for (partition, at) in state.table().iter() {
-        let was = before[partition];
+        let previous = before[partition];
         assert_ne!(at.owner, Some(NodeId(1)));
-        if was.owner == Some(NodeId(1)) && was.move_to.is_some() {
-            assert_eq!((at.owner, at.inherits), (Some(NEWCOMER), Some(tenure)));
+        if previous.owner == Some(NodeId(1)) && previous.move_to.is_some() {
+            assert_eq!((at.owner, at.inherits), (Some(NEW_MEMBER), Some(tenure)));
             assert!(at.move_to.is_none() && at.tenure > tenure);
             warm += 1;
-        } else if was.owner == Some(NodeId(1)) {
-            assert_eq!((at.owner, at.inherits), (was.standby, None));
+        } else if previous.owner == Some(NodeId(1)) {
+            assert_eq!((at.owner, at.inherits), (previous.standby, None));
         }
     }
     assert!(warm > 100, "{warm}");

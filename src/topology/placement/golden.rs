@@ -112,7 +112,7 @@ fn golden_tables_hold() {
             std::fs::write(&case, rendered).unwrap();
         } else {
             // Not `assert_eq`, which would print both tables.
-            assert!(text == rendered, "{} no longer holds", case.display());
+            assert!(text == rendered, "{} does not match", case.display());
         }
     }
 }

@@ -13,7 +13,7 @@ mod rounding;
 mod standby;
 
 use self::quota::apportion;
-use self::ring::{OWNER, Ring, draw, rank};
+use self::ring::{OWNER, Ring, rank, take_lowest};
 use self::standby::place_standbys;
 use crate::hash::PARTITIONS;
 use crate::ids::{Epoch, Partition, Tenure};
@@ -57,8 +57,8 @@ pub fn place(members: &[Member], current: Option<&PartitionTable>, at: Epoch) ->
     let standbys = place_standbys(&ring, &owners, current);
     PartitionTable::from_fn(|partition| {
         let index = usize::from(partition.0);
-        let owner = owners[index].map(|seat| ring.id(seat));
-        let standby = standbys[index].map(|seat| ring.id(seat));
+        let owner = owners[index].map(|ring_index| ring.id(ring_index));
+        let standby = standbys[index].map(|ring_index| ring.id(ring_index));
         match current.map(|table| table[partition]) {
             Some(before) if before.owner == owner => Assignment { standby, ..before },
             _ => Assignment {
@@ -79,27 +79,27 @@ fn place_owners(ring: &Ring<'_>, current: Option<&PartitionTable>) -> Vec<Option
     }
     let mut owned = vec![Vec::new(); ring.len()];
     let mut ownerless = Vec::new();
-    let owners = ring.seats(current, |assignment| assignment.owner);
+    let owners = ring.indices(current, |assignment| assignment.owner);
     for (partition, owner) in partitions().zip(owners) {
         owner
-            .map_or(&mut ownerless, |seat| &mut owned[seat])
+            .map_or(&mut ownerless, |ring_index| &mut owned[ring_index])
             .push(partition);
     }
-    let prefers = |seat: usize, floor: u64| owned[seat].len() as u64 > floor;
+    let prefers = |ring_index: usize, floor: u64| owned[ring_index].len() as u64 > floor;
     let quotas = apportion(PARTITIONS as u64, &ring.weights(), prefers);
 
-    for (seat, owned) in owned.iter_mut().enumerate() {
-        let excess = owned.len().saturating_sub(quotas[seat] as usize);
-        ownerless.extend(draw(owned, excess, |partition| {
-            rank(OWNER, partition, ring.id(seat))
+    for (ring_index, owned) in owned.iter_mut().enumerate() {
+        let excess = owned.len().saturating_sub(quotas[ring_index] as usize);
+        ownerless.extend(take_lowest(owned, excess, |partition| {
+            rank(OWNER, partition, ring.id(ring_index))
         }));
     }
-    deal(ring, &quotas, &mut owned, ownerless, current);
+    fill_quotas(ring, &quotas, &mut owned, ownerless, current);
 
     let mut owners = vec![None; PARTITIONS];
-    for (seat, owned) in owned.iter().enumerate() {
+    for (ring_index, owned) in owned.iter().enumerate() {
         for partition in owned {
-            owners[usize::from(partition.0)] = Some(seat);
+            owners[usize::from(partition.0)] = Some(ring_index);
         }
     }
     owners
@@ -107,34 +107,34 @@ fn place_owners(ring: &Ring<'_>, current: Option<&PartitionTable>) -> Vec<Option
 
 /// Fills each member's quota from `ownerless`, whose size must equal the total deficit. A member first gets the
 /// partitions for which it is the standby.
-fn deal(
+fn fill_quotas(
     ring: &Ring<'_>,
     quotas: &[u64],
     owned: &mut [Vec<Partition>],
     mut ownerless: Vec<Partition>,
     current: Option<&PartitionTable>,
 ) {
-    let standbys = ring.seats(current, |assignment| assignment.standby);
-    let mut stood_by = vec![Vec::new(); ring.len()];
+    let standbys = ring.indices(current, |assignment| assignment.standby);
+    let mut standby_partitions = vec![Vec::new(); ring.len()];
     ownerless.retain(|partition| match standbys[usize::from(partition.0)] {
-        Some(seat) => {
-            stood_by[seat].push(*partition);
+        Some(ring_index) => {
+            standby_partitions[ring_index].push(*partition);
             false
         }
         None => true,
     });
-    let mut fill = |seat: usize, from: &mut Vec<Partition>| {
-        let wanted = quotas[seat] as usize - owned[seat].len();
-        owned[seat].extend(draw(from, wanted, |partition| {
-            rank(OWNER, partition, ring.id(seat))
+    let mut fill = |ring_index: usize, from: &mut Vec<Partition>| {
+        let wanted = quotas[ring_index] as usize - owned[ring_index].len();
+        owned[ring_index].extend(take_lowest(from, wanted, |partition| {
+            rank(OWNER, partition, ring.id(ring_index))
         }));
     };
-    for (seat, mut stood_by) in stood_by.into_iter().enumerate() {
-        fill(seat, &mut stood_by);
-        ownerless.append(&mut stood_by);
+    for (ring_index, mut standby_partitions) in standby_partitions.into_iter().enumerate() {
+        fill(ring_index, &mut standby_partitions);
+        ownerless.append(&mut standby_partitions);
     }
-    for seat in 0..ring.len() {
-        fill(seat, &mut ownerless);
+    for ring_index in 0..ring.len() {
+        fill(ring_index, &mut ownerless);
     }
     assert!(
         ownerless.is_empty(),

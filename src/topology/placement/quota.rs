@@ -16,8 +16,8 @@ pub(super) fn apportion(
     weights: &[u32],
     prefers: impl Fn(usize, u64) -> bool,
 ) -> Vec<u64> {
-    let whole: u128 = weights.iter().copied().map(u128::from).sum();
-    if whole == 0 {
+    let total_weight: u128 = weights.iter().copied().map(u128::from).sum();
+    if total_weight == 0 {
         return vec![0; weights.len()];
     }
     let mut claims = Vec::with_capacity(weights.len());
@@ -25,8 +25,8 @@ pub(super) fn apportion(
     for (index, &weight) in weights.iter().enumerate() {
         let exact = u128::from(total) * u128::from(weight);
         // At most `total`, which is a u64.
-        let floor = (exact / whole) as u64;
-        let remainder = exact % whole;
+        let floor = (exact / total_weight) as u64;
+        let remainder = exact % total_weight;
         if remainder > 0 {
             claims.push((Reverse(prefers(index, floor)), Reverse(remainder), index));
         }
@@ -53,13 +53,13 @@ mod tests {
             weights in prop::collection::vec(0..=u32::MAX, 1..50),
             preferred in any::<u64>(),
         ) {
-            let whole: u128 = weights.iter().copied().map(u128::from).sum();
-            prop_assume!(whole > 0);
+            let total_weight: u128 = weights.iter().copied().map(u128::from).sum();
+            prop_assume!(total_weight > 0);
             let shares = apportion(total, &weights, |index, _| preferred >> index & 1 == 1);
             prop_assert_eq!(shares.iter().sum::<u64>(), total);
             for (&share, &weight) in shares.iter().zip(&weights) {
                 let exact = u128::from(total) * u128::from(weight);
-                prop_assert!((u128::from(share) * whole).abs_diff(exact) < whole);
+                prop_assert!((u128::from(share) * total_weight).abs_diff(exact) < total_weight);
             }
         }
     }

@@ -23,26 +23,26 @@ impl<'a> Ring<'a> {
         self.0.len()
     }
 
-    pub(super) fn id(&self, seat: usize) -> NodeId {
-        self.0[seat].id
+    pub(super) fn id(&self, ring_index: usize) -> NodeId {
+        self.0[ring_index].id
     }
 
-    pub(super) fn seat_of(&self, id: NodeId) -> Option<usize> {
+    pub(super) fn index_of(&self, id: NodeId) -> Option<usize> {
         self.0.binary_search_by_key(&id, |member| member.id).ok()
     }
 
     /// Returns the ring index of the member that `pick` selects for each partition of `current`; `None` if there is no
     /// such member or it is ineligible.
-    pub(super) fn seats(
+    pub(super) fn indices(
         &self,
         current: Option<&PartitionTable>,
         pick: impl Fn(&Assignment) -> Option<NodeId>,
     ) -> Vec<Option<usize>> {
-        let seat = |assignment| pick(assignment).and_then(|id| self.seat_of(id));
+        let ring_index = |assignment| pick(assignment).and_then(|id| self.index_of(id));
         current.map_or(vec![None; PARTITIONS], |table| {
             table
                 .iter()
-                .map(|(_, assignment)| seat(assignment))
+                .map(|(_, assignment)| ring_index(assignment))
                 .collect()
         })
     }
@@ -55,11 +55,12 @@ impl<'a> Ring<'a> {
     /// eligible; with a single zone, all other members are.
     pub(super) fn standby_weights(&self, owner: usize) -> Vec<u32> {
         let zone = &self.0[owner].zone;
-        let alone = self.0.iter().all(|member| member.zone == *zone);
-        let allowed =
-            |seat: usize, member: &Member| seat != owner && (alone || member.zone != *zone);
-        let weight = |(seat, member): (usize, &&Member)| {
-            if allowed(seat, member) {
+        let is_single_zone = self.0.iter().all(|member| member.zone == *zone);
+        let allowed = |ring_index: usize, member: &Member| {
+            ring_index != owner && (is_single_zone || member.zone != *zone)
+        };
+        let weight = |(ring_index, member): (usize, &&Member)| {
+            if allowed(ring_index, member) {
                 member.weight
             } else {
                 0
@@ -87,7 +88,7 @@ pub(super) fn rank(salt: u64, partition: Partition, member: NodeId) -> u64 {
 /// Takes the `count` partitions with the lowest ranks out of `from`, or all if there are fewer.
 ///
 /// The set is deterministic, but its order is not. Ties go to the lower partition number.
-pub(super) fn draw(
+pub(super) fn take_lowest(
     from: &mut Vec<Partition>,
     count: usize,
     rank: impl Fn(Partition) -> u64,
@@ -104,7 +105,7 @@ pub(super) fn draw(
         .collect();
     ranked.select_nth_unstable(count);
     let mut order = ranked.into_iter().map(|(_, partition)| partition);
-    let drawn = order.by_ref().take(count).collect();
+    let selected = order.by_ref().take(count).collect();
     *from = order.collect();
-    drawn
+    selected
 }

@@ -46,7 +46,7 @@ pub(super) fn round(
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Cell {
     /// Already an integer.
-    Whole,
+    Integral,
     /// Currently rounded down.
     Lowered,
     /// Currently rounded up.
@@ -79,7 +79,7 @@ impl Grid {
         let rows = || shares.iter().chain([&balance]);
         let cell = |share: &u64| {
             if share.is_multiple_of(ONE) {
-                Cell::Whole
+                Cell::Integral
             } else {
                 Cell::Lowered
             }
@@ -97,7 +97,7 @@ impl Grid {
         let mut order = Vec::new();
         for (row, cells) in self.cells.iter().enumerate() {
             for (column, cell) in cells.iter().enumerate() {
-                if *cell == Cell::Whole {
+                if *cell == Cell::Integral {
                     continue;
                 }
                 // The balancing row has the lowest priority and absorbs the remainder.
@@ -146,7 +146,7 @@ impl Grid {
                 }
             }
         }
-        unreachable!("the fractions are a flow that meets every row's need, so a path is left");
+        unreachable!("the fractions form a feasible flow, so an augmenting path exists");
     }
 
     /// Walks the path that ends in `column` back to `start`, raising and lowering in turn.

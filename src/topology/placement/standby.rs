@@ -4,7 +4,7 @@
 //! [`place`](crate::topology::placement::place).
 
 use super::quota::apportion;
-use super::ring::{Ring, STANDBY, draw, rank};
+use super::ring::{Ring, STANDBY, rank, take_lowest};
 use super::rounding::{ONE, round};
 use crate::hash::PARTITIONS;
 use crate::ids::Partition;
@@ -13,9 +13,9 @@ use crate::topology::model::partitions::{PartitionTable, partitions};
 /// One owner's partitions, grouped by their current standby if it is still eligible.
 struct Row {
     /// The partitions of each standby, by ring index.
-    stood_by: Vec<Vec<Partition>>,
+    standby_partitions: Vec<Vec<Partition>>,
     /// The partitions that need a new standby.
-    bare: Vec<Partition>,
+    unassigned: Vec<Partition>,
     /// Each member's weight as a standby of this owner, by ring index; 0 if it is ineligible.
     weights: Vec<u32>,
 }
@@ -23,7 +23,7 @@ struct Row {
 impl Row {
     /// The owner's partition count.
     fn owned(&self) -> usize {
-        self.bare.len() + self.stood_by.iter().map(Vec::len).sum::<usize>()
+        self.unassigned.len() + self.standby_partitions.iter().map(Vec::len).sum::<usize>()
     }
 }
 
@@ -37,10 +37,10 @@ pub(super) fn place_standbys(
     let quotas = quotas(&rows);
     let mut standbys = vec![None; PARTITIONS];
     for (row, quotas) in rows.iter_mut().zip(&quotas) {
-        settle(ring, row, quotas);
-        for (seat, stood_by) in row.stood_by.iter().enumerate() {
-            for partition in stood_by {
-                standbys[usize::from(partition.0)] = Some(seat);
+        rebalance(ring, row, quotas);
+        for (ring_index, standby_partitions) in row.standby_partitions.iter().enumerate() {
+            for partition in standby_partitions {
+                standbys[usize::from(partition.0)] = Some(ring_index);
             }
         }
     }
@@ -49,18 +49,20 @@ pub(super) fn place_standbys(
 
 fn rows(ring: &Ring<'_>, owners: &[Option<usize>], current: Option<&PartitionTable>) -> Vec<Row> {
     let row = |owner| Row {
-        stood_by: vec![Vec::new(); ring.len()],
-        bare: Vec::new(),
+        standby_partitions: vec![Vec::new(); ring.len()],
+        unassigned: Vec::new(),
         weights: ring.standby_weights(owner),
     };
     let mut rows: Vec<Row> = (0..ring.len()).map(row).collect();
-    let standbys = ring.seats(current, |assignment| assignment.standby);
+    let standbys = ring.indices(current, |assignment| assignment.standby);
     for ((partition, owner), standby) in partitions().zip(owners).zip(standbys) {
         let Some(owner) = *owner else { continue };
         let row = &mut rows[owner];
         match standby {
-            Some(seat) if row.weights[seat] > 0 => row.stood_by[seat].push(partition),
-            _ => row.bare.push(partition),
+            Some(ring_index) if row.weights[ring_index] > 0 => {
+                row.standby_partitions[ring_index].push(partition)
+            }
+            _ => row.unassigned.push(partition),
         }
     }
     rows
@@ -75,23 +77,31 @@ fn quotas(rows: &[Row]) -> Vec<Vec<u64>> {
         .iter()
         .map(|row| apportion(row.owned() as u64 * ONE, &row.weights, |_, _| false))
         .collect();
-    round(&shares, |owner, seat, floor| {
-        rows[owner].stood_by[seat].len() as u64 > floor
+    round(&shares, |owner, ring_index, floor| {
+        rows[owner].standby_partitions[ring_index].len() as u64 > floor
     })
 }
 
 /// Moves partitions from standbys above their quota to those below it. If the owner has no eligible standby, all quotas
 /// are 0 and its partitions get none.
-fn settle(ring: &Ring<'_>, row: &mut Row, quotas: &[u64]) {
-    let Row { stood_by, bare, .. } = row;
-    let by_rank = |seat| move |partition| rank(STANDBY, partition, ring.id(seat));
-    for (seat, stood_by) in stood_by.iter_mut().enumerate() {
-        let kept = draw(stood_by, quotas[seat] as usize, by_rank(seat));
-        bare.append(stood_by);
-        *stood_by = kept;
+fn rebalance(ring: &Ring<'_>, row: &mut Row, quotas: &[u64]) {
+    let Row {
+        standby_partitions,
+        unassigned,
+        ..
+    } = row;
+    let by_rank = |ring_index| move |partition| rank(STANDBY, partition, ring.id(ring_index));
+    for (ring_index, standby_partitions) in standby_partitions.iter_mut().enumerate() {
+        let kept = take_lowest(
+            standby_partitions,
+            quotas[ring_index] as usize,
+            by_rank(ring_index),
+        );
+        unassigned.append(standby_partitions);
+        *standby_partitions = kept;
     }
-    for (seat, stood_by) in stood_by.iter_mut().enumerate() {
-        let wanted = quotas[seat] as usize - stood_by.len();
-        stood_by.extend(draw(bare, wanted, by_rank(seat)));
+    for (ring_index, standby_partitions) in standby_partitions.iter_mut().enumerate() {
+        let wanted = quotas[ring_index] as usize - standby_partitions.len();
+        standby_partitions.extend(take_lowest(unassigned, wanted, by_rank(ring_index)));
     }
 }

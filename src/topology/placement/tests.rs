@@ -98,8 +98,8 @@ fn weight_of<'a>(members: impl Iterator<Item = &'a Member>) -> u128 {
 /// A member keeps at most the integer part of its share, plus one if it is rounded up and already has more. The total
 /// determines how many members are rounded up.
 fn fewest_moves(members: &[Member], current: &PartitionTable) -> usize {
-    let whole = weight_of(up(members));
-    if whole == 0 {
+    let total_weight = weight_of(up(members));
+    if total_weight == 0 {
         return current
             .iter()
             .filter(|(_, assignment)| assignment.owner.is_some())
@@ -108,7 +108,7 @@ fn fewest_moves(members: &[Member], current: &PartitionTable) -> usize {
     let (mut kept, mut rounded_up, mut could_keep_one_more) = (0, PARTITIONS, 0);
     for member in up(members) {
         let exact = P * u128::from(member.weight);
-        let (floor, remainder) = ((exact / whole) as usize, exact % whole);
+        let (floor, remainder) = ((exact / total_weight) as usize, exact % total_weight);
         let held = current.owned_by(member.id);
         kept += held.min(floor);
         rounded_up -= floor;
@@ -118,31 +118,31 @@ fn fewest_moves(members: &[Member], current: &PartitionTable) -> usize {
 }
 
 fn assert_owners_are_fair(members: &[Member], table: &PartitionTable) {
-    let whole = weight_of(up(members));
+    let total_weight = weight_of(up(members));
     let mut owned = 0;
     for member in up(members) {
         let exact = P * u128::from(member.weight);
         let held = table.owned_by(member.id);
-        let off = (held as u128 * whole).abs_diff(exact);
+        let off = (held as u128 * total_weight).abs_diff(exact);
         assert!(
-            off < whole,
-            "member {} owns {held}, exact share {exact}/{whole}",
+            off < total_weight,
+            "member {} owns {held}, exact share {exact}/{total_weight}",
             member.id
         );
         owned += held;
     }
     // This implies that no partition is owned by a down or removed member.
-    assert_eq!(owned, if whole == 0 { 0 } else { PARTITIONS });
+    assert_eq!(owned, if total_weight == 0 { 0 } else { PARTITIONS });
 }
 
 fn allowed<'a>(members: &'a [Member], owner: &'a Member) -> Vec<&'a Member> {
-    let elsewhere: Vec<_> = up(members)
+    let other_zones: Vec<_> = up(members)
         .filter(|member| member.zone != owner.zone)
         .collect();
-    if elsewhere.is_empty() {
+    if other_zones.is_empty() {
         return up(members).filter(|member| member.id != owner.id).collect();
     }
-    elsewhere
+    other_zones
 }
 
 fn pairs(table: &PartitionTable) -> BTreeMap<(NodeId, NodeId), usize> {
@@ -160,24 +160,24 @@ fn pairs(table: &PartitionTable) -> BTreeMap<(NodeId, NodeId), usize> {
 fn assert_standbys_are_fair(members: &[Member], table: &PartitionTable) {
     let pairs = pairs(table);
     let mut sums: BTreeMap<NodeId, (usize, f64)> = BTreeMap::new();
-    let mut stood_by = 0;
+    let mut standby_partitions = 0;
     for owner in up(members) {
         let owned = table.owned_by(owner.id);
         let allowed = allowed(members, owner);
-        let whole = weight_of(allowed.iter().copied());
+        let total_weight = weight_of(allowed.iter().copied());
         for standby in allowed {
             let count = pairs.get(&(owner.id, standby.id)).copied().unwrap_or(0);
             let exact = owned as u128 * u128::from(standby.weight);
-            let off = (count as u128 * whole).abs_diff(exact);
+            let off = (count as u128 * total_weight).abs_diff(exact);
             let pair = (owner.id, standby.id);
             assert!(
-                off < whole,
-                "{pair:?} have {count}, exact share {exact}/{whole}"
+                off < total_weight,
+                "{pair:?} have {count}, exact share {exact}/{total_weight}"
             );
             let sum = sums.entry(standby.id).or_default();
             sum.0 += count;
-            sum.1 += exact as f64 / whole as f64;
-            stood_by += count;
+            sum.1 += exact as f64 / total_weight as f64;
+            standby_partitions += count;
         }
     }
     let expected = if up(members).count() > 1 {
@@ -186,13 +186,13 @@ fn assert_standbys_are_fair(members: &[Member], table: &PartitionTable) {
         0
     };
     assert_eq!(
-        stood_by, expected,
+        standby_partitions, expected,
         "a standby is not allowed, or is missing"
     );
     for (id, (count, exact)) in sums {
         assert!(
             (count as f64 - exact).abs() < 1.000_001,
-            "{id} stands by {count} of {exact}"
+            "{id} is the standby of {count} partitions, exact share {exact}"
         );
     }
 }
@@ -441,7 +441,7 @@ fn needless_standby_changes(
     let mut could_stay = 0;
     for owner in members {
         let allowed = allowed(members, owner);
-        let whole = weight_of(allowed.iter().copied());
+        let total_weight = weight_of(allowed.iter().copied());
         for standby in allowed {
             let exact = after.owned_by(owner.id) as u128 * u128::from(standby.weight);
             let had = |(partition, assignment): &(Partition, &Assignment)| {
@@ -451,7 +451,7 @@ fn needless_standby_changes(
                 .iter()
                 .filter(had)
                 .count()
-                .min(exact.div_ceil(whole) as usize);
+                .min(exact.div_ceil(total_weight) as usize);
         }
     }
     let stayed = after

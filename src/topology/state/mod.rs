@@ -37,7 +37,7 @@ pub const KEPT_REVISIONS: usize = 16;
 pub const KEPT_SUPERSEDED: usize = 64;
 
 /// The bootstrap node's ID. Later members get increasing IDs.
-const FOUNDER: NodeId = NodeId(1);
+const BOOTSTRAP_ID: NodeId = NodeId(1);
 
 /// The version of an empty state.
 const FIRST_VERSION: u32 = 1;
@@ -125,23 +125,23 @@ impl State {
         let version = first.version.max(FIRST_VERSION);
         let first = first.for_version(version);
         let cluster_name = first.cluster_name.clone();
-        let mut founder = first.record(FOUNDER, MemberStatus::Up);
+        let mut record = first.record(BOOTSTRAP_ID, MemberStatus::Up);
         if version >= SHARES_VERSION {
-            founder.share = Share::first(CONNECTIONS, epoch);
+            record.share = Share::first(CONNECTIONS, epoch);
         }
-        let table = place(&[founder.member()], None, epoch);
+        let table = place(&[record.member()], None, epoch);
         Self {
             version,
             cluster,
             supersedes,
             settings,
             epoch,
-            next_node: NodeId(FOUNDER.0 + 1),
+            next_node: NodeId(BOOTSTRAP_ID.0 + 1),
             next_group: GroupId(1),
-            members: [(FOUNDER, founder)].into(),
+            members: [(BOOTSTRAP_ID, record)].into(),
             tombstones: Vec::new(),
             quorum: Quorum {
-                voters: [FOUNDER].into(),
+                voters: [BOOTSTRAP_ID].into(),
                 ..Quorum::default()
             },
             table: Arc::new(table),
@@ -166,7 +166,7 @@ impl State {
             supersedes: Vec::new(),
             settings: Agreed::ours(),
             epoch: Epoch(0),
-            next_node: FOUNDER,
+            next_node: BOOTSTRAP_ID,
             next_group: GroupId(1),
             members: BTreeMap::new(),
             tombstones: Vec::new(),
@@ -187,7 +187,12 @@ impl State {
     /// Reuses the IDs of removed members. An injected bug for the simulator.
     #[cfg(feature = "simulation")]
     pub fn forget_ids(&mut self) {
-        let last = self.members.keys().next_back().copied().unwrap_or(FOUNDER);
+        let last = self
+            .members
+            .keys()
+            .next_back()
+            .copied()
+            .unwrap_or(BOOTSTRAP_ID);
         self.next_node = NodeId(last.0 + 1);
     }
 
@@ -247,7 +252,7 @@ impl State {
             return Err(Refusal::MemberNamedTwice(twice[0]));
         }
         for &(id, role) in &change.changes {
-            let record = self.known(id)?;
+            let record = self.require_member(id)?;
             if let (Some(by), true) = (record.replaced_by, role != QuorumRole::Removed) {
                 return Err(Refusal::Replaced { id, by });
             }
@@ -335,7 +340,7 @@ impl State {
     /// Whether `id` belonged to a member that was removed.
     #[must_use]
     pub fn is_tombstone(&self, id: NodeId) -> bool {
-        (FOUNDER..self.next_node).contains(&id) && !self.members.contains_key(&id)
+        (BOOTSTRAP_ID..self.next_node).contains(&id) && !self.members.contains_key(&id)
     }
 
     /// The last [`KEPT_TOMBSTONES`] removed members, oldest first.
@@ -428,7 +433,7 @@ impl State {
     }
 
     /// Looks up a member, failing if it is unknown or removed.
-    pub(super) fn known(&self, id: NodeId) -> Result<&MemberRecord, Refusal> {
+    pub(super) fn require_member(&self, id: NodeId) -> Result<&MemberRecord, Refusal> {
         self.members.get(&id).ok_or(if self.is_tombstone(id) {
             Refusal::Removed(id)
         } else {
@@ -437,12 +442,12 @@ impl State {
     }
 
     /// Looks up a member, failing unless `incarnation` is its current incarnation.
-    pub(super) fn known_at(
+    pub(super) fn require_incarnation(
         &self,
         id: NodeId,
         incarnation: Incarnation,
     ) -> Result<&MemberRecord, Refusal> {
-        let record = self.known(id)?;
+        let record = self.require_member(id)?;
         if record.incarnation != incarnation {
             return Err(Refusal::OtherIncarnation {
                 id,

@@ -76,7 +76,7 @@ impl State {
 
         let epoch = Epoch(self.epoch.0 + 1);
         let id = self.next_node;
-        let founder_name = founder.cluster_name.clone();
+        let new_name = founder.cluster_name.clone();
         let mut record = founder.record(id, MemberStatus::Up);
         if self.shares_connections() {
             record.share = Share::first(self.connections, epoch);
@@ -96,7 +96,7 @@ impl State {
             table: Arc::new(table),
             groups,
             changes,
-            cluster_name: founder_name,
+            cluster_name: new_name,
             ..self.clone()
         })
     }
@@ -231,8 +231,11 @@ mod tests {
         let mut wrong = recovery(1);
         wrong.founder.weight = 0;
         assert_eq!(old().recover(wrong), Err(Refusal::BadWeight(0)));
-        let mut elder = recovery(1);
-        elder.founder.version = 0;
-        assert!(matches!(old().recover(elder), Err(Refusal::TooOld { .. })));
+        let mut outdated = recovery(1);
+        outdated.founder.version = 0;
+        assert!(matches!(
+            old().recover(outdated),
+            Err(Refusal::TooOld { .. })
+        ));
     }
 }

@@ -101,10 +101,10 @@ mod tests {
         for length in 0..file.len() {
             assert!(decode(&file[..length]).is_err(), "cut at {length}");
         }
-        for place in 0..file.len() {
+        for index in 0..file.len() {
             let mut damaged = file.clone();
-            damaged[place] ^= 1;
-            assert!(decode(&damaged).is_err(), "flipped at {place}");
+            damaged[index] ^= 1;
+            assert!(decode(&damaged).is_err(), "flipped at {index}");
         }
         let mut longer = file.clone();
         longer.push(0);

@@ -15,27 +15,27 @@ pub(super) type Specs = BTreeMap<Arc<str>, Arc<GroupSpec>>;
 pub(super) struct Pool<'a> {
     pairs: Vec<(&'a Arc<str>, &'a Arc<GroupSpec>)>,
     /// For each name, its indexes in `pairs`.
-    places: BTreeMap<&'a str, Vec<usize>>,
+    indices: BTreeMap<&'a str, Vec<usize>>,
 }
 
 impl<'a> Pool<'a> {
     /// Adds a pair. Returns its index, and whether it is new.
     pub(super) fn add(&mut self, name: &'a Arc<str>, spec: &'a Arc<GroupSpec>) -> (usize, bool) {
-        let places = self.places.entry(name).or_default();
-        let known = places.iter().find(|place| self.pairs[**place].1 == spec);
-        if let Some(&place) = known {
-            return (place, false);
+        let indices = self.indices.entry(name).or_default();
+        let known = indices.iter().find(|index| self.pairs[**index].1 == spec);
+        if let Some(&index) = known {
+            return (index, false);
         }
-        let place = self.pairs.len();
-        places.push(place);
+        let index = self.pairs.len();
+        indices.push(index);
         self.pairs.push((name, spec));
-        (place, true)
+        (index, true)
     }
 
     /// The index of this pair, if it was added.
-    pub(super) fn place(&self, name: &str, spec: &GroupSpec) -> Option<usize> {
-        let mut places = self.places.get(name)?.iter().copied();
-        places.find(|place| **self.pairs[*place].1 == *spec)
+    pub(super) fn index_of(&self, name: &str, spec: &GroupSpec) -> Option<usize> {
+        let mut indices = self.indices.get(name)?.iter().copied();
+        indices.find(|index| **self.pairs[*index].1 == *spec)
     }
 
     /// The pairs, in the order in which they were first added.

@@ -19,7 +19,7 @@ use crate::topology::model::member::MAX_WEIGHT;
 
 /// A command template, generated independently of the state. Most resolve to a valid command.
 #[derive(Clone, Debug)]
-enum Wish {
+enum Template {
     Join {
         n: u64,
         nonce: u64,
@@ -86,35 +86,36 @@ fn any_status() -> impl Strategy<Value = MemberStatus> {
     ]
 }
 
-fn any_wish() -> impl Strategy<Value = Wish> {
+fn any_template() -> impl Strategy<Value = Template> {
     let index = any::<Index>;
     let late = || prop::bool::weighted(0.1);
     let span = || (0..PARTITIONS as u16 + 20, 0..300u16);
     prop_oneof![
-        4 => (1..8u64, 0..3u64).prop_map(|(n, nonce)| Wish::Join { n, nonce }),
+        4 => (1..8u64, 0..3u64).prop_map(|(n, nonce)| Template::Join { n, nonce }),
         2 => (index(), 0..MAX_WEIGHT + 2, 0..3u64)
-            .prop_map(|(which, weight, later)| Wish::Resume { which, weight, later }),
+            .prop_map(|(which, weight, later)| Template::Resume { which, weight, later }),
         6 => (index(), any_status(), late())
-            .prop_map(|(which, status, late)| Wish::SetStatus { which, status, late }),
-        3 => Just(Wish::Plan),
-        1 => index().prop_map(|which| Wish::FailOver { which }),
+            .prop_map(|(which, status, late)| Template::SetStatus { which, status, late }),
+        3 => Just(Template::Plan),
+        1 => index().prop_map(|which| Template::FailOver { which }),
         3 => (span(), index(), index(), any::<bool>(), late()).prop_map(
-            |((first, count), owner, standby, is_inheriting, late)| Wish::Assign {
+            |((first, count), owner, standby, is_inheriting, late)| Template::Assign {
                 first, count, owner, standby, is_inheriting, late,
             }
         ),
         // Use short runs. Owners are scattered, so the target would already own part of a long run.
-        6 => (0..PARTITIONS as u16, 0..3u16, index()).prop_map(|(first, count, to)| Wish::Prepare { first, count, to }),
-        3 => (index(), index()).prop_map(|(at, standby)| Wish::Activate { at, standby }),
-        2 => index().prop_map(|at| Wish::Abort { at }),
+        6 => (0..PARTITIONS as u16, 0..3u16, index())
+            .prop_map(|(first, count, to)| Template::Prepare { first, count, to }),
+        3 => (index(), index()).prop_map(|(at, standby)| Template::Activate { at, standby }),
+        2 => index().prop_map(|at| Template::Abort { at }),
         3 => (0..5u8, 0..3u8, 0..4u64, prop::bool::weighted(0.2), late()).prop_map(
-            |(name, table, ttl, is_removed, late)| Wish::SetGroups {
+            |(name, table, ttl, is_removed, late)| Template::SetGroups {
                 name, table, ttl, is_removed, late,
             }
         ),
-        1 => (0..5u8).prop_map(|name| Wish::Reset { name }),
-        3 => index().prop_map(|which| Wish::Remove { which }),
-        1 => (index(), any::<bool>()).prop_map(|(which, is_member)| Wish::Quorum { which, is_member }),
+        1 => (0..5u8).prop_map(|name| Template::Reset { name }),
+        3 => index().prop_map(|which| Template::Remove { which }),
+        1 => (index(), any::<bool>()).prop_map(|(which, is_member)| Template::Quorum { which, is_member }),
     ]
 }
 
@@ -124,7 +125,7 @@ fn any_id(state: &State, which: &Index) -> NodeId {
 }
 
 /// A member's current incarnation, or the previous one if `late`.
-fn start(state: &State, id: NodeId, late: bool) -> Incarnation {
+fn incarnation_of(state: &State, id: NodeId, late: bool) -> Incarnation {
     let known = state.member(id).map_or(1, |record| record.incarnation.0);
     Incarnation(known - u64::from(late))
 }
@@ -139,13 +140,13 @@ fn moving(state: &State, at: &Index) -> Option<(Partition, Tenure)> {
 }
 
 /// Resolves a membership template to a command, if possible.
-fn member_command(state: &State, wish: &Wish) -> Option<Command> {
-    Some(match wish {
-        Wish::Join { n, nonce } => Command::Join(Joiner {
+fn member_command(state: &State, template: &Template) -> Option<Command> {
+    Some(match template {
+        Template::Join { n, nonce } => Command::Join(Joiner {
             nonce: *nonce,
             ..joiner(*n)
         }),
-        Wish::Resume {
+        Template::Resume {
             which,
             weight,
             later,
@@ -154,7 +155,7 @@ fn member_command(state: &State, wish: &Wish) -> Option<Command> {
             let name = state
                 .member(id)
                 .map_or("node-1".into(), |record| record.name.clone());
-            let incarnation = Incarnation(start(state, id, false).0 + later);
+            let incarnation = Incarnation(incarnation_of(state, id, false).0 + later);
             let node = Joiner {
                 name,
                 incarnation,
@@ -163,31 +164,31 @@ fn member_command(state: &State, wish: &Wish) -> Option<Command> {
             };
             Command::Resume(Resume { id, node })
         }
-        Wish::SetStatus {
+        Template::SetStatus {
             which,
             status,
             late,
         } => {
             let id = any_id(state, which);
-            let incarnation = start(state, id, *late);
+            let incarnation = incarnation_of(state, id, *late);
             Command::SetStatus(SetStatus {
                 id,
                 status: *status,
                 incarnation,
             })
         }
-        Wish::Remove { which } => Command::RemoveMember(any_id(state, which)),
-        Wish::FailOver { which } => return state.plan_fail_over(any_id(state, which)),
-        Wish::Plan => return state.plan_assign(),
+        Template::Remove { which } => Command::RemoveMember(any_id(state, which)),
+        Template::FailOver { which } => return state.plan_fail_over(any_id(state, which)),
+        Template::Plan => return state.plan_assign(),
         _ => return None,
     })
 }
 
 /// Resolves any other template to a command, if possible.
-fn other_command(state: &State, wish: &Wish) -> Option<Command> {
+fn other_command(state: &State, template: &Template) -> Option<Command> {
     let id = |which| Some(any_id(state, which)).filter(|id| id.0 != 0);
-    Some(match *wish {
-        Wish::Assign {
+    Some(match *template {
+        Template::Assign {
             first,
             count,
             ref owner,
@@ -210,7 +211,7 @@ fn other_command(state: &State, wish: &Wish) -> Option<Command> {
                 runs: vec![run],
             })
         }
-        Wish::Prepare {
+        Template::Prepare {
             first,
             count,
             ref to,
@@ -225,7 +226,7 @@ fn other_command(state: &State, wish: &Wish) -> Option<Command> {
                 runs: vec![run],
             })
         }
-        Wish::Activate {
+        Template::Activate {
             ref at,
             ref standby,
         } => {
@@ -238,7 +239,7 @@ fn other_command(state: &State, wish: &Wish) -> Option<Command> {
                 standby,
             }])
         }
-        Wish::Abort { ref at } => {
+        Template::Abort { ref at } => {
             let (first, tenure) = moving(state, at)?;
             Command::AbortMoves(vec![AbortRun {
                 first,
@@ -246,7 +247,7 @@ fn other_command(state: &State, wish: &Wish) -> Option<Command> {
                 tenure,
             }])
         }
-        Wish::SetGroups {
+        Template::SetGroups {
             name,
             table,
             ttl,
@@ -265,7 +266,7 @@ fn other_command(state: &State, wish: &Wish) -> Option<Command> {
             let expected = state.revision() + u64::from(late);
             Command::SetGroups(set_groups(expected, upserts, removed))
         }
-        Wish::Reset { name } => Command::ResetGroup(GroupRef::Name(format!("g{name}").into())),
+        Template::Reset { name } => Command::ResetGroup(GroupRef::Name(format!("g{name}").into())),
         _ => return None,
     })
 }
@@ -315,13 +316,13 @@ impl Seen {
         for id in (1..before.next_node.0).map(NodeId) {
             assert!(
                 !before.is_tombstone(id) || after.is_tombstone(id),
-                "{id} came back"
+                "removed id {id} was reused"
             );
         }
-        for ((partition, was), (_, now)) in before.table.iter().zip(after.table.iter()) {
-            assert!(now.tenure >= was.tenure, "partition {partition}");
+        for ((partition, previous), (_, now)) in before.table.iter().zip(after.table.iter()) {
+            assert!(now.tenure >= previous.tenure, "partition {partition}");
             assert!(
-                now.owner == was.owner || now.tenure > was.tenure,
+                now.owner == previous.owner || now.tenure > previous.tenure,
                 "partition {partition}"
             );
         }
@@ -345,17 +346,17 @@ proptest! {
     #[test]
     fn replicas_stay_the_same_and_nothing_goes_back(
         size in 1..6u64,
-        wishes in prop::collection::vec(any_wish(), 1..60),
+        templates in prop::collection::vec(any_template(), 1..60),
     ) {
         let mut one = cluster(size);
         let mut other = one.clone();
         let mut seen = Seen::default();
-        for wish in &wishes {
-            if let Wish::Quorum { which, is_member } = wish {
+        for template in &templates {
+            if let Template::Quorum { which, is_member } = template {
                 change_quorum(&mut one, which, *is_member);
                 change_quorum(&mut other, which, *is_member);
             }
-            let command = member_command(&one, wish).or_else(|| other_command(&one, wish));
+            let command = member_command(&one, template).or_else(|| other_command(&one, template));
             if let Some(command) = command {
                 let before = one.clone();
                 let change = one.apply(&command);

@@ -23,9 +23,9 @@ pub struct ViewError {
 impl fmt::Display for ViewError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("invalid topology: ")?;
-        for (index, mistake) in self.mistakes.iter().enumerate() {
+        for (index, violation) in self.mistakes.iter().enumerate() {
             let separator = if index == 0 { "" } else { "; " };
-            write!(f, "{separator}{mistake}")?;
+            write!(f, "{separator}{violation}")?;
         }
         Ok(())
     }
@@ -151,40 +151,40 @@ pub(super) fn check(
     table: &PartitionTable,
     groups: &[Group],
 ) -> Result<(), ViewError> {
-    let mut mistakes = Vec::new();
+    let mut errors = Vec::new();
     if members.len() > MAX_MEMBERS {
-        mistakes.push(ViewMistake::TooManyMembers(members.len()));
+        errors.push(ViewMistake::TooManyMembers(members.len()));
     }
     let ids = members.iter().map(|member| member.id);
     let names = members.iter().map(|member| member.name.clone());
-    mistakes.extend(
+    errors.extend(
         repeated(ids)
             .into_iter()
             .map(ViewMistake::DuplicateMemberId),
     );
-    mistakes.extend(
+    errors.extend(
         repeated(names)
             .into_iter()
             .map(ViewMistake::DuplicateMemberName),
     );
     for &Member { id, weight, .. } in members {
         if !(1..=MAX_WEIGHT).contains(&weight) {
-            mistakes.push(ViewMistake::WeightOutOfRange { id, weight });
+            errors.push(ViewMistake::WeightOutOfRange { id, weight });
         }
     }
     let ids = groups.iter().map(|group| group.id);
     let names = groups.iter().map(|group| group.name.clone());
-    mistakes.extend(repeated(ids).into_iter().map(ViewMistake::DuplicateGroupId));
-    mistakes.extend(
+    errors.extend(repeated(ids).into_iter().map(ViewMistake::DuplicateGroupId));
+    errors.extend(
         repeated(names)
             .into_iter()
             .map(ViewMistake::DuplicateGroupName),
     );
-    check_partitions(epoch, members, table, &mut mistakes);
-    if mistakes.is_empty() {
+    check_partitions(epoch, members, table, &mut errors);
+    if errors.is_empty() {
         Ok(())
     } else {
-        Err(ViewError { mistakes })
+        Err(ViewError { mistakes: errors })
     }
 }
 
@@ -192,14 +192,14 @@ fn check_partitions(
     epoch: Epoch,
     members: &[Member],
     table: &PartitionTable,
-    mistakes: &mut Vec<ViewMistake>,
+    errors: &mut Vec<ViewMistake>,
 ) {
     for rule in PartitionRule::ALL {
         let mut broken = table
             .iter()
             .filter(|(_, assignment)| !rule.holds(assignment, epoch));
         if let Some((first, _)) = broken.next() {
-            mistakes.push(ViewMistake::BrokenRule {
+            errors.push(ViewMistake::BrokenRule {
                 rule,
                 first,
                 others: broken.count(),
@@ -224,7 +224,7 @@ fn check_partitions(
     unknown.dedup();
     for same in unknown.chunk_by(|(a, _), (b, _)| a == b) {
         let (id, first) = same[0];
-        mistakes.push(ViewMistake::UnknownMember {
+        errors.push(ViewMistake::UnknownMember {
             id,
             first,
             others: same.len() - 1,

@@ -206,8 +206,8 @@ impl View {
     #[must_use]
     #[inline]
     pub fn following(&self, id: GroupId) -> Option<&Following> {
-        let place = self.following.binary_search_by_key(&id, |(id, _)| *id);
-        place.ok().map(|place| &self.following[place].1)
+        let position = self.following.binary_search_by_key(&id, |(id, _)| *id);
+        position.ok().map(|position| &self.following[position].1)
     }
 
     /// Whether a process that takes a key from a client [lowercases its UUIDs](lowercase_uuids) before routing it.
@@ -269,11 +269,11 @@ impl View {
     /// Looks up a group by ID, using binary search.
     #[must_use]
     pub fn group(&self, id: GroupId) -> Option<&Arc<Group>> {
-        let place = self
+        let position = self
             .groups
             .binary_search_by_key(&id, |group| group.id)
             .ok()?;
-        Some(&self.groups[place])
+        Some(&self.groups[position])
     }
 
     /// Looks up a group by name.
@@ -412,9 +412,9 @@ impl View {
 /// The index of `id` in `members`, which are sorted by id and at most
 /// [`MAX_MEMBERS`](crate::topology::model::member::MAX_MEMBERS).
 fn index_of(members: &[Member], id: NodeId) -> Option<MemberIndex> {
-    let place = members.binary_search_by_key(&id, |member| member.id).ok()?;
+    let position = members.binary_search_by_key(&id, |member| member.id).ok()?;
     Some(MemberIndex(
-        u16::try_from(place).expect("a view has at most MAX_MEMBERS members"),
+        u16::try_from(position).expect("a view has at most MAX_MEMBERS members"),
     ))
 }
 

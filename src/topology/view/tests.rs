@@ -201,7 +201,7 @@ fn all_mistakes_are_reported_at_once() {
     members[3].name = "node-1".into();
     members[0].weight = 0;
     members[3].weight = MAX_WEIGHT + 1;
-    let sound = Assignment {
+    let valid = Assignment {
         owner: Some(NodeId(1)),
         tenure: Tenure(5),
         since: Epoch(5),
@@ -209,32 +209,32 @@ fn all_mistakes_are_reported_at_once() {
     };
     let table = PartitionTable::from_fn(|partition| match partition.0 {
         5 => Assignment {
-            standby: sound.owner,
-            ..sound
+            standby: valid.owner,
+            ..valid
         },
         6 => Assignment {
             owner: None,
             standby: Some(NodeId(2)),
-            ..sound
+            ..valid
         },
         7 | 8 => Assignment {
             tenure: Tenure(6),
-            ..sound
+            ..valid
         },
         9 => Assignment {
             inherits: Some(Tenure(5)),
-            ..sound
+            ..valid
         },
         10 | 11 => Assignment {
             owner: Some(NodeId(99)),
             standby: Some(NodeId(99)),
-            ..sound
+            ..valid
         },
         12 => Assignment {
             standby: Some(NodeId(98)),
-            ..sound
+            ..valid
         },
-        _ => sound,
+        _ => valid,
     });
     let groups = vec![group(1, "a"), group(1, "b"), group(2, "b")];
     let error = View::new("test", Epoch(5), members, &table, groups).unwrap_err();
@@ -279,14 +279,14 @@ fn all_mistakes_are_reported_at_once() {
 
 #[test]
 fn more_members_than_the_most_are_refused() {
-    let most: Vec<u64> = (1..=MAX_MEMBERS as u64 + 1).collect();
+    let ids: Vec<u64> = (1..=MAX_MEMBERS as u64 + 1).collect();
     let table = PartitionTable::from_fn(|_| Assignment::default());
-    let error = View::new("test", Epoch(1), members(&most), &table, vec![]).unwrap_err();
+    let error = View::new("test", Epoch(1), members(&ids), &table, vec![]).unwrap_err();
     assert_eq!(
         error.mistakes,
         [ViewMistake::TooManyMembers(MAX_MEMBERS + 1)]
     );
-    assert!(View::new("test", Epoch(1), members(&most[1..]), &table, vec![]).is_ok());
+    assert!(View::new("test", Epoch(1), members(&ids[1..]), &table, vec![]).is_ok());
 }
 
 #[test]

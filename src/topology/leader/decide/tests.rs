@@ -20,7 +20,7 @@ use crate::ids::{ClusterId, Epoch, Incarnation, Millis, NodeId};
 use crate::topology::commands::{Agreed, Joiner};
 use crate::topology::connections::Connections;
 use crate::topology::fixtures::named;
-use crate::topology::leader::facts::{Heard, Noted, Since};
+use crate::topology::leader::facts::{LastRenewals, MemberTimes, Noted};
 use crate::topology::lease::Renewal;
 use crate::topology::model::member::Zone;
 use crate::topology::model::quorum::{Progress, Quorum};
@@ -28,7 +28,7 @@ use crate::topology::moves::{MoveBook, MoveReport};
 use crate::topology::state::{Founding, State};
 
 /// A case that needs more steps than this is assumed not to converge.
-const STEPS_MAX: usize = 20;
+const MAX_STEPS: usize = 20;
 
 const LAST_INDEX: u64 = 10_000;
 const NOW: Millis = Millis(1_000_000);
@@ -39,76 +39,76 @@ struct Case {
     wanted: usize,
     state: State,
     progress: Vec<Progress>,
-    heard: Heard,
-    caught_up: Since,
+    last_renewals: LastRenewals,
+    caught_up: MemberTimes,
     unlisted: BTreeSet<NodeId>,
     failed_over: Option<Millis>,
 }
 
 /// The options of a `member` line.
 #[derive(Clone)]
-struct Words(BTreeMap<String, String>);
+struct MemberOptions(BTreeMap<String, String>);
 
-impl Words {
-    fn has(&self, word: &str) -> bool {
-        self.0.contains_key(word)
+impl MemberOptions {
+    fn has(&self, option: &str) -> bool {
+        self.0.contains_key(option)
     }
 
-    fn text(&self, word: &str, otherwise: &str) -> String {
+    fn text(&self, option: &str, fallback: &str) -> String {
         self.0
-            .get(word)
-            .map_or(otherwise, String::as_str)
+            .get(option)
+            .map_or(fallback, String::as_str)
             .to_owned()
     }
 
-    fn number(&self, word: &str, otherwise: u64) -> u64 {
-        let text = self.0.get(word);
-        text.map_or(otherwise, |text| text.parse().expect("a number"))
+    fn number(&self, option: &str, fallback: u64) -> u64 {
+        let text = self.0.get(option);
+        text.map_or(fallback, |text| text.parse().expect("a number"))
     }
 }
 
-fn joiner(id: u64, words: &Words) -> Joiner {
+fn joiner(id: u64, options: &MemberOptions) -> Joiner {
     Joiner {
-        zone: Zone::new(words.text("zone", "a")),
-        leaves_on_term: words.has("leaves-on-term"),
-        votes_last: words.has("votes-last"),
+        zone: Zone::new(options.text("zone", "a")),
+        leaves_on_term: options.has("leaves-on-term"),
+        votes_last: options.has("votes-last"),
         ..named(&format!("n{id}"))
     }
 }
 
 /// Parses the input section of a test file.
 fn case(text: &str) -> Case {
-    let mut members: Vec<Words> = Vec::new();
+    let mut members: Vec<MemberOptions> = Vec::new();
     let (mut leader, mut wanted, mut failed_over, mut is_assigned) = (NodeId(1), 3, None, true);
     let mut is_paused = false;
     for line in text
         .lines()
         .filter(|line| !line.starts_with('#') && !line.is_empty())
     {
-        let (what, rest) = line.split_once(' ').unwrap_or((line, ""));
-        match what {
+        let (keyword, rest) = line.split_once(' ').unwrap_or((line, ""));
+        match keyword {
             "leader" => leader = NodeId(rest.parse().expect("an id")),
             "voters" => wanted = rest.parse().expect("a number"),
             "members" => {
                 let count = rest.parse().expect("a number");
-                members = vec![Words(BTreeMap::new()); count];
+                members = vec![MemberOptions(BTreeMap::new()); count];
             }
             "unassigned" => is_assigned = false,
             "paused" => is_paused = true,
             "failed-over" => failed_over = Some(Millis(NOW.0 - rest.parse::<u64>().expect("ms"))),
             "member" => {
-                let mut words = rest.split(' ');
-                let ids = words.next().expect("ids").split(',');
-                let words: Vec<(String, String)> = words
-                    .map(|word| word.split_once('=').unwrap_or((word, "")))
-                    .map(|(word, value)| (word.to_owned(), value.to_owned()))
+                let mut options = rest.split(' ');
+                let ids = options.next().expect("ids").split(',');
+                let options: Vec<(String, String)> = options
+                    .map(|option| option.split_once('=').unwrap_or((option, "")))
+                    .map(|(option, value)| (option.to_owned(), value.to_owned()))
                     .collect();
                 for id in ids {
                     let id: usize = id.parse().expect("an id");
-                    members[id - 1].0.extend(words.iter().cloned());
+                    members[id - 1].0.extend(options.iter().cloned());
                 }
             }
-            other => panic!("{other:?} is no fact"),
+            other => panic!("unknown keyword {other:?}"),
         }
     }
     let mut state = state(&members, is_assigned);
@@ -119,42 +119,42 @@ fn case(text: &str) -> Case {
         wanted,
         state,
         progress: Vec::new(),
-        heard: Heard::new(),
-        caught_up: Since::new(),
+        last_renewals: LastRenewals::new(),
+        caught_up: MemberTimes::new(),
         unlisted: BTreeSet::new(),
         failed_over,
     };
-    for (id, words) in (1..).zip(&members) {
-        case.know(NodeId(id), words);
+    for (id, options) in (1..).zip(&members) {
+        case.record_member(NodeId(id), options);
     }
     case
 }
 
 impl Case {
     /// Records the leader's non-replicated information about a member.
-    fn know(&mut self, id: NodeId, words: &Words) {
-        if !words.has("none") {
+    fn record_member(&mut self, id: NodeId, options: &MemberOptions) {
+        if !options.has("none") {
             self.progress.push(Progress {
                 node: id,
-                matched: LAST_INDEX - words.number("lag", 0),
-                is_replicating: !words.has("snapshot"),
-                silent_ticks: (!words.has("never")).then(|| words.number("heard", 1)),
+                matched: LAST_INDEX - options.number("lag", 0),
+                is_replicating: !options.has("snapshot"),
+                silent_ticks: (!options.has("never")).then(|| options.number("heard", 1)),
             });
         }
-        let stable = words.number("stable", 60_000);
+        let stable = options.number("stable", 60_000);
         self.caught_up.insert(id, Millis(NOW.0 - stable));
         let record = self.state.member(id);
         let is_joining = record.is_some_and(|record| record.status == MemberStatus::Joining);
-        if words.has("back") || is_joining {
-            self.hear(id);
+        if options.has("back") || is_joining {
+            self.record_renewal(id);
         }
-        if words.has("unlisted") {
+        if options.has("unlisted") {
             self.unlisted.insert(id);
         }
     }
 
     /// Records a renewal in which the member complies with its connection share.
-    fn hear(&mut self, id: NodeId) {
+    fn record_renewal(&mut self, id: NodeId) {
         let renewal = Renewal {
             member: id,
             incarnation: Incarnation(1),
@@ -166,7 +166,7 @@ impl Case {
                 wanted: 1,
             },
         };
-        self.heard.insert(id, (renewal, NOW));
+        self.last_renewals.insert(id, (renewal, NOW));
     }
 
     fn step(&self) -> Option<Step> {
@@ -181,7 +181,7 @@ impl Case {
                 voters: self.wanted,
                 caught_up: &self.caught_up,
                 unlisted: &self.unlisted,
-                heard: &self.heard,
+                heard: &self.last_renewals,
                 settled: Epoch(1),
                 now: NOW,
                 failed_over: self.failed_over,
@@ -196,16 +196,16 @@ impl Case {
 
     /// Completes all moves.
     fn end_moves(&mut self) {
-        let mut book = MoveBook::default();
-        let _known = book.next(Millis(0), &self.state, self.state.epoch());
-        if let Some(command) = book.next(NOW, &self.state, self.state.epoch()) {
+        let mut scheduler = MoveBook::default();
+        let _command = scheduler.next(Millis(0), &self.state, self.state.epoch());
+        if let Some(command) = scheduler.next(NOW, &self.state, self.state.epoch()) {
             let ended = self.state.apply(&command);
-            ended.expect("a leader knows what may be done");
+            ended.expect("the leader proposes only valid commands");
         }
     }
 
     /// Applies a step as if it were committed, and returns its description.
-    fn take(&mut self, step: Step) -> String {
+    fn apply_step(&mut self, step: Step) -> String {
         match step {
             Step::Propose(command) => {
                 let text = match &command {
@@ -221,7 +221,7 @@ impl Case {
                 };
                 self.state
                     .apply(&command)
-                    .expect("a leader knows what may be done");
+                    .expect("the leader proposes only valid commands");
                 self.end_moves();
                 text
             }
@@ -252,7 +252,7 @@ impl Case {
                             is_replicating: true,
                             silent_ticks: Some(1),
                         });
-                        self.hear(id);
+                        self.record_renewal(id);
                     }
                 }
                 self.state.set_quorum(quorum);
@@ -269,7 +269,7 @@ impl Case {
     /// Runs to convergence. Returns the steps, followed by each member's partition count.
     fn steps(mut self) -> String {
         let mut steps = String::new();
-        for _ in 0..STEPS_MAX {
+        for _ in 0..MAX_STEPS {
             let Some(step) = self.step() else {
                 let owned = self.state.members().map(|member| {
                     format!("{} {}", member.id, self.state.table().owned_by(member.id))
@@ -278,14 +278,14 @@ impl Case {
                 let _infallible = writeln!(steps, "owned: {}", owned.join(", "));
                 return steps;
             };
-            let step = self.take(step);
+            let step = self.apply_step(step);
             let _infallible = writeln!(steps, "{step}");
         }
-        panic!("more than {STEPS_MAX} steps: {steps}");
+        panic!("more than {MAX_STEPS} steps: {steps}");
     }
 }
 
-fn state(members: &[Words], is_assigned: bool) -> State {
+fn state(members: &[MemberOptions], is_assigned: bool) -> State {
     let mut state = State::found(Founding {
         cluster: ClusterId(1),
         supersedes: Vec::new(),
@@ -304,11 +304,11 @@ fn state(members: &[Words], is_assigned: bool) -> State {
             incarnation: Incarnation(1),
         })
     };
-    for (id, words) in (1..).zip(members) {
+    for (id, options) in (1..).zip(members) {
         if id > 1 {
-            apply(&mut state, Command::Join(joiner(id, words)));
+            apply(&mut state, Command::Join(joiner(id, options)));
         }
-        if !words.has("joining") {
+        if !options.has("joining") {
             apply(&mut state, status(NodeId(id), MemberStatus::Up));
         }
     }
@@ -316,18 +316,18 @@ fn state(members: &[Words], is_assigned: bool) -> State {
         apply(&mut state, assign);
     }
     let mut quorum = Quorum::default();
-    for (id, words) in (1..).map(NodeId).zip(members) {
-        if words.has("leaving") || words.has("left") {
+    for (id, options) in (1..).map(NodeId).zip(members) {
+        if options.has("leaving") || options.has("left") {
             apply(&mut state, status(id, MemberStatus::Leaving));
         }
-        if words.has("down") {
-            let fail_over = state.plan_fail_over(id).expect("it was up");
+        if options.has("down") {
+            let fail_over = state.plan_fail_over(id).expect("the member was up");
             apply(&mut state, fail_over);
         }
-        if words.has("replaced") {
-            apply(&mut state, Command::Join(joiner(id.0, words)));
+        if options.has("replaced") {
+            apply(&mut state, Command::Join(joiner(id.0, options)));
         }
-        match (words.has("voter"), words.has("none")) {
+        match (options.has("voter"), options.has("none")) {
             (true, _) => quorum.voters.insert(id),
             (false, true) => false,
             (false, false) => quorum.learners.insert(id),
@@ -341,7 +341,7 @@ fn state(members: &[Words], is_assigned: bool) -> State {
 fn each_case_has_the_steps_in_its_file() {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/data/autopilot");
     let mut count = 0;
-    for file in std::fs::read_dir(&folder).expect("the cases are there") {
+    for file in std::fs::read_dir(&folder).expect("the test data directory exists") {
         let path = file.expect("a file").path();
         let text = std::fs::read_to_string(&path).expect("a case is text");
         let (facts, expected) = text.split_once("---\n").unwrap_or((&text, ""));

@@ -6,14 +6,14 @@ use crate::topology::fixtures::named;
 
 /// Sets up five members. Member 5 was failed over, has restarted without making Raft contact, and is being removed.
 /// Also returns the removal's pending leadership check.
-fn removal_of_one_that_comes_back() -> (Desk, Question) {
-    let mut desk = Desk::of(5);
-    desk.renew(&[1, 2, 3, 4, 5]);
-    desk.silence(5);
-    desk.now = desk.now.plus(DOWN_MS);
-    desk.renew(&[1, 2, 3, 4]);
-    let down = desk.look();
-    desk.commit(&down[0]);
+fn removal_of_restarted_member() -> (Harness, Question) {
+    let mut harness = Harness::of(5);
+    harness.renew(&[1, 2, 3, 4, 5]);
+    harness.disconnect(5);
+    harness.now = harness.now.plus(DOWN_MS);
+    harness.renew(&[1, 2, 3, 4]);
+    let down = harness.tick();
+    harness.commit(&down[0]);
     let again = Command::Resume(Resume {
         id: NodeId(5),
         node: crate::topology::commands::Joiner {
@@ -21,37 +21,37 @@ fn removal_of_one_that_comes_back() -> (Desk, Question) {
             ..named("node-5")
         },
     });
-    desk.state.apply(&again).unwrap();
+    harness.state.apply(&again).unwrap();
     assert_eq!(
-        desk.state.member(NodeId(5)).unwrap().status,
+        harness.state.member(NodeId(5)).unwrap().status,
         MemberStatus::Joining
     );
-    let asked = desk.turn(Event::Remove(Caller(90), NodeId(5)));
-    let [Effect::Ask(question)] = asked[..] else {
-        panic!("{asked:?}")
+    let requested = harness.turn(Event::Remove(Caller(90), NodeId(5)));
+    let [Effect::Ask(question)] = requested[..] else {
+        panic!("{requested:?}")
     };
-    (desk, question)
+    (harness, question)
 }
 
 /// Renews member 5's lease, with an immediately successful leadership check.
-fn renew_again(desk: &mut Desk) -> Answer {
+fn renew_again(harness: &mut Harness) -> Answer {
     let renewal = Renewal {
         incarnation: Incarnation(2),
-        ..desk.renewal(5)
+        ..harness.renewal(5)
     };
-    let asked = desk.turn(Event::Renew(Caller(91), renewal));
-    let [Effect::Ask(question)] = asked[..] else {
-        panic!("{asked:?}")
+    let requested = harness.turn(Event::Renew(Caller(91), renewal));
+    let [Effect::Ask(question)] = requested[..] else {
+        panic!("{requested:?}")
     };
-    let answers = desk.confirm(question).into_iter();
-    let answer = answers.filter_map(|effect| match effect {
-        Effect::Answer(Caller(91), answer) => Some(answer),
+    let responses = harness.confirm(question).into_iter();
+    let response = responses.filter_map(|effect| match effect {
+        Effect::Answer(Caller(91), response) => Some(response),
         _ => None,
     });
-    answer.last().expect("each renewal has an answer")
+    response.last().expect("each renewal gets a response")
 }
 
-fn takes_it_down(effects: &[Effect]) -> bool {
+fn has_failover(effects: &[Effect]) -> bool {
     let is_fail_over = |effect: &Effect| {
         matches!(
             effect,
@@ -63,36 +63,36 @@ fn takes_it_down(effects: &[Effect]) -> bool {
 
 #[test]
 fn a_member_that_a_removal_takes_down_gets_no_lease_meanwhile() {
-    let (mut desk, question) = removal_of_one_that_comes_back();
-    let step = desk.confirm(question);
-    assert!(takes_it_down(&step), "{step:?}");
-    let answer = renew_again(&mut desk);
-    assert!(matches!(answer, Answer::Refused(_)), "{answer:?}");
+    let (mut harness, question) = removal_of_restarted_member();
+    let step = harness.confirm(question);
+    assert!(has_failover(&step), "{step:?}");
+    let response = renew_again(&mut harness);
+    assert!(matches!(response, Answer::Refused(_)), "{response:?}");
     // The outcome is unknown, so the failover may still be applied.
-    desk.end(Outcome::Unknown);
-    let answer = renew_again(&mut desk);
-    assert!(matches!(answer, Answer::Refused(_)), "{answer:?}");
+    harness.end(Outcome::Unknown);
+    let response = renew_again(&mut harness);
+    assert!(matches!(response, Answer::Refused(_)), "{response:?}");
 }
 
 #[test]
 fn a_member_that_has_a_lease_is_not_taken_down_by_a_removal() {
-    let (mut desk, question) = removal_of_one_that_comes_back();
-    let answer = renew_again(&mut desk);
-    assert!(matches!(answer, Answer::Granted(_)), "{answer:?}");
-    let step = desk.confirm(question);
-    assert!(!takes_it_down(&step), "{step:?}");
-    assert!(!takes_it_down(&desk.look()));
+    let (mut harness, question) = removal_of_restarted_member();
+    let response = renew_again(&mut harness);
+    assert!(matches!(response, Answer::Granted(_)), "{response:?}");
+    let step = harness.confirm(question);
+    assert!(!has_failover(&step), "{step:?}");
+    assert!(!has_failover(&harness.tick()));
     // The member stops renewing, and the removal proceeds once its lease expires.
-    desk.now = desk.now.plus(DOWN_MS);
-    desk.renew(&[1, 2, 3, 4]);
-    let mut effects = desk.look();
-    assert!(takes_it_down(&effects), "{effects:?}");
+    harness.now = harness.now.plus(DOWN_MS);
+    harness.renew(&[1, 2, 3, 4]);
+    let mut effects = harness.tick();
+    assert!(has_failover(&effects), "{effects:?}");
     for _ in 0..5 {
         let is_step = |effect: &Effect| matches!(effect, Effect::Take(..));
         let step = effects.iter().find(|effect| is_step(effect)).cloned();
         effects = match step {
-            Some(step) => desk.commit(&step),
-            None => desk.look(),
+            Some(step) => harness.commit(&step),
+            None => harness.tick(),
         };
         let removed = |effect: &Effect| {
             matches!(effect, Effect::Removal(Caller(90), Removal::Removed { .. }))
@@ -106,14 +106,14 @@ fn a_member_that_has_a_lease_is_not_taken_down_by_a_removal() {
 
 #[test]
 fn a_new_leader_takes_nobody_down_whom_the_one_before_may_have_given_a_lease() {
-    let (mut desk, _) = removal_of_one_that_comes_back();
-    desk.standing.leads = Some(6);
-    desk.turn(Event::Changed);
-    let asked = desk.turn(Event::Remove(Caller(92), NodeId(5)));
-    let [Effect::Ask(question)] = asked[..] else {
-        panic!("{asked:?}")
+    let (mut harness, _) = removal_of_restarted_member();
+    harness.standing.leads = Some(6);
+    harness.turn(Event::Changed);
+    let requested = harness.turn(Event::Remove(Caller(92), NodeId(5)));
+    let [Effect::Ask(question)] = requested[..] else {
+        panic!("{requested:?}")
     };
-    let step = desk.confirm(question);
-    assert!(!takes_it_down(&step), "{step:?}");
-    assert!(!takes_it_down(&desk.look()));
+    let step = harness.confirm(question);
+    assert!(!has_failover(&step), "{step:?}");
+    assert!(!has_failover(&harness.tick()));
 }

@@ -4,9 +4,9 @@ use super::*;
 use crate::topology::commands::SetTiming;
 
 /// A leader of a version 3 cluster, which supports timing changes.
-fn desk() -> Desk {
-    let mut desk = Desk::of(3);
-    desk.state = {
+fn harness() -> Harness {
+    let mut harness = Harness::of(3);
+    harness.state = {
         let mut founding = crate::topology::fixtures::founding();
         founding.first.version = 3;
         let mut state = State::found(founding);
@@ -22,57 +22,57 @@ fn desk() -> Desk {
         if let Some(plan) = state.plan_assign() {
             state.apply(&plan).unwrap();
         }
-        state.set_quorum(desk.state.quorum().clone());
+        state.set_quorum(harness.state.quorum().clone());
         state
     };
-    desk
+    harness
 }
 
-fn set(desk: &mut Desk, lease_ms: u64, down_ms: u64) {
+fn set(harness: &mut Harness, lease_ms: u64, down_ms: u64) {
     let command = Command::SetTiming(SetTiming {
-        expected: desk.state.timing().since,
+        expected: harness.state.timing().since,
         lease_ms,
         down_ms,
     });
-    desk.state.apply(&command).unwrap();
+    harness.state.apply(&command).unwrap();
 }
 
 #[test]
 fn a_shorter_down_time_is_proposed_once_the_older_leases_are_over_and_only_then() {
-    let mut desk = desk();
-    set(&mut desk, 4_000, 6_000);
-    desk.renew(&[1, 2, 3]);
-    set(&mut desk, 1_000, 2_000);
-    let since = desk.state.epoch();
-    desk.renew(&[1, 2, 3]);
+    let mut harness = harness();
+    set(&mut harness, 4_000, 6_000);
+    harness.renew(&[1, 2, 3]);
+    set(&mut harness, 1_000, 2_000);
+    let since = harness.state.epoch();
+    harness.renew(&[1, 2, 3]);
     for _ in 0..11 {
-        desk.now = desk.now.plus(500);
-        desk.renew(&[1, 2, 3]);
-        assert_eq!(desk.look(), []);
+        harness.now = harness.now.plus(500);
+        harness.renew(&[1, 2, 3]);
+        assert_eq!(harness.tick(), []);
     }
-    desk.now = desk.now.plus(500);
-    desk.renew(&[1, 2, 3]);
-    let steps = desk.look();
+    harness.now = harness.now.plus(500);
+    harness.renew(&[1, 2, 3]);
+    let steps = harness.tick();
     let lower = Step::Propose(Command::LowerDown(since));
     assert_eq!(steps, [Effect::Take(5, lower)]);
-    assert_eq!(desk.commit(&steps[0]), []);
-    assert_eq!(desk.state.timing().down_ms, 2_000);
-    assert_eq!(desk.look(), []);
+    assert_eq!(harness.commit(&steps[0]), []);
+    assert_eq!(harness.state.timing().down_ms, 2_000);
+    assert_eq!(harness.tick(), []);
 }
 
 #[test]
 fn a_fail_over_comes_before_it() {
-    let mut desk = desk();
-    set(&mut desk, 4_000, 6_000);
-    set(&mut desk, 1_000, 2_000);
-    desk.renew(&[1, 2, 3]);
-    desk.now = desk.now.plus(6_000);
-    desk.renew(&[1, 2]);
-    let steps = desk.look();
+    let mut harness = harness();
+    set(&mut harness, 4_000, 6_000);
+    set(&mut harness, 1_000, 2_000);
+    harness.renew(&[1, 2, 3]);
+    harness.now = harness.now.plus(6_000);
+    harness.renew(&[1, 2]);
+    let steps = harness.tick();
     let [Effect::Take(5, Step::Propose(Command::FailOver(_)))] = &steps[..] else {
         panic!("{steps:?}")
     };
-    let next = desk.commit(&steps[0]);
+    let next = harness.commit(&steps[0]);
     let [Effect::Take(5, Step::Propose(Command::LowerDown(_)))] = &next[..] else {
         panic!("{next:?}")
     };

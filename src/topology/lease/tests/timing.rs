@@ -16,14 +16,14 @@ fn lower_down(state: &mut State) {
 }
 
 /// Runs a round, and returns the member and lease duration of each grant.
-fn granted(book: &mut LeaseBook, now: u64, state: &State, members: &[u64]) -> Vec<(u64, u64)> {
+fn granted(leases: &mut LeaseBook, now: u64, state: &State, members: &[u64]) -> Vec<(u64, u64)> {
     for member in members {
-        let arrived = book.arrived(renewal(*member, now, state.epoch()), state);
+        let arrived = leases.arrived(renewal(*member, now, state.epoch()), state);
         assert_eq!(arrived, Ok(()));
     }
-    let round = book.begin().unwrap();
-    let answers = book.confirmed(round, Millis(now), state);
-    let granted = answers.iter().filter_map(|(_, answer)| answer.ok());
+    let round = leases.begin().unwrap();
+    let responses = leases.confirmed(round, Millis(now), state);
+    let granted = responses.iter().filter_map(|(_, response)| response.ok());
     granted
         .map(|grant| (grant.renewal.member.0, grant.lease_ms))
         .collect()
@@ -60,7 +60,7 @@ fn a_short_lease_is_renewed_more_often_and_waited_for_less_long() {
         (10_000, 500, 2_000),
         (60_000, 500, 2_000),
     ];
-    for (lease_ms, every_ms, patience_ms) in table {
+    for (lease_ms, interval_ms, timeout_ms) in table {
         let mut lease = Lease::new(NodeId(1), Incarnation(1));
         let grant = Grant {
             lease_ms,
@@ -68,8 +68,8 @@ fn a_short_lease_is_renewed_more_often_and_waited_for_less_long() {
         };
         assert!(lease.renew(Millis(0)).is_some());
         lease.granted(&grant, Millis(10));
-        assert_eq!(lease.due(), Millis(every_ms), "{lease_ms}");
-        assert_eq!(lease.patience_ms(), patience_ms, "{lease_ms}");
+        assert_eq!(lease.due(), Millis(interval_ms), "{lease_ms}");
+        assert_eq!(lease.patience_ms(), timeout_ms, "{lease_ms}");
     }
 }
 
@@ -87,50 +87,50 @@ fn of_grants_that_wait_for_one_epoch_the_latest_counts() {
 #[test]
 fn a_member_is_down_after_the_down_time_in_force() {
     let mut state = cluster(3);
-    let mut book = book(&state, &[1, 2, 3]);
-    round(&mut book, 2_900, &state, &[1, 2]);
+    let mut leases = leases(&state, &[1, 2, 3]);
+    round(&mut leases, 2_900, &state, &[1, 2]);
     set(&mut state, 5_000, 6_000);
-    let last = granted(&mut book, 3_500, &state, &[1, 2]);
+    let last = granted(&mut leases, 3_500, &state, &[1, 2]);
     assert_eq!(last, [(1, 5_000), (2, 5_000)]);
     for now in [4_000, 5_999] {
-        round(&mut book, now, &state, &[1, 2]);
-        assert_eq!(book.down(Millis(now), &state), None, "{now}");
+        round(&mut leases, now, &state, &[1, 2]);
+        assert_eq!(leases.down(Millis(now), &state), None, "{now}");
     }
-    assert_eq!(book.down(Millis(6_000), &state), Some(NodeId(3)));
+    assert_eq!(leases.down(Millis(6_000), &state), Some(NodeId(3)));
 }
 
 #[test]
 fn the_down_time_is_lowered_once_every_longer_lease_is_over() {
     let mut state = cluster(3);
     set(&mut state, 8_000, 10_000);
-    let mut book = LeaseBook::default();
+    let mut leases = LeaseBook::default();
     assert!(
-        !book.are_older_over(Millis(90_000), &state),
+        !leases.are_older_over(Millis(90_000), &state),
         "nothing committed"
     );
-    book.first_committed(Millis(0), &state);
+    leases.first_committed(Millis(0), &state);
     for now in [0, 5_000, 9_999] {
-        round(&mut book, now, &state, &[1, 2, 3]);
-        assert!(!book.are_older_over(Millis(now), &state), "{now}");
+        round(&mut leases, now, &state, &[1, 2, 3]);
+        assert!(!leases.are_older_over(Millis(now), &state), "{now}");
     }
     // A round at the epoch was confirmed ten seconds ago.
-    assert!(book.are_older_over(Millis(10_000), &state));
+    assert!(leases.are_older_over(Millis(10_000), &state));
     set(&mut state, 1_000, 2_000);
     assert_eq!(state.timing.down_ms, 10_000);
-    assert!(!book.are_older_over(Millis(10_000), &state));
+    assert!(!leases.are_older_over(Millis(10_000), &state));
     assert_eq!(
-        granted(&mut book, 12_000, &state, &[1, 2]),
+        granted(&mut leases, 12_000, &state, &[1, 2]),
         [(1, 1_000), (2, 1_000)]
     );
     for now in [15_000, 18_000, 21_999] {
-        round(&mut book, now, &state, &[1, 2]);
-        assert!(!book.are_older_over(Millis(now), &state), "{now}");
+        round(&mut leases, now, &state, &[1, 2]);
+        assert!(!leases.are_older_over(Millis(now), &state), "{now}");
     }
-    assert!(book.are_older_over(Millis(22_000), &state));
+    assert!(leases.are_older_over(Millis(22_000), &state));
     // The old down timeout applied until then. Member 3 last renewed at 9,999.
-    assert_eq!(book.down(Millis(19_998), &state), None);
+    assert_eq!(leases.down(Millis(19_998), &state), None);
     lower_down(&mut state);
-    assert_eq!(book.down(Millis(22_000), &state), Some(NodeId(3)));
+    assert_eq!(leases.down(Millis(22_000), &state), Some(NodeId(3)));
 }
 
 /// The previous leader may have granted leases under the old timing.
@@ -139,11 +139,11 @@ fn a_new_leader_lowers_the_down_time_one_down_time_after_its_first_commit() {
     let mut state = cluster(3);
     set(&mut state, 8_000, 10_000);
     set(&mut state, 1_000, 2_000);
-    let mut book = LeaseBook::default();
-    book.first_committed(Millis(0), &state);
-    round(&mut book, 0, &state, &[1, 2, 3]);
-    assert!(!book.are_older_over(Millis(9_999), &state));
-    assert!(book.are_older_over(Millis(10_000), &state));
+    let mut leases = LeaseBook::default();
+    leases.first_committed(Millis(0), &state);
+    round(&mut leases, 0, &state, &[1, 2, 3]);
+    assert!(!leases.are_older_over(Millis(9_999), &state));
+    assert!(leases.are_older_over(Millis(10_000), &state));
 }
 
 #[test]
@@ -151,33 +151,33 @@ fn times_that_are_set_again_are_waited_for_anew() {
     let mut state = cluster(3);
     set(&mut state, 8_000, 10_000);
     set(&mut state, 1_000, 2_000);
-    let mut book = LeaseBook::default();
-    book.first_committed(Millis(0), &state);
-    round(&mut book, 0, &state, &[1, 2, 3]);
+    let mut leases = LeaseBook::default();
+    leases.first_committed(Millis(0), &state);
+    round(&mut leases, 0, &state, &[1, 2, 3]);
     set(&mut state, 9_000, 10_000);
-    round(&mut book, 9_000, &state, &[1, 2, 3]);
+    round(&mut leases, 9_000, &state, &[1, 2, 3]);
     set(&mut state, 1_000, 2_000);
-    round(&mut book, 9_500, &state, &[1, 2, 3]);
-    assert!(!book.are_older_over(Millis(19_499), &state));
-    assert!(book.are_older_over(Millis(19_500), &state));
+    round(&mut leases, 9_500, &state, &[1, 2, 3]);
+    assert!(!leases.are_older_over(Millis(19_499), &state));
+    assert!(leases.are_older_over(Millis(19_500), &state));
 }
 
 /// The settled epoch never regresses: expired leases from previous leaders stay expired.
 #[test]
 fn a_longer_down_time_takes_nothing_back() {
     let mut state = cluster(3);
-    let mut book = book(&state, &[1, 2, 3]);
-    round(&mut book, 3_000, &state, &[1, 2, 3]);
-    assert_eq!(book.settled(Millis(3_000), &state), state.epoch());
+    let mut leases = leases(&state, &[1, 2, 3]);
+    round(&mut leases, 3_000, &state, &[1, 2, 3]);
+    assert_eq!(leases.settled(Millis(3_000), &state), state.epoch());
     set(&mut state, 60_000, 90_000);
-    round(&mut book, 3_500, &state, &[1, 2, 3]);
-    assert_eq!(book.settled(Millis(3_500), &state), state.epoch());
+    round(&mut leases, 3_500, &state, &[1, 2, 3]);
+    assert_eq!(leases.settled(Millis(3_500), &state), state.epoch());
     // Later epochs wait for the longer timeout.
     let before = state.epoch();
     state.apply(&status(3, MemberStatus::Leaving)).unwrap();
-    round(&mut book, 4_000, &state, &[1, 2]);
-    assert_eq!(book.settled(Millis(93_499), &state), before);
-    assert_eq!(book.settled(Millis(93_500), &state), state.epoch());
+    round(&mut leases, 4_000, &state, &[1, 2]);
+    assert_eq!(leases.settled(Millis(93_499), &state), before);
+    assert_eq!(leases.settled(Millis(93_500), &state), state.epoch());
 }
 
 #[test]

@@ -8,7 +8,7 @@ use crate::topology::model::partitions::Assignment;
 use crate::topology::moves::{MoveBook, MoveReport};
 
 fn applied(state: &mut State, plan: impl FnOnce(&State) -> Option<Command>) {
-    let command = plan(state).expect("there is something to do");
+    let command = plan(state).expect("a command is planned");
     state.apply(&command).unwrap();
 }
 
@@ -26,20 +26,20 @@ fn copied() -> State {
 
 /// The number of partitions that member 1 owns and member 2 has copies of.
 fn pair(state: &State) -> usize {
-    let is_it = |at: &Assignment| {
+    let is_pair = |at: &Assignment| {
         (at.owner, at.standby) == (Some(NodeId(1)), Some(NodeId(2))) && at.copies.are_kept
     };
-    state.table().iter().filter(|(_, at)| is_it(at)).count()
+    state.table().iter().filter(|(_, at)| is_pair(at)).count()
 }
 
-fn unheard(state: &State) -> MoveReport {
-    unheard_are(&[2], state)
+fn report_member_2(state: &State) -> MoveReport {
+    report_unresponsive(&[2], state)
 }
 
-fn unheard_are(standbys: &[u64], state: &State) -> MoveReport {
+fn report_unresponsive(standbys: &[u64], state: &State) -> MoveReport {
     let mut report = MoveReport::default();
-    for (place, standby) in report.unheard.iter_mut().zip(standbys) {
-        *place = Some(Unheard {
+    for (slot, standby) in report.unheard.iter_mut().zip(standbys) {
+        *slot = Some(Unheard {
             standby: NodeId(*standby),
             since: state.epoch(),
         });
@@ -50,10 +50,10 @@ fn unheard_are(standbys: &[u64], state: &State) -> MoveReport {
 #[test]
 fn all_standbys_of_a_lost_zone_lose_their_copies_in_one_step() {
     let mut state = copied();
-    let mut book = MoveBook::default();
-    book.reported(NodeId(1), unheard_are(&[2, 3], &state));
+    let mut scheduler = MoveBook::default();
+    scheduler.reported(NodeId(1), report_unresponsive(&[2, 3], &state));
     applied(&mut state, |state| {
-        book.next(Millis(0), state, state.epoch())
+        scheduler.next(Millis(0), state, state.epoch())
     });
     let is_kept = |at: &Assignment| at.owner == Some(NodeId(1)) && at.copies.are_kept;
     assert!(!state.table().iter().any(|(_, at)| is_kept(at)));
@@ -66,41 +66,52 @@ fn an_unheard_standby_loses_its_copies_of_that_owner_and_no_others() {
         let kept = state.table().iter().filter(|(_, at)| at.copies.are_kept);
         kept.count()
     };
-    let (before, its) = (all(&state), pair(&state));
-    assert!(before == PARTITIONS && its > 500, "{before} {its}");
-    let mut book = MoveBook::default();
-    let next = |book: &mut MoveBook, state: &State, at| book.next(Millis(at), state, state.epoch());
-    assert_eq!(next(&mut book, &state, 0), None);
-    let report = unheard(&state);
-    book.reported(NodeId(1), report);
-    applied(&mut state, |state| next(&mut book, state, 0));
-    assert_eq!((pair(&state), all(&state)), (0, before - its));
-    assert_eq!(next(&mut book, &state, 9_999), None);
-    applied(&mut state, |state| next(&mut book, state, 10_000));
-    assert_eq!((pair(&state), all(&state)), (its, before));
+    let (before, pair_count) = (all(&state), pair(&state));
+    assert!(
+        before == PARTITIONS && pair_count > 500,
+        "{before} {pair_count}"
+    );
+    let mut scheduler = MoveBook::default();
+    let next = |scheduler: &mut MoveBook, state: &State, at| {
+        scheduler.next(Millis(at), state, state.epoch())
+    };
+    assert_eq!(next(&mut scheduler, &state, 0), None);
+    let report = report_member_2(&state);
+    scheduler.reported(NodeId(1), report);
+    applied(&mut state, |state| next(&mut scheduler, state, 0));
+    assert_eq!((pair(&state), all(&state)), (0, before - pair_count));
+    assert_eq!(next(&mut scheduler, &state, 9_999), None);
+    applied(&mut state, |state| next(&mut scheduler, state, 10_000));
+    assert_eq!((pair(&state), all(&state)), (pair_count, before));
     // The report refers to an earlier copies epoch, and is ignored.
-    assert_eq!(next(&mut book, &state, 10_100), None);
+    assert_eq!(next(&mut scheduler, &state, 10_100), None);
 }
 
 #[test]
 fn a_standby_that_is_unheard_again_gets_no_copies_for_longer() {
     let mut state = copied();
-    let mut book = MoveBook::default();
+    let mut scheduler = MoveBook::default();
     let mut now = 0;
     let mut next = |state: &mut State, report: Option<MoveReport>, at| {
-        book.reported(NodeId(1), report.unwrap_or_default());
-        let command = book.next(Millis(at), state, state.epoch());
+        scheduler.reported(NodeId(1), report.unwrap_or_default());
+        let command = scheduler.next(Millis(at), state, state.epoch());
         command.map(|command| state.apply(&command).unwrap())
     };
-    for pause in [10_000, 20_000, 40_000, 80_000, 160_000, 320_000, 320_000] {
-        let report = unheard(&state);
+    for backoff_ms in [10_000, 20_000, 40_000, 80_000, 160_000, 320_000, 320_000] {
+        let report = report_member_2(&state);
         assert!(next(&mut state, Some(report), now).is_some());
-        assert!(next(&mut state, None, now + pause - 1).is_none(), "{pause}");
-        assert!(next(&mut state, None, now + pause).is_some(), "{pause}");
-        now += pause + 1_000;
+        assert!(
+            next(&mut state, None, now + backoff_ms - 1).is_none(),
+            "{backoff_ms}"
+        );
+        assert!(
+            next(&mut state, None, now + backoff_ms).is_some(),
+            "{backoff_ms}"
+        );
+        now += backoff_ms + 1_000;
     }
     now += 1_000_000;
-    let report = unheard(&state);
+    let report = report_member_2(&state);
     assert!(next(&mut state, Some(report), now).is_some());
     assert!(next(&mut state, None, now + 10_000).is_some());
 }
@@ -111,17 +122,17 @@ fn a_standby_with_copies_inherits_them_and_one_that_lost_them_does_not() {
     let failed = |state: &State| {
         let mut state = state.clone();
         applied(&mut state, |state| state.plan_fail_over(NodeId(1)));
-        let heirs = state.table().iter().filter(|(_, at)| at.inherits.is_some());
-        heirs.count()
+        let inheriting = state.table().iter().filter(|(_, at)| at.inherits.is_some());
+        inheriting.count()
     };
     let owned = state.table().owned_by(NodeId(1));
     assert_eq!(failed(&state), owned);
-    let its = pair(&state);
-    let mut book = MoveBook::default();
-    let report = unheard(&state);
-    book.reported(NodeId(1), report);
+    let pair_count = pair(&state);
+    let mut scheduler = MoveBook::default();
+    let report = report_member_2(&state);
+    scheduler.reported(NodeId(1), report);
     applied(&mut state, |state| {
-        book.next(Millis(0), state, state.epoch())
+        scheduler.next(Millis(0), state, state.epoch())
     });
-    assert_eq!(failed(&state), owned - its);
+    assert_eq!(failed(&state), owned - pair_count);
 }

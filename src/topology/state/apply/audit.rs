@@ -12,7 +12,7 @@ use crate::topology::model::audit::{
 use crate::topology::state::State;
 
 /// Applies the wrapped command, if any, and appends its audit record.
-pub(super) fn carry_out(state: &mut State, audited: &Audited) -> Result<Change, Refusal> {
+pub(super) fn apply(state: &mut State, audited: &Audited) -> Result<Change, Refusal> {
     let Audited {
         who,
         what,
@@ -27,19 +27,19 @@ pub(super) fn carry_out(state: &mut State, audited: &Audited) -> Result<Change, 
         Some(command) => apply_to(state, command)?,
         None => Change::Nothing,
     };
-    note(state, *at_unix_ms, who.clone(), what.clone());
+    append(state, *at_unix_ms, who.clone(), what.clone());
     Ok(change)
 }
 
 /// Appends an audit record for a member's join or removal.
-pub(super) fn note_member(state: &mut State, command: &Command, name: Option<Arc<str>>) {
+pub(super) fn record_membership(state: &mut State, command: &Command, name: Option<Arc<str>>) {
     let (name, what) = match command {
         Command::Join(joiner) => (joiner.name.clone(), "joined"),
         Command::RemoveMember(_) => (name.unwrap_or_default(), "is removed"),
         _ => return,
     };
     if state.version() >= AUDIT_VERSION {
-        note(state, 0, name, what.into());
+        append(state, 0, name, what.into());
     }
 }
 
@@ -55,8 +55,8 @@ fn name(state: &State, id: NodeId) -> Option<Arc<str>> {
     state.member(id).map(|member| Arc::from(&*member.name))
 }
 
-pub(super) fn note(state: &mut State, at_unix_ms: u64, who: Arc<str>, what: Arc<str>) {
-    let noted = Noted {
+pub(super) fn append(state: &mut State, at_unix_ms: u64, who: Arc<str>, what: Arc<str>) {
+    let audit_record = Noted {
         epoch: state.epoch(),
         at_unix_ms,
         who,
@@ -66,7 +66,7 @@ pub(super) fn note(state: &mut State, at_unix_ms: u64, who: Arc<str>, what: Arc<
     if all.len() >= KEPT_CHANGES {
         all.drain(..=all.len() - KEPT_CHANGES);
     }
-    all.push(noted);
+    all.push(audit_record);
 }
 
 #[cfg(test)]
@@ -97,11 +97,13 @@ mod tests {
             first,
         });
         state.version = AUDIT_VERSION;
-        let order = Command::Finalize(Finalize {
+        let finalize = Command::Finalize(Finalize {
             version: COMMAND_VERSION + 1,
             cluster_name: "east".into(),
         });
-        state.apply(&audited("operator/ann", Some(order))).unwrap();
+        state
+            .apply(&audited("operator/ann", Some(finalize)))
+            .unwrap();
         assert_eq!(state.version(), COMMAND_VERSION + 1);
     }
 
@@ -113,8 +115,11 @@ mod tests {
             .carry_out(&audited("operator/ann", Some(Command::SetPaused(true))))
             .unwrap();
         assert!(state.is_paused());
-        let noted = state.audit().last().unwrap().clone();
-        assert_eq!((&*noted.who, noted.epoch), ("operator/ann", state.epoch()));
+        let audit_record = state.audit().last().unwrap().clone();
+        assert_eq!(
+            (&*audit_record.who, audit_record.epoch),
+            ("operator/ann", state.epoch())
+        );
         let refused = audited("operator/ann", Some(Command::RemoveMember(NodeId(99))));
         assert!(state.carry_out(&refused).is_err());
         let nested = audited("a", Some(audited("b", None)));

@@ -115,7 +115,7 @@ fn set_reader(
     spare: Option<Assignee>,
 ) -> Result<Change, Refusal> {
     for assignee in reader.iter().chain(&spare) {
-        state.known_at(assignee.node, assignee.incarnation)?;
+        state.require_incarnation(assignee.node, assignee.incarnation)?;
     }
     if let Some(spare) = spare
         && reader.is_none_or(|reader| reader.node == spare.node)

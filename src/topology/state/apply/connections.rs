@@ -40,8 +40,8 @@ pub(super) fn begin(state: &mut State, version: u32) {
 
 /// Sets the budget. If the current shares exceed it, the leader shrinks them later.
 pub(super) fn set(state: &mut State, most: u32) -> Result<Change, Refusal> {
-    if let Some(mistake) = mistake(most, state.members.len()) {
-        return Err(Refusal::BadConnections(mistake));
+    if let Some(error) = mistake(most, state.members.len()) {
+        return Err(Refusal::BadConnections(error));
     }
     if state.connections == most {
         return Ok(Change::Nothing);
@@ -55,7 +55,7 @@ pub(super) fn share(state: &mut State, plan: &ShareConnections) -> Result<Change
     check_epoch(state, plan.expected)?;
     let (before, since) = (held(state), next_epoch(state));
     for new in &plan.shares {
-        state.known(new.id)?;
+        state.require_member(new.id)?;
         let share = &mut state.record_mut(new.id).share;
         *share = Share {
             most: new.most,

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use super::epoch::next_epoch;
-use super::partitions::{Named, take};
+use super::partitions::{SeenPartitions, install_table};
 use crate::topology::commands::refusal::Refusal;
 use crate::topology::commands::{Change, CopiesRun};
 use crate::topology::model::partitions::{Assignment, Copies, PartitionTable};
@@ -13,30 +13,30 @@ use crate::topology::state::State;
 pub(super) fn set(state: &mut State, runs: &[CopiesRun]) -> Result<Change, Refusal> {
     let mut table = state.table.clone();
     let wanted = state.has_copies();
-    let mut named = Named::default();
+    let mut seen = SeenPartitions::default();
     for run in runs {
-        for partition in named.run(run.first, run.count)? {
-            let was = state.table[partition];
-            if was.copies.since != run.since {
+        for partition in seen.run(run.first, run.count)? {
+            let previous = state.table[partition];
+            if previous.copies.since != run.since {
                 return Err(Refusal::OtherCopies {
                     partition,
                     expected: run.since,
-                    found: was.copies.since,
+                    found: previous.copies.since,
                 });
             }
-            if run.are_kept && (was.standby.is_none() || !wanted) {
+            if run.are_kept && (previous.standby.is_none() || !wanted) {
                 return Err(Refusal::NobodyCopies(partition));
             }
             let copies = Copies {
                 since: next_epoch(state),
                 are_kept: run.are_kept,
             };
-            if was.copies.are_kept != run.are_kept {
-                Arc::make_mut(&mut table).set(partition, Assignment { copies, ..was });
+            if previous.copies.are_kept != run.are_kept {
+                Arc::make_mut(&mut table).set(partition, Assignment { copies, ..previous });
             }
         }
     }
-    Ok(take(state, table))
+    Ok(install_table(state, table))
 }
 
 /// Starts a new copies epoch for all partitions, or disables copies if no group has `copies = 2`. A standby has missed
@@ -44,12 +44,12 @@ pub(super) fn set(state: &mut State, runs: &[CopiesRun]) -> Result<Change, Refus
 pub(super) fn renew(state: &mut State) {
     let (at, wanted) = (next_epoch(state), state.has_copies());
     let table = PartitionTable::from_fn(|partition| {
-        let was = state.table[partition];
+        let previous = state.table[partition];
         let copies = Copies {
             since: at,
-            are_kept: wanted && was.standby.is_some(),
+            are_kept: wanted && previous.standby.is_some(),
         };
-        Assignment { copies, ..was }
+        Assignment { copies, ..previous }
     });
     state.table = Arc::new(table);
 }

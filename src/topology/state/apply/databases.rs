@@ -22,7 +22,7 @@ pub(super) fn apply(state: &mut State, command: &DatabaseCommand) -> Result<Chan
 /// Only an unknown system identifier resets the groups, so two databases that alternate cause one reset. A timeline is
 /// not part of the topology and does not increment the epoch, unless it stops followed groups.
 pub(super) fn observe(state: &mut State, observation: &Observation) -> Result<Change, Refusal> {
-    let reporter = state.known(observation.reporter)?.name.clone();
+    let reporter = state.require_member(observation.reporter)?.name.clone();
     let databases = &mut state.databases;
     if !observation.is_new(databases) {
         return Ok(Change::Nothing);
@@ -40,7 +40,7 @@ pub(super) fn observe(state: &mut State, observation: &Observation) -> Result<Ch
     changes::restart_all(state);
     let change = groups::reset_all(state)?;
     let what = format!("new database system identifier {system_id}: all groups reset");
-    audit::note(state, observation.at_unix_ms, reporter, what.into());
+    audit::append(state, observation.at_unix_ms, reporter, what.into());
     Ok(change)
 }
 

@@ -51,7 +51,7 @@ pub(super) fn set(state: &mut State, set: &SetGroups) -> Result<Change, Refusal>
         .iter()
         .map(|(name, spec)| (name, spec))
         .collect();
-    let copied = copied(state);
+    let copy_counts = copy_counts(state);
     state
         .groups
         .retain(|_, group| !set.removed.contains(&group.name));
@@ -70,10 +70,11 @@ pub(super) fn set(state: &mut State, set: &SetGroups) -> Result<Change, Refusal>
         note: set.note.as_str().into(),
         groups: Arc::new(specs),
     });
-    forget(&mut state.revisions);
-    let is_other = |(id, now): (&GroupId, &u8)| copied.get(id).is_some_and(|was| was != now);
-    let had_copies = copied.values().any(|copies| *copies > 1);
-    if self::copied(state).iter().any(is_other) || had_copies != state.has_copies() {
+    prune_revisions(&mut state.revisions);
+    let has_changed =
+        |(id, current): (&GroupId, &u8)| copy_counts.get(id).is_some_and(|old| old != current);
+    let had_copies = copy_counts.values().any(|copies| *copies > 1);
+    if self::copy_counts(state).iter().any(has_changed) || had_copies != state.has_copies() {
         copies::renew(state);
     }
     bump(state);
@@ -85,7 +86,7 @@ pub(super) fn set(state: &mut State, set: &SetGroups) -> Result<Change, Refusal>
 }
 
 /// The number of copies of each group.
-fn copied(state: &State) -> BTreeMap<GroupId, u8> {
+fn copy_counts(state: &State) -> BTreeMap<GroupId, u8> {
     let groups = state.groups.values();
     groups.map(|group| (group.id, group.spec.copies)).collect()
 }
@@ -105,10 +106,10 @@ fn check(state: &State, set: &SetGroups) -> Result<(), Refusal> {
             most: MAX_NOTE_BYTES,
         });
     }
-    let mut named = BTreeSet::new();
+    let mut seen = BTreeSet::new();
     let upserted = set.upserts.iter().map(|(name, _)| name);
     for name in upserted.chain(&set.removed) {
-        if !named.insert(name) {
+        if !seen.insert(name) {
             return Err(Refusal::GroupNamedTwice(name.clone()));
         }
     }
@@ -237,7 +238,7 @@ pub(super) fn raise_generation(state: &mut State, id: GroupId) -> Result<Generat
 }
 
 /// Drops the oldest revisions that exceed the count or size limit. The latest is always retained.
-fn forget(revisions: &mut Vec<Revision>) {
+fn prune_revisions(revisions: &mut Vec<Revision>) {
     let mut pool = Pool::default();
     let mut bytes = 0;
     let mut kept = 0;

@@ -45,8 +45,8 @@ pub(in crate::topology) fn check_joiner(joiner: &Joiner) -> Result<(), Refusal> 
             port,
         ),
     ];
-    for (field, found, is_right, expects) in fields {
-        if !is_right {
+    for (field, found, is_valid, expects) in fields {
+        if !is_valid {
             return Err(Refusal::BadField {
                 field,
                 found,
@@ -108,13 +108,13 @@ pub(in crate::topology) fn check_cluster_name(name: &str) -> Result<(), Refusal>
 pub(in crate::topology) fn check_name(state: &State, joiner: &Joiner) -> Result<(), Refusal> {
     let theirs = joiner.cluster_name.as_ref();
     match &state.cluster_name {
-        Some(ours) if Some(ours) != theirs => Err(other_name(ours, theirs)),
+        Some(ours) if Some(ours) != theirs => Err(name_mismatch(ours, theirs)),
         _ => Ok(()),
     }
 }
 
 /// Builds the refusal for a mismatched or missing cluster name.
-pub(in crate::topology) fn other_name(ours: &Arc<str>, theirs: Option<&Arc<str>>) -> Refusal {
+pub(in crate::topology) fn name_mismatch(ours: &Arc<str>, theirs: Option<&Arc<str>>) -> Refusal {
     Refusal::OtherName {
         ours: ours.clone(),
         theirs: theirs.cloned(),
@@ -144,15 +144,15 @@ pub(super) fn join(state: &mut State, joiner: &Joiner) -> Result<Change, Refusal
         let is_same = joiner.nonce != 0
             && joiner.nonce == record.nonce
             && joiner.incarnation == record.incarnation;
-        let again = MemberRecord {
+        let retried = MemberRecord {
             share: record.share,
             ..joiner.record(*id, status)
         };
-        if is_same && again == *record {
+        if is_same && retried == *record {
             return Ok(Change::Joined(*id));
         }
         if is_same && status == MemberStatus::Joining {
-            *state.record_mut(*id) = again;
+            *state.record_mut(*id) = retried;
             bump(state);
             return Ok(Change::Joined(*id));
         }
@@ -191,7 +191,7 @@ fn holder<'a>(state: &'a State, name: &Arc<str>) -> Option<&'a MemberRecord> {
 /// Records a member's new incarnation and metadata. A down or leaving member returns to `Joining`.
 pub(super) fn resume(state: &mut State, resume: &Resume) -> Result<Change, Refusal> {
     let Resume { id, ref node } = *resume;
-    let record = state.known(id)?.clone();
+    let record = state.require_member(id)?.clone();
     check(state, node)?;
     if let Some(by) = record.replaced_by {
         return Err(Refusal::Replaced { id, by });
@@ -231,7 +231,7 @@ pub(super) fn set_status(state: &mut State, set: &SetStatus) -> Result<Change, R
         status,
         incarnation,
     } = *set;
-    let record = state.known_at(id, incarnation)?;
+    let record = state.require_incarnation(id, incarnation)?;
     if record.status == status {
         return Ok(Change::Nothing);
     }
@@ -258,7 +258,7 @@ pub(super) fn set_voting(state: &mut State, set: &SetVoting) -> Result<Change, R
         incarnation,
         votes_last,
     } = *set;
-    if state.known_at(id, incarnation)?.votes_last == votes_last {
+    if state.require_incarnation(id, incarnation)?.votes_last == votes_last {
         return Ok(Change::Nothing);
     }
     state.record_mut(id).votes_last = votes_last;
@@ -267,7 +267,7 @@ pub(super) fn set_voting(state: &mut State, set: &SetVoting) -> Result<Change, R
 
 /// Removes a member permanently.
 pub(super) fn remove(state: &mut State, id: NodeId) -> Result<Change, Refusal> {
-    let record = state.known(id)?;
+    let record = state.require_member(id)?;
     if state.quorum.contains(id) {
         return Err(Refusal::InQuorum(id));
     }
@@ -293,7 +293,7 @@ pub(super) fn remove(state: &mut State, id: NodeId) -> Result<Change, Refusal> {
     }
     state.members.remove(&id);
     state.tombstones.push(tombstone);
-    let forgotten = state.tombstones.len().saturating_sub(KEPT_TOMBSTONES);
-    state.tombstones.drain(..forgotten);
+    let excess = state.tombstones.len().saturating_sub(KEPT_TOMBSTONES);
+    state.tombstones.drain(..excess);
     Ok(bump(state))
 }

@@ -56,13 +56,13 @@ impl State {
         self.must_know(needs)?;
         let in_use = self.version.max(UNFINALIZED_VERSION);
         // An audit wrapper must not prevent a finalization.
-        let ordered = match command {
+        let inner = match command {
             Command::Audited(audited) if self.version >= AUDIT_VERSION => {
                 audited.command.as_deref()
             }
             _ => None,
         };
-        match ordered.unwrap_or(command) {
+        match inner.unwrap_or(command) {
             Command::Finalize(finalize) if finalize.version <= UNFINALIZED_VERSION => {
                 Err(Refusal::NeedsNoFinalizing(finalize.version))
             }
@@ -112,7 +112,7 @@ impl State {
         let mut next = self.clone();
         let removed = audit::removed(&next, command);
         let change = apply_to(&mut next, command)?;
-        audit::note_member(&mut next, command, removed);
+        audit::record_membership(&mut next, command, removed);
         next.version = next.version.max(command.version());
         *self = next;
         Ok(change)
@@ -135,27 +135,27 @@ fn apply_to(state: &mut State, command: &Command) -> Result<Change, Refusal> {
         Command::ResetGroup(group) => groups::reset(state, group),
         Command::SetPaused(is_paused) => Ok(set_paused(state, *is_paused)),
         Command::SetCopies(runs) => copies::set(state, runs),
-        Command::Finalize(order) => finalize(state, order),
+        Command::Finalize(command) => finalize(state, command),
         Command::SetVoting(set) => members::set_voting(state, set),
         Command::SetTiming(set) => timing::set(state, set),
         Command::LowerDown(since) => timing::lower_down(state, *since),
         Command::SetConnections(most) => connections::set(state, *most),
         Command::ShareConnections(plan) => connections::share(state, plan),
-        Command::Audited(audited) => audit::carry_out(state, audited),
+        Command::Audited(audited) => audit::apply(state, audited),
         Command::Database(command) => databases::apply(state, command),
     }
 }
 
 /// Finalizes a version, and sets the cluster name if there is none.
-fn finalize(state: &mut State, order: &Finalize) -> Result<Change, Refusal> {
-    let version = order.version;
+fn finalize(state: &mut State, command: &Finalize) -> Result<Change, Refusal> {
+    let version = command.version;
     if version <= UNFINALIZED_VERSION {
         return Err(Refusal::NeedsNoFinalizing(version));
     }
-    check_cluster_name(&order.cluster_name)?;
+    check_cluster_name(&command.cluster_name)?;
     match &state.cluster_name {
-        Some(ours) if *ours != order.cluster_name => {
-            Err(members::other_name(ours, Some(&order.cluster_name)))
+        Some(ours) if *ours != command.cluster_name => {
+            Err(members::name_mismatch(ours, Some(&command.cluster_name)))
         }
         Some(_) if version <= state.version => Ok(Change::Nothing),
         _ => {
@@ -164,7 +164,7 @@ fn finalize(state: &mut State, order: &Finalize) -> Result<Change, Refusal> {
             if state.version < NORMALIZED_UUIDS_VERSION && version >= NORMALIZED_UUIDS_VERSION {
                 epoch::bump(state);
             }
-            state.cluster_name = Some(order.cluster_name.clone());
+            state.cluster_name = Some(command.cluster_name.clone());
             Ok(Change::Finalized(version))
         }
     }

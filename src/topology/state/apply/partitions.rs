@@ -20,7 +20,7 @@ use crate::topology::state::State;
 pub(super) fn assign(state: &mut State, assign: &Assign) -> Result<Change, Refusal> {
     check_epoch(state, assign.expected)?;
     let table = assigned(state, &state.table, &assign.runs)?;
-    Ok(take(state, table))
+    Ok(install_table(state, table))
 }
 
 /// Returns `before` with `runs` applied.
@@ -31,16 +31,19 @@ fn assigned(
 ) -> Result<Arc<PartitionTable>, Refusal> {
     let (tenure, wanted) = (next_tenure(state), state.has_copies());
     let mut table = before.clone();
-    let mut named = Named::default();
+    let mut seen = SeenPartitions::default();
     for run in runs {
-        for partition in named.run(run.first, run.count)? {
-            let was = before[partition];
-            if let Some(PendingMove { to, .. }) = was.move_to {
+        for partition in seen.run(run.first, run.count)? {
+            let previous = before[partition];
+            if let Some(PendingMove { to, .. }) = previous.move_to {
                 return Err(Refusal::Moving { partition, to });
             }
             let standby = run.standby;
-            let assignment = if run.owner == was.owner {
-                Assignment { standby, ..was }
+            let assignment = if run.owner == previous.owner {
+                Assignment {
+                    standby,
+                    ..previous
+                }
             } else {
                 Assignment {
                     owner: run.owner,
@@ -51,8 +54,8 @@ fn assigned(
                     ..Assignment::default()
                 }
             };
-            let assignment = assignment.with_copies(&was, next_epoch(state), wanted);
-            check(state, partition, &was, &assignment)?;
+            let assignment = assignment.with_copies(&previous, next_epoch(state), wanted);
+            check(state, partition, &previous, &assignment)?;
             set(&mut table, partition, assignment);
         }
     }
@@ -60,16 +63,23 @@ fn assigned(
 }
 
 /// The earlier tenure whose entries the new owner of a partition may serve too.
-fn inherited(partition: Partition, was: &Assignment, run: &Run) -> Result<Option<Tenure>, Refusal> {
+fn inherited(
+    partition: Partition,
+    previous: &Assignment,
+    run: &Run,
+) -> Result<Option<Tenure>, Refusal> {
     match run.owner.filter(|_| run.is_inheriting) {
         None => Ok(None),
         // Transferred entries are stamped with the move's tenure.
-        Some(id) if was.move_to.is_some_and(|moving| moving.to == id) => {
-            Ok(was.move_to.map(|moving| moving.tenure))
+        Some(id) if previous.move_to.is_some_and(|moving| moving.to == id) => {
+            Ok(previous.move_to.map(|moving| moving.tenure))
         }
         // Only a standby with copies has received every invalidation.
         Some(id) => {
-            let stamp = was.copies.stamp().filter(|_| was.standby == Some(id));
+            let stamp = previous
+                .copies
+                .stamp()
+                .filter(|_| previous.standby == Some(id));
             stamp
                 .map(Some)
                 .ok_or(Refusal::NothingToInherit { partition, id })
@@ -81,7 +91,7 @@ fn inherited(partition: Partition, was: &Assignment, run: &Run) -> Result<Option
 fn check(
     state: &State,
     partition: Partition,
-    was: &Assignment,
+    previous: &Assignment,
     assignment: &Assignment,
 ) -> Result<(), Refusal> {
     match (assignment.owner, assignment.standby) {
@@ -92,8 +102,8 @@ fn check(
         _ => {}
     }
     let parts = [
-        (assignment.owner, was.owner),
-        (assignment.standby, was.standby),
+        (assignment.owner, previous.owner),
+        (assignment.standby, previous.standby),
     ];
     for (id, before) in parts {
         if let Some(id) = id.filter(|_| id != before) {
@@ -105,7 +115,7 @@ fn check(
 
 /// Checks that a member is eligible for a partition.
 fn check_up(state: &State, partition: Partition, id: NodeId) -> Result<(), Refusal> {
-    match state.known(id)?.status {
+    match state.require_member(id)?.status {
         MemberStatus::Up => Ok(()),
         status => Err(Refusal::NotUp {
             partition,
@@ -120,13 +130,13 @@ pub(super) fn prepare(state: &mut State, prepare: &PrepareMoves) -> Result<Chang
     check_epoch(state, prepare.expected)?;
     let tenure = next_tenure(state);
     let mut table = state.table.clone();
-    let mut named = Named::default();
+    let mut seen = SeenPartitions::default();
     for run in &prepare.runs {
-        for partition in named.run(run.first, run.count)? {
-            let was = state.table[partition];
+        for partition in seen.run(run.first, run.count)? {
+            let previous = state.table[partition];
             let to = run.to;
             check_up(state, partition, to)?;
-            match (was.owner, was.move_to) {
+            match (previous.owner, previous.move_to) {
                 (_, Some(PendingMove { to, .. })) => {
                     return Err(Refusal::Moving { partition, to });
                 }
@@ -137,21 +147,28 @@ pub(super) fn prepare(state: &mut State, prepare: &PrepareMoves) -> Result<Chang
                 _ => {}
             }
             let move_to = Some(PendingMove { to, tenure });
-            set(&mut table, partition, Assignment { move_to, ..was });
+            set(
+                &mut table,
+                partition,
+                Assignment {
+                    move_to,
+                    ..previous
+                },
+            );
         }
     }
-    Ok(take(state, table))
+    Ok(install_table(state, table))
 }
 
 /// Completes moves: each target becomes the owner, with the prepared tenure.
 pub(super) fn activate(state: &mut State, runs: &[ActivateRun]) -> Result<Change, Refusal> {
     let mut table = state.table.clone();
     let wanted = state.has_copies();
-    let mut named = Named::default();
+    let mut seen = SeenPartitions::default();
     for run in runs {
-        for partition in named.run(run.first, run.count)? {
-            let was = state.table[partition];
-            let to = moving(partition, &was, run.tenure)?;
+        for partition in seen.run(run.first, run.count)? {
+            let previous = state.table[partition];
+            let to = moving(partition, &previous, run.tenure)?;
             let assignment = Assignment {
                 owner: Some(to),
                 standby: run.standby,
@@ -159,32 +176,40 @@ pub(super) fn activate(state: &mut State, runs: &[ActivateRun]) -> Result<Change
                 since: next_epoch(state),
                 ..Assignment::default()
             };
-            let assignment = assignment.with_copies(&was, next_epoch(state), wanted);
-            check(state, partition, &was, &assignment)?;
+            let assignment = assignment.with_copies(&previous, next_epoch(state), wanted);
+            check(state, partition, &previous, &assignment)?;
             set(&mut table, partition, assignment);
         }
     }
-    Ok(take(state, table))
+    Ok(install_table(state, table))
 }
 
 /// Aborts moves. Owners and tenures are unchanged, so the stamps of already transferred entries never become valid.
 pub(super) fn abort(state: &mut State, runs: &[AbortRun]) -> Result<Change, Refusal> {
     let mut table = state.table.clone();
-    let mut named = Named::default();
+    let mut seen = SeenPartitions::default();
     for run in runs {
-        for partition in named.run(run.first, run.count)? {
-            let was = state.table[partition];
-            moving(partition, &was, run.tenure)?;
+        for partition in seen.run(run.first, run.count)? {
+            let previous = state.table[partition];
+            moving(partition, &previous, run.tenure)?;
             let move_to = None;
-            set(&mut table, partition, Assignment { move_to, ..was });
+            set(
+                &mut table,
+                partition,
+                Assignment {
+                    move_to,
+                    ..previous
+                },
+            );
         }
     }
-    Ok(take(state, table))
+    Ok(install_table(state, table))
 }
 
 /// Returns the target of the partition's move, which must have this tenure.
-fn moving(partition: Partition, was: &Assignment, tenure: Tenure) -> Result<NodeId, Refusal> {
-    was.move_to
+fn moving(partition: Partition, previous: &Assignment, tenure: Tenure) -> Result<NodeId, Refusal> {
+    previous
+        .move_to
         .filter(|moving| moving.tenure == tenure)
         .map(|moving| moving.to)
         .ok_or(Refusal::NoSuchMove { partition, tenure })
@@ -199,7 +224,7 @@ pub(super) fn fail_over(state: &mut State, fail_over: &FailOver) -> Result<Chang
         ref runs,
     } = *fail_over;
     check_epoch(state, expected)?;
-    state.known_at(id, incarnation)?;
+    state.require_incarnation(id, incarnation)?;
     for run in runs {
         if run.owner == Some(id) || run.standby == Some(id) {
             let partition = run.first;
@@ -208,8 +233,8 @@ pub(super) fn fail_over(state: &mut State, fail_over: &FailOver) -> Result<Chang
     }
     let mut table = state.table.clone();
     for (partition, assignment) in state.table.iter() {
-        let is_its = |moving: PendingMove| moving.to == id || assignment.owner == Some(id);
-        if assignment.move_to.is_some_and(is_its) {
+        let involves_member = |moving: PendingMove| moving.to == id || assignment.owner == Some(id);
+        if assignment.move_to.is_some_and(involves_member) {
             let move_to = None;
             let assignment = *assignment;
             set(
@@ -223,9 +248,9 @@ pub(super) fn fail_over(state: &mut State, fail_over: &FailOver) -> Result<Chang
         }
     }
     let table = assigned(state, &table, runs)?;
-    let was_down = state.known(id)?.status == MemberStatus::Down;
+    let was_down = state.require_member(id)?.status == MemberStatus::Down;
     state.record_mut(id).status = MemberStatus::Down;
-    let change = take(state, table);
+    let change = install_table(state, table);
     if change == Change::Nothing && !was_down {
         return Ok(bump(state));
     }
@@ -233,7 +258,7 @@ pub(super) fn fail_over(state: &mut State, fail_over: &FailOver) -> Result<Chang
 }
 
 /// Installs `table`, and increments the epoch if it changed.
-pub(super) fn take(state: &mut State, table: Arc<PartitionTable>) -> Change {
+pub(super) fn install_table(state: &mut State, table: Arc<PartitionTable>) -> Change {
     if state.table == table {
         return Change::Nothing;
     }
@@ -246,15 +271,15 @@ fn set(table: &mut Arc<PartitionTable>, partition: Partition, assignment: Assign
 }
 
 /// The partitions seen so far in a command, for duplicate detection.
-pub(super) struct Named(Box<[bool; PARTITIONS]>);
+pub(super) struct SeenPartitions(Box<[bool; PARTITIONS]>);
 
-impl Default for Named {
+impl Default for SeenPartitions {
     fn default() -> Self {
         Self(Box::new([false; PARTITIONS]))
     }
 }
 
-impl Named {
+impl SeenPartitions {
     /// Marks a run's partitions as seen and returns them. Fails if any is out of range or a duplicate.
     pub(super) fn run(
         &mut self,
@@ -266,7 +291,7 @@ impl Named {
         let Some(run) = run.filter(|run| !run.is_empty()) else {
             return Err(Refusal::OutOfRange { first, count });
         };
-        if let Some(at) = run.iter().position(|is_named| *is_named) {
+        if let Some(at) = run.iter().position(|is_seen| *is_seen) {
             return Err(Refusal::NamedTwice(Partition(first.0 + at as u16)));
         }
         run.fill(true);

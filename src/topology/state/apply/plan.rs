@@ -23,8 +23,8 @@ impl State {
             return None;
         }
         let target = place(&ring, Some(&self.table), next_epoch(self));
-        let runs = self.difference(|partition, was| {
-            let is_moving = was.move_to.is_some();
+        let runs = self.difference(|partition, previous| {
+            let is_moving = previous.move_to.is_some();
             (!is_moving).then(|| (target[partition].owner, target[partition].standby, false))
         });
         let expected = self.epoch;
@@ -45,8 +45,8 @@ impl State {
             owner.is_none_or(|owner| owner.status == MemberStatus::Down)
         };
         let target = place(&ring, Some(&self.table), next_epoch(self));
-        let runs = self.difference(|partition, was| {
-            let is_due = is_lost(was.owner) && was.move_to.is_none();
+        let runs = self.difference(|partition, previous| {
+            let is_due = is_lost(previous.owner) && previous.move_to.is_none();
             is_due.then(|| (target[partition].owner, target[partition].standby, false))
         });
         let expected = self.epoch;
@@ -70,19 +70,19 @@ impl State {
         if ring.iter().any(|member| member.may_own()) {
             let is_up = |id: &NodeId| ring.iter().any(|other| other.id == *id && other.may_own());
             let target = place(&ring, Some(&self.table), next_epoch(self));
-            runs = self.difference(|partition, was| {
+            runs = self.difference(|partition, previous| {
                 // A partition that is moving between two other members keeps its standby.
-                let is_others = was.move_to.is_some_and(|moving| moving.to != id);
-                let moving_to = was.move_to.map(|moving| moving.to).filter(is_up);
-                if was.owner == Some(id) {
-                    let heir = moving_to.or(was.standby.filter(is_up));
-                    let heir = heir.or(target[partition].owner);
-                    let standby = standby_for(heir, &target, partition);
-                    let has_copies = was.copies.are_kept && heir == was.standby;
-                    Some((heir, standby, moving_to.is_some() || has_copies))
-                } else if was.standby == Some(id) && !is_others {
-                    let standby = standby_for(was.owner, &target, partition);
-                    Some((was.owner, standby, false))
+                let is_unrelated_move = previous.move_to.is_some_and(|moving| moving.to != id);
+                let moving_to = previous.move_to.map(|moving| moving.to).filter(is_up);
+                if previous.owner == Some(id) {
+                    let successor = moving_to.or(previous.standby.filter(is_up));
+                    let successor = successor.or(target[partition].owner);
+                    let standby = standby_for(successor, &target, partition);
+                    let has_copies = previous.copies.are_kept && successor == previous.standby;
+                    Some((successor, standby, moving_to.is_some() || has_copies))
+                } else if previous.standby == Some(id) && !is_unrelated_move {
+                    let standby = standby_for(previous.owner, &target, partition);
+                    Some((previous.owner, standby, false))
                 } else {
                     None
                 }
@@ -105,10 +105,10 @@ impl State {
         &self,
         pick: impl Fn(Partition, &Assignment) -> Option<(Option<NodeId>, Option<NodeId>, bool)>,
     ) -> Vec<Run> {
-        let picked = self.table.iter().filter_map(|(partition, was)| {
-            let picked = pick(partition, was)?;
+        let picked = self.table.iter().filter_map(|(partition, previous)| {
+            let picked = pick(partition, previous)?;
             let (owner, standby, _) = picked;
-            ((owner, standby) != (was.owner, was.standby)).then_some((partition, picked))
+            ((owner, standby) != (previous.owner, previous.standby)).then_some((partition, picked))
         });
         let run = |(first, count, (owner, standby, is_inheriting))| Run {
             first,

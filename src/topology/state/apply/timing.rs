@@ -12,15 +12,15 @@ use crate::topology::state::State;
 /// Sets the lease duration and the down timeout.
 pub(super) fn set(state: &mut State, set: &SetTiming) -> Result<Change, Refusal> {
     check_since(state, set.expected)?;
-    let mistakes = mistakes(set.lease_ms, set.down_ms);
-    if !mistakes.is_empty() {
-        return Err(Refusal::BadTiming(mistakes.join("; ")));
+    let errors = mistakes(set.lease_ms, set.down_ms);
+    if !errors.is_empty() {
+        return Err(Refusal::BadTiming(errors.join("; ")));
     }
-    let known = state.timing;
-    if (known.lease_ms, known.wanted_down_ms()) == (set.lease_ms, set.down_ms) {
+    let current = state.timing;
+    if (current.lease_ms, current.wanted_down_ms()) == (set.lease_ms, set.down_ms) {
         return Ok(Change::Nothing);
     }
-    state.timing = known.set(set.lease_ms, set.down_ms, next_epoch(state));
+    state.timing = current.set(set.lease_ms, set.down_ms, next_epoch(state));
     Ok(bump(state))
 }
 

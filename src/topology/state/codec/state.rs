@@ -31,13 +31,13 @@ pub(super) fn to_wire(state: &State) -> pb::State {
     let mut pool = Pool::default();
     let mut revisions = Vec::new();
     for revision in &state.revisions {
-        let places = revision.groups.iter();
-        let places = places.map(|(name, spec)| pool.add(name, spec).0 as u32);
+        let indices = revision.groups.iter();
+        let indices = indices.map(|(name, spec)| pool.add(name, spec).0 as u32);
         revisions.push(pb::Revision {
             number: revision.number,
             at_unix_ms: revision.at_unix_ms,
             note: revision.note.to_string(),
-            specs: places.collect(),
+            specs: indices.collect(),
         });
     }
     let groups = state.groups.values().map(|group| pb::Group {
@@ -45,7 +45,7 @@ pub(super) fn to_wire(state: &State) -> pb::State {
         generation: group.generation.0,
         copies_since: group.copies_since.0,
         spec: pool
-            .place(&group.name, &group.spec)
+            .index_of(&group.name, &group.spec)
             .expect("the latest revision has every group") as u32,
     });
     let groups = groups.collect();
@@ -76,22 +76,22 @@ pub(super) fn to_wire(state: &State) -> pb::State {
             CONNECTIONS => 0,
             other => other,
         },
-        audit: state.audit.iter().map(noted_to_wire).collect(),
+        audit: state.audit.iter().map(audit_record_to_wire).collect(),
         databases: databases::to_wire(&state.databases),
         changes: changes::to_wire(&state.changes),
     }
 }
 
-fn noted_to_wire(noted: &Noted) -> pb::Noted {
+fn audit_record_to_wire(audit_record: &Noted) -> pb::Noted {
     pb::Noted {
-        epoch: noted.epoch.0,
-        at_unix_ms: noted.at_unix_ms,
-        who: noted.who.to_string(),
-        what: noted.what.to_string(),
+        epoch: audit_record.epoch.0,
+        at_unix_ms: audit_record.at_unix_ms,
+        who: audit_record.who.to_string(),
+        what: audit_record.what.to_string(),
     }
 }
 
-fn noted(wire: pb::Noted) -> Noted {
+fn audit_record(wire: pb::Noted) -> Noted {
     Noted {
         epoch: Epoch(wire.epoch),
         at_unix_ms: wire.at_unix_ms,
@@ -140,7 +140,7 @@ pub(super) fn from_wire(wire: pb::State) -> Result<State, DecodeError> {
             0 => CONNECTIONS,
             other => other,
         },
-        audit: Arc::new(wire.audit.into_iter().map(noted).collect()),
+        audit: Arc::new(wire.audit.into_iter().map(audit_record).collect()),
         databases: databases::from_wire(wire.databases),
         changes: changes::from_wire(wire.changes)?,
     })
@@ -153,10 +153,10 @@ fn cluster(bytes: &[u8]) -> Result<ClusterId, DecodeError> {
 
 type Pairs = [(Arc<str>, Arc<GroupSpec>)];
 
-fn pair(pairs: &Pairs, place: u32) -> Result<&(Arc<str>, Arc<GroupSpec>), DecodeError> {
-    let place = usize::try_from(place).ok();
-    place
-        .and_then(|place| pairs.get(place))
+fn pair(pairs: &Pairs, index: u32) -> Result<&(Arc<str>, Arc<GroupSpec>), DecodeError> {
+    let index = usize::try_from(index).ok();
+    index
+        .and_then(|index| pairs.get(index))
         .ok_or_else(|| bad("spec"))
 }
 
@@ -172,7 +172,7 @@ fn group(wire: &pb::Group, pairs: &Pairs) -> Result<Group, DecodeError> {
 }
 
 fn revision(wire: pb::Revision, pairs: &Pairs) -> Result<Revision, DecodeError> {
-    let specs = wire.specs.iter().map(|place| pair(pairs, *place).cloned());
+    let specs = wire.specs.iter().map(|index| pair(pairs, *index).cloned());
     Ok(Revision {
         number: wire.number,
         at_unix_ms: wire.at_unix_ms,
@@ -187,20 +187,20 @@ pub(super) fn check(state: &State) -> Result<(), DecodeError> {
     if state.epoch.0 == 0 || counters.into_iter().any(|counter| counter >= MAX_COUNTER) {
         return Err(bad("a counter"));
     }
-    let is_given = |id: NodeId| id.0 > 0 && id < state.next_node;
+    let is_assigned = |id: NodeId| id.0 > 0 && id < state.next_node;
     for record in state.members.values() {
-        let is_right = record
-            .replaced_by
-            .is_none_or(|by| is_given(by) && by > record.id && record.status == MemberStatus::Down);
-        if !is_given(record.id) || !is_right {
+        let is_valid = record.replaced_by.is_none_or(|by| {
+            is_assigned(by) && by > record.id && record.status == MemberStatus::Down
+        });
+        if !is_assigned(record.id) || !is_valid {
             return Err(bad("a member"));
         }
     }
-    let is_grave = |id: NodeId| is_given(id) && !state.members.contains_key(&id);
+    let is_removed = |id: NodeId| is_assigned(id) && !state.members.contains_key(&id);
     if !state
         .tombstones
         .iter()
-        .all(|tombstone| is_grave(tombstone.id))
+        .all(|tombstone| is_removed(tombstone.id))
     {
         return Err(bad("a tombstone"));
     }
@@ -235,13 +235,13 @@ fn check_version(state: &State) -> Result<(), DecodeError> {
 
 /// Checks the invariants of the audit log.
 fn check_audit(state: &State) -> Result<(), DecodeError> {
-    let is_right = |noted: &Noted| {
-        noted.epoch <= state.epoch
-            && noted.who.len() <= MAX_WHO_BYTES
-            && noted.what.len() <= MAX_WHAT_BYTES
+    let is_valid = |audit_record: &Noted| {
+        audit_record.epoch <= state.epoch
+            && audit_record.who.len() <= MAX_WHO_BYTES
+            && audit_record.what.len() <= MAX_WHAT_BYTES
     };
-    let is_possible = state.audit.len() <= KEPT_CHANGES && state.audit.iter().all(is_right);
-    match is_possible && (state.version >= AUDIT_VERSION || state.audit.is_empty()) {
+    let is_consistent = state.audit.len() <= KEPT_CHANGES && state.audit.iter().all(is_valid);
+    match is_consistent && (state.version >= AUDIT_VERSION || state.audit.is_empty()) {
         true => Ok(()),
         false => Err(bad("an audit record")),
     }
@@ -249,11 +249,11 @@ fn check_audit(state: &State) -> Result<(), DecodeError> {
 
 /// Checks the invariants of the origin connection shares.
 fn check_shares(state: &State) -> Result<(), DecodeError> {
-    let is_right = |share: &Share| share.held >= share.most && share.since <= state.epoch;
+    let is_valid = |share: &Share| share.held >= share.most && share.since <= state.epoch;
     let mut shares = state.members.values().map(|member| &member.share);
     let is_used = state.connections != CONNECTIONS || shares.clone().any(|share| share.held > 0);
-    let is_possible = state.connections <= CONNECTIONS_MAX && shares.all(is_right);
-    match is_possible && (state.shares_connections() || !is_used) {
+    let is_consistent = state.connections <= CONNECTIONS_MAX && shares.all(is_valid);
+    match is_consistent && (state.shares_connections() || !is_used) {
         true => Ok(()),
         false => Err(bad("a share of the origin connections")),
     }
@@ -283,8 +283,8 @@ fn check_groups(state: &State) -> Result<(), DecodeError> {
     }
     for group in state.groups.values() {
         let spec = latest.and_then(|specs| specs.get(&group.name));
-        let is_right = spec.is_some_and(|spec| **spec == group.spec);
-        if !is_right || group.id.0 == 0 || group.id >= state.next_group {
+        let is_valid = spec.is_some_and(|spec| **spec == group.spec);
+        if !is_valid || group.id.0 == 0 || group.id >= state.next_group {
             return Err(bad("a group"));
         }
     }

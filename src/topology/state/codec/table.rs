@@ -41,7 +41,7 @@ pub(super) fn table(wire: Option<pb::Table>) -> Result<PartitionTable, DecodeErr
     let inherits = column(wire.inherits)?;
     let targets = column(wire.move_to)?;
     let move_tenures = column(wire.move_tenure)?;
-    let sinces = match wire.since {
+    let since_epochs = match wire.since {
         None => tenures.clone(),
         since => column(since)?,
     };
@@ -58,7 +58,7 @@ pub(super) fn table(wire: Option<pb::Table>) -> Result<PartitionTable, DecodeErr
             owner: maybe_id(owners[at]),
             standby: maybe_id(standbys[at]),
             tenure: Tenure(tenures[at]),
-            since: Epoch(sinces[at]),
+            since: Epoch(since_epochs[at]),
             inherits: (inherits[at] != 0).then_some(Tenure(inherits[at])),
             move_to: maybe_id(targets[at]).map(|to| PendingMove {
                 to,
@@ -84,11 +84,11 @@ fn column_to_wire(numbers: &[u64]) -> pb::Column {
     values.dedup();
     let mut cells = Vec::new();
     for run in numbers.chunk_by(|a, b| a == b) {
-        let place = values
+        let index = values
             .binary_search(&run[0])
             .expect("every number is among the values");
         let is_long = run.len() > 1;
-        cells.push(place as u32 * 2 + u32::from(is_long));
+        cells.push(index as u32 * 2 + u32::from(is_long));
         if is_long {
             cells.push(run.len() as u32);
         }
@@ -102,8 +102,8 @@ fn column(wire: Option<pb::Column>) -> Result<Vec<u64>, DecodeError> {
     let mut numbers = Vec::with_capacity(PARTITIONS);
     let mut cells = cells.into_iter();
     while let Some(cell) = cells.next() {
-        let place = usize::try_from(cell / 2).map_err(|_| bad("column"))?;
-        let number = *values.get(place).ok_or_else(|| bad("column"))?;
+        let index = usize::try_from(cell / 2).map_err(|_| bad("column"))?;
+        let number = *values.get(index).ok_or_else(|| bad("column"))?;
         let count = match cell % 2 {
             0 => 1,
             _ => cells.next().ok_or_else(|| bad("column"))?,

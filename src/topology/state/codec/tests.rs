@@ -176,11 +176,11 @@ fn state() -> State {
         runs: vec![run],
     };
     let _ = state.apply(&Command::PrepareMoves(prepare));
-    let heir = state
+    let candidate = state
         .table()
         .iter()
         .find(|(_, at)| at.owner == Some(NodeId(2)) && at.standby == Some(NodeId(1)));
-    let (first, was) = heir.map(|(first, at)| (first, at.tenure)).unwrap();
+    let (first, was) = candidate.map(|(first, at)| (first, at.tenure)).unwrap();
     let inherit = Run {
         first,
         count: 1,
@@ -218,7 +218,7 @@ fn check_golden(name: &str, rendered: &str) {
     } else {
         // Not `assert_eq`, which would print both.
         let frozen = std::fs::read_to_string(&path).unwrap();
-        assert!(frozen == rendered, "{name} no longer holds");
+        assert!(frozen == rendered, "{name} does not match");
     }
 }
 
@@ -401,9 +401,9 @@ fn unknown_fields_are_not_skipped() {
 
 #[test]
 fn a_state_that_no_command_leads_to_is_malformed() {
-    let is_malformed = |spoil: &dyn Fn(&mut pb::State)| {
+    let is_malformed = |corrupt: &dyn Fn(&mut pb::State)| {
         let mut wire = state::to_wire(&state());
-        spoil(&mut wire);
+        corrupt(&mut wire);
         matches!(
             State::decode(&wire.encode_to_vec()),
             Err(DecodeError::Malformed(_))

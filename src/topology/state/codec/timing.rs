@@ -37,12 +37,12 @@ pub(super) fn check(state: &State) -> Result<(), DecodeError> {
     }
     let is_lower = timing.wanted_down_ms() < timing.down_ms || timing.lowers_to.is_none();
     let is_within = |down_ms| mistakes(timing.lease_ms, down_ms).is_empty();
-    let is_right = state.version > UNFINALIZED_VERSION
+    let is_valid = state.version > UNFINALIZED_VERSION
         && (1..=state.epoch.0).contains(&timing.since.0)
         && is_lower
         && is_within(timing.down_ms)
         && is_within(timing.wanted_down_ms());
-    match is_right {
+    match is_valid {
         true => Ok(()),
         false => Err(bad("timing")),
     }
@@ -86,23 +86,27 @@ mod tests {
 
     #[test]
     fn times_that_no_command_leads_to_are_malformed() {
-        type Spoil = (&'static str, fn(&mut State));
-        let spoil: [Spoil; 7] = [
+        type Corruption = (&'static str, fn(&mut State));
+        let corrupt: [Corruption; 7] = [
             ("an old version", |state| state.version = 2),
-            ("set by nobody", |state| state.timing.since = Epoch(0)),
-            ("set in an epoch to come", |state| {
+            ("set in epoch 0", |state| state.timing.since = Epoch(0)),
+            ("set in a future epoch", |state| {
                 state.timing.since = Epoch(state.epoch.0 + 1);
             }),
             ("too short", |state| state.timing.lease_ms = 1),
-            ("down too early", |state| state.timing.lease_ms = 8_900),
-            ("to be down too early", |state| {
+            ("down timeout too short", |state| {
+                state.timing.lease_ms = 8_900
+            }),
+            ("pending down timeout too short", |state| {
                 state.timing.lease_ms = 2_000
             }),
-            ("raised later", |state| state.timing.lowers_to = Some(9_001)),
+            ("pending down timeout is longer", |state| {
+                state.timing.lowers_to = Some(9_001)
+            }),
         ];
-        for (what, spoil) in spoil {
+        for (what, corrupt) in corrupt {
             let mut state = state();
-            spoil(&mut state);
+            corrupt(&mut state);
             assert!(State::decode(&state.encode()).is_err(), "{what}");
         }
     }

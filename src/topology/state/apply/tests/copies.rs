@@ -21,7 +21,7 @@ fn set(state: &mut State, upserts: &[(&str, GroupSpec)], removed: &[&str]) {
     changed(state, &command);
 }
 
-fn give(state: &mut State, owner: u64, standby: u64, is_inheriting: bool) -> Command {
+fn assign_command(state: &mut State, owner: u64, standby: u64, is_inheriting: bool) -> Command {
     Command::Assign(Assign {
         expected: state.epoch(),
         runs: vec![Run {
@@ -35,7 +35,7 @@ fn give(state: &mut State, owner: u64, standby: u64, is_inheriting: bool) -> Com
 }
 
 fn assign(state: &mut State, owner: u64, standby: u64) {
-    let command = give(state, owner, standby, false);
+    let command = assign_command(state, owner, standby, false);
     changed(state, &command);
 }
 
@@ -104,20 +104,20 @@ fn copies_count_from_the_last_change_of_owner_standby_or_copied_groups() {
 fn only_a_standby_with_copies_inherits_and_only_its_copies() {
     let mut state = copied();
     let stamp = copies(&state).stamp().unwrap();
-    let to_another = give(&mut state, 3, 1, true);
+    let to_another = assign_command(&mut state, 3, 1, true);
     let nothing = |id| Refusal::NothingToInherit {
         partition: P,
         id: NodeId(id),
     };
     assert_eq!(refused(&mut state, &to_another), nothing(3));
-    let to_standby = give(&mut state, 2, 3, true);
+    let to_standby = assign_command(&mut state, 2, 3, true);
     changed(&mut state, &to_standby);
     let at = state.table()[P];
     assert_eq!((at.inherits, at.copies), (Some(stamp), now(&state)));
     assert!(at.tenure > stamp);
     let mut single = cluster(3);
     assign(&mut single, 1, 3);
-    let to_standby = give(&mut single, 3, 2, true);
+    let to_standby = assign_command(&mut single, 3, 2, true);
     assert_eq!(refused(&mut single, &to_standby), nothing(3));
 }
 
@@ -162,7 +162,7 @@ fn copies_are_taken_away_and_given_back_as_new_ones() {
     assert_eq!(
         failed.table()[P].inherits,
         None,
-        "it did not receive deletes"
+        "the standby missed invalidations"
     );
     unchanged(&mut state, &run(taken.since, false));
     changed(&mut state, &run(taken.since, true));

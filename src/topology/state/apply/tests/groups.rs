@@ -80,11 +80,7 @@ fn a_reset_is_the_next_generation() {
         changed(&mut state, &by_id),
         Change::Reset(GroupId(1), Generation(3))
     );
-    assert_eq!(
-        state.revision(),
-        1,
-        "the operator's description is the same"
-    );
+    assert_eq!(state.revision(), 1, "a reset creates no revision");
     let unknown = Command::ResetGroup(GroupRef::Name("b".into()));
     assert_eq!(
         refused(&mut state, &unknown).to_string(),

@@ -324,7 +324,7 @@ fn a_member_resumes_with_a_later_start_only() {
     changed(&mut state, &moved(3));
     let record = state.member(NodeId(2)).unwrap();
     assert_eq!((record.host.as_ref(), record.nonce), ("10.0.0.9", 0x1002));
-    assert_eq!(record.status, MemberStatus::Up, "it keeps what it owns");
+    assert_eq!(record.status, MemberStatus::Up, "the member stays up");
     let stale = refused(&mut state, &status(2, MemberStatus::Down));
     assert_eq!(stale.to_string(), "member 2 is at incarnation 3, not 1");
     let set = |status| {
@@ -338,7 +338,11 @@ fn a_member_resumes_with_a_later_start_only() {
     changed(&mut state, &set(MemberStatus::Down));
     changed(&mut state, &moved(4));
     let record = state.member(NodeId(2)).unwrap();
-    assert_eq!(record.status, MemberStatus::Joining, "it has to catch up");
+    assert_eq!(
+        record.status,
+        MemberStatus::Joining,
+        "the member must catch up"
+    );
     let mut renamed = resume(2, 5);
     renamed.node.name = "node-9".into();
     assert!(matches!(
@@ -377,7 +381,7 @@ fn a_member_is_removed_only_when_nothing_names_it() {
     assert_eq!(
         state.epoch(),
         epoch,
-        "the quorum is no part of the topology"
+        "the Raft configuration is not part of the topology"
     );
     assert_eq!(refused(&mut state, &remove), Refusal::InQuorum(NodeId(3)));
     state.set_quorum(Quorum {

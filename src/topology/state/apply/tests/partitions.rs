@@ -69,11 +69,17 @@ fn three() -> State {
 #[test]
 fn a_new_owner_begins_a_tenure_and_a_new_standby_does_not() {
     let mut state = three();
-    let was = state.table()[P];
+    let previous = state.table()[P];
     let command = assign(&state, &[run(P.0, 1, 1, 3)]);
     changed(&mut state, &command);
     let standby = Some(NodeId(3));
-    assert_eq!(state.table()[P], Assignment { standby, ..was });
+    assert_eq!(
+        state.table()[P],
+        Assignment {
+            standby,
+            ..previous
+        }
+    );
     let command = assign(&state, &[run(P.0, 1, 3, 1)]);
     changed(&mut state, &command);
     let expected = Assignment {
@@ -149,7 +155,7 @@ fn a_wrong_plan_is_refused_as_a_whole() {
 #[test]
 fn a_move_ends_with_the_tenure_that_it_began_with() {
     let mut state = three();
-    let was = state.table()[P];
+    let previous = state.table()[P];
     let command = prepare(&state, 3);
     changed(&mut state, &command);
     let tenure = Tenure(state.epoch().0);
@@ -157,7 +163,13 @@ fn a_move_ends_with_the_tenure_that_it_began_with() {
         to: NodeId(3),
         tenure,
     });
-    assert_eq!(state.table()[P], Assignment { move_to, ..was });
+    assert_eq!(
+        state.table()[P],
+        Assignment {
+            move_to,
+            ..previous
+        }
+    );
     let command = assign(&state, &[run(P.0, 1, 2, 1)]);
     assert!(matches!(
         refused(&mut state, &command),
@@ -182,18 +194,18 @@ fn a_move_ends_with_the_tenure_that_it_began_with() {
         ..Assignment::default()
     };
     assert_eq!(state.table()[P], expected);
-    assert!(state.table()[P].tenure > was.tenure);
+    assert!(state.table()[P].tenure > previous.tenure);
 }
 
 #[test]
 fn the_tenure_of_an_aborted_move_is_never_used() {
     let mut state = three();
-    let was = state.table()[P];
+    let previous = state.table()[P];
     let command = prepare(&state, 3);
     changed(&mut state, &command);
     let first = Tenure(state.epoch().0);
     changed(&mut state, &abort(first));
-    assert_eq!(state.table()[P], was);
+    assert_eq!(state.table()[P], previous);
     let command = prepare(&state, 3);
     changed(&mut state, &command);
     let gone = Refusal::NoSuchMove {
@@ -251,7 +263,7 @@ fn a_failed_member_loses_all_in_one_epoch() {
     let mut state = three();
     let command = prepare(&state, 3);
     changed(&mut state, &command);
-    let was = state.table().clone();
+    let previous = state.table().clone();
     let Some(plan) = state.plan_fail_over(NodeId(1)) else {
         panic!("member 1 owns partitions");
     };
@@ -259,13 +271,16 @@ fn a_failed_member_loses_all_in_one_epoch() {
     assert_eq!(state.member(NodeId(1)).unwrap().status, MemberStatus::Down);
     let tenure = Tenure(state.epoch().0);
     for (partition, now) in state.table().iter() {
-        let was = was[partition];
-        if was.owner == Some(NodeId(1)) {
+        let previous = previous[partition];
+        if previous.owner == Some(NodeId(1)) {
             // The new owner is the target of the move, or else the standby.
-            let heir = was.move_to.map(|moving| moving.to).or(was.standby);
-            assert_eq!((now.owner, now.tenure), (heir, tenure));
+            let successor = previous
+                .move_to
+                .map(|moving| moving.to)
+                .or(previous.standby);
+            assert_eq!((now.owner, now.tenure), (successor, tenure));
         } else {
-            assert_eq!((now.owner, now.tenure), (was.owner, was.tenure));
+            assert_eq!((now.owner, now.tenure), (previous.owner, previous.tenure));
         }
         assert!(now.standby.is_some() && now.standby != Some(NodeId(1)));
         assert_eq!(now.move_to, None);
@@ -280,12 +295,12 @@ fn a_failed_member_loses_all_in_one_epoch() {
 #[test]
 fn a_move_to_a_failed_member_is_given_up() {
     let mut state = three();
-    let was = state.table()[P];
+    let previous = state.table()[P];
     let command = prepare(&state, 3);
     changed(&mut state, &command);
     let plan = state.plan_fail_over(NodeId(3)).unwrap();
     changed(&mut state, &plan);
-    assert_eq!(state.table()[P], was);
+    assert_eq!(state.table()[P], previous);
 }
 
 #[test]

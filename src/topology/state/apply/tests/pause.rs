@@ -41,11 +41,11 @@ fn moves_that_were_prepared_before_it_can_end() {
     let prepare = state.plan_moves(64).unwrap();
     changed(&mut state, &prepare);
     paused(&mut state, true);
-    let mut book = crate::topology::moves::MoveBook::default();
+    let mut scheduler = crate::topology::moves::MoveBook::default();
     let settled = state.epoch();
     let now = crate::ids::Millis;
-    assert_eq!(book.next(now(0), &state, settled), None);
-    let activate = book.next(now(u64::MAX >> 1), &state, settled).unwrap();
+    assert_eq!(scheduler.next(now(0), &state, settled), None);
+    let activate = scheduler.next(now(u64::MAX >> 1), &state, settled).unwrap();
     changed(&mut state, &activate);
     assert_eq!(state.table().owned_by(NodeId(4)), 64);
 }
@@ -56,26 +56,26 @@ fn only_partitions_that_no_member_answers_for_are_given_to_others() {
     changed(&mut state, &Command::Join(joiner(4)));
     changed(&mut state, &status(4, MemberStatus::Up));
     paused(&mut state, true);
-    assert_eq!(state.plan_rescue(), None, "every owner answers");
+    assert_eq!(state.plan_rescue(), None, "every owner is up");
     let before: Vec<_> = state.table().iter().map(|(_, at)| at.owner).collect();
     // No member is up during the failover. Member 4, which owns nothing, comes up afterwards.
     for n in [1, 2, 3] {
         changed(&mut state, &status(n, MemberStatus::Leaving));
     }
-    assert_eq!(state.plan_rescue(), None, "they answer until they stop");
+    assert_eq!(state.plan_rescue(), None, "leaving owners still serve");
     changed(&mut state, &status(4, MemberStatus::Down));
     let fail_over = state.plan_fail_over(NodeId(3)).unwrap();
     changed(&mut state, &fail_over);
-    assert_eq!(state.plan_rescue(), None, "no member could take it");
+    assert_eq!(state.plan_rescue(), None, "no member is up");
     changed(&mut state, &status(4, MemberStatus::Up));
     let rescue = state.plan_rescue().unwrap();
     changed(&mut state, &rescue);
-    for ((_, at), was) in state.table().iter().zip(before) {
-        let owner = match was {
+    for ((_, at), previous) in state.table().iter().zip(before) {
+        let owner = match previous {
             Some(NodeId(3)) => Some(NodeId(4)),
-            was => was,
+            previous => previous,
         };
         assert_eq!(at.owner, owner);
     }
-    assert_eq!(state.plan_rescue(), None, "it is done");
+    assert_eq!(state.plan_rescue(), None, "all partitions have live owners");
 }

@@ -235,7 +235,7 @@ fn finalize(version: u32, name: &str) -> Command {
 }
 
 /// A join command for node 4 with this configured cluster name.
-fn asks_for(name: Option<&str>) -> Command {
+fn join_with_name(name: Option<&str>) -> Command {
     Command::Join(Joiner {
         version: 3,
         cluster_name: name.map(Into::into),
@@ -250,9 +250,9 @@ fn finalizing_names_the_cluster_and_only_nodes_of_that_name_join_then() {
     assert_eq!(state.cluster_name(), None);
     // Commands carry no cluster name before finalization, because the oldest release could not decode it.
     let (needs, in_use) = (3, 2);
-    let refused = state.apply(&asks_for(Some("east")));
+    let refused = state.apply(&join_with_name(Some("east")));
     assert_eq!(refused, Err(Refusal::NotFinalized { needs, in_use }));
-    let unnamed = state.clone().apply(&asks_for(None));
+    let unnamed = state.clone().apply(&join_with_name(None));
     assert_eq!(unnamed, Ok(Change::Joined(NodeId(4))));
     let bad = state.apply(&finalize(3, "EAST")).unwrap_err();
     assert!(
@@ -266,7 +266,7 @@ fn finalizing_names_the_cluster_and_only_nodes_of_that_name_join_then() {
         (Some("west"), "the caller's cluster.name is \"west\""),
         (None, "the caller's cluster.name is not set"),
     ] {
-        let refused = state.apply(&asks_for(theirs)).unwrap_err();
+        let refused = state.apply(&join_with_name(theirs)).unwrap_err();
         assert!(refused.to_string().ends_with(text), "{refused}");
     }
     let renamed = state.apply(&finalize(3, "west"));
@@ -274,7 +274,7 @@ fn finalizing_names_the_cluster_and_only_nodes_of_that_name_join_then() {
         matches!(renamed, Err(Refusal::OtherName { .. })),
         "{renamed:?}"
     );
-    let joined = state.apply(&asks_for(Some("east")));
+    let joined = state.apply(&join_with_name(Some("east")));
     assert_eq!(joined, Ok(Change::Joined(NodeId(4))));
 }
 
