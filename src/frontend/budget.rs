@@ -32,9 +32,9 @@ impl Count {
 
     /// Returns the count, or 0 if its second precedes `since`.
     fn after(&self, since: u64) -> u64 {
-        let counted = self.0.load(Ordering::Relaxed);
-        match counted >> COUNT_BITS >= since {
-            true => counted & (u64::MAX >> COUNT_BITS),
+        let packed = self.0.load(Ordering::Relaxed);
+        match packed >> COUNT_BITS >= since {
+            true => packed & (u64::MAX >> COUNT_BITS),
             false => 0,
         }
     }
@@ -44,7 +44,7 @@ impl Count {
 type Counts = [Count; SLOTS];
 
 /// Returns the counter for `second`.
-fn of(counts: &Counts, second: u64) -> &Count {
+fn counter_at(counts: &Counts, second: u64) -> &Count {
     &counts[(second % WINDOW_SECONDS) as usize]
 }
 
@@ -76,7 +76,7 @@ impl RetryBudget {
     /// Counts the first attempts of a batch.
     pub(super) fn count_first_attempts(&self, now: Millis, count: u64) {
         let second = now.0 / 1000;
-        of(&self.first_attempts, second).add(second, count);
+        counter_at(&self.first_attempts, second).add(second, count);
     }
 
     /// Withdraws one retry from the budget. Returns false if the budget is exhausted.
@@ -89,7 +89,7 @@ impl RetryBudget {
         let floor = u64::from(self.floor_per_second) * WINDOW_SECONDS;
         let granted = (spent as f64) < (first as f64).mul_add(self.ratio, floor as f64);
         if granted {
-            of(&retries, second).add(second, 1);
+            counter_at(&retries, second).add(second, 1);
         }
         granted
     }

@@ -34,20 +34,20 @@ use crate::topology::state::State;
 use crate::topology::view::View;
 
 /// How long a node may take to open a stream.
-const OPEN_PATIENCE: Duration = Duration::from_secs(1);
+const OPEN_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The delay before the next node is tried in parallel.
 const STAGGER: Duration = Duration::from_millis(100);
 
 /// The timeout of a request to the leader. It covers an election and a quorum round trip.
-const LEADER_PATIENCE: Duration = Duration::from_secs(4);
+const LEADER_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// The timeout of the search for the leader, after which the newest topology of any node is used. It covers an
 /// election, and keeps unresponsive nodes from blocking startup.
-const PULL_PATIENCE: Duration = Duration::from_secs(3);
+const PULL_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The idle timeout of a stream. Nodes send a message every second.
-const SILENCE_MAX: Duration = Duration::from_secs(3);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The maximum number of consecutive messages in which a node may report that it is isolated.
 const ISOLATED_MAX: u32 = 5;
@@ -75,11 +75,11 @@ const WARN_EVERY_MAX: Duration = Duration::from_secs(300);
 
 /// Exponential backoff for the warning that no node provides the topology.
 #[derive(Debug, Default)]
-struct Silence {
+struct WarningBackoff {
     next: Option<(Instant, Duration)>,
 }
 
-impl Silence {
+impl WarningBackoff {
     /// Whether to log a round that failed at `now`. If so, advances the backoff.
     fn is_due(&mut self, now: Instant) -> bool {
         let (due, after) = self.next.unwrap_or((now, WARN_AFTER));
@@ -92,7 +92,7 @@ impl Silence {
 }
 
 /// Discovers nodes through the seeds, and publishes their topology as views.
-pub(super) struct Follower {
+pub(super) struct TopologyWatcher {
     seeds: Seeds,
     known_clusters: Gauge,
     from: Caller,
@@ -104,11 +104,11 @@ pub(super) struct Follower {
     /// The cluster of the current view.
     cluster: watch::Sender<Option<ClusterId>>,
     /// The node whose stream ended most recently.
-    left: Option<Target>,
+    previous: Option<Target>,
     views: watch::Sender<Arc<View>>,
 }
 
-impl Follower {
+impl TopologyWatcher {
     /// Creates a watcher with an empty view, and the receiver of its views. `own` describes this frontend to the nodes.
     pub(super) fn new(
         discovery: Discovery,
@@ -117,10 +117,10 @@ impl Follower {
         registry: &Registry,
     ) -> (Self, watch::Receiver<Arc<View>>) {
         let none = State::unknown(ClusterId::default()).view();
-        let none = none.expect("a topology of nobody is a view");
+        let none = none.expect("an empty topology has a valid view");
         let (views, view) = watch::channel(Arc::new(none));
         let cluster = watch::Sender::new(None);
-        let follower = Self {
+        let watcher = Self {
             seeds: Seeds {
                 discovery,
                 monitor: SeedMonitor::default(),
@@ -133,10 +133,10 @@ impl Follower {
             selected: None,
             skipped: Vec::new(),
             cluster,
-            left: None,
+            previous: None,
             views,
         };
-        (follower, view)
+        (watcher, view)
     }
 
     pub(super) fn seeds(&self) -> Seeds {
@@ -152,7 +152,7 @@ impl Follower {
         let gauge = self.known_clusters.clone();
         let monitoring = Box::pin(self.seeds().watch(gauge, self.views.subscribe()));
         tokio::select! {
-            () = self.follow(&routing) => {}
+            () = self.watch(&routing) => {}
             () = monitoring => {}
             () = shutdown.begun() => {}
         }
@@ -177,17 +177,17 @@ impl Follower {
             timeout(STOP_NOTICE_TIMEOUT, futures_util::future::join_all(notices)).await;
     }
 
-    async fn follow(&mut self, routing: &watch::Receiver<Arc<Routing>>) {
+    async fn watch(&mut self, routing: &watch::Receiver<Arc<Routing>>) {
         let mut is_current = false;
-        let mut silence = Silence::default();
+        let mut backoff = WarningBackoff::default();
         self.seeds.discovery.settled().await;
         let mut select_at = Instant::now();
         loop {
             if self.cluster().is_none() && Instant::now() >= select_at {
-                self.select_cluster(&mut silence).await;
+                self.select_cluster(&mut backoff).await;
                 select_at = Instant::now() + RESELECT_AFTER;
             }
-            is_current = is_current || timeout(PULL_PATIENCE, self.pull()).await == Ok(true);
+            is_current = is_current || timeout(PULL_TIMEOUT, self.pull()).await == Ok(true);
             if !is_current && self.cluster().is_none() {
                 self.begin_with_newest().await;
             }
@@ -195,25 +195,25 @@ impl Follower {
             self.skipped.clear();
             match self.open(&targets, routing).await {
                 Ok((target, first, topologies)) => {
-                    silence = Silence::default();
+                    backoff = WarningBackoff::default();
                     if let Err(error) = self.stream(&target, first, topologies).await {
                         tracing::debug!(%error, "topology stream failed");
                     }
                     tracing::info!(%target, "topology stream ended");
-                    self.left = Some(target);
+                    self.previous = Some(target);
                 }
-                Err(unanswered) => self.warn(&mut silence, &targets, &reasons(&unanswered)),
+                Err(errors) => self.warn(&mut backoff, &targets, &reasons(&errors)),
             }
             tokio::time::sleep(jittered(PAUSE)).await;
         }
     }
 
     /// Waits until the seeds identify one cluster.
-    async fn select_cluster(&mut self, silence: &mut Silence) {
+    async fn select_cluster(&mut self, backoff: &mut WarningBackoff) {
         let monitor = self.seeds.monitor.clone();
         loop {
             let (mut targets, started) = (self.seeds.targets(), Instant::now());
-            let unanswered = monitor.refresh(&targets).await;
+            let errors = monitor.refresh(&targets).await;
             monitor.export(&self.known_clusters, None);
             let known = monitor.known();
             // Slow seeds may be overloaded, so they lengthen the pause.
@@ -225,19 +225,19 @@ impl Follower {
                     return;
                 }
                 Selection::Ambiguous(split) => (split.to_string(), pause + SPLIT_PAUSE),
-                Selection::Unknown => (reasons(&unanswered), pause),
+                Selection::Unknown => (reasons(&errors), pause),
             };
-            self.warn(silence, &targets, &reason);
+            self.warn(backoff, &targets, &reason);
             tokio::time::sleep(jittered(pause)).await;
         }
     }
 
     /// Logs that a round yielded no topology, unless that was logged recently.
-    fn warn(&self, silence: &mut Silence, targets: &[Target], reason: &str) {
-        if silence.is_due(Instant::now()) {
-            let asked: Vec<_> = targets.iter().map(ToString::to_string).collect();
+    fn warn(&self, backoff: &mut WarningBackoff, targets: &[Target], reason: &str) {
+        if backoff.is_due(Instant::now()) {
+            let candidates: Vec<_> = targets.iter().map(ToString::to_string).collect();
             tracing::warn!(
-                asked = listed(&asked),
+                asked = listed(&candidates),
                 reason,
                 has_topology = self.cluster().is_some(),
                 "failed to get the topology from any node"
@@ -259,8 +259,8 @@ impl Follower {
         race(targets, STAGGER, async |target| {
             let routing = routing.clone();
             let epochs = move || epochs(routing.clone());
-            let mut topologies = follow(target, request.clone(), OPEN_PATIENCE, epochs).await?;
-            let first = next(target, &mut topologies, OPEN_PATIENCE).await?;
+            let mut topologies = follow(target, request.clone(), OPEN_TIMEOUT, epochs).await?;
+            let first = next(target, &mut topologies, OPEN_TIMEOUT).await?;
             Ok((target.clone(), first, topologies))
         })
         .await
@@ -276,7 +276,7 @@ impl Follower {
         fastrand::shuffle(&mut members);
         let mut seeds = self.seeds.targets();
         seeds.retain(|seed| !self.skipped.contains(seed));
-        round(members, seeds.into_iter(), self.left.as_ref())
+        round(members, seeds.into_iter(), self.previous.as_ref())
     }
 
     /// Fetches and applies the leader's topology. Returns false if no leader responds.
@@ -289,7 +289,7 @@ impl Follower {
                 linearizable: true,
                 ..WatchRequest::default()
             };
-            let first = match first(&target, request, LEADER_PATIENCE).await {
+            let first = match first(&target, request, LEADER_TIMEOUT).await {
                 Ok(first) => first,
                 Err(error) => {
                     tracing::debug!(%error, "failed to fetch the topology");
@@ -307,12 +307,12 @@ impl Follower {
 
     /// Fetches and applies the newest topology that any node has.
     async fn begin_with_newest(&mut self) {
-        let asked = self.targets().into_iter().map(async |target| {
+        let candidates = self.targets().into_iter().map(async |target| {
             let request = WatchRequest::default();
-            let first = first(&target, request, OPEN_PATIENCE).await.ok()?;
+            let first = first(&target, request, OPEN_TIMEOUT).await.ok()?;
             Some((first.epoch, target, first))
         });
-        let answers = futures_util::future::join_all(asked).await;
+        let answers = futures_util::future::join_all(candidates).await;
         let newest = answers
             .into_iter()
             .flatten()
@@ -332,7 +332,7 @@ impl Follower {
         let (mut isolated, mut topology) = (0, first);
         loop {
             if from_wire(&topology.cluster).map(ClusterId) != self.cluster() {
-                return self.judge(target).await;
+                return self.check_other_cluster(target).await;
             }
             isolated = if topology.is_isolated {
                 isolated + 1
@@ -343,15 +343,15 @@ impl Follower {
             if !is_ours || isolated > ISOLATED_MAX {
                 return Ok(());
             }
-            topology = next(target, &mut topologies, SILENCE_MAX).await?;
+            topology = next(target, &mut topologies, IDLE_TIMEOUT).await?;
         }
     }
 
     /// Fetches the full topology from a node of another cluster, which may supersede the current one. Epochs are not
     /// comparable across clusters.
-    async fn judge(&mut self, target: &Target) -> Result<(), Unanswered> {
+    async fn check_other_cluster(&mut self, target: &Target) -> Result<(), Unanswered> {
         let request = WatchRequest::default();
-        let topology = first(target, request, OPEN_PATIENCE).await?;
+        let topology = first(target, request, OPEN_TIMEOUT).await?;
         self.accept(target, &topology);
         Ok(())
     }
@@ -406,19 +406,19 @@ fn epochs(routing: watch::Receiver<Arc<Routing>>) -> impl Stream<Item = Epoch> {
 async fn first(
     target: &Target,
     request: WatchRequest,
-    patience: Duration,
+    time_limit: Duration,
 ) -> Result<Topology, Unanswered> {
-    let mut topologies = open(target, request, patience).await?.boxed();
-    next(target, &mut topologies, patience).await
+    let mut topologies = open(target, request, time_limit).await?.boxed();
+    next(target, &mut topologies, time_limit).await
 }
 
 /// The next topology that a node sends.
 async fn next(
     target: &Target,
     topologies: &mut Topologies,
-    patience: Duration,
+    time_limit: Duration,
 ) -> Result<Topology, Unanswered> {
-    let next = timeout(patience, topologies.next()).await;
+    let next = timeout(time_limit, topologies.next()).await;
     let next = next.map(Option::transpose);
     let next = next.map_err(|_| Unanswered::new(target, "timed out waiting for the topology"))?;
     let next = next.map_err(|status| Unanswered::new(target, status.message()))?;
@@ -430,16 +430,17 @@ async fn next(
 fn round<T: PartialEq>(
     mut members: Vec<T>,
     seeds: impl Iterator<Item = T>,
-    left: Option<&T>,
+    previous: Option<&T>,
 ) -> Vec<T> {
     let seeds: Vec<_> = seeds.filter(|seed| !members.contains(seed)).collect();
     let others = members.split_off(members.len().min(ROUND_MAX / 2));
-    let mut asked: Vec<_> = members.into_iter().chain(seeds).chain(others).collect();
-    let place = left.and_then(|left| asked.iter().position(|target| target == left));
-    let last = place.map(|place| asked.remove(place));
-    asked.truncate(ROUND_MAX - usize::from(last.is_some()));
-    asked.extend(last);
-    asked
+    let mut candidates: Vec<_> = members.into_iter().chain(seeds).chain(others).collect();
+    let index =
+        previous.and_then(|previous| candidates.iter().position(|target| target == previous));
+    let last = index.map(|index| candidates.remove(index));
+    candidates.truncate(ROUND_MAX - usize::from(last.is_some()));
+    candidates.extend(last);
+    candidates
 }
 
 #[cfg(test)]
@@ -448,10 +449,10 @@ mod tests {
 
     #[test]
     fn a_round_has_members_and_seeds_and_ends_with_the_node_that_was_left() {
-        let asked = |members: std::ops::Range<u32>, seeds: std::ops::Range<u32>, left| {
-            round(members.collect(), seeds, left)
+        let candidates = |members: std::ops::Range<u32>, seeds: std::ops::Range<u32>, previous| {
+            round(members.collect(), seeds, previous)
         };
-        for (members, seeds, left, expected) in [
+        for (members, seeds, previous, expected) in [
             (0..0, 0..0, None, vec![]),
             (0..1, 0..1, Some(&0), vec![0]),
             (0..3, 2..5, Some(&1), vec![0, 2, 3, 4, 1]),
@@ -469,7 +470,7 @@ mod tests {
                 [0..3, 4..8, 50..58, 3..4].into_iter().flatten().collect(),
             ),
         ] {
-            assert_eq!(asked(members, seeds, left), expected);
+            assert_eq!(candidates(members, seeds, previous), expected);
         }
     }
 }

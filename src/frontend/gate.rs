@@ -7,7 +7,7 @@ use bytes::Bytes;
 use metrics::Counter;
 use parking_lot::Mutex;
 
-use super::request::NoAnswer;
+use super::request::RouteError;
 use super::unread::{Reservation, Unread};
 use crate::ids::GroupId;
 use crate::metrics::{ByGroup, Registry};
@@ -22,7 +22,7 @@ const WEIGHT: u32 = 8;
 
 /// The concurrency and memory limits. Shared by all requests of a frontend.
 pub(super) struct Gate {
-    places: shares::Gate,
+    permits: shares::Gate,
     unread: Unread,
     /// The moving average of each group's load latency. Only groups from the topology get an entry.
     loads: Mutex<HashMap<GroupId, Duration>>,
@@ -44,7 +44,7 @@ const LIMITS: [&str; 5] = [
 impl Gate {
     pub(super) fn new(bounds: Bounds, unread: Unread, registry: &Registry) -> Self {
         Self {
-            places: shares::Gate::new(bounds),
+            permits: shares::Gate::new(bounds),
             unread,
             loads: Mutex::default(),
             sizes: Mutex::default(),
@@ -54,18 +54,22 @@ impl Gate {
     }
 
     /// Acquires a permit for a lookup in `group`. Otherwise counts the refusal, and returns the limit that was reached.
-    pub(super) fn enter(&self, group: &Group) -> Result<Place, NoAnswer> {
-        let entered = self.places.enter(group.id);
-        entered.map_err(|full| self.refuse_place(group, full))
+    pub(super) fn enter(&self, group: &Group) -> Result<Place, RouteError> {
+        let entered = self.permits.enter(group.id);
+        entered.map_err(|full| self.refuse_permit(group, full))
     }
 
     /// Acquires between one and `wanted` permits, or refuses one lookup as [`enter`](Self::enter) does.
-    pub(super) fn enter_up_to(&self, group: &Group, wanted: usize) -> Result<Places<'_>, NoAnswer> {
-        let entered = self.places.enter_up_to(group.id, wanted);
-        entered.map_err(|full| self.refuse_place(group, full))
+    pub(super) fn enter_up_to(
+        &self,
+        group: &Group,
+        wanted: usize,
+    ) -> Result<Places<'_>, RouteError> {
+        let entered = self.permits.enter_up_to(group.id, wanted);
+        entered.map_err(|full| self.refuse_permit(group, full))
     }
 
-    fn refuse_place(&self, group: &Group, full: Full) -> NoAnswer {
+    fn refuse_permit(&self, group: &Group, full: Full) -> RouteError {
         match full {
             Full::InAll => self.refuse(group, "frontend.max_waiting"),
             Full::PerGroup => self.refuse(group, "frontend.max_waiting_per_group"),
@@ -88,7 +92,7 @@ impl Gate {
         group: &Group,
         reservation: &mut Reservation,
         bytes: usize,
-    ) -> Result<(), NoAnswer> {
+    ) -> Result<(), RouteError> {
         if reservation.grow(bytes) {
             Ok(())
         } else {
@@ -97,37 +101,37 @@ impl Gate {
     }
 
     /// Counts a response body until its client has read it, or counts the refusal.
-    pub(super) fn hold(&self, group: &Group, body: Bytes) -> Result<Bytes, NoAnswer> {
+    pub(super) fn hold(&self, group: &Group, body: Bytes) -> Result<Bytes, RouteError> {
         let held = self.unread.hold(body);
         held.ok_or_else(|| self.refuse_unread(group))
     }
 
     /// Counts a value that does not fit in `frontend.max_unread`.
-    pub(super) fn refuse_unread(&self, group: &Group) -> NoAnswer {
+    pub(super) fn refuse_unread(&self, group: &Group) -> RouteError {
         self.refuse(group, "frontend.max_unread")
     }
 
     /// Counts a call that a full pipeline rejected, and returns the limit that was reached.
-    pub(super) fn refused(&self, group: &Group, full: Full) -> NoAnswer {
+    pub(super) fn refused(&self, group: &Group, full: Full) -> RouteError {
         match full {
             Full::InAll => self.refuse(group, "pipeline.max_in_flight"),
             Full::PerGroup => self.refuse(group, "pipeline.max_in_flight_per_group"),
         }
     }
 
-    fn refuse(&self, group: &Group, setting: &'static str) -> NoAnswer {
+    fn refuse(&self, group: &Group, setting: &'static str) -> RouteError {
         self.refusals(group, |counters| {
             let own = LIMITS.iter().position(|known| *known == setting);
             if let Some(own) = own {
                 counters[own].increment(1);
             }
         });
-        NoAnswer::Overloaded(setting)
+        RouteError::Overloaded(setting)
     }
 
     /// Returns the number of lookups in flight.
     pub(super) fn taken(&self) -> usize {
-        self.places.taken()
+        self.permits.taken()
     }
 
     /// Registers a group's refusal counters, so that they are exported before the first refusal.
@@ -148,14 +152,14 @@ impl Gate {
     }
 
     /// Records the latency of a lookup that waited for a load.
-    pub(super) fn loaded(&self, group: GroupId, took: Duration) {
+    pub(super) fn record_load_time(&self, group: GroupId, elapsed: Duration) {
         let mut loads = self.loads.lock();
-        let mean = loads.entry(group).or_insert(took);
-        *mean = *mean * (WEIGHT - 1) / WEIGHT + took / WEIGHT;
+        let mean = loads.entry(group).or_insert(elapsed);
+        *mean = *mean * (WEIGHT - 1) / WEIGHT + elapsed / WEIGHT;
     }
 
     /// Records the mean value size of a multi-get.
-    pub(super) fn sized(&self, group: GroupId, bytes: u64) {
+    pub(super) fn record_value_size(&self, group: GroupId, bytes: u64) {
         let mut sizes = self.sizes.lock();
         let mean = sizes.entry(group).or_insert(bytes);
         *mean = u64::midpoint(*mean, bytes);
@@ -192,10 +196,10 @@ mod tests {
     fn a_caller_without_a_place_is_asked_to_stay_away_for_as_long_as_a_load_takes() {
         let gate = gate();
         assert_eq!(gate.retry_after(GROUP), Duration::ZERO, "nothing is known");
-        gate.loaded(GROUP, Duration::from_secs(4));
+        gate.record_load_time(GROUP, Duration::from_secs(4));
         assert_eq!(gate.retry_after(GROUP), Duration::from_secs(4));
         for _ in 0..50 {
-            gate.loaded(GROUP, Duration::from_millis(10));
+            gate.record_load_time(GROUP, Duration::from_millis(10));
         }
         assert!(gate.retry_after(GROUP) < Duration::from_millis(20));
         assert_eq!(gate.retry_after(GroupId(2)), Duration::ZERO);
@@ -204,7 +208,7 @@ mod tests {
     #[test]
     fn nobody_is_asked_to_stay_away_for_minutes() {
         let gate = gate();
-        gate.loaded(GROUP, Duration::from_secs(300));
+        gate.record_load_time(GROUP, Duration::from_secs(300));
         assert_eq!(gate.retry_after(GROUP), MAX_RETRY_AFTER);
     }
 }

@@ -129,13 +129,13 @@ impl Views {
         from: Caller,
         registry: &Registry,
         shutdown: &Shutdown,
-    ) -> (Option<follow::Follower>, watch::Receiver<Arc<View>>) {
+    ) -> (Option<follow::TopologyWatcher>, watch::Receiver<Arc<View>>) {
         match self {
             Self::Given(view) => (None, view),
             Self::Followed { seeds, own } => {
                 let discovery = Discovery::start(seeds, from.address, registry, shutdown);
-                let (follower, view) = follow::Follower::new(discovery, from, own, registry);
-                (Some(follower), view)
+                let (watcher, view) = follow::TopologyWatcher::new(discovery, from, own, registry);
+                (Some(watcher), view)
             }
         }
     }
@@ -185,15 +185,15 @@ pub(crate) fn start_with(config: &Config, parts: Parts, extras: Extras) -> Front
         shutdown,
     } = parts;
     let caller = caller(config, security);
-    let (follower, view) = views.take(caller.clone(), &registry, &shutdown);
+    let (watcher, view) = views.take(caller.clone(), &registry, &shutdown);
     let stages = Stages::of(&shutdown);
     let near_cache = Arc::new(NearCache::new(&config.hot, clock, &registry));
-    let process = nodes::Own {
+    let process = nodes::LocalProcess {
         caller: caller.clone(),
         zone: config.process.zone().to_owned(),
         near_cache: Arc::clone(&near_cache),
     };
-    let routings = nodes::follow(
+    let routings = nodes::start(
         view,
         process,
         pipelines(config, &near_cache, &registry),
@@ -201,10 +201,10 @@ pub(crate) fn start_with(config: &Config, parts: Parts, extras: Extras) -> Front
         (cores.clone(), stages.pipelines.clone()),
     );
     let isolation = Isolation::start(routings.last(), caller, &shutdown);
-    let seeds = follower.as_ref().map(follow::Follower::seeds);
-    if let Some(follower) = follower {
-        let following = follower.run(routings.last(), shutdown.clone());
-        shutdown.spawn_critical("topology watcher", following);
+    let seeds = watcher.as_ref().map(follow::TopologyWatcher::seeds);
+    if let Some(watcher) = watcher {
+        let watching = watcher.run(routings.last(), shutdown.clone());
+        shutdown.spawn_critical("topology watcher", watching);
     }
     let tracer = Tracer::start(config, "gcache-frontend", &registry);
     let drainer = Drainer::default();
@@ -281,7 +281,7 @@ fn router(
 }
 
 /// How long the collector may take to accept the last traces.
-const TRACES_PATIENCE: Duration = Duration::from_secs(1);
+const TRACE_FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The shutdown stages, in order. Pipelines close last, because requests in flight still need them.
 struct Stages {
@@ -301,7 +301,7 @@ impl Stages {
         shutdown.begun().await;
         self.connections.finish(grace).await;
         self.pipelines.finish(grace).await;
-        tracer.finish(TRACES_PATIENCE).await;
+        tracer.finish(TRACE_FLUSH_TIMEOUT).await;
     }
 }
 
@@ -334,8 +334,8 @@ fn probe(
                 epoch => Ok(Some(format!("epoch {epoch}"))),
             },
         );
-        let (reach, is_judged) = routings.reach();
-        let reach = reaches(reach, is_judged, isolation.is_isolated());
+        let (reach, all_probed) = routings.reach();
+        let reach = check_nodes(reach, all_probed, isolation.is_isolated());
         readiness.check("nodes", reach.map(Some));
         if let Some(refusals) = routings.refusals() {
             readiness.warn("pipelines", refusals);
@@ -349,14 +349,14 @@ fn probe(
 /// Only an isolated frontend is unready while it reaches a node. If most nodes or the origin are lost to all frontends,
 /// they serve what they can: with all of them unready, an ALB fails open but ECS replaces them, and other load balancers
 /// send them nothing.
-fn reaches(
+fn check_nodes(
     (reachable, all): (usize, usize),
-    is_judged: bool,
+    all_probed: bool,
     is_isolated: bool,
 ) -> Result<String, String> {
     match reachable {
         // Otherwise the first requests after startup would fail over to standbys unnecessarily.
-        _ if !is_judged => Err(format!("connecting, {reachable} of {all} reachable")),
+        _ if !all_probed => Err(format!("connecting, {reachable} of {all} reachable")),
         0 => Err(format!("0 of {all} reachable")),
         some if is_isolated => Err(format!(
             "{some} of {all} reachable, and the origin is unreachable from there: probable network partition"
@@ -367,7 +367,7 @@ fn reaches(
 
 #[cfg(test)]
 mod tests {
-    use super::reaches;
+    use super::check_nodes;
 
     #[test]
     fn a_frontend_that_reaches_a_node_is_ready_unless_it_is_isolated() {
@@ -378,11 +378,11 @@ mod tests {
             ((0, 3), false, false),
         ] {
             assert_eq!(
-                reaches(reach, true, is_isolated).is_ok(),
+                check_nodes(reach, true, is_isolated).is_ok(),
                 is_ready,
                 "{reach:?}"
             );
-            assert!(reaches(reach, false, is_isolated).is_err());
+            assert!(check_nodes(reach, false, is_isolated).is_err());
         }
     }
 }

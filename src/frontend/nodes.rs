@@ -9,7 +9,7 @@ use std::sync::Arc;
 use metrics::Gauge;
 use tokio::sync::watch;
 
-use super::isolation::Reach;
+use super::isolation::Reachability;
 use crate::ids::NodeId;
 use crate::metrics::Registry;
 use crate::net::{Caller, Cores};
@@ -62,8 +62,8 @@ impl Routing {
     }
 
     /// Counts the members that this core reaches. Members that are down are excluded, because no frontend reaches them.
-    pub(super) fn live_reach(&self) -> Reach {
-        let mut reach = Reach::default();
+    pub(super) fn live_reachability(&self) -> Reachability {
+        let mut reach = Reachability::default();
         for (index, member) in self.view.members().iter().enumerate() {
             if member.status != MemberStatus::Down {
                 reach.members += 1;
@@ -128,12 +128,12 @@ struct Open {
     /// One for each core.
     pipelines: Vec<Pipeline>,
     /// The member's address and expected cluster.
-    place: (Target, Arc<str>),
-    ends: Shutdown,
+    endpoint: (Target, Arc<str>),
+    stop: Shutdown,
 }
 
 /// The properties of this frontend that its pipelines need.
-pub(super) struct Own {
+pub(super) struct LocalProcess {
     pub(super) caller: Caller,
     /// Cross-zone traffic is counted separately.
     pub(super) zone: String,
@@ -142,7 +142,7 @@ pub(super) struct Own {
 
 /// Opens and closes pipelines as members join and leave.
 struct Opener {
-    own: Own,
+    own: LocalProcess,
     epoch: Gauge,
     settings: Settings,
     registry: Registry,
@@ -152,9 +152,9 @@ struct Opener {
 }
 
 /// Starts watching `views`. The result always holds routings for some view.
-pub(super) fn follow(
+pub(super) fn start(
     mut views: watch::Receiver<Arc<View>>,
-    own: Own,
+    own: LocalProcess,
     settings: Settings,
     registry: Registry,
     (cores, shutdown): (Cores, Shutdown),
@@ -194,17 +194,19 @@ impl Opener {
     fn routings(&mut self, view: &Arc<View>) -> Vec<Arc<Routing>> {
         let cluster: Arc<str> = view.cluster().into();
         self.epoch.set(view.epoch().0 as f64);
-        let place = |member| (Target::of(member, &self.own.caller), Arc::clone(&cluster));
+        let endpoint = |member| (Target::of(member, &self.own.caller), Arc::clone(&cluster));
         let members = view.members().iter();
-        let places: HashMap<NodeId, _> = members.map(|member| (member.id, place(member))).collect();
+        let endpoints: HashMap<NodeId, _> = members
+            .map(|member| (member.id, endpoint(member)))
+            .collect();
         self.open.retain(|id, open| {
-            let stays = places.get(id) == Some(&open.place);
+            let stays = endpoints.get(id) == Some(&open.endpoint);
             if !stays {
                 // Before the new view is used: in another cluster, the same group ID names another group.
                 for pipeline in &open.pipelines {
                     pipeline.lessee().retire();
                 }
-                open.ends.begin();
+                open.stop.begin();
             }
             stays
         });
@@ -227,26 +229,26 @@ impl Opener {
 
     /// The member's pipelines, opened if it is new.
     fn pipelines(&mut self, member: &Member, cluster: &Arc<str>) -> Vec<Pipeline> {
-        let place = (Target::of(member, &self.own.caller), Arc::clone(cluster));
-        let is_near = member.zone.as_str() == self.own.zone;
+        let endpoint = (Target::of(member, &self.own.caller), Arc::clone(cluster));
+        let is_same_zone = member.zone.as_str() == self.own.zone;
         let open = self.open.entry(member.id).or_insert_with(|| {
-            let ends = self.shutdown.branch();
-            let metrics = Metrics::register(&self.registry, &member.name, is_near);
+            let stop = self.shutdown.branch();
+            let metrics = Metrics::register(&self.registry, &member.name, is_same_zone);
             let pipelines = self.cores.iter().map(|core| {
-                let (place, settings) = (place.clone(), self.settings.clone());
+                let (endpoint, settings) = (endpoint.clone(), self.settings.clone());
                 let near_cache = Some(Arc::clone(&self.own.near_cache));
                 Pipeline::open_with(
-                    place,
+                    endpoint,
                     settings,
                     metrics.clone(),
                     near_cache,
-                    &core.of(&ends),
+                    &core.of(&stop),
                 )
             });
             Open {
                 pipelines: pipelines.collect(),
-                place: place.clone(),
-                ends,
+                endpoint: endpoint.clone(),
+                stop,
             }
         });
         // A new view may mean that the member is back or that a network partition has healed, so skip the reconnect

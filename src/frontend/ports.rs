@@ -62,14 +62,14 @@ impl Ports<'_> {
             connections: Protocol::Http.connections(self.registry),
             is_draining: Arc::clone(&self.drainer.is_draining),
         };
-        let places = Places::of(&port);
+        let permits = Places::of(&port);
         if let Some(resp) = extras.resp {
-            self.serve_resp(resp, places.permits());
+            self.serve_resp(resp, permits.permits());
         }
         let request_cores = self.request_cores(Protocol::Http);
         request_cores[0].export_gauges(self.registry);
         let service = |core| {
-            http::Door(Arc::new(http::Service {
+            http::ServiceHandle(Arc::new(http::Service {
                 core,
                 body_timeout: self.config.frontend.body_timeout,
                 ready: Arc::clone(&self.ready),
@@ -78,17 +78,17 @@ impl Ports<'_> {
         };
         let services: Vec<_> = request_cores.into_iter().map(service).collect();
         let service = move |core: usize| services[core].clone();
-        let serving = serve_within(port, places, self.shutdown.clone(), service);
+        let serving = serve_within(port, permits, self.shutdown.clone(), service);
         self.shutdown.spawn_critical("HTTP port", serving);
     }
 
-    fn serve_resp(&self, port: RespPort, places: Arc<Semaphore>) {
+    fn serve_resp(&self, port: RespPort, permits: Arc<Semaphore>) {
         let server = resp::Server {
             request_cores: self.request_cores(Protocol::Resp),
             limits: self.limits(),
             read_timeout: port.settings.deadline,
             front: self.front.clone(),
-            places,
+            permits,
             connections: Protocol::Resp.connections(self.registry),
             closing: resp::Closing {
                 drain: self.drainer.end.subscribe(),

@@ -38,7 +38,7 @@ use super::budget::RetryBudget;
 use super::gate::Gate;
 use super::isolation::Isolation;
 use super::nodes::Routing;
-use super::request::{NoAnswer, ReadMode};
+use super::request::{ReadMode, RouteError};
 use crate::clock::Clock;
 use crate::hash::{ContentHash, KeyHash};
 use crate::ids::{Epoch, Millis};
@@ -88,7 +88,7 @@ pub(super) struct LocalMiss {
 
 #[derive(Clone)]
 struct Metrics {
-    hot: Counter,
+    near_hits: Counter,
     standby: Counter,
     last_resort: Counter,
     retries: Counter,
@@ -110,7 +110,7 @@ pub(super) struct Router {
 }
 
 /// A request's deadline and trace span.
-pub(super) type Asking<'a> = (Instant, &'a Span);
+pub(super) type RequestContext<'a> = (Instant, &'a Span);
 
 /// A member to call, and its role for the key.
 type Candidate = (MemberIndex, Role);
@@ -128,7 +128,7 @@ impl Router {
         let retry =
             |outcome| registry.counter("gcache_frontend_retries_total", &[("outcome", outcome)]);
         let metrics = Metrics {
-            hot: registry.counter("gcache_frontend_hot_answers_total", &[]),
+            near_hits: registry.counter("gcache_frontend_hot_answers_total", &[]),
             standby: failover("standby"),
             last_resort: failover("last-resort"),
             retries: retry("made"),
@@ -191,23 +191,23 @@ impl Router {
         &self,
         target: (ReadMode, &Group),
         key: Bytes,
-        asked: Asking<'_>,
-    ) -> impl Future<Output = Result<Routed, NoAnswer>> {
-        self.read(target, key, asked, true)
+        ctx: RequestContext<'_>,
+    ) -> impl Future<Output = Result<Routed, RouteError>> {
+        self.read(target, key, ctx, true)
     }
 
     async fn read(
         &self,
         (mode, group): (ReadMode, &Group),
         key: Bytes,
-        asked: Asking<'_>,
+        ctx: RequestContext<'_>,
         may_hold: bool,
-    ) -> Result<Routed, NoAnswer> {
+    ) -> Result<Routed, RouteError> {
         let miss = match self.read_near(mode, group, &key) {
             Ok(routed) => return Ok(routed),
             Err(miss) => LocalMiss { may_hold, ..miss },
         };
-        self.get_remote((mode, group), &key, &miss, asked, sleep_until(asked.0))
+        self.get_remote((mode, group), &key, &miss, ctx, sleep_until(ctx.0))
             .await
     }
 
@@ -242,38 +242,39 @@ impl Router {
         })
     }
 
-    /// The second half of [`get`](Self::get). `expired` must resolve at the deadline in `asked`. Cancel-safe.
+    /// The second half of [`get`](Self::get). `expired` must resolve at the deadline in `ctx`. Cancel-safe.
     pub(super) async fn get_remote(
         &self,
         target: (ReadMode, &Group),
         key: &Bytes,
         miss: &LocalMiss,
-        asked: Asking<'_>,
+        ctx: RequestContext<'_>,
         expired: impl Future<Output = ()>,
-    ) -> Result<Routed, NoAnswer> {
-        let _place = self.gate.enter_up_to(target.1, 1)?;
+    ) -> Result<Routed, RouteError> {
+        let _permit = self.gate.enter_up_to(target.1, 1)?;
         self.budget.first_attempt(miss.began);
         let key = (key, miss.hash, miss.fill_mode);
         let failover = Failover::new(self.routing());
         let routed = self
-            .ask_members(failover, target, key, asked, miss.validator, expired)
+            .try_members(failover, target, key, ctx, miss.validator, expired)
             .await;
         if miss.may_hold && self.holds(&routed) {
             // The latency of a held read is not recorded as load latency.
-            let find = || self.find(target, key, asked);
-            return Box::pin(self.hold(routed, asked.0, find)).await;
+            let find = || self.find(target, key, ctx);
+            return Box::pin(self.hold(routed, ctx.0, find)).await;
         }
         if let Ok(routed) = &routed {
-            self.note_load_time(target.1, &routed.reply.answer, miss.began);
+            self.record_load_time(target.1, &routed.reply.answer, miss.began);
         }
         routed
     }
 
     /// Records the latency of a lookup, if it waited for a load.
-    fn note_load_time(&self, group: &Group, answer: &Answer, began: Millis) {
-        if waited_for_a_load(answer) {
-            let took = self.clock.now().since(began);
-            self.gate.loaded(group.id, Duration::from_millis(took));
+    fn record_load_time(&self, group: &Group, answer: &Answer, began: Millis) {
+        if waited_for_load(answer) {
+            let elapsed = self.clock.now().since(began);
+            self.gate
+                .record_load_time(group.id, Duration::from_millis(elapsed));
         }
     }
 
@@ -284,9 +285,9 @@ impl Router {
         &self,
         target: (ReadMode, &Group),
         key: (&Bytes, KeyHash, FillMode),
-        asking: Asking<'_>,
-    ) -> impl Future<Output = Result<Routed, NoAnswer>> {
-        self.resume_find(Failover::new(self.routing()), target, key, asking)
+        ctx: RequestContext<'_>,
+    ) -> impl Future<Output = Result<Routed, RouteError>> {
+        self.resume_find(Failover::new(self.routing()), target, key, ctx)
     }
 
     /// As [`find`](Self::find), after the attempts in `failover`.
@@ -295,32 +296,32 @@ impl Router {
         failover: Failover,
         target: (ReadMode, &Group),
         key: (&Bytes, KeyHash, FillMode),
-        asking: Asking<'_>,
-    ) -> impl Future<Output = Result<Routed, NoAnswer>> {
-        self.ask_members(
+        ctx: RequestContext<'_>,
+    ) -> impl Future<Output = Result<Routed, RouteError>> {
+        self.try_members(
             failover,
             target,
             key,
-            asking,
+            ctx,
             Validator::None,
-            sleep_until(asking.0),
+            sleep_until(ctx.0),
         )
     }
 
     /// As [`resume_find`](Self::resume_find), with a validator and the caller's timer for the deadline.
-    async fn ask_members(
+    async fn try_members(
         &self,
         mut failover: Failover,
         (mut mode, group): (ReadMode, &Group),
         (key, hash, fill_mode): (&Bytes, KeyHash, FillMode),
-        (until, span): Asking<'_>,
+        (until, span): RequestContext<'_>,
         validator: Validator,
         expired: impl Future<Output = ()>,
-    ) -> Result<Routed, NoAnswer> {
+    ) -> Result<Routed, RouteError> {
         let mut expired = pin!(expired);
         while let Some((member, role)) = failover.next(hash) {
             let (routing, tried) = (&*failover.routing, &mut failover.tried);
-            if tried.iter().any(|(_, role)| *role != Role::Owner) && !self.spend() {
+            if tried.iter().any(|(_, role)| *role != Role::Owner) && !self.try_retry() {
                 break;
             }
             let Some(pipeline) = routing.reachable(member) else {
@@ -329,8 +330,8 @@ impl Router {
             };
             self.count(role);
             let mut attempt = attempt(span, routing, (member, role));
-            let (op, asked_as) = mode.call(role);
-            let mut call = call((op, asked_as), group, routing);
+            let (op, sent_role) = mode.call(role);
+            let mut call = call((op, sent_role), group, routing);
             let fill_mode = if role == Role::Owner {
                 fill_mode
             } else {
@@ -339,16 +340,16 @@ impl Router {
             let fill = self.begin_fill(fill_mode, pipeline, &mut call, group, hash);
             let sent_key = mode.attach(&mut call, key.clone());
             let sent_key = validator.attach(&mut call, sent_key);
-            let answer = match pipeline.begin(call, sent_key, (until, attempt.context())) {
+            let result = match pipeline.begin(call, sent_key, (until, attempt.context())) {
                 Ok(begun) => match select(begun, expired.as_mut()).await {
-                    Either::Left((answer, _)) => Some(answer),
+                    Either::Left((result, _)) => Some(result),
                     Either::Right(_) => None,
                 },
                 Err(error) => Some(Err(error)),
             };
-            attempt.ends(answer.as_ref());
-            let epoch = match answer {
-                None => return Err(NoAnswer::Deadline),
+            attempt.finish(result.as_ref());
+            let epoch = match result {
+                None => return Err(RouteError::Deadline),
                 Some(Err(CallError::Unreachable | CallError::Lost)) => {
                     failover.lose((member, role));
                     continue;
@@ -359,7 +360,7 @@ impl Router {
                 Some(Ok(mut reply)) if reply.answer.status() != Status::NotOwner => {
                     if !mode.allows_cached()
                         && let node = routing.view.at(member).id
-                        && let Some(stricter) = mode.check(node, asked_as, &mut reply)
+                        && let Some(stricter) = mode.check(node, sent_role, &mut reply)
                     {
                         mode = stricter;
                         continue;
@@ -367,7 +368,7 @@ impl Router {
                     if let Some(fill) = fill {
                         fill.finish(pipeline, &key_of(group, key, hash), &reply);
                     }
-                    return Ok(Routed::new(reply, asked_as));
+                    return Ok(Routed::new(reply, sent_role));
                 }
                 Some(Ok(reply)) => Epoch(reply.answer.epoch),
             };
@@ -383,13 +384,13 @@ impl Router {
         op: Op,
         group: &Group,
         key: Bytes,
-        asking: Asking<'_>,
-    ) -> Result<Routed, NoAnswer> {
-        let _place = self.gate.enter(group)?;
-        let send = || self.send_to_owner(op, group, &key, asking);
+        ctx: RequestContext<'_>,
+    ) -> Result<Routed, RouteError> {
+        let _permit = self.gate.enter(group)?;
+        let send = || self.send_to_owner(op, group, &key, ctx);
         let routed = send().await;
         if self.holds(&routed) {
-            return Box::pin(self.hold(routed, asking.0, send)).await;
+            return Box::pin(self.hold(routed, ctx.0, send)).await;
         }
         routed
     }
@@ -400,10 +401,10 @@ impl Router {
         op: Op,
         group: &Group,
         key: Bytes,
-        asking: Asking<'_>,
-    ) -> Result<Routed, NoAnswer> {
-        let _place = self.gate.enter(group)?;
-        self.send_to_owner(op, group, &key, asking).await
+        ctx: RequestContext<'_>,
+    ) -> Result<Routed, RouteError> {
+        let _permit = self.gate.enter(group)?;
+        self.send_to_owner(op, group, &key, ctx).await
     }
 
     async fn send_to_owner(
@@ -411,22 +412,22 @@ impl Router {
         op: Op,
         group: &Group,
         key: &Bytes,
-        (until, span): Asking<'_>,
-    ) -> Result<Routed, NoAnswer> {
+        (until, span): RequestContext<'_>,
+    ) -> Result<Routed, RouteError> {
         let hash = KeyHash::of(group.id, key);
         let mut routing = self.routing();
         for _ in 0..2 {
             let owner = routing.view.route(hash).owner;
-            let owner = owner.ok_or(NoAnswer::Unreachable)?;
-            let pipeline = routing.reachable(owner).ok_or(NoAnswer::Unreachable)?;
+            let owner = owner.ok_or(RouteError::Unreachable)?;
+            let pipeline = routing.reachable(owner).ok_or(RouteError::Unreachable)?;
             let mut attempt = attempt(span, &routing, (owner, Role::Owner));
             let call = call((op, Role::Owner), group, &routing);
-            let asked = pipeline.call(call, key.clone(), (until, attempt.context()));
-            let answer = timeout_at(until, asked).await;
-            attempt.ends(answer.as_ref().ok());
-            let reply = match answer {
-                Err(_) | Ok(Err(CallError::Lost)) => return Err(NoAnswer::Unknown),
-                Ok(Err(CallError::Unreachable)) => return Err(NoAnswer::Unreachable),
+            let pending = pipeline.call(call, key.clone(), (until, attempt.context()));
+            let result = timeout_at(until, pending).await;
+            attempt.finish(result.as_ref().ok());
+            let reply = match result {
+                Err(_) | Ok(Err(CallError::Lost)) => return Err(RouteError::Unknown),
+                Ok(Err(CallError::Unreachable)) => return Err(RouteError::Unreachable),
                 Ok(Err(CallError::Overloaded(full))) => return Err(self.gate.refused(group, full)),
                 Ok(Ok(reply)) => reply,
             };
@@ -438,7 +439,7 @@ impl Router {
                 .refresh(&routing, Epoch(reply.answer.epoch), until)
                 .await;
         }
-        Err(NoAnswer::Unsettled)
+        Err(RouteError::Unsettled)
     }
 
     /// Waits briefly for a routing at least as new as `epoch`, and returns the current one even after a timeout.
@@ -446,13 +447,13 @@ impl Router {
         if epoch > known.view.epoch() {
             let mut routing = self.routing.clone();
             let newer = routing.wait_for(|routing| routing.view.epoch() >= epoch);
-            let patience = until.min(Instant::now() + REFRESH_WAIT);
-            let _late = timeout_at(patience, newer).await;
+            let deadline = until.min(Instant::now() + REFRESH_WAIT);
+            let _late = timeout_at(deadline, newer).await;
         }
         self.routing()
     }
 
-    fn spend(&self) -> bool {
+    fn try_retry(&self) -> bool {
         let granted = self.budget.may_retry(self.clock.now());
         let counter = if granted {
             &self.metrics.retries
@@ -473,7 +474,7 @@ impl Router {
 }
 
 /// Whether the node waited for the origin, successfully or until a timeout.
-fn waited_for_a_load(answer: &Answer) -> bool {
+fn waited_for_load(answer: &Answer) -> bool {
     match answer.status() {
         Status::Ok | Status::Absent => matches!(answer.via(), Via::Miss | Via::Expired),
         Status::OriginTimeout | Status::Deadline => true,

@@ -27,8 +27,8 @@ pub(super) struct Seeds {
 impl Seeds {
     /// Returns the currently discovered addresses.
     pub(super) fn targets(&self) -> Vec<Target> {
-        let places = self.discovery.places().into_iter();
-        places.map(|seed| Target::at(seed, &self.from)).collect()
+        let addresses = self.discovery.places().into_iter();
+        addresses.map(|seed| Target::at(seed, &self.from)).collect()
     }
 
     /// Monitors the seeds' clusters from the first topology until it is dropped. Before that, the watcher queries them.
@@ -46,7 +46,7 @@ impl Seeds {
     pub(super) fn report(&self, readiness: &mut Readiness) {
         match self.discovery.heard() {
             None => {}
-            Some(Ok(heard)) => readiness.check("seeds", Ok(Some(heard))),
+            Some(Ok(summary)) => readiness.check("seeds", Ok(Some(summary))),
             Some(Err(why)) => readiness.warn("seeds", why),
         }
         let (known, own) = (self.monitor.known(), *self.cluster.borrow());

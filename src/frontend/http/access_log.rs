@@ -26,7 +26,7 @@ const CACHE_STATUS: HeaderName = HeaderName::from_static("cache-status");
 /// The fields of a line that are in neither the request nor the response.
 pub(super) struct Fields<'a> {
     pub(super) client: Client,
-    pub(super) took: Duration,
+    pub(super) elapsed: Duration,
     pub(super) token: Option<&'a str>,
 }
 
@@ -63,7 +63,7 @@ pub(super) fn write(log: &AccessLog, head: &Parts, reply: &Reply, fields: &Field
         path = logged_path(head.uri.path(), log.has_keys()),
         status = reply.status().as_u16(),
         bytes = reply.body().size_hint().lower(),
-        ms = fields.took.as_secs_f64() * 1000.0,
+        ms = fields.elapsed.as_secs_f64() * 1000.0,
         cache = text(reply.headers(), CACHE_STATUS),
         after = head.headers.contains_key(AFTER).then(|| text(&head.headers, AFTER)),
         client = address.unwrap_or_default(),

@@ -10,7 +10,7 @@ use tokio::task::spawn_blocking;
 use super::caching::NO_STORE;
 use super::json::{self, Value};
 use super::keys::Name;
-use crate::frontend::request::{Marks, NoAnswer, Operation, Outcome, Problem};
+use crate::frontend::request::{Marks, Operation, Outcome, Problem, RouteError};
 use crate::frontend::unread::Reservation;
 use crate::http::{Reply, with_type};
 
@@ -127,7 +127,7 @@ pub(super) struct Batch<'a> {
 
 impl<'a> Batch<'a> {
     /// Starts a batch in which every key is pending.
-    pub(super) fn new(operation: Operation<'a>, names: Vec<Name>) -> Result<Self, NoAnswer> {
+    pub(super) fn new(operation: Operation<'a>, names: Vec<Name>) -> Result<Self, RouteError> {
         let results: Vec<_> = names.into_iter().map(KeyResult::pending).collect();
         let mut size = Size {
             held: 0,
@@ -151,7 +151,7 @@ impl<'a> Batch<'a> {
 
     /// Fails the pending keys that are invalid, and returns the others, normalized, with their indexes. Results keep the
     /// client's spelling.
-    pub(super) fn pending_keys(&mut self) -> Result<Vec<(usize, Bytes)>, NoAnswer> {
+    pub(super) fn pending_keys(&mut self) -> Result<Vec<(usize, Bytes)>, RouteError> {
         let pending = self.results.iter().filter(|result| result.status == 0);
         let mut keys = Vec::with_capacity(pending.count());
         for index in 0..self.results.len() {
@@ -175,7 +175,7 @@ impl<'a> Batch<'a> {
         result: Result<Option<Value>, Problem>,
         marks: Marks,
         outcome: Outcome,
-    ) -> Result<(), NoAnswer> {
+    ) -> Result<(), RouteError> {
         self.pending -= 1;
         self.outcome = self.outcome.with_key(outcome);
         let size = self.results[index].complete(result, marks);
@@ -183,7 +183,7 @@ impl<'a> Batch<'a> {
     }
 
     /// Sets a problem as the result of the key at `index`.
-    pub(super) fn fail(&mut self, index: usize, problem: Problem) -> Result<(), NoAnswer> {
+    pub(super) fn fail(&mut self, index: usize, problem: Problem) -> Result<(), RouteError> {
         let outcome = Outcome::of_status(problem.status());
         self.set(index, Err(problem), Marks::default(), outcome)
     }
@@ -198,7 +198,7 @@ impl<'a> Batch<'a> {
         self.reservation.set_estimate(bytes)
     }
 
-    fn reserve(&mut self, size: Size) -> Result<(), NoAnswer> {
+    fn reserve(&mut self, size: Size) -> Result<(), RouteError> {
         self.encoded_bytes += size.encoded;
         let Operation { router, group, .. } = self.operation;
         let bytes = size.held + size.encoded;

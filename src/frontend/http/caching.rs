@@ -8,24 +8,24 @@ use super::list::{Quoted, members};
 
 /// The supported request directives.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct Asked {
+pub(super) struct Directives {
     /// Do not load on a miss (RFC 9111, 5.2.1.7).
     pub(super) only_if_cached: bool,
     /// Do not serve a value that was loaded before the request (5.2.1.4).
     pub(super) no_cache: bool,
 }
 
-impl Asked {
+impl Directives {
     /// Parses a request's directives, and ignores unsupported ones such as `max-age`.
     pub(super) fn of(headers: &HeaderMap) -> Self {
-        let mut asked = Self::default();
+        let mut parsed = Self::default();
         for value in headers.get_all(header::CACHE_CONTROL) {
             for directive in members(value.as_bytes(), Quoted::Strings) {
-                asked.only_if_cached |= directive.eq_ignore_ascii_case(b"only-if-cached");
-                asked.no_cache |= directive.eq_ignore_ascii_case(b"no-cache");
+                parsed.only_if_cached |= directive.eq_ignore_ascii_case(b"only-if-cached");
+                parsed.no_cache |= directive.eq_ignore_ascii_case(b"no-cache");
             }
         }
-        asked
+        parsed
     }
 }
 
@@ -41,13 +41,13 @@ pub(super) const AFTER: HeaderName = HeaderName::from_static(crate::rpc::after::
 pub(super) fn restrict_followed(headers: &mut HeaderMap, must_be_current: bool) {
     headers.append(header::VARY, HeaderValue::from_static("Gcache-After"));
     if must_be_current {
-        headers.insert(header::CACHE_CONTROL, of_value(Duration::ZERO, 0));
+        headers.insert(header::CACHE_CONTROL, for_value(Duration::ZERO, 0));
     }
 }
 
 /// Returns the `Cache-Control` for a value that is `age_ms` old and may be reused for another `max_age`. If that is
 /// zero, caches must revalidate on every use, so a delete takes effect immediately.
-pub(super) fn of_value(max_age: Duration, age_ms: u64) -> HeaderValue {
+pub(super) fn for_value(max_age: Duration, age_ms: u64) -> HeaderValue {
     if max_age.is_zero() {
         return const { HeaderValue::from_static("no-cache") };
     }
@@ -55,7 +55,7 @@ pub(super) fn of_value(max_age: Duration, age_ms: u64) -> HeaderValue {
     let seconds = max_age.as_secs() + age_ms / 1000;
     // Without `public`, a shared cache must not reuse the response if the client sent `Authorization`.
     let text = ["public, max-age=", itoa::Buffer::new().format(seconds)].concat();
-    HeaderValue::try_from(text).expect("words and a number")
+    HeaderValue::try_from(text).expect("the text is ASCII")
 }
 
 /// Keeps shared caches from storing the response to a read that needs a token. Some ignore `Authorization` by default.
@@ -80,21 +80,24 @@ mod tests {
 
     #[test]
     fn directives_are_read_in_any_form_and_place() {
-        let asked = |values: &[&'static str]| {
+        let parsed = |values: &[&'static str]| {
             let values = values.iter().map(|value| HeaderValue::from_static(value));
-            Asked::of(&values.map(|value| (header::CACHE_CONTROL, value)).collect())
+            Directives::of(&values.map(|value| (header::CACHE_CONTROL, value)).collect())
         };
-        assert_eq!(asked(&[]), Asked::default());
-        assert_eq!(asked(&["max-age=0", "no-transform"]), Asked::default());
-        assert!(asked(&["max-age=0, No-Cache"]).no_cache);
-        assert!(asked(&["no-transform", "only-if-cached"]).only_if_cached);
+        assert_eq!(parsed(&[]), Directives::default());
+        assert_eq!(
+            parsed(&["max-age=0", "no-transform"]),
+            Directives::default()
+        );
+        assert!(parsed(&["max-age=0, No-Cache"]).no_cache);
+        assert!(parsed(&["no-transform", "only-if-cached"]).only_if_cached);
     }
 
     #[test]
     fn a_time_without_asking_begins_with_the_answer() {
-        assert_eq!(of_value(Duration::ZERO, 5_000), "no-cache");
+        assert_eq!(for_value(Duration::ZERO, 5_000), "no-cache");
         assert_eq!(
-            of_value(Duration::from_secs(10), 5_900),
+            for_value(Duration::from_secs(10), 5_900),
             "public, max-age=15"
         );
     }
@@ -102,8 +105,8 @@ mod tests {
     #[test]
     fn a_private_response_keeps_its_other_directives() {
         for (open, private) in [
-            (of_value(Duration::from_secs(9), 0), "private, max-age=9"),
-            (of_value(Duration::ZERO, 0), "private, no-cache"),
+            (for_value(Duration::from_secs(9), 0), "private, max-age=9"),
+            (for_value(Duration::ZERO, 0), "private, no-cache"),
             (NO_STORE, "private, no-store"),
         ] {
             let mut headers = HeaderMap::from_iter([(header::CACHE_CONTROL, open)]);

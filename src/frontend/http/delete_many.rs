@@ -6,7 +6,7 @@ use futures_util::stream::{FuturesUnordered, StreamExt};
 
 use super::batch::Batch;
 use super::keys::Name;
-use crate::frontend::request::{Marks, NoAnswer, Operation, Outcome};
+use crate::frontend::request::{Marks, Operation, Outcome, RouteError};
 use crate::frontend::route::Progress;
 use crate::http::Reply;
 use crate::rpc::proto::Op;
@@ -18,23 +18,23 @@ const IN_FLIGHT_MAX: usize = 128;
 ///
 /// # Errors
 /// The response does not fit in `frontend.max_unread`. Some keys may have been invalidated.
-pub(super) async fn answer(
+pub(super) async fn handle(
     operation: Operation<'_>,
     op: Op,
     names: Vec<Name>,
-) -> Result<(Reply, Outcome), NoAnswer> {
+) -> Result<(Reply, Outcome), RouteError> {
     let mut failed = names.len();
     let mut batch = Batch::new(operation, names)?;
     let keys = batch.pending_keys()?.into_iter();
     let mut queue: VecDeque<_> = keys.map(|(index, key)| (index, key, None)).collect();
-    let (router, group, asking) = (operation.router, operation.group, operation.asking);
+    let (router, group, ctx) = (operation.router, operation.group, operation.ctx);
     let mut in_flight = FuturesUnordered::new();
     loop {
         while in_flight.len() < IN_FLIGHT_MAX
             && let Some((index, key, hold)) = queue.pop_front()
         {
             in_flight.push(async move {
-                let turn = router.invalidate_in_turn(op, group, key.clone(), asking, hold);
+                let turn = router.invalidate_in_turn(op, group, key.clone(), ctx, hold);
                 (index, key, turn.await)
             });
         }

@@ -135,7 +135,7 @@ fn lines(input: &[u8]) -> Vec<String> {
 fn cache_control(input: &[u8]) {
     let read = |value: &[u8]| {
         let value = HeaderValue::from_bytes(value).ok()?;
-        Some(caching::Asked::of(&HeaderMap::from_iter([(
+        Some(caching::Directives::of(&HeaderMap::from_iter([(
             header::CACHE_CONTROL,
             value,
         )])))

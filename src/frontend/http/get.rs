@@ -17,7 +17,7 @@ use super::path::{self, Path};
 use super::respond::ValueRequest;
 use super::service::Service;
 use crate::config::Scope;
-use crate::frontend::request::{Counted, NoAnswer, Op, Outcome, ReadMode};
+use crate::frontend::request::{Op, Outcome, ReadMode, RequestLabels, RouteError};
 use crate::frontend::route::{LocalMiss, Routed};
 use crate::http::{Reply, RequestTimer};
 use crate::rpc::etag::Validator;
@@ -25,7 +25,7 @@ use crate::topology::model::group::Group;
 use crate::trace::Span;
 
 /// The result of the synchronous part of the fast path.
-pub(super) enum Begun {
+pub(super) enum FastPath {
     Done(Reply),
     Remote(RemoteRead),
 }
@@ -67,7 +67,7 @@ fn scan(headers: &HeaderMap) -> Option<bool> {
 
 impl Service {
     /// Starts a plain `GET`, which takes its headers. Returns `None` and has no effect for any other request.
-    pub(super) fn begin_plain_get(&self, request: &mut Request<Incoming>) -> Option<Begun> {
+    pub(super) fn begin_plain_get(&self, request: &mut Request<Incoming>) -> Option<FastPath> {
         let core = &*self.core;
         if request.method() != Method::GET
             || request.uri().query().is_some()
@@ -84,16 +84,16 @@ impl Service {
         let began = Instant::now();
         let request_id = has_id.then(|| access_log::request_id(&core.log, request.headers()));
         let request_id = request_id.flatten();
-        let group = match self.enter(request.headers(), Scope::Read, &group) {
+        let group = match self.authorize(request.headers(), Scope::Read, &group) {
             Ok(admitted) => admitted.group,
             Err(mut refusal) => {
-                let counted = Counted {
+                let labels = RequestLabels {
                     op: Op::Get,
                     outcome: Outcome::of_status(refusal.status()),
                     group: None,
                 };
-                self.finish(&mut refusal, request_id, &counted, began);
-                return Some(Begun::Done(*refusal));
+                self.finish(&mut refusal, request_id, &labels, began);
+                return Some(FastPath::Done(*refusal));
             }
         };
         if let Some(normalized) = core.normalized(&group, &key) {
@@ -110,10 +110,10 @@ impl Service {
             headers,
         };
         Some(match read {
-            Ok(routed) => Begun::Done(self.finish_plain_get(get, Ok(routed))),
+            Ok(routed) => FastPath::Done(self.finish_plain_get(get, Ok(routed))),
             Err((key, mut miss)) => {
                 miss.validator = Validator::Hash;
-                Begun::Remote(RemoteRead { get, key, miss })
+                FastPath::Remote(RemoteRead { get, key, miss })
             }
         })
     }
@@ -132,20 +132,20 @@ impl Service {
         self.finish_plain_get(read.get, routed)
     }
 
-    fn finish_plain_get(&self, get: PlainGet, routed: Result<Routed, NoAnswer>) -> Reply {
+    fn finish_plain_get(&self, get: PlainGet, routed: Result<Routed, RouteError>) -> Reply {
         let span = Span::default();
-        let asking = (get.began + self.core.limits.deadline, &span);
-        let operation = self.core.operation(&get.group, asking);
+        let ctx = (get.began + self.core.limits.deadline, &span);
+        let operation = self.core.operation(&get.group, ctx);
         let (mut reply, outcome) =
             Self::value_reply(operation, routed, &ValueRequest::default(), get.headers)
                 .unwrap_or_else(|problem| (problem.reply(), Outcome::of_status(problem.status())));
         self.restrict_caching(&mut reply, Scope::Read);
-        let counted = Counted {
+        let labels = RequestLabels {
             op: Op::Get,
             outcome,
             group: Some(get.group),
         };
-        self.finish(&mut reply, get.request_id, &counted, get.began);
+        self.finish(&mut reply, get.request_id, &labels, get.began);
         reply
     }
 }

@@ -46,7 +46,7 @@ mod tests {
             }
             has_host(&request.into_parts().0)
         };
-        for (hosts, is_sound) in [
+        for (hosts, is_valid) in [
             (&["a.example:9999"][..], true),
             (&["[::1]:9999"], true),
             (&[""], true),
@@ -56,7 +56,7 @@ mod tests {
             (&["a/b"], false),
             (&["u@a"], false),
         ] {
-            assert_eq!(head(Version::HTTP_11, hosts), is_sound, "{hosts:?}");
+            assert_eq!(head(Version::HTTP_11, hosts), is_valid, "{hosts:?}");
         }
         assert!(head(Version::HTTP_10, &[]));
     }

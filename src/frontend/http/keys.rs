@@ -15,36 +15,38 @@ use super::json::{self, escaped_len};
 use crate::frontend::request::{Core, Problem};
 
 /// The maximum number of bytes that are drained from an oversized body.
-const MAX_UNWANTED_BYTES: u64 = 16 << 20;
+const MAX_DRAIN_BYTES: u64 = 16 << 20;
 
 /// Draining stops after this idle time, when the client is assumed to be waiting for the response.
-const UNWANTED_PAUSE: Duration = Duration::from_millis(50);
+const DRAIN_IDLE_TIMEOUT: Duration = Duration::from_millis(50);
 
 /// The schema of the request body.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Asked {
-    #[serde(default, deserialize_with = "given")]
+struct KeyList {
+    #[serde(default, deserialize_with = "non_null")]
     keys: Option<Vec<Value>>,
-    #[serde(default, deserialize_with = "given")]
+    #[serde(default, deserialize_with = "non_null")]
     keys_base64: Option<Vec<String>>,
 }
 
 /// Deserializes an optional field that is present, and rejects `null`.
-fn given<'de, T: Deserialize<'de>, D: Deserializer<'de>>(from: D) -> Result<Option<T>, D::Error> {
+fn non_null<'de, T: Deserialize<'de>, D: Deserializer<'de>>(
+    from: D,
+) -> Result<Option<T>, D::Error> {
     T::deserialize(from).map(Some)
 }
 
 /// Returns the value of an integer in any JSON notation, such as `1.0`.
 fn integer(number: &Number) -> Option<i128> {
     // Floats from 2^53 up may have lost precision during parsing.
-    const BOUND: f64 = 9_007_199_254_740_992.0;
+    const EXACT_LIMIT: f64 = 9_007_199_254_740_992.0;
     if let Some(integer) = number.as_i128() {
         return Some(integer);
     }
     let number = number
         .as_f64()
-        .filter(|it| it.fract() == 0.0 && it.abs() < BOUND)?;
+        .filter(|it| it.fract() == 0.0 && it.abs() < EXACT_LIMIT)?;
     Some(number as i128)
 }
 
@@ -90,7 +92,7 @@ impl Name {
             Self::Plain(value) => {
                 let integer = value.as_number().and_then(integer);
                 let mut digits = itoa::Buffer::new();
-                let digits = digits.format(integer.expect("no other is taken"));
+                let digits = digits.format(integer.expect("the parser accepts only integers"));
                 Ok(Bytes::copy_from_slice(digits.as_bytes()))
             }
             Self::Base64(text) => match STANDARD.decode(text) {
@@ -110,40 +112,40 @@ pub(super) async fn read(
     core: &Core,
     body_timeout: Duration,
 ) -> Result<Vec<Name>, Problem> {
-    let whole = timeout(body_timeout, whole(body, core.limits.max_body_bytes))
+    let buffered = timeout(body_timeout, read_limited(body, core.limits.max_body_bytes))
         .await
         .map_err(|_| Problem::body_too_slow())??;
-    let names = names(&whole).map_err(Problem::bad_body)?;
+    let names = names(&buffered).map_err(Problem::bad_body)?;
     core.check_key_count(names.len())?;
     Ok(names)
 }
 
 /// Buffers a body of at most `max` bytes.
-async fn whole(mut body: Incoming, max: u64) -> Result<Vec<u8>, Problem> {
-    let mut whole = Vec::new();
+async fn read_limited(mut body: Incoming, max: u64) -> Result<Vec<u8>, Problem> {
+    let mut buffered = Vec::new();
     let mut is_too_large = body.size_hint().lower() > max;
     while !is_too_large && let Some(frame) = body.frame().await {
         let frame =
             frame.map_err(|_| Problem::bad_body("the request body is incomplete".into()))?;
         if let Ok(data) = frame.into_data() {
-            whole.extend_from_slice(&data);
-            is_too_large = whole.len() as u64 > max;
+            buffered.extend_from_slice(&data);
+            is_too_large = buffered.len() as u64 > max;
         }
     }
     if !is_too_large {
-        return Ok(whole);
+        return Ok(buffered);
     }
-    drop(whole);
-    let_go(body).await;
+    drop(buffered);
+    drain(body).await;
     Err(Problem::body_too_large(max))
 }
 
 /// Discards the rest of a rejected body. Closing a connection with unread input resets it, and the client would miss
 /// the response.
-async fn let_go(mut body: Incoming) {
+async fn drain(mut body: Incoming) {
     let mut read = 0;
-    while read < MAX_UNWANTED_BYTES
-        && let Ok(Some(Ok(frame))) = timeout(UNWANTED_PAUSE, body.frame()).await
+    while read < MAX_DRAIN_BYTES
+        && let Ok(Some(Ok(frame))) = timeout(DRAIN_IDLE_TIMEOUT, body.frame()).await
     {
         read += frame.data_ref().map_or(0, |data| data.len() as u64);
     }
@@ -186,9 +188,9 @@ fn describe(error: &serde_json::Error) -> String {
 pub(super) fn names(body: &[u8]) -> Result<Vec<Name>, String> {
     // RFC 8259 requires UTF-8 and lets a parser ignore the byte order mark.
     let body = body.strip_prefix("\u{feff}".as_bytes()).unwrap_or(body);
-    let asked: Asked = serde_json::from_slice(body)
+    let list: KeyList = serde_json::from_slice(body)
         .map_err(|error| wrong_encoding(body).unwrap_or_else(|| describe(&error)))?;
-    let (keys, encoded) = (asked.keys, asked.keys_base64);
+    let (keys, encoded) = (list.keys, list.keys_base64);
     if keys.is_none() && encoded.is_none() {
         return Err(format!("the request body has no keys; {EXPECTED}"));
     }
@@ -196,9 +198,9 @@ pub(super) fn names(body: &[u8]) -> Result<Vec<Name>, String> {
     let is_key = |value: &Value| {
         value.is_string() || value.as_number().is_some_and(|it| integer(it).is_some())
     };
-    if let Some(place) = keys.iter().position(|value| !is_key(value)) {
+    if let Some(index) = keys.iter().position(|value| !is_key(value)) {
         return Err(format!(
-            "keys[{place}] is not a string or an integer; {EXPECTED}"
+            "keys[{index}] is not a string or an integer; {EXPECTED}"
         ));
     }
     let plain = keys.into_iter().map(Name::Plain);
@@ -222,7 +224,7 @@ mod tests {
         let keys = read(r#"{"keys": ["a", 42, -7.0], "keys_base64": ["AP8="]}"#).unwrap();
         assert_eq!(keys, [&b"a"[..], b"42", b"-7", b"\0\xff"]);
         assert_eq!(read(r#"{"keys": []}"#).unwrap(), Vec::<Bytes>::new());
-        for (text, why) in [
+        for (text, expected) in [
             (r#"{"keys": ["a", 1.5]}"#, "keys[1]"),
             (r#"{"keys": [null]}"#, "keys[0]"),
             (r#"{"keys": null}"#, "null"),
@@ -233,7 +235,7 @@ mod tests {
             (r#"{"keys_base64": ["?"]}"#, "base64"),
         ] {
             let error = read(text).unwrap_err();
-            assert!(error.contains(why), "{text}: {error}");
+            assert!(error.contains(expected), "{text}: {error}");
         }
     }
 }

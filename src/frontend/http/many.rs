@@ -11,7 +11,7 @@ use super::batch::Batch;
 use super::json::{Value, format_for};
 use super::keys::Name;
 use super::query::Format;
-use crate::frontend::request::{Marks, NoAnswer, Operation, Outcome, Problem, ReadMode};
+use crate::frontend::request::{Marks, Operation, Outcome, Problem, ReadMode, RouteError};
 use crate::frontend::route::{Hold, Lookups, Progress, Routed};
 use crate::http::Reply;
 
@@ -32,10 +32,10 @@ pub(super) struct Request {
 ///
 /// # Errors
 /// The response does not fit in `frontend.max_unread`.
-pub(super) async fn answer(
+pub(super) async fn handle(
     operation: Operation<'_>,
     request: Request,
-) -> Result<(Reply, Outcome), NoAnswer> {
+) -> Result<(Reply, Outcome), RouteError> {
     let (gate, group, mode) = (operation.router.gate(), operation.group, request.mode);
     let mut read = MultiGet {
         operation,
@@ -45,7 +45,7 @@ pub(super) async fn answer(
     };
     let result = read.all(mode).await;
     if let Some(mean) = read.limit.mean() {
-        gate.sized(group.id, mean);
+        gate.record_value_size(group.id, mean);
     }
     result?;
     Ok(read.batch.into_reply(None).await)
@@ -80,9 +80,9 @@ struct MultiGet<'a> {
 
 impl MultiGet<'_> {
     /// Reads all keys and stores their results.
-    async fn all(&mut self, mode: ReadMode) -> Result<(), NoAnswer> {
+    async fn all(&mut self, mode: ReadMode) -> Result<(), RouteError> {
         let mut keys = self.batch.pending_keys()?;
-        let (_, span) = self.operation.asking;
+        let (_, span) = self.operation.ctx;
         if mode.allows_cached() && !span.is_traced() && keys.len() <= self.window() {
             self.batched(mode, keys).await?;
             keys = self.batch.pending_keys()?;
@@ -120,11 +120,15 @@ impl MultiGet<'_> {
     }
 
     /// Reads all keys at once. It leaves keys pending only if the size limit is reached.
-    async fn batched(&mut self, mode: ReadMode, keys: Vec<(usize, Bytes)>) -> Result<(), NoAnswer> {
+    async fn batched(
+        &mut self,
+        mode: ReadMode,
+        keys: Vec<(usize, Bytes)>,
+    ) -> Result<(), RouteError> {
         let Operation {
             router,
             group,
-            asking: (deadline, _),
+            ctx: (deadline, _),
             ..
         } = self.operation;
         let (mut lookups, mut remaining) = (Lookups::new(router), keys.len());
@@ -156,7 +160,7 @@ impl MultiGet<'_> {
     async fn prepare_reloads(
         &mut self,
         keys: Vec<(usize, Bytes)>,
-    ) -> Result<Vec<Lookup>, NoAnswer> {
+    ) -> Result<Vec<Lookup>, RouteError> {
         let operation = self.operation;
         let mut in_flight = FuturesUnordered::new();
         for (index, key) in keys {
@@ -177,12 +181,12 @@ impl MultiGet<'_> {
     }
 
     /// Reads each key as a GET does. Replies are taken in any order, so that a slow key delays no other.
-    async fn separately(&mut self, lookups: Vec<Lookup>) -> Result<(), NoAnswer> {
+    async fn separately(&mut self, lookups: Vec<Lookup>) -> Result<(), RouteError> {
         if lookups.is_empty() {
             return Ok(());
         }
         let operation = self.operation;
-        let (router, group, asking) = (operation.router, operation.group, operation.asking);
+        let (router, group, ctx) = (operation.router, operation.group, operation.ctx);
         let mut lookups = VecDeque::from(lookups);
         let mut in_flight = FuturesUnordered::new();
         loop {
@@ -196,7 +200,7 @@ impl MultiGet<'_> {
                 }
                 in_flight.push(async move {
                     let (key, hold) = (lookup.key.clone(), lookup.hold.take());
-                    let turn = router.get_in_turn((lookup.mode, group), key, asking, hold);
+                    let turn = router.get_in_turn((lookup.mode, group), key, ctx, hold);
                     (lookup, turn.await)
                 });
             }
@@ -212,10 +216,14 @@ impl MultiGet<'_> {
     }
 
     /// Turns a reply into its key's result. Every reply of either path comes here as soon as it arrives.
-    fn accept(&mut self, index: usize, reply: Result<Routed, NoAnswer>) -> Result<(), NoAnswer> {
+    fn accept(
+        &mut self,
+        index: usize,
+        reply: Result<Routed, RouteError>,
+    ) -> Result<(), RouteError> {
         let routed = match reply {
             Ok(routed) => routed,
-            Err(reason) => return self.batch.fail(index, self.operation.unanswered(reason)),
+            Err(reason) => return self.batch.fail(index, self.operation.route_problem(reason)),
         };
         if !self.limit.admit(routed.reply.value.len() as u64) {
             return self.batch.fail(index, Problem::values_too_large());

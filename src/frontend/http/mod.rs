@@ -20,4 +20,4 @@ mod query;
 mod respond;
 mod service;
 
-pub(super) use self::service::{Door, Service};
+pub(super) use self::service::{Service, ServiceHandle};

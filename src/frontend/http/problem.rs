@@ -138,7 +138,7 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
-    use crate::frontend::request::NoAnswer;
+    use crate::frontend::request::RouteError;
     use crate::rpc::proto::{Answer, Status};
 
     fn header_of(problem: &Problem) -> Option<String> {
@@ -149,14 +149,14 @@ mod tests {
 
     #[test]
     fn a_client_that_is_refused_for_now_hears_when_to_come_back() {
-        let busy = || Duration::from_millis(2_100);
+        let load_latency = || Duration::from_millis(2_100);
         let of = |status: Status, ttl_ms| {
             let mut answer = Answer {
                 ttl_ms,
                 ..Answer::default()
             };
             answer.set_status(status);
-            Problem::of_answer(&answer, "g", busy).unwrap()
+            Problem::from_response(&answer, "g", load_latency).unwrap()
         };
         for (problem, seconds) in [
             (of(Status::Overloaded, 0), "3"),
@@ -164,10 +164,16 @@ mod tests {
             (of(Status::OriginUnavailable, -5), "1"),
             (of(Status::Isolated, 0), "3"),
             (of(Status::NotOwner, 0), "1"),
-            (Problem::no_answer(NoAnswer::Overloaded("x.y"), busy), "3"),
-            (Problem::no_answer(NoAnswer::Unreachable, busy), "1"),
             (
-                Problem::no_answer(NoAnswer::Unreachable, busy).until_taken_over(),
+                Problem::from_route(RouteError::Overloaded("x.y"), load_latency),
+                "3",
+            ),
+            (
+                Problem::from_route(RouteError::Unreachable, load_latency),
+                "1",
+            ),
+            (
+                Problem::from_route(RouteError::Unreachable, load_latency).retry_after_failover(),
                 "3",
             ),
         ] {
@@ -175,7 +181,7 @@ mod tests {
             assert_eq!(header_of(&problem).as_deref(), Some(seconds), "{problem:?}");
         }
         for problem in [of(Status::Deadline, 0), Problem::no_such_key()] {
-            assert_eq!(header_of(&problem.until_taken_over()), None);
+            assert_eq!(header_of(&problem.retry_after_failover()), None);
         }
     }
 }

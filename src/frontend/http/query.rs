@@ -10,7 +10,7 @@ pub(super) fn flag(query: Option<&str>, known: &str) -> Result<bool, String> {
     match (name == known, value) {
         (true, "" | "1" | "true") => Ok(true),
         (true, "0" | "false") => Ok(false),
-        _ => Err(shown(query)),
+        _ => Err(excerpt(query)),
     }
 }
 
@@ -31,7 +31,7 @@ pub(super) fn format(query: Option<&str>) -> Result<Format, String> {
         None | Some("format=both") => Ok(Format::Both),
         Some("format=text") => Ok(Format::Text),
         Some("format=json") => Ok(Format::Json),
-        Some(query) => Err(shown(query)),
+        Some(query) => Err(excerpt(query)),
     }
 }
 
@@ -39,12 +39,12 @@ pub(super) fn format(query: Option<&str>) -> Result<Format, String> {
 pub(super) fn none(query: Option<&str>) -> Result<(), String> {
     match query {
         None => Ok(()),
-        Some(query) => Err(shown(query)),
+        Some(query) => Err(excerpt(query)),
     }
 }
 
 /// Truncates a query for an error message.
-fn shown(query: &str) -> String {
+fn excerpt(query: &str) -> String {
     let start: String = query.chars().take(64).collect();
     format!("?{start}")
 }

@@ -7,9 +7,9 @@ use http::header::GetAll;
 use http::{HeaderMap, HeaderValue, Response, StatusCode, header};
 use http_body_util::Full;
 
-use super::caching::of_value;
+use super::caching::for_value;
 use super::list::{Quoted, members};
-use crate::frontend::request::{Marks, Problem, cache_status, tells_of_the_cache};
+use crate::frontend::request::{Marks, Problem, cache_status, has_cache_status};
 use crate::frontend::route::Routed;
 use crate::hash::{ContentHash, content_hash};
 use crate::http::Reply;
@@ -49,24 +49,25 @@ fn ascii(text: &[u8]) -> HeaderValue {
 }
 
 /// Converts a node's reply to the response to a GET or HEAD. The empty map `headers` is reused if there is a value.
-/// `busy` returns the group's current load latency.
+/// `load_latency` returns the group's current load latency.
 pub(super) fn respond(
     mut routed: Routed,
     group: &Group,
     request: &ValueRequest<'_>,
     headers: HeaderMap,
-    busy: impl FnOnce() -> Duration,
+    load_latency: impl FnOnce() -> Duration,
 ) -> Reply {
     let body = std::mem::take(&mut routed.reply.value);
     let answer = &routed.reply.answer;
-    let mut reply = if let Some(problem) = Problem::of_answer(answer, &group.name, busy) {
+    let mut reply = if let Some(problem) = Problem::from_response(answer, &group.name, load_latency)
+    {
         problem.reply()
     } else {
         let hash = routed.content_hash.unwrap_or_else(|| content_hash(&body));
         value(body, &etag(hash), group, request, headers)
     };
     let headers = reply.headers_mut();
-    if tells_of_the_cache(answer.status()) {
+    if has_cache_status(answer.status()) {
         let mut text = [0; CACHE_STATUS_BYTES];
         let mut rest = &mut text[..];
         cache_status(answer, routed.role, &mut rest);
@@ -78,7 +79,7 @@ pub(super) fn respond(
         headers.insert(header::AGE, age);
     }
     if answer.status() == Status::Ok {
-        let allowed = of_value(max_age(&routed, group.spec.max_age), answer.age_ms);
+        let allowed = for_value(max_age(&routed, group.spec.max_age), answer.age_ms);
         headers.insert(header::CACHE_CONTROL, allowed);
     }
     reply
@@ -107,11 +108,11 @@ fn value(
     request: &ValueRequest<'_>,
     mut headers: HeaderMap,
 ) -> Reply {
-    let names_it = |tags: &HeaderValue| matches(tags.as_bytes(), etag);
+    let matches_etag = |tags: &HeaderValue| matches(tags.as_bytes(), etag);
     let lists = request.if_none_match.as_ref();
-    let is_known = lists.is_some_and(|lists| lists.iter().any(names_it));
+    let is_not_modified = lists.is_some_and(|lists| lists.iter().any(matches_etag));
     headers.insert(header::ETAG, ascii(etag));
-    if !is_known {
+    if !is_not_modified {
         if let Some(content_type) = content_type(group.spec.media_type()) {
             headers.insert(header::CONTENT_TYPE, content_type);
         }
@@ -120,12 +121,12 @@ fn value(
             headers.insert(header::CONTENT_LENGTH, body.len().into());
         }
     }
-    if is_known || request.is_head {
+    if is_not_modified || request.is_head {
         body = Bytes::new();
     }
     let mut reply = Response::new(Full::new(body));
     *reply.headers_mut() = headers;
-    if is_known {
+    if is_not_modified {
         *reply.status_mut() = StatusCode::NOT_MODIFIED;
     }
     reply

@@ -13,7 +13,7 @@ use tokio::time::{Instant, sleep_until};
 
 use super::access_log::{self, REQUEST_ID};
 use super::caching::{self, AFTER, NO_STORE};
-use super::get::Begun;
+use super::get::FastPath;
 use super::host::has_host;
 use super::path::{self, Path};
 use super::respond::{ValueRequest, respond};
@@ -22,10 +22,10 @@ use crate::admin::{DEV_PATH, Probe};
 use crate::changes::After;
 use crate::config::Scope;
 use crate::frontend::request::{
-    Admitted, Core, Counted, NoAnswer, Op as Asked, Operation, Outcome, Problem, ReadMode,
-    finish_span,
+    Admitted, Core, Op as RequestOp, Operation, Outcome, Problem, ReadMode, RequestLabels,
+    RouteError, finish_span,
 };
-use crate::frontend::route::{Asking, Routed};
+use crate::frontend::route::{RequestContext, Routed};
 use crate::http::{Client, Reply, RequestTimer, empty, text, with_type};
 use crate::rpc::after;
 use crate::rpc::proto::{Op, Status};
@@ -45,11 +45,11 @@ pub(in crate::frontend) struct Service {
 
 /// A cloneable handle that adapts [`Service`] to the HTTP server.
 #[derive(Clone)]
-pub(in crate::frontend) struct Door(pub(in crate::frontend) Arc<Service>);
+pub(in crate::frontend) struct ServiceHandle(pub(in crate::frontend) Arc<Service>);
 
-impl crate::http::Service for Door {
+impl crate::http::Service for ServiceHandle {
     async fn answer(self, request: Request<Incoming>, client: Client) -> Reply {
-        self.0.answer(request, client).await
+        self.0.handle(request, client).await
     }
 
     fn respond<'a>(
@@ -60,9 +60,9 @@ impl crate::http::Service for Door {
     ) -> impl Future<Output = Reply> + Send + 'a {
         // Futures that wait are boxed, because hyper copies the result several times for every request.
         match self.0.begin_plain_get(&mut request) {
-            Some(Begun::Done(reply)) => ready(reply).left_future(),
-            Some(Begun::Remote(read)) => self.0.read_remote(read, timer).boxed().right_future(),
-            None => self.0.answer(request, client).boxed().right_future(),
+            Some(FastPath::Done(reply)) => ready(reply).left_future(),
+            Some(FastPath::Remote(read)) => self.0.read_remote(read, timer).boxed().right_future(),
+            None => self.0.handle(request, client).boxed().right_future(),
         }
     }
 
@@ -72,8 +72,8 @@ impl crate::http::Service for Door {
 
     fn full(&self) -> Reply {
         let reply = Problem::no_connection().reply();
-        let counted = counted(Asked::Other, Outcome::Failed);
-        self.0.count(&counted, &reply, Duration::ZERO);
+        let labels = labels(RequestOp::Other, Outcome::Failed);
+        self.0.count(&labels, &reply, Duration::ZERO);
         reply
     }
 
@@ -84,52 +84,52 @@ impl crate::http::Service for Door {
 }
 
 /// A response, its metric labels, and the name of the token that authorized the request.
-type Came<'a> = (Reply, Counted, Option<&'a str>);
+type Dispatched<'a> = (Reply, RequestLabels, Option<&'a str>);
 
 /// A handler's response with its outcome, or the problem that fails the whole request.
 type Handled = Result<(Reply, Outcome), Problem>;
 
 /// The result of a request that accessed no key. Its outcome is derived from the status.
-fn of_status<'a>(op: Asked, reply: Reply) -> Came<'a> {
+fn of_status<'a>(op: RequestOp, reply: Reply) -> Dispatched<'a> {
     let outcome = Outcome::of_status(reply.status());
-    (reply, counted(op, outcome), None)
+    (reply, labels(op, outcome), None)
 }
 
 /// The W3C Trace Context header, which propagates the client's trace.
 const TRACEPARENT: &str = "traceparent";
 
 /// The metric labels of a request that accessed no key.
-fn counted(op: Asked, outcome: Outcome) -> Counted {
+fn labels(op: RequestOp, outcome: Outcome) -> RequestLabels {
     let group = None;
-    Counted { op, outcome, group }
+    RequestLabels { op, outcome, group }
 }
 
 /// Maps the method of a single-key request to its operation.
-fn op_of(method: &Method) -> Asked {
+fn op_of(method: &Method) -> RequestOp {
     match *method {
-        Method::GET | Method::HEAD => Asked::Get,
-        Method::DELETE => Asked::Delete,
-        _ => Asked::Other,
+        Method::GET | Method::HEAD => RequestOp::Get,
+        Method::DELETE => RequestOp::Delete,
+        _ => RequestOp::Other,
     }
 }
 
 /// Completes a request's span, named after its route. A request without keys has no trace.
 #[cold]
-fn trace(span: &mut Span, counted: &Counted, status: StatusCode) {
-    let route = match counted.op {
-        Asked::Get => "GET /v1/{group}/{key}",
-        Asked::GetMany => "POST /v1/{group}",
-        Asked::Delete | Asked::Expire => "DELETE /v1/{group}/{key}",
-        Asked::DeleteMany => "POST /v1/{group}/delete",
-        Asked::Other => return span.discard(),
+fn trace(span: &mut Span, labels: &RequestLabels, status: StatusCode) {
+    let route = match labels.op {
+        RequestOp::Get => "GET /v1/{group}/{key}",
+        RequestOp::GetMany => "POST /v1/{group}",
+        RequestOp::Delete | RequestOp::Expire => "DELETE /v1/{group}/{key}",
+        RequestOp::DeleteMany => "POST /v1/{group}/delete",
+        RequestOp::Other => return span.discard(),
     };
     span.set("http.response.status_code", i64::from(status.as_u16()));
-    finish_span(span, route, counted, status.as_u16());
+    finish_span(span, route, labels, status.as_u16());
 }
 
 impl Service {
     /// Handles any request. A header that changes the response to a `GET` must also be known to the fast path in `get`.
-    async fn answer(&self, request: Request<Incoming>, client: Client) -> Reply {
+    async fn handle(&self, request: Request<Incoming>, client: Client) -> Reply {
         let began = Instant::now();
         let (head, body) = request.into_parts();
         let traceparent = || head.headers.get(TRACEPARENT);
@@ -141,22 +141,22 @@ impl Service {
             Span::default()
         };
         let id = access_log::request_id(&core.log, &head.headers);
-        let asked = (began + core.limits.deadline, &span);
-        let (mut reply, counted, token) = match has_host(&head) {
-            true => self.dispatch(&head, body, asked).await,
-            false => of_status(Asked::Other, Problem::bad_host().reply()),
+        let ctx = (began + core.limits.deadline, &span);
+        let (mut reply, labels, token) = match has_host(&head) {
+            true => self.dispatch(&head, body, ctx).await,
+            false => of_status(RequestOp::Other, Problem::bad_host().reply()),
         };
-        let took = self.finish(&mut reply, id, &counted, began);
+        let elapsed = self.finish(&mut reply, id, &labels, began);
         if core.log.wants(reply.status().as_u16()) {
             let fields = access_log::Fields {
                 client,
-                took,
+                elapsed,
                 token,
             };
             access_log::write(&core.log, &head, &reply, &fields);
         }
         if span.is_traced() {
-            trace(&mut span, &counted, reply.status());
+            trace(&mut span, &labels, reply.status());
         }
         reply
     }
@@ -166,7 +166,7 @@ impl Service {
         &self,
         reply: &mut Reply,
         request_id: Option<HeaderValue>,
-        counted: &Counted,
+        labels: &RequestLabels,
         began: Instant,
     ) -> Duration {
         if let Some(id) = request_id {
@@ -177,17 +177,22 @@ impl Service {
             let headers = reply.headers_mut();
             headers.entry(header::RETRY_AFTER).or_insert(1.into());
         }
-        let took = began.elapsed();
-        self.count(counted, reply, took);
-        took
+        let elapsed = began.elapsed();
+        self.count(labels, reply, elapsed);
+        elapsed
     }
 
-    fn count(&self, counted: &Counted, reply: &Reply, took: Duration) {
+    fn count(&self, labels: &RequestLabels, reply: &Reply, elapsed: Duration) {
         let (status, bytes) = (reply.status().as_u16(), reply.body().size_hint().lower());
-        self.core.count(counted, status, bytes, took);
+        self.core.count(labels, status, bytes, elapsed);
     }
 
-    async fn dispatch(&self, head: &Parts, body: Incoming, asking: Asking<'_>) -> Came<'_> {
+    async fn dispatch(
+        &self,
+        head: &Parts,
+        body: Incoming,
+        ctx: RequestContext<'_>,
+    ) -> Dispatched<'_> {
         let (name, mut key) = match path::parse(head.uri.path()) {
             Ok(Path::Key { group, key }) => (group, Some(Bytes::from(key.into_owned()))),
             Ok(Path::Group(group)) => (group, None),
@@ -198,7 +203,7 @@ impl Service {
                     StatusCode::SERVICE_UNAVAILABLE => Outcome::Ok,
                     status => Outcome::of_status(status),
                 };
-                return (reply, counted(Asked::Other, outcome), None);
+                return (reply, labels(RequestOp::Other, outcome), None);
             }
             Err(error) => {
                 let problem = Problem::invalid_key(error.to_string());
@@ -207,31 +212,33 @@ impl Service {
         };
         let is_delete_path = key.as_ref().is_some_and(|key| key == DELETE_MANY);
         let (mut op, scope) = match (&head.method, &key) {
-            (&Method::GET | &Method::HEAD, Some(_)) => (Asked::Get, Scope::Read),
-            (&Method::DELETE, Some(_)) => (Asked::Delete, Scope::Delete),
-            (&Method::POST, None) => (Asked::GetMany, Scope::Read),
-            (&Method::POST, _) if is_delete_path => (Asked::DeleteMany, Scope::Delete),
-            _ if is_delete_path => return self.no_method(head, &name, "GET, HEAD, DELETE, POST"),
-            (_, Some(_)) => return self.no_method(head, &name, "GET, HEAD, DELETE"),
-            (_, None) => return self.no_method(head, &name, "POST"),
+            (&Method::GET | &Method::HEAD, Some(_)) => (RequestOp::Get, Scope::Read),
+            (&Method::DELETE, Some(_)) => (RequestOp::Delete, Scope::Delete),
+            (&Method::POST, None) => (RequestOp::GetMany, Scope::Read),
+            (&Method::POST, _) if is_delete_path => (RequestOp::DeleteMany, Scope::Delete),
+            _ if is_delete_path => {
+                return self.method_not_allowed(head, &name, "GET, HEAD, DELETE, POST");
+            }
+            (_, Some(_)) => return self.method_not_allowed(head, &name, "GET, HEAD, DELETE"),
+            (_, None) => return self.method_not_allowed(head, &name, "POST"),
         };
-        let Admitted { group, token } = match self.enter(&head.headers, scope, &name) {
+        let Admitted { group, token } = match self.authorize(&head.headers, scope, &name) {
             Ok(entered) => entered,
             Err(refused) => return of_status(op, *refused),
         };
-        let operation = self.core.operation(&group, asking);
+        let operation = self.core.operation(&group, ctx);
         if let Some(key) = &mut key {
             self.core.normalize(&group, key);
         }
         let handled = match (op, key) {
-            (Asked::Get, Some(key)) => self.get(operation, key, head).await,
-            (Asked::Delete, Some(key)) => {
+            (RequestOp::Get, Some(key)) => self.get(operation, key, head).await,
+            (RequestOp::Delete, Some(key)) => {
                 if matches!(invalidation(head), Ok(Op::Expire)) {
-                    op = Asked::Expire;
+                    op = RequestOp::Expire;
                 }
                 self.delete(operation, key, head, body).await
             }
-            (Asked::DeleteMany, _) => self.delete_many(operation, head, body).await,
+            (RequestOp::DeleteMany, _) => self.delete_many(operation, head, body).await,
             _ => self.get_many(operation, head, body).await,
         };
         let (mut reply, outcome) = handled
@@ -240,20 +247,25 @@ impl Service {
         if scope == Scope::Read && group.spec.is_followed() {
             echo_after(head, &group, &mut reply);
         }
-        let group = (op == Asked::Get).then_some(group);
-        (reply, Counted { op, outcome, group }, token)
+        let group = (op == RequestOp::Get).then_some(group);
+        (reply, RequestLabels { op, outcome, group }, token)
     }
 
     /// Responds with 405 and the `allowed` methods, if the request is authorized and the group exists.
-    fn no_method(&self, head: &Parts, group: &str, allowed: &'static str) -> Came<'_> {
-        match self.enter(&head.headers, Scope::Read, group) {
-            Ok(_) => of_status(Asked::Other, Problem::method(allowed)),
-            Err(refused) => of_status(Asked::Other, *refused),
+    fn method_not_allowed(
+        &self,
+        head: &Parts,
+        group: &str,
+        allowed: &'static str,
+    ) -> Dispatched<'_> {
+        match self.authorize(&head.headers, Scope::Read, group) {
+            Ok(_) => of_status(RequestOp::Other, Problem::method(allowed)),
+            Err(refused) => of_status(RequestOp::Other, *refused),
         }
     }
 
     /// Authorizes a request and finds its group. The error is the response.
-    pub(super) fn enter(
+    pub(super) fn authorize(
         &self,
         headers: &HeaderMap,
         scope: Scope,
@@ -289,7 +301,7 @@ impl Service {
 
     /// The read mode that `Cache-Control` specifies. Only a client that may delete can force a load.
     fn read_mode(&self, head: &Parts, group: &Group) -> ReadMode {
-        let directives = caching::Asked::of(&head.headers);
+        let directives = caching::Directives::of(&head.headers);
         if directives.only_if_cached {
             ReadMode::CachedOnly
         } else if directives.no_cache && self.may_delete(head, group) {
@@ -312,13 +324,13 @@ impl Service {
             has_after: after.is_some(),
             if_none_match: Some(head.headers.get_all(header::IF_NONE_MATCH)),
         };
-        let (router, asking) = (operation.router, operation.asking);
+        let (router, ctx) = (operation.router, operation.ctx);
         let routed = match router.read_near(mode, group, &key) {
             Ok(routed) => Ok(routed),
             Err(mut miss) => {
                 miss.validator = request.validator();
                 router
-                    .get_remote((mode, group), &key, &miss, asking, sleep_until(asking.0))
+                    .get_remote((mode, group), &key, &miss, ctx, sleep_until(ctx.0))
                     .await
             }
         };
@@ -329,16 +341,16 @@ impl Service {
     #[inline]
     pub(super) fn value_reply(
         operation: Operation<'_>,
-        routed: Result<Routed, NoAnswer>,
+        routed: Result<Routed, RouteError>,
         request: &ValueRequest<'_>,
         headers: HeaderMap,
     ) -> Handled {
         let (router, group) = (operation.router, operation.group);
-        let unanswered = |reason| operation.unanswered(reason);
-        let mut routed = routed.map_err(unanswered)?;
+        let route_problem = |reason| operation.route_problem(reason);
+        let mut routed = routed.map_err(route_problem)?;
         if !request.is_head {
             let value = std::mem::take(&mut routed.reply.value);
-            routed.reply.value = router.gate().hold(group, value).map_err(unanswered)?;
+            routed.reply.value = router.gate().hold(group, value).map_err(route_problem)?;
         }
         let outcome = operation.record(&routed);
         let is_reusable =
@@ -368,7 +380,7 @@ impl Service {
             });
         }
         self.core
-            .invalidate(op, operation.group, key, operation.asking)
+            .invalidate(op, operation.group, key, operation.ctx)
             .await?;
         Ok((empty(StatusCode::NO_CONTENT), Outcome::Ok))
     }
@@ -384,15 +396,15 @@ impl Service {
             mode: self.read_mode(head, operation.group).after(after),
             max_value_bytes: self.core.limits.max_value_bytes,
         };
-        let response = many::answer(operation, request).await;
-        response.map_err(|reason| operation.unanswered(reason))
+        let response = many::handle(operation, request).await;
+        response.map_err(|reason| operation.route_problem(reason))
     }
 
     async fn delete_many(&self, operation: Operation<'_>, head: &Parts, body: Incoming) -> Handled {
         let op = invalidation(head)?;
         let names = self.names(head, body).await?;
-        let response = delete_many::answer(operation, op, names).await;
-        response.map_err(|reason| operation.unanswered(reason))
+        let response = delete_many::handle(operation, op, names).await;
+        response.map_err(|reason| operation.route_problem(reason))
     }
 
     /// Reads the key list from the request body.

@@ -17,14 +17,14 @@ const HOLD_WHILE_UNREADY: Duration = Duration::from_secs(30);
 
 /// The reachability, from one frontend, of the members that are not down.
 #[derive(Clone, Copy, Debug, Default)]
-pub(in crate::frontend) struct Reach {
+pub(in crate::frontend) struct Reachability {
     pub(in crate::frontend) members: usize,
     pub(in crate::frontend) reachable: usize,
     /// The members that time out. A refused connection shows that the network works.
     pub(in crate::frontend) silent: usize,
 }
 
-impl Reach {
+impl Reachability {
     pub(super) fn is_minority(self) -> bool {
         2 * self.reachable < self.members
     }
@@ -39,7 +39,7 @@ impl Reach {
 pub(super) struct Detector {
     is_isolated: bool,
     /// No node is reachable, and most time out.
-    is_cut_off: bool,
+    reaches_no_node: bool,
     failed_probes: u32,
     healthy_since: Option<Duration>,
     unready_since: Option<Duration>,
@@ -48,7 +48,12 @@ pub(super) struct Detector {
 
 impl Detector {
     /// Records an observation. `reaches_origin` is the result of a probe, if one was made and a node responded.
-    pub(super) fn observe(&mut self, now: Duration, reach: Reach, reaches_origin: Option<bool>) {
+    pub(super) fn observe(
+        &mut self,
+        now: Duration,
+        reach: Reachability,
+        reaches_origin: Option<bool>,
+    ) {
         if !reach.is_minority() || reaches_origin == Some(true) {
             self.failed_probes = 0;
             self.is_isolated &= now - *self.healthy_since.get_or_insert(now) < RECOVERY;
@@ -62,7 +67,8 @@ impl Detector {
         if reach.is_mostly_silent() {
             self.last_mostly_silent = Some(now);
         }
-        self.is_cut_off = reach.reachable == 0 && (self.is_cut_off || reach.is_mostly_silent());
+        self.reaches_no_node =
+            reach.reachable == 0 && (self.reaches_no_node || reach.is_mostly_silent());
         let is_unready = self.is_isolated || reach.reachable == 0;
         self.unready_since = is_unready.then(|| self.unready_since.unwrap_or(now));
     }
@@ -74,7 +80,7 @@ impl Detector {
 
     /// Whether clients should use another frontend: this one is isolated, or gets no response from any node.
     pub(super) fn is_partitioned(&self) -> bool {
-        self.is_isolated || self.is_cut_off
+        self.is_isolated || self.reaches_no_node
     }
 
     /// Whether the last probe failed and the next one decides.
@@ -83,7 +89,7 @@ impl Detector {
     }
 
     /// Whether a request that fails at `now` should be held. `reach` may be newer than the last observation.
-    pub(super) fn holds(&self, now: Duration, reach: Reach) -> bool {
+    pub(super) fn holds(&self, now: Duration, reach: Reachability) -> bool {
         let is_healing = self
             .last_mostly_silent
             .is_some_and(|last| now.saturating_sub(last) < HOLD_AFTER_HEALING);
@@ -98,11 +104,11 @@ impl Detector {
 mod tests {
     use super::*;
 
-    const ALL: Reach = of_three(3, 0);
-    const PARTITIONED: Reach = of_three(1, 2);
+    const ALL: Reachability = of_three(3, 0);
+    const PARTITIONED: Reachability = of_three(1, 2);
 
-    const fn of_three(reachable: usize, silent: usize) -> Reach {
-        Reach {
+    const fn of_three(reachable: usize, silent: usize) -> Reachability {
+        Reachability {
             members: 3,
             reachable,
             silent,
@@ -121,7 +127,7 @@ mod tests {
     }
 
     /// Observes once per second, and returns the detector and the time of the last observation.
-    fn after(observations: &[(Reach, Option<bool>)]) -> (Detector, Duration) {
+    fn after(observations: &[(Reachability, Option<bool>)]) -> (Detector, Duration) {
         let (mut detector, mut now) = (Detector::default(), Duration::ZERO);
         for (reach, reaches_origin) in observations {
             now += Duration::from_secs(1);
@@ -132,7 +138,7 @@ mod tests {
 
     #[test]
     fn isolation_needs_most_nodes_and_the_origin_to_be_unreachable() {
-        let half = Reach {
+        let half = Reachability {
             members: 2,
             reachable: 1,
             silent: 1,

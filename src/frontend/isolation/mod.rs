@@ -15,7 +15,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use self::detector::Detector;
-pub(super) use self::detector::Reach;
+pub(super) use self::detector::Reachability;
 use super::nodes::Routing;
 use crate::net::Caller;
 use crate::rpc::pipeline::Target;
@@ -75,7 +75,7 @@ impl Isolation {
 
     /// Whether a request that has just failed should be held.
     pub(super) fn holds(&self, routing: &Routing) -> bool {
-        let reach = routing.live_reach();
+        let reach = routing.live_reachability();
         self.detector.lock().holds(self.started.elapsed(), reach)
     }
 
@@ -88,13 +88,13 @@ impl Isolation {
         let current = || Arc::clone(&routing.borrow());
         loop {
             let (began, mut reaches_origin) = (Instant::now(), None);
-            if current().live_reach().is_minority() {
+            if current().live_reachability().is_minority() {
                 let routing = current();
                 let members = routing.reachable_members().take(PROBING_NODES_MAX);
                 let targets = members.map(|member| Target::of(member, caller)).collect();
                 reaches_origin = probe(targets).await;
             }
-            let detector = self.observe(current().live_reach(), reaches_origin);
+            let detector = self.observe(current().live_reachability(), reaches_origin);
             match reaches_origin {
                 // A refused probe ends at once, and two in a row would observe the same moment.
                 Some(_) if detector.is_undecided() => sleep_until(began + ORIGIN_TIMEOUT).await,
@@ -104,14 +104,14 @@ impl Isolation {
         }
     }
 
-    fn observe(&self, reach: Reach, reaches_origin: Option<bool>) -> Detector {
+    fn observe(&self, reach: Reachability, reaches_origin: Option<bool>) -> Detector {
         let mut detector = self.detector.lock();
         let (was_isolated, was_partitioned) = (detector.is_isolated(), detector.is_partitioned());
         detector.observe(self.started.elapsed(), reach, reaches_origin);
         if detector.is_partitioned() && !was_partitioned {
             self.onsets.send_replace(());
         }
-        let Reach {
+        let Reachability {
             reachable, members, ..
         } = reach;
         match (was_isolated, detector.is_isolated()) {

@@ -373,8 +373,8 @@ mod tests {
                 "{given:?} {group}"
             );
         }
-        for (place, (refusal, _)) in Refusal::ALL.iter().enumerate() {
-            assert_eq!(*refusal as usize, place);
+        for (index, (refusal, _)) in Refusal::ALL.iter().enumerate() {
+            assert_eq!(*refusal as usize, index);
         }
     }
 

@@ -29,7 +29,7 @@ pub(in crate::frontend) struct LogLine<'a> {
     /// The status that the same result has in HTTP.
     pub(in crate::frontend) status: u16,
     pub(in crate::frontend) bytes: u64,
-    pub(in crate::frontend) took: Duration,
+    pub(in crate::frontend) elapsed: Duration,
     /// The `Cache-Status` text, or empty.
     pub(in crate::frontend) cache: &'a str,
     pub(in crate::frontend) client: Option<SocketAddr>,
@@ -86,7 +86,7 @@ impl AccessLog {
             key = self.key(line.key),
             status = line.status,
             bytes = line.bytes,
-            ms = line.took.as_secs_f64() * 1000.0,
+            ms = line.elapsed.as_secs_f64() * 1000.0,
             cache = line.cache,
             client = address.unwrap_or_default(),
             token = line.token.unwrap_or_default(),

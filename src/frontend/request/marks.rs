@@ -20,7 +20,7 @@ impl Marks {
     pub(in crate::frontend) fn of(routed: &Routed) -> Self {
         let answer = &routed.reply.answer;
         Self {
-            detail: detail(answer, routed.role).filter(|_| tells_of_the_cache(answer.status())),
+            detail: detail(answer, routed.role).filter(|_| has_cache_status(answer.status())),
             is_stale: matches!(answer.status(), Status::Ok | Status::Absent)
                 && ttl_seconds(answer) < 0,
         }
@@ -28,7 +28,7 @@ impl Marks {
 }
 
 /// Whether a response with this status has a `Cache-Status`, because the cache or the origin was consulted.
-pub(in crate::frontend) fn tells_of_the_cache(status: Status) -> bool {
+pub(in crate::frontend) fn has_cache_status(status: Status) -> bool {
     match status {
         Status::Ok
         | Status::Absent

@@ -69,7 +69,7 @@ pub(in crate::frontend) enum Outcome {
 }
 
 /// The metric labels of a request. Every request that gets a response is counted exactly once.
-pub(in crate::frontend) struct Counted {
+pub(in crate::frontend) struct RequestLabels {
     pub(in crate::frontend) op: Op,
     pub(in crate::frontend) outcome: Outcome,
     /// The group of a get.
@@ -127,7 +127,7 @@ impl Outcome {
     }
 
     /// Whether this outcome is possible for `op`.
-    fn is_of(self, op: Op) -> bool {
+    fn applies_to(self, op: Op) -> bool {
         match self {
             Self::Hit | Self::Stale | Self::Miss => op == Op::Get,
             Self::Ok => op != Op::Get,
@@ -159,7 +159,7 @@ pub(in crate::frontend) struct Metrics {
     protocol: Protocol,
     by_class: [Counter; CLASSES.len()],
     seconds: [ByOutcome; Op::ALL.len()],
-    of_groups: ByGroup<Histogram>,
+    by_group: ByGroup<Histogram>,
     degraded: [Counter; DETAILS.len()],
     sent_bytes: Counter,
 }
@@ -173,7 +173,7 @@ impl Metrics {
             Outcome::ALL.map(|(outcome, word)| {
                 let labels = protocol.labels(&[("op", label), ("outcome", word)]);
                 let seconds = || registry.histogram("gcache_frontend_request_seconds", &labels);
-                outcome.is_of(op).then(seconds)
+                outcome.applies_to(op).then(seconds)
             })
         };
         Self {
@@ -182,7 +182,7 @@ impl Metrics {
             by_class: CLASSES
                 .map(|class| counter("gcache_frontend_requests_total", &[("class", class)])),
             seconds: Op::ALL.map(of_op),
-            of_groups: ByGroup::default(),
+            by_group: ByGroup::default(),
             degraded: DETAILS.map(|detail| {
                 let labels = [("detail", detail)];
                 counter("gcache_frontend_degraded_answers_total", &labels)
@@ -196,8 +196,14 @@ impl Metrics {
         self.registry.show_groups(view);
     }
 
-    pub(super) fn count(&self, counted: &Counted, status: u16, sent_bytes: u64, took: Duration) {
-        self.count_many(1, counted, status, sent_bytes, took);
+    pub(super) fn count(
+        &self,
+        request: &RequestLabels,
+        status: u16,
+        sent_bytes: u64,
+        elapsed: Duration,
+    ) {
+        self.count_many(1, request, status, sent_bytes, elapsed);
     }
 
     /// Counts `requests` that had the same result and latency, with a total of `sent_bytes`.
@@ -205,25 +211,26 @@ impl Metrics {
     pub(in crate::frontend) fn count_many(
         &self,
         requests: u64,
-        counted: &Counted,
+        request: &RequestLabels,
         status: u16,
         sent_bytes: u64,
-        took: Duration,
+        elapsed: Duration,
     ) {
         let class = usize::from(status / 100).clamp(1, CLASSES.len()) - 1;
         self.by_class[class].increment(requests);
         // The discriminants are the indexes in ALL, which a test checks.
-        if let Some(seconds) = &self.seconds[counted.op as usize][counted.outcome as usize] {
-            seconds.record_many(took, requests);
+        if let Some(seconds) = &self.seconds[request.op as usize][request.outcome as usize] {
+            seconds.record_many(elapsed, requests);
         }
-        if let Some(group) = &counted.group {
+        if let Some(group) = &request.group {
             let make = |name: &str| {
                 let labels = self.protocol.labels(&[("group", name)]);
                 let name = "gcache_frontend_group_request_seconds";
                 self.registry.histogram(name, &labels)
             };
-            self.of_groups
-                .with(group, make, |seconds| seconds.record_many(took, requests));
+            self.by_group.with(group, make, |seconds| {
+                seconds.record_many(elapsed, requests)
+            });
         }
         self.sent_bytes.increment(sent_bytes);
     }
@@ -250,11 +257,11 @@ mod tests {
 
     #[test]
     fn every_word_finds_its_own_place() {
-        for (place, (op, _)) in Op::ALL.iter().enumerate() {
-            assert_eq!(*op as usize, place);
+        for (index, (op, _)) in Op::ALL.iter().enumerate() {
+            assert_eq!(*op as usize, index);
         }
-        for (place, (outcome, _)) in Outcome::ALL.iter().enumerate() {
-            assert_eq!(*outcome as usize, place);
+        for (index, (outcome, _)) in Outcome::ALL.iter().enumerate() {
+            assert_eq!(*outcome as usize, index);
         }
     }
 
@@ -263,13 +270,13 @@ mod tests {
     }
 
     fn count_a_hit(registry: &Registry, protocol: Protocol) {
-        let counted = Counted {
+        let request = RequestLabels {
             op: Op::Get,
             outcome: Outcome::Hit,
             group: None,
         };
         let metrics = Metrics::register(registry, protocol);
-        metrics.count(&counted, 200, 7, Duration::from_millis(1));
+        metrics.count(&request, 200, 7, Duration::from_millis(1));
         metrics.degraded("standby");
         protocol.connections(registry).set(1.0);
     }

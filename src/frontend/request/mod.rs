@@ -22,13 +22,13 @@ pub use self::access::{Access, TokenError};
 pub(super) use self::access::{Credential, Grant, Guard, Refusal};
 pub(super) use self::access_log::{AccessLog, LogLine, MAX_LOGGED_CHARS, MAX_LOGGED_KEY_CHARS};
 pub(super) use self::key::{KeyError, check_key};
-pub(super) use self::marks::{Marks, cache_status, tells_of_the_cache};
-pub(super) use self::metrics::{Counted, Metrics, Op, Outcome, Protocol};
-pub(super) use self::no_answer::NoAnswer;
+pub(super) use self::marks::{Marks, cache_status, has_cache_status};
+pub(super) use self::metrics::{Metrics, Op, Outcome, Protocol, RequestLabels};
+pub(super) use self::no_answer::RouteError;
 pub(super) use self::operation::Operation;
 pub(super) use self::problem::Problem;
 pub(super) use self::read_mode::ReadMode;
-use super::route::{Asking, Routed, Router};
+use super::route::{RequestContext, Routed, Router};
 use crate::changes::After;
 use crate::config::{self, Scope};
 use crate::ids::Epoch;
@@ -180,13 +180,13 @@ impl Core {
     pub(super) fn operation<'a>(
         &'a self,
         group: &'a Arc<Group>,
-        asking: Asking<'a>,
+        ctx: RequestContext<'a>,
     ) -> Operation<'a> {
         Operation {
             core: self,
             router: &self.router,
             group,
-            asking,
+            ctx,
         }
     }
 
@@ -197,12 +197,12 @@ impl Core {
     pub(super) fn settle(
         &self,
         group: &Group,
-        read: Result<Routed, NoAnswer>,
+        read: Result<Routed, RouteError>,
     ) -> (Outcome, Result<Routed, Problem>) {
         let routed = match read {
             Ok(routed) => routed,
             Err(reason) => {
-                let problem = self.unanswered(group, reason);
+                let problem = self.route_problem(group, reason);
                 return (Outcome::of_status(problem.status()), Err(problem));
             }
         };
@@ -223,16 +223,22 @@ impl Core {
         op: proto::Op,
         group: &Arc<Group>,
         key: Bytes,
-        asking: Asking<'_>,
+        ctx: RequestContext<'_>,
     ) -> Result<(), Problem> {
-        let outcome = self.router.invalidate(op, group, key, asking).await;
-        self.operation(group, asking).acknowledged(outcome)
+        let outcome = self.router.invalidate(op, group, key, ctx).await;
+        self.operation(group, ctx).acknowledged(outcome)
     }
 
     /// Counts one request. `status` is the HTTP status of its result.
     #[inline]
-    pub(super) fn count(&self, counted: &Counted, status: u16, sent_bytes: u64, took: Duration) {
-        self.metrics.count(counted, status, sent_bytes, took);
+    pub(super) fn count(
+        &self,
+        labels: &RequestLabels,
+        status: u16,
+        sent_bytes: u64,
+        elapsed: Duration,
+    ) {
+        self.metrics.count(labels, status, sent_bytes, elapsed);
     }
 
     /// Updates the gauges of the whole frontend at every scrape, while this core exists. Call it for one core only.
@@ -261,12 +267,12 @@ impl Core {
     }
 
     fn problem(&self, group: &Group, answer: &Answer) -> Option<Problem> {
-        Problem::of_answer(answer, &group.name, || self.retry_after(group))
+        Problem::from_response(answer, &group.name, || self.retry_after(group))
     }
 
     /// The problem of a key or request that got no response from a node.
-    pub(super) fn unanswered(&self, group: &Group, reason: NoAnswer) -> Problem {
-        Problem::no_answer(reason, || self.retry_after(group))
+    pub(super) fn route_problem(&self, group: &Group, reason: RouteError) -> Problem {
+        Problem::from_route(reason, || self.retry_after(group))
     }
 
     fn retry_after(&self, group: &Group) -> Duration {
@@ -276,14 +282,19 @@ impl Core {
 
 /// Records the result of a traced request in its span, and logs a failure with its trace ID.
 #[cold]
-pub(super) fn finish_span(span: &mut Span, name: &'static str, counted: &Counted, status: u16) {
+pub(super) fn finish_span(
+    span: &mut Span,
+    name: &'static str,
+    labels: &RequestLabels,
+    status: u16,
+) {
     span.rename(name);
     span.done();
-    let group = counted.group.as_ref().map(|group| group.name.to_string());
+    let group = labels.group.as_ref().map(|group| group.name.to_string());
     if let Some(group) = &group {
         span.set("gcache.group", group.clone());
     }
-    if let (Outcome::Failed, Some(trace_id)) = (counted.outcome, span.context()) {
+    if let (Outcome::Failed, Some(trace_id)) = (labels.outcome, span.context()) {
         let group = group.unwrap_or_default();
         tracing::info!(%trace_id, group, status, "request failed");
         span.fail("");

@@ -2,7 +2,7 @@
 
 /// The reason that a request got no response from a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::frontend) enum NoAnswer {
+pub(in crate::frontend) enum RouteError {
     /// No eligible member is reachable, or the retry budget is exhausted.
     Unreachable,
     /// The limit in this setting was reached.

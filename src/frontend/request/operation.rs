@@ -8,10 +8,10 @@ use tokio::time::Instant;
 
 use super::Core;
 use super::metrics::Outcome;
-use super::no_answer::NoAnswer;
+use super::no_answer::RouteError;
 use super::problem::Problem;
 use super::read_mode::ReadMode;
-use crate::frontend::route::{Asking, Routed, Router};
+use crate::frontend::route::{RequestContext, Routed, Router};
 use crate::rpc::proto::{Answer, Op};
 use crate::topology::model::group::Group;
 
@@ -27,31 +27,31 @@ pub(in crate::frontend) struct Operation<'a> {
     pub(in crate::frontend) core: &'a Core,
     pub(in crate::frontend) router: &'a Router,
     pub(in crate::frontend) group: &'a Arc<Group>,
-    pub(in crate::frontend) asking: Asking<'a>,
+    pub(in crate::frontend) ctx: RequestContext<'a>,
 }
 
 impl Operation<'_> {
     /// Turns the outcome of an invalidation into its result.
     pub(in crate::frontend) fn acknowledged(
         self,
-        outcome: Result<Routed, NoAnswer>,
+        outcome: Result<Routed, RouteError>,
     ) -> Result<(), Problem> {
         match outcome {
             Ok(routed) => self.problem(&routed.reply.answer).map_or(Ok(()), Err),
             // No other node can invalidate for an unreachable owner.
-            Err(reason @ NoAnswer::Unreachable) => Err(self.unanswered(reason).until_taken_over()),
-            Err(reason) => Err(self.unanswered(reason)),
+            Err(reason @ RouteError::Unreachable) => {
+                Err(self.route_problem(reason).retry_after_failover())
+            }
+            Err(reason) => Err(self.route_problem(reason)),
         }
     }
 
     /// Invalidates a key for a `no-cache` read, and returns how to read it. Fails only if the request is invalid.
     pub(in crate::frontend) async fn prepare_reload(self, key: Bytes) -> Result<ReadMode, Problem> {
-        let ((deadline, span), now) = (self.asking, Instant::now());
+        let ((deadline, span), now) = (self.ctx, Instant::now());
         let share = deadline.saturating_duration_since(now) / INVALIDATION_DIVISOR;
-        let asking = (now + share.min(INVALIDATION_TIMEOUT), span);
-        let sent = self
-            .router
-            .try_invalidate(Op::Delete, self.group, key, asking);
+        let ctx = (now + share.min(INVALIDATION_TIMEOUT), span);
+        let sent = self.router.try_invalidate(Op::Delete, self.group, key, ctx);
         match self.acknowledged(sent.await) {
             Ok(()) => Ok(ReadMode::Reload),
             Err(problem) if problem.status().is_client_error() => Err(problem),
@@ -70,8 +70,8 @@ impl Operation<'_> {
     }
 
     /// The problem of a key or request that got no response from a node.
-    pub(in crate::frontend) fn unanswered(&self, reason: NoAnswer) -> Problem {
-        self.core.unanswered(self.group, reason)
+    pub(in crate::frontend) fn route_problem(&self, reason: RouteError) -> Problem {
+        self.core.route_problem(self.group, reason)
     }
 
     /// When a client may retry if the group is overloaded.

@@ -8,15 +8,15 @@ use http::StatusCode;
 use serde::Serialize;
 
 use super::access::Refusal;
-use super::no_answer::NoAnswer;
+use super::no_answer::RouteError;
 use crate::rpc::after::AfterError;
 use crate::rpc::proto::{Answer, Status};
 
 /// The default retry delay. Reconnecting to a member and agreeing on ownership take less than a second.
-const SOON: Duration = Duration::from_secs(1);
+const DEFAULT_RETRY_AFTER: Duration = Duration::from_secs(1);
 
 /// The time after which the standby has replaced a failed or isolated owner.
-const TAKEN_OVER: Duration = Duration::from_secs(3);
+const FAILOVER_RETRY_AFTER: Duration = Duration::from_secs(3);
 
 /// The start of every problem type; the slug follows.
 const TYPE_PREFIX: &str = "urn:gcache:problem:";
@@ -53,7 +53,8 @@ impl Problem {
             title,
             status: status.as_u16(),
             detail: detail.into(),
-            retry_after: (status == StatusCode::SERVICE_UNAVAILABLE).then(|| seconds(SOON)),
+            retry_after: (status == StatusCode::SERVICE_UNAVAILABLE)
+                .then(|| seconds(DEFAULT_RETRY_AFTER)),
             closes_connection: false,
             refusal: None,
         }
@@ -67,9 +68,9 @@ impl Problem {
     }
 
     /// Sets the retry delay, if there is one, to the duration of an owner failover.
-    pub(in crate::frontend) fn until_taken_over(self) -> Self {
+    pub(in crate::frontend) fn retry_after_failover(self) -> Self {
         match self.retry_after {
-            Some(_) => self.retry_after(TAKEN_OVER),
+            Some(_) => self.retry_after(FAILOVER_RETRY_AFTER),
             None => self,
         }
     }
@@ -227,7 +228,7 @@ impl Problem {
     pub(in crate::frontend) fn no_connection() -> Self {
         Self::overloaded(
             "too many open connections: frontend.max_connections reached",
-            SOON,
+            DEFAULT_RETRY_AFTER,
         )
     }
 
@@ -259,31 +260,31 @@ impl Problem {
         )
     }
 
-    /// No node responded. `busy` returns the group's current load latency.
-    pub(in crate::frontend) fn no_answer(
-        reason: NoAnswer,
-        busy: impl FnOnce() -> Duration,
+    /// No node responded. `load_latency` returns the group's current load latency.
+    pub(in crate::frontend) fn from_route(
+        reason: RouteError,
+        load_latency: impl FnOnce() -> Duration,
     ) -> Self {
         let unavailable = StatusCode::SERVICE_UNAVAILABLE;
         match reason {
-            NoAnswer::Unreachable => Self::new(
+            RouteError::Unreachable => Self::new(
                 unavailable,
                 "owner-unreachable",
                 "owner unreachable",
                 "no node that can serve this key is reachable",
             ),
-            NoAnswer::Overloaded(setting) => Self::overloaded(
+            RouteError::Overloaded(setting) => Self::overloaded(
                 format!("too many pending requests: {setting} reached"),
-                busy(),
+                load_latency(),
             ),
-            NoAnswer::Deadline => Self::deadline("no node responded before the deadline"),
-            NoAnswer::Unknown => Self::new(
+            RouteError::Deadline => Self::deadline("no node responded before the deadline"),
+            RouteError::Unknown => Self::new(
                 StatusCode::GATEWAY_TIMEOUT,
                 "outcome-unknown",
                 "outcome unknown",
                 "the owner stopped responding; the request may or may not have been applied",
             ),
-            NoAnswer::Unsettled => Self::unsettled(),
+            RouteError::Unsettled => Self::unsettled(),
         }
     }
 
@@ -296,9 +297,9 @@ impl Problem {
         )
     }
 
-    fn overloaded(detail: impl Into<String>, busy: Duration) -> Self {
+    fn overloaded(detail: impl Into<String>, load_latency: Duration) -> Self {
         let status = StatusCode::SERVICE_UNAVAILABLE;
-        Self::new(status, "overloaded", "overloaded", detail).retry_after(busy)
+        Self::new(status, "overloaded", "overloaded", detail).retry_after(load_latency)
     }
 
     fn deadline(detail: impl Into<String>) -> Self {
@@ -310,12 +311,12 @@ impl Problem {
         )
     }
 
-    /// Converts a node's response to a problem, or returns `None` for a success. `busy` returns the group's current
+    /// Converts a node's response to a problem, or returns `None` for a success. `load_latency` returns the group's current
     /// load latency.
-    pub(in crate::frontend) fn of_answer(
+    pub(in crate::frontend) fn from_response(
         answer: &Answer,
         group: &str,
-        busy: impl FnOnce() -> Duration,
+        load_latency: impl FnOnce() -> Duration,
     ) -> Option<Self> {
         let detail = answer.message.as_str();
         let unavailable = StatusCode::SERVICE_UNAVAILABLE;
@@ -330,7 +331,7 @@ impl Problem {
                 "value too large",
                 detail,
             ),
-            Status::Overloaded => Self::overloaded(detail, busy()),
+            Status::Overloaded => Self::overloaded(detail, load_latency()),
             Status::Deadline => Self::deadline(detail),
             Status::OriginUnavailable => Self::new(
                 unavailable,
@@ -365,7 +366,7 @@ impl Problem {
                 "the key is not cached and the request specified only-if-cached",
             ),
             Status::Isolated => {
-                Self::new(unavailable, "isolated", "owner isolated", detail).until_taken_over()
+                Self::new(unavailable, "isolated", "owner isolated", detail).retry_after_failover()
             }
             Status::NotOwner => Self::unsettled(),
             Status::Internal => Self::new(

@@ -1,6 +1,6 @@
 //! The supported commands and their syntax. Pure.
 
-use super::errors::{ErrorReply, shown};
+use super::errors::{ErrorReply, excerpt};
 use super::output::Version;
 use super::parser::Args;
 
@@ -157,12 +157,12 @@ pub(super) fn parse(request: Args<'_>) -> Result<Command<'_>, ErrorReply> {
         b"discard" => (Command::Discard, args.is_empty()),
         b"quit" => (Command::Quit, true),
         _ if is_write(name) => return Err(ErrorReply::generic(READ_THROUGH)),
-        _ => return Err(unknown(&shown(request.at(0)))),
+        _ => return Err(unknown(&excerpt(request.at(0)))),
     };
     if is_valid {
         Ok(command)
     } else {
-        Err(arity(&shown(name)))
+        Err(arity(&excerpt(name)))
     }
 }
 
@@ -275,17 +275,17 @@ fn client(args: Args<'_>) -> Result<Command<'_>, ErrorReply> {
         (b"setname", 1) => client_name(args.at(1)).map(Command::SetName),
         (b"setinfo", 2) => set_info(args.at(1), args.at(2)),
         (name @ (b"id" | b"getname" | b"setname" | b"setinfo"), _) => {
-            Err(arity(&format!("client|{}", shown(name))))
+            Err(arity(&format!("client|{}", excerpt(name))))
         }
         (b"tracking", _) => Err(ErrorReply::generic(NO_TRACKING)),
-        _ => Err(unknown(&format!("CLIENT {}", shown(args.at(0))))),
+        _ => Err(unknown(&format!("CLIENT {}", excerpt(args.at(0))))),
     }
 }
 
 fn set_info(attribute: &[u8], value: &[u8]) -> Result<Command<'static>, ErrorReply> {
     let is_known =
         attribute.eq_ignore_ascii_case(b"lib-name") || attribute.eq_ignore_ascii_case(b"lib-ver");
-    let attribute = shown(attribute);
+    let attribute = excerpt(attribute);
     let message = if !is_known {
         format!("Unrecognized option '{attribute}'")
     } else if !value.iter().all(u8::is_ascii_graphic) {

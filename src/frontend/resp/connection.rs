@@ -147,7 +147,7 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
             {
                 self.stop_reading();
             }
-            self.follow_worker(now);
+            self.switch_worker(now);
             let mut has_progressed = self.receive(cx, now);
             has_progressed |= self.executor.poll(cx, now);
             has_progressed |= self.send(cx, now);
@@ -164,9 +164,9 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
     }
 
     /// An abandoned connection keeps its executor: a new one would send replies again, after those that were discarded.
-    fn follow_worker(&mut self, now: Instant) {
+    fn switch_worker(&mut self, now: Instant) {
         if self.abandoned.is_none() {
-            self.worker.follow(&mut self.executor, now);
+            self.worker.switch(&mut self.executor, now);
         } else {
             self.worker.paused_until = None;
         }
@@ -190,10 +190,9 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
     }
 
     fn is_finished(&self) -> bool {
-        let owes_nothing = self.executor.schedule.is_idle() && !self.needs_flush;
+        let is_flushed = self.executor.schedule.is_idle() && !self.needs_flush;
         let is_between_commands = self.input.is_empty() && !self.session.is_in_transaction();
-        owes_nothing
-            && (self.source == Source::None || self.closes_when_idle && is_between_commands)
+        is_flushed && (self.source == Source::None || self.closes_when_idle && is_between_commands)
     }
 
     /// Handles commands for as long as the schedule has room. Returns whether it should be called again.

@@ -5,7 +5,7 @@ use http::StatusCode;
 use crate::frontend::request::{Outcome, Problem};
 
 /// The most bytes of a client's text that an error repeats.
-const SHOWN_MAX_BYTES: usize = 64;
+const EXCERPT_MAX_BYTES: usize = 64;
 
 /// The most characters of an error's message.
 const MESSAGE_MAX_CHARS: usize = 512;
@@ -40,7 +40,7 @@ impl ErrorReply {
         let detail = Some(problem.detail()).filter(|detail| !detail.is_empty());
         let mut message = format!("{}: {}", problem.slug(), detail.unwrap_or(problem.title()));
         if let Some(key) = key {
-            message = format!("{message} (key \"{}\")", shown(key));
+            message = format!("{message} (key \"{}\")", excerpt(key));
         }
         Self {
             status: problem.status(),
@@ -89,8 +89,8 @@ fn prefix(problem: &Problem) -> &'static str {
 }
 
 /// Returns the start of a client's text as printable ASCII.
-pub(super) fn shown(text: &[u8]) -> String {
-    let start = &text[..text.len().min(SHOWN_MAX_BYTES)];
+pub(super) fn excerpt(text: &[u8]) -> String {
+    let start = &text[..text.len().min(EXCERPT_MAX_BYTES)];
     let ellipsis = if start.len() < text.len() { "..." } else { "" };
     format!("{}{ellipsis}", start.escape_ascii())
 }
@@ -100,11 +100,11 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
-    use crate::frontend::request::{NoAnswer, Refusal};
+    use crate::frontend::request::{Refusal, RouteError};
 
     #[test]
     fn only_transient_failures_invite_a_retry() {
-        let unanswered = |reason| Problem::no_answer(reason, || Duration::ZERO);
+        let route_problem = |reason| Problem::from_route(reason, || Duration::ZERO);
         for (problem, start) in [
             (Problem::no_such_group("a"), "-ERR no-such-group: "),
             (Problem::values_too_large(), "-ERR values-too-large: "),
@@ -113,9 +113,12 @@ mod tests {
             (Problem::no_access(Refusal::Group), "-NOPERM not-allowed: "),
             (Problem::no_topology(), "-LOADING no-topology: "),
             (Problem::no_groups(), "-LOADING no-groups: "),
-            (unanswered(NoAnswer::Overloaded("a")), "-ERR overloaded: "),
-            (unanswered(NoAnswer::Deadline), "-TRYAGAIN deadline: "),
-            (unanswered(NoAnswer::Unreachable), "-TRYAGAIN owner-"),
+            (
+                route_problem(RouteError::Overloaded("a")),
+                "-ERR overloaded: ",
+            ),
+            (route_problem(RouteError::Deadline), "-TRYAGAIN deadline: "),
+            (route_problem(RouteError::Unreachable), "-TRYAGAIN owner-"),
         ] {
             let line = ErrorReply::from(problem).line;
             assert!(line.starts_with(start), "{line}");

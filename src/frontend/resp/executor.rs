@@ -13,7 +13,7 @@ use tokio::time::Instant;
 use super::command::Verb;
 use super::record::Recorder;
 use super::schedule::Schedule;
-use crate::frontend::request::{Core, NoAnswer, Problem, ReadMode};
+use crate::frontend::request::{Core, Problem, ReadMode, RouteError};
 use crate::frontend::route::{Lookups, Routed};
 use crate::rpc::proto::Op;
 use crate::trace::Span;
@@ -23,7 +23,7 @@ const BURST_PAUSE: Duration = Duration::from_millis(10);
 
 /// The result of a key that has a future of its own.
 enum Completion {
-    Read(Result<Routed, NoAnswer>),
+    Read(Result<Routed, RouteError>),
     Invalidation(Result<(), Problem>),
 }
 

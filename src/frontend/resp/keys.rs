@@ -6,7 +6,7 @@ use bytes::{Bytes, BytesMut};
 use http::StatusCode;
 
 use super::command::{KeyCommand, split_key};
-use super::errors::{ErrorReply, shown};
+use super::errors::{ErrorReply, excerpt};
 use crate::config::Scope;
 use crate::frontend::request::{Admitted, Core, Credential, Problem, ReadMode};
 use crate::topology::model::group::Group;
@@ -124,6 +124,6 @@ fn visit<'a>(
 }
 
 fn without_group(name: &[u8]) -> ErrorReply {
-    let detail = format!("expected group:key, but got \"{}\"", shown(name));
+    let detail = format!("expected group:key, but got \"{}\"", excerpt(name));
     Problem::invalid_key(detail).into()
 }

@@ -42,7 +42,7 @@ pub(in crate::frontend) struct Server {
     pub(in crate::frontend) read_timeout: Duration,
     pub(in crate::frontend) front: Option<Front>,
     /// The permits of `frontend.max_connections`, shared with HTTP.
-    pub(in crate::frontend) places: Arc<Semaphore>,
+    pub(in crate::frontend) permits: Arc<Semaphore>,
     pub(in crate::frontend) connections: Gauge,
     pub(in crate::frontend) closing: Closing,
     pub(in crate::frontend) shutdown: Shutdown,
@@ -72,12 +72,12 @@ impl Server {
                     continue;
                 }
             };
-            if let Ok(place) = Arc::clone(&server.places).try_acquire_owned() {
+            if let Ok(permit) = Arc::clone(&server.permits).try_acquire_owned() {
                 let serving =
-                    Arc::clone(&server).serve_connection(passed, affinity.clone(), id, place);
+                    Arc::clone(&server).serve_connection(passed, affinity.clone(), id, permit);
                 affinity.spawn(server.shutdown.track(serving));
-            } else if let Ok(place) = Arc::clone(&refusals).try_acquire_owned() {
-                let refusing = Arc::clone(&server).refuse(passed, affinity.clone(), place);
+            } else if let Ok(permit) = Arc::clone(&refusals).try_acquire_owned() {
+                let refusing = Arc::clone(&server).refuse(passed, affinity.clone(), permit);
                 affinity.spawn(server.shutdown.track(async {
                     let _late = timeout(CLOSE_TIMEOUT, refusing).await;
                 }));
@@ -97,7 +97,7 @@ impl Server {
         passed: Passed,
         affinity: Affinity,
         id: u64,
-        place: OwnedSemaphorePermit,
+        permit: OwnedSemaphorePermit,
     ) {
         let signals = self.closing.signals(&self.shutdown);
         let stream = match Box::pin(self.open(passed, &affinity)).await {
@@ -110,7 +110,7 @@ impl Server {
         let connection = Connection::new(stream, &self.limits, id, worker, signals);
         let mut stream = Box::pin(connection.run()).await;
         let _late = timeout(CLOSE_TIMEOUT, close(&mut stream)).await;
-        drop(place);
+        drop(permit);
         self.connections.decrement(1.0);
     }
 
@@ -118,7 +118,7 @@ impl Server {
         self: Arc<Self>,
         passed: Passed,
         affinity: Affinity,
-        _place: OwnedSemaphorePermit,
+        _permit: OwnedSemaphorePermit,
     ) -> io::Result<()> {
         let mut stream = self.open(passed, &affinity).await?;
         let core = &*self.request_cores[affinity.worker()];

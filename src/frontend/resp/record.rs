@@ -12,7 +12,7 @@ use tokio::time::Instant;
 use super::command::{KeyCommand, split_key};
 use super::errors::ErrorReply;
 use super::reply::{Progress, Slot, op};
-use crate::frontend::request::{Core, Counted, LogLine, Op, Outcome, finish_span};
+use crate::frontend::request::{Core, LogLine, Op, Outcome, RequestLabels, finish_span};
 use crate::topology::model::group::Group;
 use crate::trace::Span;
 
@@ -61,9 +61,9 @@ impl<'a> Recorder<'a> {
 
     fn immediate(self, op: Op, outcome: Outcome, line: &LogLine<'_>) {
         let group = None;
-        let counted = Counted { op, outcome, group };
+        let labels = RequestLabels { op, outcome, group };
         self.core
-            .count(&counted, line.status, line.bytes, line.took);
+            .count(&labels, line.status, line.bytes, line.elapsed);
         if self.core.log.wants(line.status) {
             self.core.log.write_resp(line);
         }
@@ -84,7 +84,7 @@ impl<'a> Recorder<'a> {
             None if op == Op::Get && first.row().is_none() => StatusCode::NOT_FOUND,
             None => StatusCode::OK,
         };
-        let took = now.saturating_duration_since(started.at);
+        let elapsed = now.saturating_duration_since(started.at);
         if self.core.log.wants(status.as_u16()) {
             let is_single = progress.keys == 1;
             let cache = if is_single {
@@ -95,18 +95,18 @@ impl<'a> Recorder<'a> {
             self.core.log.write_resp(&LogLine {
                 group: Some(&first.group.name),
                 key: is_single.then_some(&first.key[..]),
-                took,
+                elapsed,
                 cache: str::from_utf8(&cache).unwrap_or_default(),
                 token: started.token,
                 ..self.line(progress.verb.name(), status, bytes)
             });
         }
         let (outcome, group) = (progress.outcome, (op == Op::Get).then_some(first.group));
-        let counted = Counted { op, outcome, group };
+        let labels = RequestLabels { op, outcome, group };
         self.core
-            .count(&counted, status.as_u16(), bytes as u64, took);
+            .count(&labels, status.as_u16(), bytes as u64, elapsed);
         if let Some(mut span) = started.span.and_then(Arc::into_inner) {
-            finish_span(&mut span, progress.verb.name(), &counted, status.as_u16());
+            finish_span(&mut span, progress.verb.name(), &labels, status.as_u16());
         }
     }
 
@@ -117,7 +117,7 @@ impl<'a> Recorder<'a> {
             key: None,
             status: status.as_u16(),
             bytes: bytes as u64,
-            took: Duration::ZERO,
+            elapsed: Duration::ZERO,
             cache: "",
             client: self.client,
             token: None,
@@ -133,7 +133,7 @@ pub(super) struct Tally<'a> {
 }
 
 struct Run {
-    counted: Counted,
+    labels: RequestLabels,
     status: StatusCode,
     time: Range<Instant>,
     commands: u64,
@@ -157,8 +157,8 @@ impl<'a> Tally<'a> {
         bytes: usize,
     ) {
         if let Some(run) = &mut self.run
-            && (run.counted.op, run.counted.outcome, run.status) == (op, outcome, status)
-            && run.counted.group.as_ref().map(Arc::as_ptr) == group.map(Arc::as_ptr)
+            && (run.labels.op, run.labels.outcome, run.status) == (op, outcome, status)
+            && run.labels.group.as_ref().map(Arc::as_ptr) == group.map(Arc::as_ptr)
             && run.time == time
         {
             run.commands += 1;
@@ -168,7 +168,7 @@ impl<'a> Tally<'a> {
         self.flush();
         let group = group.cloned();
         self.run = Some(Run {
-            counted: Counted { op, outcome, group },
+            labels: RequestLabels { op, outcome, group },
             status,
             time,
             commands: 1,
@@ -178,9 +178,9 @@ impl<'a> Tally<'a> {
 
     fn flush(&mut self) {
         if let Some(run) = self.run.take() {
-            let took = run.time.end.saturating_duration_since(run.time.start);
+            let elapsed = run.time.end.saturating_duration_since(run.time.start);
             let (metrics, status) = (&self.core.metrics, run.status.as_u16());
-            metrics.count_many(run.commands, &run.counted, status, run.bytes, took);
+            metrics.count_many(run.commands, &run.labels, status, run.bytes, elapsed);
         }
     }
 }

@@ -26,7 +26,7 @@ use super::output::{Output, Version};
 use super::record::{Recorder, Started};
 use super::reply::{Progress, Slot};
 use super::window::{BACKLOG_MIN_BYTES, IN_FLIGHT_MAX, Sizes, Window};
-use crate::frontend::request::{Core, Credential, NoAnswer, Outcome, Problem};
+use crate::frontend::request::{Core, Credential, Outcome, Problem, RouteError};
 use crate::frontend::route::{LocalReads, Routed};
 use crate::hash::KeyHash;
 use crate::rpc::proto::Status;
@@ -159,8 +159,8 @@ impl<'a> Schedule<'a> {
         if reply.len() < BACKLOG_MIN_BYTES {
             self.backlog.hold(reply.len());
         } else if !self.backlog.try_hold(reply.len(), self.is_idle()) {
-            let reason = NoAnswer::Overloaded("frontend.max_unread");
-            return self.push_error(None, &Problem::no_answer(reason, Duration::default).into());
+            let reason = RouteError::Overloaded("frontend.max_unread");
+            return self.push_error(None, &Problem::from_route(reason, Duration::default).into());
         }
         self.recorder.other(reply.len());
         self.entries.push_back(Entry::Ready(reply));
@@ -352,7 +352,7 @@ impl<'a> Schedule<'a> {
 
     /// Takes the result of a read.
     #[inline]
-    pub(super) fn on_read(&mut self, tag: u64, result: Result<Routed, NoAnswer>) {
+    pub(super) fn on_read(&mut self, tag: u64, result: Result<Routed, RouteError>) {
         if !self.queue.is_empty()
             && result
                 .as_ref()
@@ -364,7 +364,7 @@ impl<'a> Schedule<'a> {
         self.on_slot_read(tag, result);
     }
 
-    fn on_slot_read(&mut self, tag: u64, result: Result<Routed, NoAnswer>) {
+    fn on_slot_read(&mut self, tag: u64, result: Result<Routed, RouteError>) {
         let core = self.core;
         let (slot, progress, _) = self.find(tag);
         let is_uncached = |routed: &Routed| routed.reply.answer.status() == Status::NotCached;
@@ -408,7 +408,7 @@ impl<'a> Schedule<'a> {
         let (slot, progress, _) = self.find(tag);
         if !fits {
             let reason = core.router.gate().refuse_unread(&slot.group);
-            return Err(core.unanswered(&slot.group, reason));
+            return Err(core.route_problem(&slot.group, reason));
         }
         progress.value_bytes += bytes;
         slot.response = Some(routed);

@@ -9,7 +9,7 @@ use super::keys;
 use super::output::{self, Version};
 use super::parser::Args;
 use crate::config::Scope;
-use crate::frontend::request::{Core, Credential, NoAnswer, Problem};
+use crate::frontend::request::{Core, Credential, Problem, RouteError};
 use crate::frontend::unread::Reservation;
 
 /// The Redis version that is reported. Clients choose commands by it, and from 7.4 some expect `CLIENT TRACKING`.
@@ -237,8 +237,8 @@ impl<'a> Session<'a> {
                 return Err(Problem::body_too_large(max_bytes).into());
             }
             if !reservation.grow(transaction.commands.len() - before) {
-                let reason = NoAnswer::Overloaded("frontend.max_unread");
-                return Err(Problem::no_answer(reason, Duration::default).into());
+                let reason = RouteError::Overloaded("frontend.max_unread");
+                return Err(Problem::from_route(reason, Duration::default).into());
             }
         }
         Ok(Action::Reply(b"+QUEUED\r\n".into()))

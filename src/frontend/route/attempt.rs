@@ -34,11 +34,11 @@ impl Attempt {
 
     /// Ends the span with the call's result, which is `None` if the deadline came first.
     #[inline]
-    pub(super) fn ends(&mut self, answer: Option<&Result<Reply, CallError>>) {
+    pub(super) fn finish(&mut self, result: Option<&Result<Reply, CallError>>) {
         if !self.0.is_traced() {
             return;
         }
-        match answer {
+        match result {
             Some(Ok(_)) => {}
             Some(Err(error)) => self.0.fail(error.to_string()),
             None => self.0.fail("no response before the request deadline"),

@@ -6,7 +6,7 @@ use tokio::time::Instant;
 
 use super::{Candidate, Router};
 use crate::frontend::nodes::Routing;
-use crate::frontend::request::NoAnswer;
+use crate::frontend::request::RouteError;
 use crate::hash::KeyHash;
 use crate::ids::Epoch;
 use crate::rpc::proto::Role;
@@ -74,11 +74,11 @@ impl Failover {
     }
 
     /// The error of a read that has no member left to try.
-    pub(super) fn failure(&self) -> NoAnswer {
+    pub(super) fn failure(&self) -> RouteError {
         if self.was_rejected {
-            NoAnswer::Unsettled
+            RouteError::Unsettled
         } else {
-            NoAnswer::Unreachable
+            RouteError::Unreachable
         }
     }
 }
@@ -92,9 +92,10 @@ fn next(
     lost: &[MemberIndex],
 ) -> Option<Candidate> {
     let route = routing.view.route(hash);
-    let is_there = |member: MemberIndex| routing.reachable(member).is_some();
-    let is_free =
-        |member: MemberIndex| is_there(member) && !tried.iter().any(|(asked, _)| *asked == member);
+    let is_reachable = |member: MemberIndex| routing.reachable(member).is_some();
+    let is_free = |member: MemberIndex| {
+        is_reachable(member) && !tried.iter().any(|(other, _)| *other == member)
+    };
     if let Some(owner) = route.owner.filter(|member| is_free(*member)) {
         return Some((owner, Role::Owner));
     }
@@ -105,13 +106,13 @@ fn next(
         return Some((standby, Role::Standby));
     }
     let is_last = |(_, role): &&Candidate| *role == Role::LastResort;
-    let has_answered = |(member, _): &Candidate| !lost.contains(member);
+    let has_responded = |(member, _): &Candidate| !lost.contains(member);
     let mut last = tried.iter().filter(is_last);
-    if last.clone().count() >= LAST_RESORTS_MAX || last.any(has_answered) {
+    if last.clone().count() >= LAST_RESORTS_MAX || last.any(has_responded) {
         return None;
     }
     let index = |id| routing.view.index_of(id);
-    let may_be_last = |member| is_there(member) && !lost.contains(&member);
+    let may_be_last = |member| is_reachable(member) && !lost.contains(&member);
     let last = routing
         .view
         .last_resort(hash, |id| index(id).is_some_and(may_be_last))?;

@@ -6,8 +6,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::time::{Instant, timeout_at};
 
-use super::{Asking, FillMode, Routed, Router};
-use crate::frontend::request::{NoAnswer, ReadMode};
+use super::{FillMode, RequestContext, Routed, Router};
+use crate::frontend::request::{ReadMode, RouteError};
 use crate::hash::KeyHash;
 use crate::net::jittered;
 use crate::rpc::proto::{Op, Status};
@@ -17,7 +17,7 @@ use crate::topology::model::group::Group;
 const RETRY_PAUSE_MIN: Duration = Duration::from_millis(100);
 const RETRY_PAUSE_MAX: Duration = Duration::from_secs(1);
 
-type Outcome = Result<Routed, NoAnswer>;
+type Outcome = Result<Routed, RouteError>;
 
 /// The failed first attempt of a key that is to be held.
 pub(in crate::frontend) struct Hold(Box<Outcome>);
@@ -38,15 +38,15 @@ impl Router {
         &self,
         (mode, group): (ReadMode, &Group),
         key: Bytes,
-        asking: Asking<'_>,
+        ctx: RequestContext<'_>,
         hold: Option<Hold>,
     ) -> Progress {
         let Some(hold) = hold else {
-            return self.progress(self.read((mode, group), key, asking, false).await);
+            return self.progress(self.read((mode, group), key, ctx, false).await);
         };
         let hash = KeyHash::of(group.id, &key);
-        let find = || self.find((mode, group), (&key, hash, FillMode::None), asking);
-        Box::pin(self.resume(hold, group, asking.0, find)).await
+        let find = || self.find((mode, group), (&key, hash, FillMode::None), ctx);
+        Box::pin(self.resume(hold, group, ctx.0, find)).await
     }
 
     /// Invalidates one key of a multi-key request; `hold` is `None` in its first turn. Cancel-safe.
@@ -55,14 +55,14 @@ impl Router {
         op: Op,
         group: &Group,
         key: Bytes,
-        asking: Asking<'_>,
+        ctx: RequestContext<'_>,
         hold: Option<Hold>,
     ) -> Progress {
         let Some(hold) = hold else {
-            return self.progress(self.try_invalidate(op, group, key, asking).await);
+            return self.progress(self.try_invalidate(op, group, key, ctx).await);
         };
-        let send = || self.send_to_owner(op, group, &key, asking);
-        Box::pin(self.resume(hold, group, asking.0, send)).await
+        let send = || self.send_to_owner(op, group, &key, ctx);
+        Box::pin(self.resume(hold, group, ctx.0, send)).await
     }
 
     fn progress(&self, first: Outcome) -> Progress {
@@ -82,7 +82,7 @@ impl Router {
         retry: impl Fn() -> F,
     ) -> Progress {
         Progress::Done(match self.gate.enter(group) {
-            Ok(_place) => self.hold(*failure, until, retry).await,
+            Ok(_permit) => self.hold(*failure, until, retry).await,
             Err(_) => *failure,
         })
     }
@@ -112,7 +112,7 @@ fn is_network_failure(outcome: &Outcome) -> bool {
         Ok(routed) => is_network_status(routed.reply.answer.status()),
         Err(reason) => matches!(
             reason,
-            NoAnswer::Unreachable | NoAnswer::Unsettled | NoAnswer::Unknown
+            RouteError::Unreachable | RouteError::Unsettled | RouteError::Unknown
         ),
     }
 }
@@ -140,11 +140,11 @@ async fn retry_until<F: Future<Output = Outcome>>(
         }
         pause = RETRY_PAUSE_MAX.min(pause * 2);
         // Once an invalidation may have been applied, its outcome stays unknown even if a retry fails.
-        let may_be_applied = matches!(failure, Err(NoAnswer::Unknown));
+        let may_be_applied = matches!(failure, Err(RouteError::Unknown));
         let next = retry().await;
         match next.as_ref().map(|routed| routed.reply.answer.status()) {
             // The earlier failure names the cause.
-            Ok(Status::Deadline) | Err(NoAnswer::Deadline) => return failure,
+            Ok(Status::Deadline) | Err(RouteError::Deadline) => return failure,
             _ if is_network_failure(&next) => {
                 if !may_be_applied {
                     failure = next;
@@ -168,9 +168,9 @@ mod tests {
     use crate::rpc::wire::Reply;
 
     const DEADLINE: Duration = Duration::from_secs(10);
-    const OVERLOADED: NoAnswer = NoAnswer::Overloaded("pipeline.max_in_flight");
+    const OVERLOADED: RouteError = RouteError::Overloaded("pipeline.max_in_flight");
 
-    type Brief = Result<Status, NoAnswer>;
+    type Brief = Result<Status, RouteError>;
 
     fn outcome(brief: Brief) -> Outcome {
         brief.map(|status| Routed {
@@ -204,7 +204,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_held_request_ends_with_its_first_result_or_at_its_deadline() {
-        let (unreachable, no_origin) = (Err(NoAnswer::Unreachable), Ok(Status::OriginUnavailable));
+        let (unreachable, no_origin) =
+            (Err(RouteError::Unreachable), Ok(Status::OriginUnavailable));
         for last in [
             Ok(Status::Ok),
             Ok(Status::Absent),
@@ -214,7 +215,7 @@ mod tests {
             assert_eq!(held(&[unreachable, no_origin, last]).await, (last, false));
         }
         assert_eq!(held(&[unreachable, no_origin]).await, (no_origin, true));
-        for late in [Ok(Status::Deadline), Err(NoAnswer::Deadline)] {
+        for late in [Ok(Status::Deadline), Err(RouteError::Deadline)] {
             assert_eq!(held(&[no_origin, late]).await.0, no_origin);
         }
     }
@@ -222,7 +223,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn shutdown_ends_a_held_request_with_its_failure() {
         let started = Instant::now();
-        let unreachable = || ready(Err(NoAnswer::Unreachable));
+        let unreachable = || ready(Err(RouteError::Unreachable));
         let shutdown = tokio::time::sleep(DEADLINE / 2);
         let result = retry_until(
             unreachable().await,
@@ -231,15 +232,15 @@ mod tests {
             unreachable,
         )
         .await;
-        assert_eq!(result.err(), Some(NoAnswer::Unreachable));
+        assert_eq!(result.err(), Some(RouteError::Unreachable));
         assert!((DEADLINE / 2..DEADLINE).contains(&started.elapsed()));
     }
 
     #[tokio::test(start_paused = true)]
     async fn an_invalidation_that_may_have_been_applied_is_not_reported_as_refused() {
-        let unknown = Err(NoAnswer::Unknown);
+        let unknown = Err(RouteError::Unknown);
         for later in [
-            Err(NoAnswer::Unreachable),
+            Err(RouteError::Unreachable),
             Ok(Status::Isolated),
             Ok(Status::Overloaded),
             Err(OVERLOADED),

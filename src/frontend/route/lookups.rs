@@ -23,7 +23,7 @@ use self::batch::{Batch, Pushed, Reads};
 use self::fallback::{Cause, Read, Run};
 use super::{FillMode, Routed, Router, key_of};
 use crate::frontend::nodes::Routing;
-use crate::frontend::request::{NoAnswer, ReadMode};
+use crate::frontend::request::{ReadMode, RouteError};
 use crate::hash::KeyHash;
 use crate::ids::{Epoch, Millis};
 use crate::overload::shares::Places;
@@ -44,7 +44,7 @@ const KEY_BUFFER_BYTES: usize = 1_024;
 /// How many of the latest groups a pushed read can join.
 const RECENT_CLASSES: usize = 8;
 
-type Outcome = Result<Routed, NoAnswer>;
+type Outcome = Result<Routed, RouteError>;
 
 /// The reads of one task, each with the result that [`Router::get`] would give it, untraced.
 ///
@@ -79,7 +79,7 @@ struct Class<'a> {
     /// The number of reads that the flush has yet to process.
     remaining: usize,
     /// The permits that the flush has acquired, and how many of those it has assigned to a read.
-    places: Option<Places<'a>>,
+    permits: Option<Places<'a>>,
     assigned: usize,
 }
 
@@ -162,7 +162,7 @@ impl<'a> Lookups<'a> {
             group: Arc::clone(group),
             mode,
             remaining: 0,
-            places: None,
+            permits: None,
             assigned: 0,
         });
         self.classes.len() - 1
@@ -186,7 +186,10 @@ impl<'a> Lookups<'a> {
             outgoing.chunk_by(|one, next| (one.class, one.owner) == (next.class, next.owner));
         for batch in runs.flat_map(|run| run.chunks(BATCH_MAX)) {
             let class = &mut self.classes[batch[0].class];
-            let places = class.places.as_mut().and_then(|all| all.split(batch.len()));
+            let permits = class
+                .permits
+                .as_mut()
+                .and_then(|all| all.split(batch.len()));
             let reads = Reads {
                 run: Run {
                     group: Arc::clone(&class.group),
@@ -200,7 +203,7 @@ impl<'a> Lookups<'a> {
                     .iter()
                     .map(|read| self.queued[read.index].1.clone())
                     .collect(),
-                places: places.expect("each outgoing read has a place"),
+                permits: permits.expect("each outgoing read has a permit"),
             };
             self.send(reads, batch[0].owner, &routing);
         }
@@ -229,9 +232,9 @@ impl<'a> Lookups<'a> {
                     Err(missed) => read.fill_mode = missed,
                 }
             }
-            if class.assigned == class.places.as_ref().map_or(0, Places::count) {
+            if class.assigned == class.permits.as_ref().map_or(0, Places::count) {
                 match router.gate.enter_up_to(&class.group, wanted) {
-                    Ok(granted) => granted.release_with(&mut class.places),
+                    Ok(granted) => granted.release_with(&mut class.permits),
                     Err(refusal) => {
                         self.finished.push((read.tag, Err(refusal)));
                         continue;
@@ -320,13 +323,16 @@ impl<'a> Lookups<'a> {
             };
             batch.answer(index, result.as_ref().ok());
             let Reads {
-                run, reads, places, ..
+                run,
+                reads,
+                permits,
+                ..
             } = &mut batch.reads;
             let mut unfinished = None;
             match settle(router, run, batch.owner, result) {
                 Ok(outcome) => {
-                    let place = places.split_one().expect("each read has a place");
-                    place.release_with(&mut released);
+                    let permit = permits.split_one().expect("each read has a permit");
+                    permit.release_with(&mut released);
                     report(reads[index].tag, outcome);
                 }
                 Err(cause) => unfinished = Some((batch.reads.detach(index), cause)),
@@ -361,8 +367,8 @@ impl<'a> Lookups<'a> {
                 && oldest.reads.run.deadline <= fired_at
             {
                 oldest
-                    .unanswered()
-                    .for_each(|tag| report(tag, Err(NoAnswer::Deadline)));
+                    .pending()
+                    .for_each(|tag| report(tag, Err(RouteError::Deadline)));
                 self.sent[0] = None;
                 self.pop_finished();
             }
@@ -412,7 +418,7 @@ fn settle(
         return Err(Cause::Held(Box::new(outcome)));
     }
     if let Ok(routed) = &outcome {
-        router.note_load_time(&run.group, &routed.reply.answer, run.began);
+        router.record_load_time(&run.group, &routed.reply.answer, run.began);
     }
     Ok(outcome)
 }

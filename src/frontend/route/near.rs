@@ -211,7 +211,7 @@ impl Router {
     #[inline]
     pub(super) fn count_local_hits(&self, hits: u64) {
         if hits > 0 {
-            self.metrics.hot.increment(hits);
+            self.metrics.near_hits.increment(hits);
         }
     }
 }

@@ -65,7 +65,7 @@ impl<'a> Worker<'a> {
     ///
     /// The new executor starts like that of a new connection: it has no backlog, and learns the sizes of values again.
     /// So the connection must not have discarded any reply.
-    pub(super) fn follow(&mut self, executor: &mut Executor<'a>, now: Instant) {
+    pub(super) fn switch(&mut self, executor: &mut Executor<'a>, now: Instant) {
         let number = self.affinity.worker();
         if number != self.number && executor.schedule.is_idle() {
             self.number = number;

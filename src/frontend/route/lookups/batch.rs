@@ -33,7 +33,7 @@ pub(super) struct Reads<'a> {
     pub(super) keys: Bytes,
     pub(super) reads: Vec<Pushed>,
     /// One for each read that has not left the batch.
-    pub(super) places: Places<'a>,
+    pub(super) permits: Places<'a>,
 }
 
 impl<'a> Reads<'a> {
@@ -46,7 +46,7 @@ impl<'a> Reads<'a> {
             hash: pushed.hash,
             fill_mode: pushed.fill_mode,
             run: self.run.clone(),
-            _place: self.places.split_one().expect("each read has a place"),
+            _permit: self.permits.split_one().expect("each read has a permit"),
         }
     }
 }
@@ -56,7 +56,7 @@ pub(super) struct Batch<'a> {
     pub(super) reads: Reads<'a>,
     pub(super) owner: MemberIndex,
     /// Bit `i` is set while the read at index `i` has no result.
-    unanswered: u64,
+    pending: u64,
     /// By index; empty if no read requests a fill.
     fills: Vec<Option<Fill>>,
     calls: pipeline::Batch,
@@ -95,7 +95,7 @@ impl<'a> Batch<'a> {
         });
         let calls = pipeline.begin_all(inbox, first_tag, run.group.id, calls);
         Self {
-            unanswered: u64::MAX >> (pipeline::BATCH_MAX - pushed.len()),
+            pending: u64::MAX >> (pipeline::BATCH_MAX - pushed.len()),
             reads,
             owner,
             fills,
@@ -106,7 +106,7 @@ impl<'a> Batch<'a> {
     /// Notes that the read at `index` has its result, and stores a reply that fills the near cache.
     #[inline]
     pub(super) fn answer(&mut self, index: usize, reply: Option<&Reply>) {
-        self.unanswered &= !(1 << index);
+        self.pending &= !(1 << index);
         if self.is_complete() {
             self.calls.complete();
         }
@@ -125,13 +125,13 @@ impl<'a> Batch<'a> {
     }
 
     pub(super) fn is_complete(&self) -> bool {
-        self.unanswered == 0
+        self.pending == 0
     }
 
     /// The tags of the reads that have no result.
-    pub(super) fn unanswered(&self) -> impl Iterator<Item = u64> {
+    pub(super) fn pending(&self) -> impl Iterator<Item = u64> {
         let reads = self.reads.reads.iter().enumerate();
-        let waiting = reads.filter(|(index, _)| self.unanswered >> index & 1 == 1);
+        let waiting = reads.filter(|(index, _)| self.pending >> index & 1 == 1);
         waiting.map(|(_, read)| read.tag)
     }
 }

@@ -35,7 +35,7 @@ pub(super) struct Read<'a> {
     pub(super) hash: KeyHash,
     pub(super) fill_mode: FillMode,
     pub(super) run: Run,
-    pub(super) _place: Places<'a>,
+    pub(super) _permit: Places<'a>,
 }
 
 /// Why a read left its batch.
@@ -53,9 +53,9 @@ pub(super) enum Cause {
 /// Returns the read's tag and result, by its deadline. Cancel-safe.
 pub(super) async fn finish(router: &Router, read: Read<'_>, cause: Cause) -> (u64, Outcome) {
     let (run, span) = (&read.run, Span::default());
-    let (target, asking) = ((run.mode, &*run.group), (run.deadline, &span));
+    let (target, ctx) = ((run.mode, &*run.group), (run.deadline, &span));
     let key = (&read.key, read.hash, read.fill_mode);
-    let find = || router.find(target, key, asking);
+    let find = || router.find(target, key, ctx);
     let mut failover = Failover::new(Arc::clone(&run.routing));
     match cause {
         Cause::Unsent => {}
@@ -70,12 +70,12 @@ pub(super) async fn finish(router: &Router, read: Read<'_>, cause: Cause) -> (u6
             return (read.tag, router.hold(*failure, run.deadline, find).await);
         }
     }
-    let outcome = router.resume_find(failover, target, key, asking).await;
+    let outcome = router.resume_find(failover, target, key, ctx).await;
     if router.holds(&outcome) {
         return (read.tag, router.hold(outcome, run.deadline, find).await);
     }
     if let Ok(routed) = &outcome {
-        router.note_load_time(&run.group, &routed.reply.answer, run.began);
+        router.record_load_time(&run.group, &routed.reply.answer, run.began);
     }
     (read.tag, outcome)
 }

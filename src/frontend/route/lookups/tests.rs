@@ -200,9 +200,9 @@ impl Cluster {
         let (registry, shutdown) = (Registry::new(), Shutdown::new());
         let caller = Caller::from(Ipv4Addr::LOCALHOST);
         let near_cache = Arc::new(NearCache::new(&config.hot, Clock::start(), &registry));
-        let routings = nodes::follow(
+        let routings = nodes::start(
             watch::channel(Arc::clone(&view)).1,
-            nodes::Own {
+            nodes::LocalProcess {
                 caller: caller.clone(),
                 zone: String::new(),
                 near_cache: Arc::clone(&near_cache),
@@ -273,7 +273,7 @@ async fn until(is_met: impl Fn() -> bool) {
     timeout(TIMEOUT, waiting).await.unwrap();
 }
 
-type Brief = (u64, Result<(Role, Bytes), NoAnswer>);
+type Brief = (u64, Result<(Role, Bytes), RouteError>);
 
 /// Waits until at least `count` reads have finished, and returns all that have, by tag.
 async fn results(lookups: &mut Lookups<'_>, count: usize) -> Vec<Brief> {
@@ -365,7 +365,7 @@ async fn each_flush_has_its_deadline_and_a_late_reply_reaches_no_other_read() {
     tokio::time::advance(Duration::from_secs(130)).await;
     tokio::time::resume();
     let expired = results(&mut lookups, 1).await;
-    assert_eq!(expired, [(1, Err(NoAnswer::Deadline))]);
+    assert_eq!(expired, [(1, Err(RouteError::Deadline))]);
     assert_eq!(cluster.router.gate.taken(), 1);
 
     cluster.read(&mut lookups, [(1, keys[3].clone())], Duration::from_mins(5));
@@ -448,11 +448,11 @@ async fn limits_refuse_only_the_excess_and_dropping_frees_every_place() {
         let refused = [
             (
                 2,
-                Err(NoAnswer::Overloaded("pipeline.max_in_flight_per_group")),
+                Err(RouteError::Overloaded("pipeline.max_in_flight_per_group")),
             ),
             (
                 3,
-                Err(NoAnswer::Overloaded("frontend.max_waiting_per_group")),
+                Err(RouteError::Overloaded("frontend.max_waiting_per_group")),
             ),
         ];
         assert_eq!(results(&mut lookups, 2).await, refused);

@@ -203,12 +203,8 @@ async fn a_large_value_from_a_single_read_is_shared_and_has_its_hash() {
     let (span, value) = (Span::default(), Bytes::from(vec![7; 256 << 10]));
     let get = async || {
         let (target, key) = ((ReadMode::Normal, &**cluster.group(0)), &leased.keys[0]);
-        let asking = (Instant::now() + TIMEOUT, &span);
-        cluster
-            .router
-            .get(target, key.clone(), asking)
-            .await
-            .unwrap()
+        let ctx = (Instant::now() + TIMEOUT, &span);
+        cluster.router.get(target, key.clone(), ctx).await.unwrap()
     };
     let node = async {
         let mut received = cluster.calls.lock().await.recv().await.unwrap();
