@@ -18,7 +18,7 @@ use crate::net::DEFAULT_CLUSTER;
 use crate::security::{Bundles, Role, Step, issue, new_bundles, rotate};
 
 /// The default CA lifetime. CAs are expected to be rotated long before they expire.
-const VALID: &str = "3650d";
+const DEFAULT_CA_LIFETIME: &str = "3650d";
 
 /// The commands of `gcache certs`.
 #[derive(Debug, Subcommand)]
@@ -27,12 +27,12 @@ pub(super) enum CertsCommand {
     ///
     /// Creates one CA for each role and writes three bundles: node.pem, frontend.pem and operator.pem.
     #[command(after_help = examples(&["gcache certs new --cluster-name prod certs"]))]
-    New(Folder),
+    New(NewArgs),
     /// Rotate the CAs without downtime
     ///
     /// A rotation takes three steps. Each run performs one step and prints what to do next.
     #[command(after_help = examples(&["gcache certs rotate certs"]))]
-    Rotate(Existing),
+    Rotate(RotateArgs),
     /// Issue a certificate for a third-party client
     ///
     /// Writes NAME.pem, NAME.key and ca.pem for a client such as grpcurl.
@@ -52,13 +52,13 @@ pub(super) struct Issue {
     #[arg(long, value_name = "DIR", default_value = ".")]
     out: PathBuf,
     /// Certificate lifetime, 1d to 36500d
-    #[arg(long, value_name = "TIME", default_value = "90d", value_parser = read_life)]
+    #[arg(long, value_name = "TIME", default_value = "90d", value_parser = read_lifetime)]
     valid: Duration,
 }
 
 fn read_holder(text: &str) -> Result<String, String> {
-    let is_right = is_name(text).then(|| text.to_owned());
-    is_right.ok_or_else(|| {
+    let valid_name = is_name(text).then(|| text.to_owned());
+    valid_name.ok_or_else(|| {
         "expected 1 to 63 characters from a-z 0-9 . -, starting and ending with a letter or digit"
             .into()
     })
@@ -66,7 +66,7 @@ fn read_holder(text: &str) -> Result<String, String> {
 
 /// Where bundles are made.
 #[derive(Debug, Args)]
-pub(super) struct Folder {
+pub(super) struct NewArgs {
     /// Output directory; it must not already contain bundles
     #[arg(value_name = "DIR")]
     folder: PathBuf,
@@ -74,24 +74,24 @@ pub(super) struct Folder {
     #[arg(long, value_name = "NAME", default_value = DEFAULT_CLUSTER, value_parser = read_name)]
     cluster_name: String,
     #[command(flatten)]
-    life: Life,
+    lifetime: Lifetime,
 }
 
 /// Where they are.
 #[derive(Debug, Args)]
-pub(super) struct Existing {
+pub(super) struct RotateArgs {
     /// Directory that contains the three bundles
     #[arg(value_name = "DIR")]
     folder: PathBuf,
     #[command(flatten)]
-    life: Life,
+    lifetime: Lifetime,
 }
 
 /// How long new authorities live.
 #[derive(Debug, Args)]
-struct Life {
+struct Lifetime {
     /// Lifetime of the new CAs, 1d to 36500d
-    #[arg(long, value_name = "TIME", default_value = VALID, value_parser = read_life)]
+    #[arg(long, value_name = "TIME", default_value = DEFAULT_CA_LIFETIME, value_parser = read_lifetime)]
     valid: Duration,
 }
 
@@ -99,7 +99,7 @@ fn read_name(text: &str) -> Result<String, String> {
     read_cluster_name(text).map_err(|expects| format!("expected {expects}"))
 }
 
-fn read_life(text: &str) -> Result<Duration, String> {
+fn read_lifetime(text: &str) -> Result<Duration, String> {
     const DAY: u64 = 24 * 60 * 60;
     let bounds = Duration::from_secs(DAY)..=Duration::from_secs(36_500 * DAY);
     let read = Some(read_duration(text)?).filter(|it| bounds.contains(it));
@@ -110,12 +110,12 @@ fn read_life(text: &str) -> Result<Duration, String> {
 pub(super) fn certs(command: &CertsCommand) -> Result<(), Failure> {
     let now = calendar();
     let text = match command {
-        CertsCommand::New(Folder {
+        CertsCommand::New(NewArgs {
             folder,
             cluster_name,
-            life,
+            lifetime,
         }) => {
-            let bundles = new_bundles(cluster_name, now, life.valid)?;
+            let bundles = new_bundles(cluster_name, now, lifetime.valid)?;
             std::fs::create_dir_all(folder).map_err(|error| failed(folder, &error))?;
             let taken = Role::ALL.map(|role| file(folder, role));
             if let Some(taken) = taken.iter().find(|path| path.symlink_metadata().is_ok()) {
@@ -124,12 +124,12 @@ pub(super) fn certs(command: &CertsCommand) -> Result<(), Failure> {
                     taken.display()
                 )));
             }
-            keep(folder, &bundles)?;
+            write_bundles(folder, &bundles)?;
             "Created node.pem, frontend.pem and operator.pem. Keep them secret: each contains a private key.\n\
              Set tls.bundle to node.pem on nodes and to frontend.pem on frontends.\n\
              Pass operator.pem to operator commands with --tls-bundle.\n"
         }
-        CertsCommand::Rotate(Existing { folder, life }) => {
+        CertsCommand::Rotate(RotateArgs { folder, lifetime }) => {
             let read = Role::ALL.map(|role| {
                 let path = file(folder, role);
                 let text = read_text(&path, SECRET_MAX_BYTES);
@@ -137,8 +137,8 @@ pub(super) fn certs(command: &CertsCommand) -> Result<(), Failure> {
                     .map_err(|error| failed(&path, &error))
             });
             let read: Result<Bundles, _> = read.into_iter().collect();
-            let (step, bundles) = rotate(&read?, now, life.valid)?;
-            keep(folder, &bundles)?;
+            let (step, bundles) = rotate(&read?, now, lifetime.valid)?;
+            write_bundles(folder, &bundles)?;
             next(step)
         }
         CertsCommand::Issue(args) => {
@@ -189,7 +189,7 @@ fn failed(path: &Path, error: &io::Error) -> Failure {
     Failure::Failed(format!("{}: {error}", path.display()))
 }
 
-fn keep(folder: &Path, bundles: &Bundles) -> Result<(), Failure> {
+fn write_bundles(folder: &Path, bundles: &Bundles) -> Result<(), Failure> {
     let files = bundles.iter();
     let files: Vec<_> = files
         .map(|(role, text)| (file(folder, *role), text.as_str()))
@@ -200,25 +200,26 @@ fn keep(folder: &Path, bundles: &Bundles) -> Result<(), Failure> {
 /// Writes files with mode 0600. All are first written to temporary files, so that a full disk changes nothing. Each is
 /// then renamed atomically, because processes may read them at any time.
 fn replace(files: &[(PathBuf, &str)]) -> Result<(), Failure> {
-    let mut drafts = Vec::new();
+    let mut temporaries = Vec::new();
     let written = files.iter().try_for_each(|(path, text)| {
         let folder = path.parent().unwrap_or(Path::new("."));
-        let draft = folder.join(format!(".{}", uuid::Uuid::new_v4().simple()));
-        drafts.push(draft.clone());
+        let temporary = folder.join(format!(".{}", uuid::Uuid::new_v4().simple()));
+        temporaries.push(temporary.clone());
         let mut file = File::options()
             .write(true)
             .create_new(true)
             .mode(0o600)
-            .open(draft)?;
+            .open(temporary)?;
         file.write_all(text.as_bytes())?;
         file.sync_all()
     });
-    let mut pairs = drafts.iter().zip(files);
-    let replaced = written
-        .and_then(|()| pairs.try_for_each(|(draft, (path, _))| std::fs::rename(draft, path)));
+    let mut pairs = temporaries.iter().zip(files);
+    let replaced = written.and_then(|()| {
+        pairs.try_for_each(|(temporary, (path, _))| std::fs::rename(temporary, path))
+    });
     replaced.map_err(|error| {
-        for draft in &drafts {
-            let _left = std::fs::remove_file(draft);
+        for temporary in &temporaries {
+            let _ignored = std::fs::remove_file(temporary);
         }
         failed(
             files.first().map_or(Path::new("."), |(path, _)| path),

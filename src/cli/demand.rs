@@ -8,11 +8,11 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use serde_json::{Value, json};
 
-use super::args::Reach;
+use super::args::OperatorArgs;
 use super::cluster_client::Cluster;
 use super::failure::Failure;
 use super::print::{print_json, table, write};
-use super::ring::explain::named;
+use super::ring::explain::find_group;
 use crate::hash::KeyHash;
 use crate::ids::GroupId;
 use crate::rpc::explain;
@@ -21,25 +21,25 @@ use crate::topology::model::member::MemberRecord;
 use crate::topology::state::State;
 
 /// The timeout for connecting to a node, and again for its response.
-const PATIENCE: Duration = Duration::from_secs(1);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The demand estimates of all nodes.
-pub(super) struct Heard {
+pub(super) struct Demand {
     state: State,
     /// The responding members, each with its estimate.
-    pub(super) answers: Vec<(MemberRecord, DemandReply)>,
+    pub(super) responses: Vec<(MemberRecord, DemandReply)>,
     pub(super) silent: Vec<String>,
 }
 
-impl Heard {
+impl Demand {
     /// Queries all nodes.
     pub(super) async fn of(
-        reach: &Reach,
+        operator: &OperatorArgs,
         group: Option<&str>,
         max_keys: u32,
     ) -> Result<Self, Failure> {
-        let cluster = Cluster::of(reach).await?;
-        let state = cluster.look().await?.state;
+        let cluster = Cluster::of(operator).await?;
+        let state = cluster.observe().await?.state;
         Self::collect(&cluster, state, group, max_keys).await
     }
 
@@ -50,30 +50,30 @@ impl Heard {
         group: Option<&str>,
         max_keys: u32,
     ) -> Result<Self, Failure> {
-        let group = group.map(|name| named(&state, name).map(|group| group.id.0));
+        let group = group.map(|name| find_group(&state, name).map(|group| group.id.0));
         let request = DemandRequest {
             group: group.transpose()?,
             max_keys,
         };
-        let ask = async |member: &MemberRecord| {
+        let query = async |member: &MemberRecord| {
             let target = cluster.target(&member.host, member.grpc_port);
-            let answer = explain::demand(&target, request, PATIENCE).await;
-            (member.clone(), answer.ok())
+            let response = explain::demand(&target, request, REQUEST_TIMEOUT).await;
+            (member.clone(), response.ok())
         };
-        let (mut answers, mut silent) = (Vec::new(), Vec::new());
-        for (member, answer) in join_all(state.members().map(ask)).await {
-            match answer {
-                Some(answer) => answers.push((member, answer)),
+        let (mut responses, mut silent) = (Vec::new(), Vec::new());
+        for (member, response) in join_all(state.members().map(query)).await {
+            match response {
+                Some(response) => responses.push((member, response)),
                 None => silent.push(member.name.to_string()),
             }
         }
-        if answers.is_empty() {
+        if responses.is_empty() {
             let why = format!("no node responded: {}", silent.join(", "));
             return Err(Failure::Failed(why));
         }
         Ok(Self {
             state,
-            answers,
+            responses,
             silent,
         })
     }
@@ -93,12 +93,20 @@ impl Heard {
     /// Merges the nodes' hot keys into JSON objects, most requested first.
     pub(super) fn hottest(&self, max_keys: u32) -> Vec<Value> {
         let mut calls: BTreeMap<u32, f64> = BTreeMap::new();
-        for group in self.answers.iter().flat_map(|(_, answer)| &answer.groups) {
+        for group in self
+            .responses
+            .iter()
+            .flat_map(|(_, response)| &response.groups)
+        {
             *calls.entry(group.group).or_default() += group.calls_per_second;
         }
         // A key that has moved was counted at two nodes.
         let mut found: BTreeMap<(u32, &[u8]), f64> = BTreeMap::new();
-        for hot in self.answers.iter().flat_map(|(_, answer)| &answer.keys) {
+        for hot in self
+            .responses
+            .iter()
+            .flat_map(|(_, response)| &response.keys)
+        {
             *found.entry((hot.group, &hot.key)).or_default() += hot.calls_per_second;
         }
         let mut found: Vec<_> = found.into_iter().collect();
@@ -120,12 +128,12 @@ impl Heard {
     /// Prints rows as a table, or all of `value` as JSON.
     pub(super) fn print(
         &self,
-        reach: &Reach,
+        operator: &OperatorArgs,
         columns: &[&str],
         rows: &[Value],
         value: &Value,
     ) -> Result<(), Failure> {
-        if reach.json {
+        if operator.json {
             return print_json(value);
         }
         let mut text = match self.silent.is_empty() {

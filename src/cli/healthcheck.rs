@@ -58,37 +58,37 @@ pub(super) async fn healthcheck(args: Healthcheck) -> Result<(), Failure> {
         deadline: args.timeout,
         ..OF_COMMANDS
     };
-    let ask = async |base: &str| {
+    let get = async |base: &str| {
         let url = format!("{}{path}", base.trim_end_matches('/'));
         ask_within(Method::GET, &url, bounds).await
     };
-    let asked = async {
+    let probe = async {
         if let Some(url) = &args.url {
-            return Ok(ask(url).await?);
+            return Ok(get(url).await?);
         }
         // In an ECS task, the process may listen on loopback or on the task's address.
         if args.host == BindHost::Address(Host::Auto)
-            && let Ok(answer) = ask(&format!(
+            && let Ok(response) = get(&format!(
                 "http://{}:{}",
                 Ipv4Addr::LOCALHOST,
                 args.admin_port
             ))
             .await
         {
-            return Ok(answer);
+            return Ok(response);
         }
         let at = NodeAddress {
             host: listening_host(args.host.clone()).await?,
             port: args.admin_port,
         };
-        Ok::<_, Failure>(ask(&format!("http://{at}")).await?)
+        Ok::<_, Failure>(get(&format!("http://{at}")).await?)
     };
-    let answer = timeout(args.timeout, asked).await;
-    let answer = answer.map_err(|_| {
+    let response = timeout(args.timeout, probe).await;
+    let response = response.map_err(|_| {
         Failure::Failed(format!("health check timed out after {:?}", args.timeout))
     })??;
-    if answer.status == StatusCode::OK {
+    if response.status == StatusCode::OK {
         return Ok(());
     }
-    Err(Failure::Failed(describe(&answer)))
+    Err(Failure::Failed(describe(&response)))
 }

@@ -3,8 +3,8 @@
 use clap::Args as ClapArgs;
 use serde_json::{Value, json};
 
-use super::args::Reach;
-use super::demand::{Heard, percent, rate};
+use super::args::OperatorArgs;
+use super::demand::{Demand, percent, rate};
 use super::failure::Failure;
 
 /// `gcache hotkeys`.
@@ -17,12 +17,12 @@ pub(super) struct Hotkeys {
     #[arg(long, value_name = "N", default_value_t = 20, value_parser = clap::value_parser!(u32).range(1..=1000))]
     pub(super) top: u32,
     #[command(flatten)]
-    pub(super) reach: Reach,
+    pub(super) operator: OperatorArgs,
 }
 
 pub(super) async fn hotkeys(args: Hotkeys) -> Result<(), Failure> {
-    let heard = Heard::of(&args.reach, args.group.as_deref(), args.top).await?;
-    let keys = heard.hottest(args.top);
+    let demand = Demand::of(&args.operator, args.group.as_deref(), args.top).await?;
+    let keys = demand.hottest(args.top);
     let row = |key: &Value| {
         json!({
             "key": key["key"],
@@ -34,6 +34,6 @@ pub(super) async fn hotkeys(args: Hotkeys) -> Result<(), Failure> {
     };
     let rows: Vec<Value> = keys.iter().map(row).collect();
     let columns = ["group", "key", "lookups/s", "group share", "owner"];
-    let value = json!({ "keys": keys, "silent": heard.silent });
-    heard.print(&args.reach, &columns, &rows, &value)
+    let value = json!({ "keys": keys, "silent": demand.silent });
+    demand.print(&args.operator, &columns, &rows, &value)
 }

@@ -34,11 +34,11 @@ pub(super) async fn complete(
     let config = &mut configured.config;
     resolve_bind_host(config, &configured.addresses).await?;
     let is_in_task = std::env::var_os(VARIABLE).is_some();
-    let needed = needs(config, is_node, is_in_task);
+    let needed = metadata_required_by(config, is_node, is_in_task);
     if is_in_task || needed.is_some() {
         let endpoint = endpoint(needed.unwrap_or("process.workers"))?;
         match identity::task(&endpoint).await {
-            Ok(task) => take(config, task, &endpoint, is_node).await?,
+            Ok(task) => apply_metadata(config, task, &endpoint, is_node).await?,
             Err(error) if needed.is_some() => return Err(error.into()),
             Err(error) => {
                 tracing::warn!(%error, "failed to read the ECS task's zone and resource limits")
@@ -60,7 +60,7 @@ pub(super) fn on_loopback(config: &mut Config) {
 }
 
 /// Fills in the automatic settings from the task's metadata.
-async fn take(
+async fn apply_metadata(
     config: &mut Config,
     task: Task,
     endpoint: &str,
@@ -99,24 +99,24 @@ async fn take(
 }
 
 /// Returns the first setting that requires task metadata.
-fn needs(config: &Config, is_node: bool, is_in_task: bool) -> Option<&'static str> {
+fn metadata_required_by(config: &Config, is_node: bool, is_in_task: bool) -> Option<&'static str> {
     let process = &config.process;
     let votes = config.raft.may_vote == MayVote::FromTaskMetadata;
-    let is_host_left = match process.host {
+    let host_needs_metadata = match process.host {
         Host::FromTaskMetadata => true,
         Host::Auto => is_in_task,
         Host::Literal(_) => false,
     };
-    let left = [
+    let settings = [
         ("process.id", process.id == ProcessId::FromTaskMetadata),
-        ("process.host", is_host_left),
+        ("process.host", host_needs_metadata),
         (
             "process.zone",
             process.zone == ProcessZone::FromTaskMetadata,
         ),
         ("raft.may_vote", is_node && votes),
     ];
-    let first = left.into_iter().find(|(_, is_left)| *is_left);
+    let first = settings.into_iter().find(|(_, is_required)| *is_required);
     first.map(|(setting, _)| setting)
 }
 

@@ -8,7 +8,7 @@ use clap::Args as ClapArgs;
 use http::{HeaderMap, HeaderValue, Method};
 
 use super::args::help::FRONTEND;
-use super::args::{Visitor, duration};
+use super::args::{ClientArgs, duration};
 use super::failure::Failure;
 use super::print::{write, write_raw};
 use super::security;
@@ -23,7 +23,7 @@ pub(super) struct Url {
     #[arg(long, default_value = "http://127.0.0.1:9999", help_heading = FRONTEND)]
     pub(super) url: String,
     #[command(flatten)]
-    pub(super) visitor: Visitor,
+    pub(super) client: ClientArgs,
     /// Request timeout
     #[arg(long, value_name = "TIME", default_value = "30s", value_parser = duration, help_heading = FRONTEND)]
     pub(super) timeout: Duration,
@@ -65,51 +65,51 @@ impl Url {
 }
 
 pub(super) async fn get(args: Get) -> Result<(), Failure> {
-    let visitor = security::visitor(&args.url.visitor)?;
+    let client = security::for_client(&args.url.client)?;
     let url = key_url(&args.url.url, &args.group, args.key.as_bytes());
     let mut headers = HeaderMap::new();
     if let Some(after) = args.after {
         let value = HeaderValue::try_from(after.to_string()).expect("a position is ASCII");
         headers.insert(after::HEADER, value);
     }
-    let (answer, headers) = get_with_headers(&visitor, &url, headers, args.url.bounds()).await?;
-    check(&answer)?;
+    let (response, headers) = get_with_headers(&client, &url, headers, args.url.bounds()).await?;
+    check(&response)?;
     if args.after.is_some() && !headers.contains_key(after::HEADER) {
         let message =
             "the frontend ignored --after: upgrade it, or let proxies pass the Gcache-After header";
         return Err(Failure::Failed(message.into()));
     }
     if std::io::stdout().is_terminal() {
-        write(&answer.body, true)
+        write(&response.body, true)
     } else {
-        write_raw(&answer.body)
+        write_raw(&response.body)
     }
 }
 
 pub(super) async fn del(args: Del) -> Result<(), Failure> {
-    let visitor = security::visitor(&args.url.visitor)?;
+    let client = security::for_client(&args.url.client)?;
     let query = if args.expire { "?expire" } else { "" };
     let url = key_url(&args.url.url, &args.group, args.key.as_bytes()) + query;
-    check(&ask_as(&visitor, Method::DELETE, &url, args.url.bounds()).await?)
+    check(&ask_as(&client, Method::DELETE, &url, args.url.bounds()).await?)
 }
 
 /// Fails with the frontend's error message unless the status is 2xx.
-fn check(answer: &Answer) -> Result<(), Failure> {
-    if answer.status.is_success() {
+fn check(response: &Answer) -> Result<(), Failure> {
+    if response.status.is_success() {
         return Ok(());
     }
-    Err(Failure::Failed(describe(answer)))
+    Err(Failure::Failed(describe(response)))
 }
 
 /// Describes a problem in one line: the detail if there is one, else the title, and the status.
-pub(super) fn describe(answer: &Answer) -> String {
-    let problem: serde_json::Value = serde_json::from_slice(&answer.body).unwrap_or_default();
+pub(super) fn describe(response: &Answer) -> String {
+    let problem: serde_json::Value = serde_json::from_slice(&response.body).unwrap_or_default();
     let text = ["detail", "title"]
         .iter()
         .find_map(|name| problem.get(name)?.as_str());
     let text = text.map_or_else(
-        || String::from_utf8_lossy(&answer.body).trim().to_owned(),
+        || String::from_utf8_lossy(&response.body).trim().to_owned(),
         str::to_owned,
     );
-    format!("{text} ({})", answer.status)
+    format!("{text} ({})", response.status)
 }

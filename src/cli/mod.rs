@@ -146,7 +146,7 @@ fn begin(command: Command, as_json: bool) -> Result<(), Failure> {
 }
 
 /// The number of connection workers per background thread.
-const SERVING_PER_OTHER: usize = 4;
+const WORKERS_PER_BACKGROUND_THREAD: usize = 4;
 
 /// The role of a long-running process.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -181,7 +181,7 @@ where
     let cores =
         cores.map_err(|error| Failure::Failed(format!("failed to start threads: {error}")))?;
     let others = match role {
-        Role::Node | Role::Frontend => workers.div_ceil(SERVING_PER_OTHER),
+        Role::Node | Role::Frontend => workers.div_ceil(WORKERS_PER_BACKGROUND_THREAD),
         Role::Dev => workers,
     };
     let result = run(others, command(configured, cores.clone()));

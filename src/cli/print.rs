@@ -38,7 +38,7 @@ pub(super) fn print_json(value: &Value) -> Result<(), Failure> {
 }
 
 /// Formats a timestamp as RFC 3339. Returns `None` if it is zero or out of range.
-pub(super) fn day_and_time(unix_ms: u64) -> Option<String> {
+pub(super) fn format_timestamp(unix_ms: u64) -> Option<String> {
     let seconds = i64::try_from(unix_ms / 1000).ok().filter(|at| *at > 0)?;
     let at = time::OffsetDateTime::from_unix_timestamp(seconds).ok()?;
     let (hour, minute, second) = at.to_hms();

@@ -10,7 +10,7 @@ use crate::metrics::sample::parse;
 use crate::rpc::control_proto::Process;
 
 /// A process that exceeds these limits is treated as unreachable.
-const BOUNDS: Bounds = Bounds {
+const LIMITS: Bounds = Bounds {
     deadline: Duration::from_millis(900),
     body_bytes: 16 << 20,
 };
@@ -29,9 +29,9 @@ pub(super) async fn scrape(process: Process) -> Scrape {
         false => process.host.clone(),
     };
     let url = format!("http://{host}:{}/metrics", process.admin_port);
-    let answer = ask_within(Method::GET, &url, BOUNDS).await.ok();
-    let answer = answer.filter(|answer| answer.status == StatusCode::OK);
-    let samples = answer.map(|answer| read(&String::from_utf8_lossy(&answer.body)));
+    let response = ask_within(Method::GET, &url, LIMITS).await.ok();
+    let response = response.filter(|response| response.status == StatusCode::OK);
+    let samples = response.map(|response| read(&String::from_utf8_lossy(&response.body)));
     Scrape {
         samples: samples.unwrap_or_default(),
         process,

@@ -61,7 +61,7 @@ pub(super) struct Credentials {
 }
 
 /// Loads the mTLS credentials of a node or frontend.
-pub(super) fn of_process(config: &Config, role: Role) -> Result<Security, Failure> {
+pub(super) fn for_process(config: &Config, role: Role) -> Result<Security, Failure> {
     let identity = Identity::new(&config.cluster.name, role, &name(config));
     let security = Security::open(&config.tls, identity, config.process.address())?;
     match security.mode() {
@@ -79,12 +79,12 @@ pub(super) fn of_process(config: &Config, role: Role) -> Result<Security, Failur
 }
 
 /// How long an ALB may take to stop using an unready target: two health checks five seconds apart, plus propagation.
-const ALB_KNOWS: Duration = Duration::from_secs(15);
+const ALB_DRAIN_DELAY: Duration = Duration::from_secs(15);
 
 /// The default drain delay. A frontend in an ECS task is assumed to be behind a load balancer.
 pub(super) fn drain_delay() -> Duration {
     match std::env::var_os(VARIABLE) {
-        Some(_) => ALB_KNOWS,
+        Some(_) => ALB_DRAIN_DELAY,
         None => Duration::ZERO,
     }
 }
@@ -93,7 +93,7 @@ pub(super) fn drain_delay() -> Duration {
 const TOKEN_VARIABLE: &str = "GCACHE_TOKEN";
 
 /// Loads the CA certificates and token that a command uses to connect to a frontend.
-pub(super) fn visitor(args: &args::Visitor) -> Result<Visitor, Failure> {
+pub(super) fn for_client(args: &args::ClientArgs) -> Result<Visitor, Failure> {
     let token = match &args.token_file {
         Some(path) => token_in(path)?,
         None => std::env::var(TOKEN_VARIABLE).ok().and_then(|value| {
@@ -128,7 +128,7 @@ fn token_in(path: &Path) -> Result<Option<String>, Failure> {
 }
 
 /// Loads the tokens and TLS certificate of a frontend's client ports.
-pub(super) fn entrance(config: &Config) -> Result<Entrance, Failure> {
+pub(super) fn for_client_ports(config: &Config) -> Result<Entrance, Failure> {
     let frontend = &config.frontend;
     let access = Access::open(frontend).map_err(|error| Failure::Usage(error.to_string()))?;
     let files = frontend
@@ -158,14 +158,14 @@ pub(super) fn check_dev(config: &Config) -> Result<(), Failure> {
         }
         tracing::warn!(reason, "ignoring the HTTPS settings");
     }
-    let is_near = host.is_loopback() || host.is_unspecified();
-    match is_near || tls.mode == TlsMode::Off {
+    let is_local = host.is_loopback() || host.is_unspecified();
+    match is_local || tls.mode == TlsMode::Off {
         true => Ok(()),
         false => Err(SecurityError::Plain(host).into()),
     }
 }
 
-fn place_of_bundle(text: &str) -> Result<TextSource, Failure> {
+fn bundle_source(text: &str) -> Result<TextSource, Failure> {
     TextSource::read(text).ok_or_else(|| {
         Failure::Usage("invalid TLS bundle location; expected a file or env:NAME".to_owned())
     })
@@ -173,7 +173,7 @@ fn place_of_bundle(text: &str) -> Result<TextSource, Failure> {
 
 /// Loads frontend credentials for a command, because nodes serve values only to frontends. Returns `None` if no bundle
 /// is configured.
-pub(super) fn of_frontend(
+pub(super) fn for_frontend(
     given: Option<String>,
     cluster: &str,
 ) -> Result<Option<Security>, Failure> {
@@ -184,7 +184,7 @@ pub(super) fn of_frontend(
     };
     let tls = Tls {
         mode: TlsMode::Auto,
-        bundle: Some(place_of_bundle(&text)?),
+        bundle: Some(bundle_source(&text)?),
         certificate: None,
         key: None,
         ca: None,
@@ -203,7 +203,7 @@ impl Credentials {
             (None, Some(_)) => None,
             (None, None) => variable(BUNDLE_VARIABLE).or_else(|| variable(SETTING_VARIABLE)),
         };
-        let bundle = given.map(|text| place_of_bundle(&text));
+        let bundle = given.map(|text| bundle_source(&text));
         // During a migration to TLS, a command in a node's environment uses the node's mode.
         let is_migrating = variable(MODE_VARIABLE).as_deref() == Some(TlsMode::Migrate.word());
         let tls = Tls {

@@ -6,7 +6,7 @@
 use clap::Subcommand;
 use serde_json::{Value, json};
 
-use super::args::Reach;
+use super::args::OperatorArgs;
 use super::args::help::examples;
 use super::cluster_client::Cluster;
 use super::failure::Failure;
@@ -24,7 +24,7 @@ pub(super) enum SettingsCommand {
     #[command(after_help = examples(&["gcache settings show"]))]
     Show {
         #[command(flatten)]
-        reach: Reach,
+        operator: OperatorArgs,
     },
     /// Change cluster-wide settings
     ///
@@ -48,43 +48,43 @@ pub(super) enum SettingsCommand {
         #[arg(long)]
         dry_run: bool,
         #[command(flatten)]
-        reach: Reach,
+        operator: OperatorArgs,
     },
 }
 
 pub(super) async fn settings(command: SettingsCommand) -> Result<(), Failure> {
     match command {
-        SettingsCommand::Show { reach } => show(&reach).await,
+        SettingsCommand::Show { operator } => show(&operator).await,
         SettingsCommand::Set {
             changes,
             dry_run,
-            reach,
-        } => set(&changes, dry_run, &reach).await,
+            operator,
+        } => set(&changes, dry_run, &operator).await,
     }
 }
 
-async fn show(reach: &Reach) -> Result<(), Failure> {
-    let look = Cluster::of(reach).await?.look().await?;
-    let state = &look.state;
+async fn show(operator: &OperatorArgs) -> Result<(), Failure> {
+    let observed = Cluster::of(operator).await?.observe().await?;
+    let state = &observed.state;
     let rows = rows(state, &state.timing(), state.connections());
-    if reach.json {
+    if operator.json {
         return print_json(&json!({
             "settings": rows,
             "epoch": state.epoch().0,
-            "may_be_old": look.json(),
+            "may_be_old": observed.json(),
         }));
     }
-    let text = look.mark() + &list(&rows);
+    let text = observed.warning() + &list(&rows);
     write(text.as_bytes(), false)
 }
 
 /// Applies the changes, or previews them in a dry run. Idempotent.
-async fn set(changes: &[String], is_dry_run: bool, reach: &Reach) -> Result<(), Failure> {
-    let wanted = Wanted::read(changes).map_err(|mistakes| Failure::Usage(mistakes.join("; ")))?;
-    let cluster = Cluster::of(reach).await?;
+async fn set(changes: &[String], is_dry_run: bool, operator: &OperatorArgs) -> Result<(), Failure> {
+    let requested = Requested::read(changes).map_err(|errors| Failure::Usage(errors.join("; ")))?;
+    let cluster = Cluster::of(operator).await?;
     let state = cluster.state().await?;
-    let (timing, connections) = wanted.beside(&state).map_err(Failure::Usage)?;
-    let command = match wanted.connections {
+    let (timing, connections) = requested.merge(&state).map_err(Failure::Usage)?;
+    let command = match requested.connections {
         Some(connections) => Command::SetConnections(connections),
         None => Command::SetTiming(SetTiming {
             expected: state.timing().since,
@@ -92,13 +92,13 @@ async fn set(changes: &[String], is_dry_run: bool, reach: &Reach) -> Result<(), 
             down_ms: timing.wanted_down_ms(),
         }),
     };
-    let was_so = (timing, connections) == (state.timing(), state.connections());
-    if !was_so {
+    let is_unchanged = (timing, connections) == (state.timing(), state.connections());
+    if !is_unchanged {
         // An older node cannot decode the command, and its error does not name the remedy.
         let supported = state.check_members_support(&command);
         supported.map_err(Failure::Failed)?;
     }
-    let (state, timing) = match (was_so, is_dry_run) {
+    let (state, timing) = match (is_unchanged, is_dry_run) {
         (true, _) => (state, timing),
         (false, true) => {
             let may_use = state.may_use(&command);
@@ -113,15 +113,15 @@ async fn set(changes: &[String], is_dry_run: bool, reach: &Reach) -> Result<(), 
         }
     };
     let rows = rows(&state, &timing, connections);
-    if reach.json {
+    if operator.json {
         return print_json(&json!({
             "settings": rows,
             "epoch": state.epoch().0,
             "dry_run": is_dry_run,
-            "was_so": was_so,
+            "was_so": is_unchanged,
         }));
     }
-    let end = match (was_so, is_dry_run) {
+    let end = match (is_unchanged, is_dry_run) {
         (true, _) => "nothing to change".to_owned(),
         (false, true) => "dry run: no changes applied".to_owned(),
         (false, false) => format!("applied: epoch {}", state.epoch()),
@@ -131,22 +131,22 @@ async fn set(changes: &[String], is_dry_run: bool, reach: &Reach) -> Result<(), 
 
 /// The requested values. `None` leaves a setting unchanged.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
-struct Wanted {
+struct Requested {
     lease_ms: Option<u64>,
     down_ms: Option<u64>,
     connections: Option<u32>,
 }
 
-impl Wanted {
+impl Requested {
     /// Parses `KEY=VALUE` pairs, or returns all errors.
     fn read(changes: &[String]) -> Result<Self, Vec<String>> {
-        let (mut wanted, mut wrong) = (Self::default(), Vec::new());
+        let (mut requested, mut errors) = (Self::default(), Vec::new());
         for change in changes {
-            wrong.extend(wanted.read_one(change).err());
+            errors.extend(requested.read_one(change).err());
         }
-        match wrong.is_empty() {
-            true => Ok(wanted),
-            false => Err(wrong),
+        match errors.is_empty() {
+            true => Ok(requested),
+            false => Err(errors),
         }
     }
 
@@ -171,8 +171,8 @@ impl Wanted {
             let duration =
                 read_duration(value).map_err(|cause| format!("{key} is {value:?}: {cause}"))?;
             let ms = as_millis(duration);
-            if let Some(mistake) = setting.mistake(ms) {
-                return Err(mistake);
+            if let Some(error) = setting.mistake(ms) {
+                return Err(error);
             }
             let known = match setting.name == LEASE.name {
                 true => &mut self.lease_ms,
@@ -187,24 +187,24 @@ impl Wanted {
     }
 
     /// Merges the requested values with the current ones. Returns the timing and connection limit, or all errors.
-    fn beside(&self, state: &State) -> Result<(Timing, u32), String> {
+    fn merge(&self, state: &State) -> Result<(Timing, u32), String> {
         let timing = state.timing();
-        let are_times = self.lease_ms.is_some() || self.down_ms.is_some();
+        let changes_timing = self.lease_ms.is_some() || self.down_ms.is_some();
         let lease_ms = self.lease_ms.unwrap_or(timing.lease_ms);
         let down_ms = self.down_ms.unwrap_or(timing.wanted_down_ms());
-        let mut wrong = mistakes(lease_ms, down_ms);
+        let mut errors = mistakes(lease_ms, down_ms);
         let connections = self.connections.unwrap_or(state.connections());
         if self.connections.is_some() {
-            wrong.extend(connections::mistake(connections, state.members().len()));
-            if are_times {
-                wrong.push(format!(
+            errors.extend(connections::mistake(connections, state.members().len()));
+            if changes_timing {
+                errors.push(format!(
                     "{} must be set in a separate command: members adopt it one at a time",
                     connections::NAME
                 ));
             }
         }
-        if !wrong.is_empty() {
-            return Err(wrong.join("; "));
+        if !errors.is_empty() {
+            return Err(errors.join("; "));
         }
         let is_same = (lease_ms, down_ms) == (timing.lease_ms, timing.wanted_down_ms());
         let next = Epoch(state.epoch().0 + 1);
@@ -241,12 +241,12 @@ fn rows(state: &State, timing: &Timing, connections: u32) -> Vec<Value> {
     ]
 }
 
-fn connections_row(state: &State, most: u32) -> Value {
+fn connections_row(state: &State, limit: u32) -> Value {
     let least = connections::least(state.members().len());
     let held: u32 = state.members().map(|member| member.share.held).sum();
     let pending = if !state.shares_connections() {
         Some("takes effect after gcache cluster finalize".to_owned())
-    } else if held > most {
+    } else if held > limit {
         Some(format!(
             "members are releasing excess connections ({held} allocated)"
         ))
@@ -255,7 +255,7 @@ fn connections_row(state: &State, most: u32) -> Value {
     };
     json!({
         "setting": connections::NAME,
-        "value": most.to_string(),
+        "value": limit.to_string(),
         "default": connections::CONNECTIONS.to_string(),
         "bounds": format!("{least} to {}", connections::CONNECTIONS_MAX),
         "min": least,
@@ -278,9 +278,9 @@ mod tests {
     use crate::topology::fixtures::named;
     use crate::topology::state::Founding;
 
-    fn read(changes: &[&str]) -> Result<Wanted, Vec<String>> {
+    fn read(changes: &[&str]) -> Result<Requested, Vec<String>> {
         let changes: Vec<String> = changes.iter().map(ToString::to_string).collect();
-        Wanted::read(&changes)
+        Requested::read(&changes)
     }
 
     /// A single-member cluster with these timing changes applied in order.
@@ -297,7 +297,7 @@ mod tests {
                 lease_ms: *lease_ms,
                 down_ms: *down_ms,
             });
-            state.apply(&set).expect("they may be set");
+            state.apply(&set).expect("the timing is valid");
         }
         state
     }
@@ -312,7 +312,7 @@ mod tests {
             (vec!["origin.connections=60"], (1_000, 4_000, 60)),
         ];
         for (changes, expected) in table {
-            let (timing, connections) = read(&changes).unwrap().beside(&state).unwrap();
+            let (timing, connections) = read(&changes).unwrap().merge(&state).unwrap();
             let found = (timing.lease_ms, timing.wanted_down_ms(), connections);
             assert_eq!(found, expected, "{changes:?}");
         }
@@ -320,16 +320,16 @@ mod tests {
 
     #[test]
     fn connections_are_set_alone_and_suffice_for_all_members() {
-        let wanted = read(&["origin.connections=2", "lease=2100ms"]).unwrap();
-        let wrong = wanted.beside(&state(&[])).unwrap_err();
+        let requested = read(&["origin.connections=2", "lease=2100ms"]).unwrap();
+        let errors = requested.merge(&state(&[])).unwrap_err();
         let expected = "origin.connections 2 is less than 3: each member needs one (currently 1), and 2 are reserved \
                         for new members; origin.connections must be set in a separate command: members adopt it one at a time";
-        assert_eq!(wrong, expected);
+        assert_eq!(errors, expected);
     }
 
     #[test]
     fn all_that_is_wrong_is_said_at_once() {
-        let wrong = [
+        let errors = [
             "lease",
             "leas=2s",
             "lease=fast",
@@ -346,7 +346,7 @@ mod tests {
             "lease is specified twice",
             "origin.connections is \"many\": expected an integer",
         ];
-        assert_eq!(read(&wrong).unwrap_err(), expected);
+        assert_eq!(read(&errors).unwrap_err(), expected);
     }
 
     #[test]
@@ -370,11 +370,11 @@ mod tests {
             check: |input| {
                 let text = String::from_utf8_lossy(input);
                 let mut changes: Vec<&str> = text.split(' ').collect();
-                let wanted = read(&changes).ok();
+                let requested = read(&changes).ok();
                 changes.reverse();
-                assert_eq!(read(&changes).ok(), wanted);
-                if let Some(wanted) = wanted {
-                    let _ = wanted.beside(&state(&[]));
+                assert_eq!(read(&changes).ok(), requested);
+                if let Some(requested) = requested {
+                    let _ = requested.merge(&state(&[]));
                 }
             },
             seeds: || {

@@ -119,7 +119,7 @@ pub(super) fn checked_groups(
     config: &Config,
     path: &Path,
 ) -> Result<Vec<(String, GroupSpec)>, Failure> {
-    let groups = groups_of(path)?;
+    let groups = load_groups(path)?;
     check_sizes(config, &path.display().to_string(), &groups)?;
     Ok(groups)
 }
@@ -133,7 +133,7 @@ pub(super) fn enable_near_cache(groups: &mut [(String, GroupSpec)]) {
 
 /// Reads groups from a file, from stdin (`-`) or from an environment variable (`env:NAME`). The last is for ECS tasks,
 /// which have no shell to write a file.
-pub(super) fn groups_of(path: &Path) -> Result<Vec<(String, GroupSpec)>, Failure> {
+pub(super) fn load_groups(path: &Path) -> Result<Vec<(String, GroupSpec)>, Failure> {
     let name = path.display().to_string();
     let text = match name.strip_prefix("env:") {
         Some(variable) => {
@@ -156,25 +156,25 @@ pub(super) fn groups_of(path: &Path) -> Result<Vec<(String, GroupSpec)>, Failure
 
 /// A value that may be stored must fit in the cache and in a message.
 fn check_sizes(config: &Config, file: &str, groups: &[(String, GroupSpec)]) -> Result<(), Failure> {
-    let bounds = [
+    let limits = [
         ("node.memory", cache_bytes(config.node.memory) / 2),
         ("pipeline.max_message", config.pipeline.max_message.0 / 2),
     ];
-    let mut mistakes = Vec::new();
+    let mut errors = Vec::new();
     for (group, spec) in groups {
-        for (setting, half) in bounds {
+        for (setting, half) in limits {
             if spec.max_cached_bytes() > half {
-                mistakes.push(format!(
+                errors.push(format!(
                     "{file}: groups.{group}.max_value_bytes is {}; the maximum is {half} bytes, half of {setting}",
                     spec.max_cached_bytes()
                 ));
             }
         }
     }
-    if mistakes.is_empty() {
+    if errors.is_empty() {
         Ok(())
     } else {
-        Err(Failure::Usage(mistakes.join("\n")))
+        Err(Failure::Usage(errors.join("\n")))
     }
 }
 
@@ -196,14 +196,14 @@ pub(super) fn require(config: &Config, is_node: bool) -> Result<(), Failure> {
             "origin.url is not set: pass --origin, for example postgres://USER@HOST/DATABASE",
         ),
     ];
-    let lacks: Vec<_> = needs
+    let missing: Vec<_> = needs
         .iter()
-        .filter_map(|(is_lacking, text)| is_lacking.then_some(*text))
+        .filter_map(|(is_missing, text)| is_missing.then_some(*text))
         .collect();
-    if lacks.is_empty() {
+    if missing.is_empty() {
         Ok(())
     } else {
-        Err(Failure::Usage(lacks.join("\n")))
+        Err(Failure::Usage(missing.join("\n")))
     }
 }
 

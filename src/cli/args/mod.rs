@@ -12,7 +12,7 @@ use std::time::Duration;
 use clap::{Args as ClapArgs, Parser, Subcommand};
 
 use self::help::{FRONTEND, examples};
-pub(super) use self::reach::Reach;
+pub(super) use self::reach::OperatorArgs;
 use super::certs::CertsCommand;
 use super::changes::ChangesCommand;
 use super::cluster::ClusterCommand;
@@ -201,7 +201,7 @@ pub(super) enum Command {
 
 /// How a command reaches a frontend that has TLS, or wants a token.
 #[derive(Debug, ClapArgs)]
-pub(super) struct Visitor {
+pub(super) struct ClientArgs {
     /// CA certificates (PEM) for an HTTPS frontend [default: the system's CAs]
     #[arg(long, value_name = "FILE", help_heading = FRONTEND)]
     pub(super) ca: Option<PathBuf>,

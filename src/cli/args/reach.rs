@@ -8,7 +8,7 @@ use crate::config::SEEDS_VARIABLE;
 
 /// Where an operator's command finds the cluster.
 #[derive(Debug, ClapArgs)]
-pub(in crate::cli) struct Reach {
+pub(in crate::cli) struct OperatorArgs {
     /// Node addresses, at least one of which must respond [env: GCACHE_SEEDS] [default: the local gcache dev]
     #[arg(long, value_name = "HOST[:PORT],…", help_heading = CLUSTER)]
     pub(in crate::cli) seeds: Option<String>,
@@ -22,7 +22,7 @@ pub(in crate::cli) struct Reach {
     pub(in crate::cli) json: bool,
 }
 
-impl Reach {
+impl OperatorArgs {
     /// The flag or variable that names the seeds, and its text; none if the user gave neither.
     pub(in crate::cli) fn given_seeds(&self) -> Option<(&'static str, String)> {
         if let Some(text) = &self.seeds {

@@ -6,7 +6,7 @@ mod status;
 use clap::Subcommand;
 
 use self::sql::{Sql, sql};
-use super::args::Reach;
+use super::args::OperatorArgs;
 use super::args::help::examples;
 use super::failure::Failure;
 
@@ -32,13 +32,13 @@ pub(super) enum ChangesCommand {
     #[command(after_help = examples(&["gcache changes status", "gcache changes status --json"]))]
     Status {
         #[command(flatten)]
-        reach: Reach,
+        operator: OperatorArgs,
     },
 }
 
 pub(super) async fn changes(command: ChangesCommand) -> Result<(), Failure> {
     match command {
         ChangesCommand::Sql(args) => Box::pin(sql(&args)).await,
-        ChangesCommand::Status { reach } => status::status(&reach).await,
+        ChangesCommand::Status { operator } => status::status(&operator).await,
     }
 }

@@ -8,7 +8,7 @@ use crate::cache::LoadError;
 use crate::cli::args::common::{Common, flag};
 use crate::cli::failure::Failure;
 use crate::cli::print::write;
-use crate::cli::setup::{Configured, configure, groups_of};
+use crate::cli::setup::{Configured, configure, load_groups};
 use crate::config::{Config, OriginUrl};
 use crate::origin::catalog::Catalog;
 use crate::origin::follow::{Readiness, Setup, SetupOptions};
@@ -86,7 +86,7 @@ pub(super) async fn sql(args: &Sql) -> Result<(), Failure> {
 }
 
 fn followed_groups(file: &Path, is_undo: bool) -> Result<Vec<(String, GroupSpec)>, Failure> {
-    let mut groups = groups_of(file)?;
+    let mut groups = load_groups(file)?;
     groups.retain(|(_, spec)| spec.is_followed());
     if groups.is_empty() {
         let remedy = if is_undo {

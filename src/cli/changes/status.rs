@@ -7,10 +7,10 @@ use futures_util::future::join_all;
 use serde_json::{Value, json};
 
 use crate::changes::Lsn;
-use crate::cli::args::Reach;
+use crate::cli::args::OperatorArgs;
 use crate::cli::cluster_client::Cluster;
 use crate::cli::failure::Failure;
-use crate::cli::print::{day_and_time, plain, print_json, table, write};
+use crate::cli::print::{format_timestamp, plain, print_json, table, write};
 use crate::escape;
 use crate::ids::{GroupId, as_millis};
 use crate::rpc::changes::{self, wire};
@@ -31,10 +31,10 @@ struct Report<'a> {
     status: Result<wire::StatusResponse, Unanswered>,
 }
 
-pub(super) async fn status(reach: &Reach) -> Result<(), Failure> {
-    let cluster = Cluster::of(reach).await?;
-    let look = cluster.look().await?;
-    let state = &look.state;
+pub(super) async fn status(operator: &OperatorArgs) -> Result<(), Failure> {
+    let cluster = Cluster::of(operator).await?;
+    let observed = cluster.observe().await?;
+    let state = &observed.state;
     // Nodes of older releases do not have the service.
     let is_used = !state.changes().groups.is_empty();
     let members = state.members();
@@ -45,11 +45,11 @@ pub(super) async fn status(reach: &Reach) -> Result<(), Failure> {
         Report { member, status }
     }));
     let mut summary = summarize(state, &reports.await);
-    summary["may_be_old"] = look.json();
-    if reach.json {
+    summary["may_be_old"] = observed.json();
+    if operator.json {
         return print_json(&summary);
     }
-    write((look.mark() + &render(&summary)).as_bytes(), false)
+    write((observed.warning() + &render(&summary)).as_bytes(), false)
 }
 
 /// Why there is no status from the reader.
@@ -172,7 +172,7 @@ fn group(
     let reset = |reset: &ResetRecord| {
         json!({
             "reason": reset.reason.name(),
-            "at": day_and_time(reset.at_unix_ms),
+            "at": format_timestamp(reset.at_unix_ms),
             "kept_entries": reset.kept_entries,
         })
     };

@@ -2,7 +2,7 @@
 
 use serde_json::json;
 
-use crate::cli::args::Reach;
+use crate::cli::args::OperatorArgs;
 use crate::cli::cluster_client::Cluster;
 use crate::cli::failure::Failure;
 use crate::cli::print::{print_json, write};
@@ -11,15 +11,15 @@ use crate::topology::commands::{Command, DatabaseCommand};
 use crate::topology::model::databases::DATABASES_VERSION;
 
 /// Returns once every node that holds a lease has cleared its known timelines and reset its groups.
-pub(super) async fn accept_restore(reach: &Reach) -> Result<(), Failure> {
-    let cluster = Cluster::of(reach).await?;
+pub(super) async fn accept_restore(operator: &OperatorArgs) -> Result<(), Failure> {
+    let cluster = Cluster::of(operator).await?;
     let state = cluster.state().await?;
     check_version(state.version()).map_err(Failure::Failed)?;
     let command = Command::Database(DatabaseCommand::AcceptRestore);
     let epoch = Epoch(cluster.commit(&command).await?.epoch);
     cluster.settle(epoch).await?;
     let groups: Vec<&str> = state.groups().map(|group| &*group.name).collect();
-    if reach.json {
+    if operator.json {
         return print_json(&json!({ "epoch": epoch.0, "reset_groups": groups }));
     }
     let text = format!(

@@ -2,28 +2,28 @@
 
 use serde_json::{Value, json};
 
-use crate::cli::args::Reach;
+use crate::cli::args::OperatorArgs;
 use crate::cli::cluster_client::Cluster;
 use crate::cli::failure::Failure;
-use crate::cli::print::{day_and_time, print_json, table, write};
+use crate::cli::print::{format_timestamp, print_json, table, write};
 use crate::topology::model::audit::Noted;
 
 /// Prints the retained entries, oldest first.
-pub(super) async fn audit(reach: &Reach) -> Result<(), Failure> {
-    let look = Cluster::of(reach).await?.look().await?;
-    let changes: Vec<_> = look.state.audit().iter().map(row).collect();
-    if reach.json {
-        return print_json(&json!({ "changes": changes, "may_be_old": look.json() }));
+pub(super) async fn audit(operator: &OperatorArgs) -> Result<(), Failure> {
+    let observed = Cluster::of(operator).await?.observe().await?;
+    let changes: Vec<_> = observed.state.audit().iter().map(row).collect();
+    if operator.json {
+        return print_json(&json!({ "changes": changes, "may_be_old": observed.json() }));
     }
-    let text = look.mark() + &table(&["at", "epoch", "who", "what"], &changes);
+    let text = observed.warning() + &table(&["at", "epoch", "who", "what"], &changes);
     write(text.as_bytes(), false)
 }
 
-fn row(noted: &Noted) -> Value {
+fn row(entry: &Noted) -> Value {
     json!({
-        "at": day_and_time(noted.at_unix_ms),
-        "epoch": noted.epoch.0,
-        "who": &*noted.who,
-        "what": &*noted.what,
+        "at": format_timestamp(entry.at_unix_ms),
+        "epoch": entry.epoch.0,
+        "who": &*entry.who,
+        "what": &*entry.what,
     })
 }

@@ -2,7 +2,7 @@
 
 use serde_json::json;
 
-use crate::cli::args::Reach;
+use crate::cli::args::OperatorArgs;
 use crate::cli::cluster_client::Cluster;
 use crate::cli::failure::Failure;
 use crate::cli::print::{print_json, write};
@@ -10,19 +10,19 @@ use crate::topology::commands::{COMMAND_VERSION, Command, Finalize, UNFINALIZED_
 use crate::topology::state::State;
 
 /// Activates this executable's cluster version, or previews that in a dry run. Idempotent.
-pub(super) async fn finalize(is_dry_run: bool, reach: &Reach) -> Result<(), Failure> {
-    let cluster = Cluster::of(reach).await?;
+pub(super) async fn finalize(is_dry_run: bool, operator: &OperatorArgs) -> Result<(), Failure> {
+    let cluster = Cluster::of(operator).await?;
     let state = cluster.state().await?;
     let plan = plan(&state, COMMAND_VERSION).map_err(Failure::Failed)?;
     if let (Some(version), false) = (plan, is_dry_run) {
         let cluster_name = cluster.name().as_str().into();
-        let order = Finalize {
+        let request = Finalize {
             version,
             cluster_name,
         };
-        cluster.commit(&Command::Finalize(order)).await?;
+        cluster.commit(&Command::Finalize(request)).await?;
     }
-    if reach.json {
+    if operator.json {
         return print_json(&json!({
             "version": COMMAND_VERSION,
             "before": state.version(),
@@ -121,11 +121,11 @@ mod tests {
             .apply(&Command::Resume(Resume { id, node: a }))
             .unwrap();
         assert_eq!(plan(&upgraded, 3), Ok(Some(3)));
-        let order = Finalize {
+        let request = Finalize {
             version: 3,
             cluster_name: "gcache".into(),
         };
-        upgraded.apply(&Command::Finalize(order)).unwrap();
+        upgraded.apply(&Command::Finalize(request)).unwrap();
         assert_eq!(plan(&upgraded, 3), Ok(None));
         let later = plan(&state(3), 1).unwrap_err();
         assert!(later.contains("use a newer release"), "{later}");

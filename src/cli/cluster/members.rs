@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use crate::cli::args::Reach;
+use crate::cli::args::OperatorArgs;
 use crate::cli::cluster_client::Cluster;
 use crate::cli::failure::Failure;
 use crate::cli::print::{print_json, table, write};
@@ -10,11 +10,11 @@ use crate::topology::model::member::{MemberRecord, Tombstone};
 use crate::topology::state::State;
 
 /// Prints all member records from the leader's state.
-pub(super) async fn members(reach: &Reach) -> Result<(), Failure> {
-    let state = Cluster::of(reach).await?.state().await?;
+pub(super) async fn members(operator: &OperatorArgs) -> Result<(), Failure> {
+    let state = Cluster::of(operator).await?.state().await?;
     let members: Vec<_> = state.members().map(|record| row(&state, record)).collect();
-    if reach.json {
-        let tombstones: Vec<_> = state.tombstones().iter().map(grave).collect();
+    if operator.json {
+        let tombstones: Vec<_> = state.tombstones().iter().map(tombstone_row).collect();
         return print_json(&json!({
             "cluster_id": state.cluster().to_string(),
             "epoch": state.epoch().0,
@@ -58,7 +58,7 @@ fn row(state: &State, record: &MemberRecord) -> Value {
     })
 }
 
-fn grave(tombstone: &Tombstone) -> Value {
+fn tombstone_row(tombstone: &Tombstone) -> Value {
     json!({
         "id": tombstone.id.0,
         "name": &*tombstone.name,

@@ -18,7 +18,7 @@ use self::remove::Remove;
 use self::snapshot::Snapshot;
 use self::status::status;
 use self::transfer::transfer;
-use super::args::Reach;
+use super::args::OperatorArgs;
 use super::args::help::examples;
 use super::failure::Failure;
 
@@ -43,25 +43,25 @@ pub(super) enum ClusterCommand {
     ]))]
     Status {
         #[command(flatten)]
-        reach: Reach,
+        operator: OperatorArgs,
     },
     /// List the members in detail
     ///
     /// With --json, the output also lists removed members.
     #[command(after_help = examples(&["gcache cluster members"]))]
-    Members(Reach),
+    Members(OperatorArgs),
     /// Show the audit log
     ///
     /// Lists the last 200 changes to members, groups and settings, and who made them.
     #[command(after_help = examples(&["gcache cluster audit"]))]
-    Audit(Reach),
+    Audit(OperatorArgs),
     /// Transfer Raft leadership to another voter
     #[command(after_help = examples(&["gcache cluster transfer n2"]))]
     Transfer {
         /// Name of the voter
         name: String,
         #[command(flatten)]
-        reach: Reach,
+        operator: OperatorArgs,
     },
     /// Permanently remove a member whose node is gone
     ///
@@ -83,7 +83,7 @@ pub(super) enum ClusterCommand {
         #[arg(long)]
         dry_run: bool,
         #[command(flatten)]
-        reach: Reach,
+        operator: OperatorArgs,
     },
     /// Accept a database that was restored to a lower timeline
     ///
@@ -96,7 +96,7 @@ pub(super) enum ClusterCommand {
         "gcache cluster accept-restore",
         "gcache cluster accept-restore --seeds 127.0.1.1 --json",
     ]))]
-    AcceptRestore(Reach),
+    AcceptRestore(OperatorArgs),
     /// Save the cluster state to a file
     ///
     /// The file holds members, groups and settings, but no cached values. Restore it with `gcache cluster recover
@@ -119,12 +119,12 @@ pub(super) enum ClusterCommand {
 
 pub(super) async fn cluster(command: ClusterCommand) -> Result<(), Failure> {
     match command {
-        ClusterCommand::Status { reach } => status(&reach).await,
-        ClusterCommand::Transfer { name, reach } => transfer(&name, &reach).await,
-        ClusterCommand::Finalize { dry_run, reach } => finalize(dry_run, &reach).await,
-        ClusterCommand::AcceptRestore(reach) => accept_restore::accept_restore(&reach).await,
-        ClusterCommand::Members(reach) => members::members(&reach).await,
-        ClusterCommand::Audit(reach) => audit::audit(&reach).await,
+        ClusterCommand::Status { operator } => status(&operator).await,
+        ClusterCommand::Transfer { name, operator } => transfer(&name, &operator).await,
+        ClusterCommand::Finalize { dry_run, operator } => finalize(dry_run, &operator).await,
+        ClusterCommand::AcceptRestore(operator) => accept_restore::accept_restore(&operator).await,
+        ClusterCommand::Members(operator) => members::members(&operator).await,
+        ClusterCommand::Audit(operator) => audit::audit(&operator).await,
         ClusterCommand::Remove(args) => remove::remove(&args).await,
         ClusterCommand::Snapshot(args) => snapshot::snapshot(&args).await,
         ClusterCommand::Recover(args) => recover::recover(&args).await,

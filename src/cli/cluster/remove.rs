@@ -3,7 +3,7 @@
 use clap::Args as ClapArgs;
 use serde_json::json;
 
-use crate::cli::args::Reach;
+use crate::cli::args::OperatorArgs;
 use crate::cli::cluster_client::Cluster;
 use crate::cli::failure::Failure;
 use crate::cli::print::{print_json, write};
@@ -16,17 +16,17 @@ pub(in crate::cli) struct Remove {
     /// Member name or ID
     member: String,
     #[command(flatten)]
-    reach: Reach,
+    operator: OperatorArgs,
 }
 
 /// Permanently removes a member whose node is gone.
 pub(super) async fn remove(args: &Remove) -> Result<(), Failure> {
-    let Remove { member, reach } = args;
-    let cluster = Cluster::of(reach).await?;
-    let state = cluster.state().await.map_err(with_way_out)?;
-    let id = named(&state, member).map_err(Failure::Failed)?;
-    let removed = cluster.remove(id).await.map_err(with_way_out)?;
-    if reach.json {
+    let Remove { member, operator } = args;
+    let cluster = Cluster::of(operator).await?;
+    let state = cluster.state().await.map_err(with_quorum_hint)?;
+    let id = find_member(&state, member).map_err(Failure::Failed)?;
+    let removed = cluster.remove(id).await.map_err(with_quorum_hint)?;
+    if operator.json {
         return print_json(&json!({
             "id": id.0,
             "was_gone": removed.was_gone,
@@ -46,7 +46,7 @@ pub(super) async fn remove(args: &Remove) -> Result<(), Failure> {
 }
 
 /// Adds the remedy to a "no quorum" error, which is likely if several members have been lost.
-fn with_way_out(failure: Failure) -> Failure {
+fn with_quorum_hint(failure: Failure) -> Failure {
     match failure {
         Failure::Failed(why) if why.starts_with("no quorum") => Failure::Failed(format!(
             "{why}; removing a member requires a majority of the voters: start enough voters or, if they are \
@@ -57,7 +57,7 @@ fn with_way_out(failure: Failure) -> Failure {
 }
 
 /// Resolves `text` to a current or removed member, by name or else by ID. A reused name resolves to its current holder.
-fn named(state: &State, text: &str) -> Result<NodeId, String> {
+fn find_member(state: &State, text: &str) -> Result<NodeId, String> {
     let of_name = || state.members().filter(|record| *record.name == *text);
     if let Some(holder) = of_name().find(|record| record.replaced_by.is_none()) {
         return Ok(holder.id);
@@ -71,10 +71,10 @@ fn named(state: &State, text: &str) -> Result<NodeId, String> {
     {
         return Ok(id);
     }
-    let graves = state.tombstones().iter().rev();
-    let mut graves = graves.filter(|tombstone| *tombstone.name == *text);
-    if let Some(grave) = graves.next() {
-        return Ok(grave.id);
+    let removed_members = state.tombstones().iter().rev();
+    let mut removed_members = removed_members.filter(|tombstone| *tombstone.name == *text);
+    if let Some(tombstone) = removed_members.next() {
+        return Ok(tombstone.id);
     }
     let known: Vec<_> = state
         .members()
@@ -120,10 +120,10 @@ mod tests {
             ("1", 4),
         ];
         for (text, id) in ids {
-            assert_eq!(named(&state, text), Ok(NodeId(id)), "{text}");
+            assert_eq!(find_member(&state, text), Ok(NodeId(id)), "{text}");
         }
         for unknown in ["n9", "9", "0", ""] {
-            let reason = named(&state, unknown).unwrap_err();
+            let reason = find_member(&state, unknown).unwrap_err();
             assert!(reason.contains("n1 (1), n2 (2), 1 (4), n2 (5)"), "{reason}");
         }
     }

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use clap::Args as ClapArgs;
 use serde_json::{Value, json};
 
-use crate::cli::args::Reach;
+use crate::cli::args::OperatorArgs;
 use crate::cli::cluster_client::Cluster;
 use crate::cli::failure::Failure;
 use crate::cli::print::{fields, print_json, write};
@@ -27,32 +27,36 @@ pub(in crate::cli) struct Snapshot {
     #[arg(long)]
     any: bool,
     #[command(flatten)]
-    reach: Reach,
+    operator: OperatorArgs,
 }
 
 /// Writes the state to a new file, and prints a summary.
 pub(super) async fn snapshot(args: &Snapshot) -> Result<(), Failure> {
-    let Snapshot { file, any, reach } = args;
-    let cluster = Cluster::of(reach).await?;
+    let Snapshot {
+        file,
+        any,
+        operator,
+    } = args;
+    let cluster = Cluster::of(operator).await?;
     // Fails early. The hard link that creates the file is the race-free check.
     if file.symlink_metadata().is_ok() {
-        return Err(taken(file));
+        return Err(already_exists(file));
     }
     let state = match any {
         true => cluster.newest().await?,
         false => cluster.state().await?,
     };
     let content = snapshot_file::encode(&state);
-    keep(file, &content).map_err(|error| match error.kind() {
-        io::ErrorKind::AlreadyExists => taken(file),
+    create_atomically(file, &content).map_err(|error| match error.kind() {
+        io::ErrorKind::AlreadyExists => already_exists(file),
         _ => Failure::Failed(format!("cannot write {}: {error}", file.display())),
     })?;
-    let mut answer = holds(&state);
-    answer["file"] = json!(file.display().to_string());
-    answer["bytes"] = json!(content.len());
-    answer["confirmed"] = json!(!any);
-    if reach.json {
-        return print_json(&answer);
+    let mut report = summarize(&state);
+    report["file"] = json!(file.display().to_string());
+    report["bytes"] = json!(content.len());
+    report["confirmed"] = json!(!any);
+    if operator.json {
+        return print_json(&report);
     }
     let names = [
         "file",
@@ -63,10 +67,10 @@ pub(super) async fn snapshot(args: &Snapshot) -> Result<(), Failure> {
         "groups",
         "members",
     ];
-    write(fields(&names, &answer).as_bytes(), false)
+    write(fields(&names, &report).as_bytes(), false)
 }
 
-fn taken(file: &Path) -> Failure {
+fn already_exists(file: &Path) -> Failure {
     Failure::Failed(format!(
         "{} already exists and was not overwritten: choose another file name",
         file.display()
@@ -83,7 +87,7 @@ pub(super) fn read(path: &Path) -> Result<State, Failure> {
 }
 
 /// Summarizes a state for command output.
-pub(super) fn holds(state: &State) -> Value {
+pub(super) fn summarize(state: &State) -> Value {
     let groups: Vec<_> = state.groups().map(|group| group.name.to_string()).collect();
     let members = state.members().map(|member| member.name.to_string());
     let mut members: Vec<_> = members.collect();
@@ -97,31 +101,31 @@ pub(super) fn holds(state: &State) -> Value {
 }
 
 /// Creates `path` atomically and durably, with mode 0600. Fails if it exists.
-fn keep(path: &Path, content: &[u8]) -> io::Result<()> {
+fn create_atomically(path: &Path, content: &[u8]) -> io::Result<()> {
     let name = path.file_name().ok_or(io::ErrorKind::InvalidInput)?;
     let folder = match path.parent() {
         Some(parent) if !parent.as_os_str().is_empty() => parent,
         _ => Path::new("."),
     };
-    let draft = format!(
+    let temporary = format!(
         ".{}.{}",
         name.to_string_lossy(),
         uuid::Uuid::new_v4().simple()
     );
-    let draft = folder.join(draft);
+    let temporary = folder.join(temporary);
     let written = File::options()
         .write(true)
         .create_new(true)
         .mode(0o600)
-        .open(&draft)
+        .open(&temporary)
         .and_then(|mut file| {
             file.write_all(content)?;
             file.sync_all()
         })
         // Unlike a rename, a link never replaces anything.
-        .and_then(|()| std::fs::hard_link(&draft, path))
+        .and_then(|()| std::fs::hard_link(&temporary, path))
         .and_then(|()| File::open(folder)?.sync_all());
-    let _left = std::fs::remove_file(&draft);
+    let _ignored = std::fs::remove_file(&temporary);
     written
 }
 
@@ -135,15 +139,15 @@ mod tests {
     fn a_file_is_made_whole_for_its_user_alone_and_never_replaced() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("state");
-        keep(&path, b"first").unwrap();
+        create_atomically(&path, b"first").unwrap();
         let mode = path.metadata().unwrap().permissions().mode();
         assert_eq!(mode & 0o777, 0o600);
-        let taken = keep(&path, b"second").unwrap_err();
-        assert_eq!(taken.kind(), io::ErrorKind::AlreadyExists);
+        let already_exists = create_atomically(&path, b"second").unwrap_err();
+        assert_eq!(already_exists.kind(), io::ErrorKind::AlreadyExists);
         assert_eq!(std::fs::read(&path).unwrap(), b"first");
         // No temporary file remains.
         assert_eq!(std::fs::read_dir(folder.path()).unwrap().count(), 1);
-        assert!(keep(&folder.path().join("no/folder"), b"").is_err());
-        assert!(keep(Path::new("/"), b"").is_err());
+        assert!(create_atomically(&folder.path().join("no/folder"), b"").is_err());
+        assert!(create_atomically(Path::new("/"), b"").is_err());
     }
 }

@@ -4,8 +4,8 @@ use std::fmt::Write as _;
 
 use serde_json::{Value, json};
 
-use crate::cli::args::Reach;
-use crate::cli::cluster_client::{Cluster, Look, standing};
+use crate::cli::args::OperatorArgs;
+use crate::cli::cluster_client::{Cluster, Observation, node_status};
 use crate::cli::failure::Failure;
 use crate::cli::print::{plain, print_json, table, write};
 use crate::ids::{ClusterId, NodeId};
@@ -16,73 +16,76 @@ use crate::topology::losses::{Losses, losses};
 use crate::topology::model::member::MemberRecord;
 use crate::topology::state::State;
 
-pub(super) async fn status(reach: &Reach) -> Result<(), Failure> {
-    let cluster = Cluster::of(reach).await?;
-    // Concurrent, so that a failed `look` does not cancel and restart the query of the seeds.
-    let (_, look) = tokio::join!(cluster.seed_clusters(), cluster.look());
-    // `look` may have queried more nodes.
+pub(super) async fn status(operator: &OperatorArgs) -> Result<(), Failure> {
+    let cluster = Cluster::of(operator).await?;
+    // Concurrent, so that a failed `observe` does not cancel and restart the query of the seeds.
+    let (_, observed) = tokio::join!(cluster.seed_clusters(), cluster.observe());
+    // `observe` may have queried more nodes.
     let seeds = cluster.seed_clusters().await;
     if let Selection::Ambiguous(split) = seeds.select() {
-        print_ambiguous(&cluster, &seeds, reach.json)?;
+        print_ambiguous(&cluster, &seeds, operator.json)?;
         return Err(Failure::Failed(format!(
             "{split}; pass --seeds for only one to see its status, and see GcacheSplitCluster in the runbooks"
         )));
     }
-    let look = look?;
-    let state = &look.state;
-    let asked = state
+    let observed = observed?;
+    let state = &observed.state;
+    let requests = state
         .members()
-        .map(async |member| standing(&cluster.target(&member.host, member.grpc_port)).await);
-    let standings = futures_util::future::join_all(asked).await;
-    let known = standings.iter().flatten().filter(|said| said.leader != 0);
+        .map(async |member| node_status(&cluster.target(&member.host, member.grpc_port)).await);
+    let statuses = futures_util::future::join_all(requests).await;
+    let known = statuses.iter().flatten().filter(|reply| reply.leader != 0);
     // The node with the highest term reports the current leader, if there is one.
-    let led = known.max_by_key(|said| said.term);
-    let led = led.filter(|_| look.old.is_none());
-    let leader = led.map(|said| NodeId(said.leader));
-    let answers = |id: NodeId| {
-        let all = state.members().zip(&standings);
+    let latest = known.max_by_key(|reply| reply.term);
+    let latest = latest.filter(|_| observed.stale.is_none());
+    let leader = latest.map(|reply| NodeId(reply.leader));
+    let is_reachable = |id: NodeId| {
+        let all = state.members().zip(&statuses);
         let own = all.filter(|(member, _)| member.id == id);
-        own.into_iter().any(|(_, said)| said.is_some())
+        own.into_iter().any(|(_, reply)| reply.is_some())
     };
-    let mut losses = losses(state, answers);
+    let mut losses = losses(state, is_reachable);
     let has_members = state.members().next().is_some();
     // A leader has just confirmed the quorum, so it is this command that cannot reach the voters.
-    if look.old.is_none() && losses.voters.is_none() {
-        let silent = state.members().filter(|member| !answers(member.id));
-        let silent: Vec<_> = silent
+    if observed.stale.is_none() && losses.voters.is_none() {
+        let unreachable = state.members().filter(|member| !is_reachable(member.id));
+        let unreachable: Vec<_> = unreachable
             .map(|member| format!("{} at {}", member.name, member.host))
             .collect();
-        if !silent.is_empty() {
-            losses.lines[0] = format!("unknown: this command cannot reach {}", listed(&silent));
+        if !unreachable.is_empty() {
+            losses.lines[0] = format!(
+                "unknown: this command cannot reach {}",
+                listed(&unreachable)
+            );
         }
     }
-    let term = standings.iter().flatten().map(|said| said.term).max();
-    let answer = json!({
+    let term = statuses.iter().flatten().map(|reply| reply.term).max();
+    let output = json!({
         "cluster": state.cluster_name().map(|name| &**name),
         "cluster_id": state.cluster().to_string(),
         "epoch": state.epoch().0,
         "term": term,
         "leader": leader.and_then(|id| state.member(id)).map(|member| &*member.name),
-        "quorum": look.old.is_none() && has_members,
+        "quorum": observed.stale.is_none() && has_members,
         "paused": state.is_paused(),
         "connections": state.shares_connections().then(|| state.connections()),
         "databases": databases(state),
-        "may_be_old": look.json(),
+        "may_be_old": observed.json(),
         "may_lose": { "voters": losses.voters, "lines": losses.lines },
-        "members": members(state, leader, &standings),
+        "members": members(state, leader, &statuses),
         "split": split(&seeds),
     });
-    let shown = match reach.json {
-        true => print_json(&answer),
-        false => write(drawn(&look, &answer, &losses).as_bytes(), false),
+    let printed = match operator.json {
+        true => print_json(&output),
+        false => write(render(&observed, &output, &losses).as_bytes(), false),
     };
-    shown?;
-    match look.old {
+    printed?;
+    match observed.stale {
         None if !has_members => Err(Failure::Failed(
             "the cluster has no members yet: its first node is still bootstrapping".into(),
         )),
         None => Ok(()),
-        Some(old) => Err(Failure::Failed(old.to_string())),
+        Some(stale) => Err(Failure::Failed(stale.to_string())),
     }
 }
 
@@ -166,8 +169,8 @@ fn databases(state: &State) -> Vec<Value> {
         .collect()
 }
 
-fn drawn(look: &Look, answer: &Value, losses: &Losses) -> String {
-    let mut text = look.mark();
+fn render(observed: &Observation, output: &Value, losses: &Losses) -> String {
+    let mut text = observed.warning();
     for field in [
         "cluster",
         "cluster_id",
@@ -178,7 +181,7 @@ fn drawn(look: &Look, answer: &Value, losses: &Losses) -> String {
         "paused",
         "connections",
     ] {
-        let _infallible = writeln!(text, "{field:<11} {}", plain(&answer[field]));
+        let _infallible = writeln!(text, "{field:<11} {}", plain(&output[field]));
     }
     for (line, name) in losses
         .lines
@@ -201,43 +204,43 @@ fn drawn(look: &Look, answer: &Value, losses: &Losses) -> String {
         "lag",
         "tls",
     ];
-    let mut members = answer["members"].as_array().cloned().unwrap_or_default();
+    let mut members = output["members"].as_array().cloned().unwrap_or_default();
     for member in &mut members {
         member["reachable"] = member["answers"].clone();
     }
     text.push_str(&table(&columns, &members));
-    if !answer["split"].is_null() {
+    if !output["split"].is_null() {
         text.push('\n');
-        text.push_str(&split_table(&answer["split"]));
+        text.push_str(&split_table(&output["split"]));
     }
     text
 }
 
-fn members(state: &State, leader: Option<NodeId>, standings: &[Option<StatusReply>]) -> Vec<Value> {
+fn members(state: &State, leader: Option<NodeId>, statuses: &[Option<StatusReply>]) -> Vec<Value> {
     // Lag is measured from the highest commit index of the responding nodes.
-    let commit = standings.iter().flatten().map(|said| said.commit).max();
-    let member = |(member, said): (&MemberRecord, &Option<StatusReply>)| {
+    let commit = statuses.iter().flatten().map(|reply| reply.commit).max();
+    let member = |(member, reply): (&MemberRecord, &Option<StatusReply>)| {
         let role = match leader == Some(member.id) {
             true => "leader",
             false => state.quorum().role_of(member.id),
         };
-        let lag = said.as_ref().zip(commit);
-        let lag = lag.map(|(said, commit)| commit.saturating_sub(said.applied));
+        let lag = reply.as_ref().zip(commit);
+        let lag = lag.map(|(reply, commit)| commit.saturating_sub(reply.applied));
         json!({
             "name": &*member.name,
             "id": member.id.0,
             "role": role,
             "status": member.status.to_string(),
             "may_vote": !member.votes_last,
-            "answers": said.is_some(),
+            "answers": reply.is_some(),
             "zone": member.zone.as_str(),
             "host": &*member.host,
             "partitions": state.table().owned_by(member.id),
             "connections": state.shares_connections().then_some(member.share.most),
             "lag": lag,
             // Nodes of older releases do not report their TLS mode.
-            "tls": said.as_ref().map(|said| said.tls.as_str()).filter(|mode| !mode.is_empty()),
+            "tls": reply.as_ref().map(|reply| reply.tls.as_str()).filter(|mode| !mode.is_empty()),
         })
     };
-    state.members().zip(standings).map(member).collect()
+    state.members().zip(statuses).map(member).collect()
 }

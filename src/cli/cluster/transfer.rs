@@ -2,18 +2,18 @@
 
 use serde_json::json;
 
-use crate::cli::args::Reach;
+use crate::cli::args::OperatorArgs;
 use crate::cli::cluster_client::Cluster;
 use crate::cli::failure::Failure;
 use crate::cli::print::{print_json, write};
 
-pub(super) async fn transfer(name: &str, reach: &Reach) -> Result<(), Failure> {
-    let cluster = Cluster::of(reach).await?;
+pub(super) async fn transfer(name: &str, operator: &OperatorArgs) -> Result<(), Failure> {
+    let cluster = Cluster::of(operator).await?;
     let state = cluster.state().await?;
     let member = state.members().find(|member| *member.name == *name);
     let member = member.ok_or_else(|| Failure::Failed(format!("member {name:?} not found")))?;
     cluster.transfer(member.id).await?;
-    if reach.json {
+    if operator.json {
         return print_json(&json!({ "leader": name }));
     }
     write(format!("{name} is now the leader\n").as_bytes(), false)

@@ -6,7 +6,7 @@ use futures_util::future::join_all;
 use serde_json::Value;
 use tokio::time::Instant;
 
-use super::{ASKED_MAX, Cluster, PAUSE, STAND_PATIENCE, STATUS_PATIENCE, Symptom};
+use super::{Cluster, MAX_QUERIED_MEMBERS, PAUSE, QUICK_STATUS_TIMEOUT, STATUS_TIMEOUT, Symptom};
 use crate::cli::failure::Failure;
 use crate::ids::Epoch;
 use crate::membership::obstacle::listed;
@@ -16,39 +16,39 @@ use crate::rpc::pipeline::Target;
 use crate::topology::state::State;
 
 /// A cluster state, which may be stale.
-pub(in crate::cli) struct Look {
+pub(in crate::cli) struct Observation {
     pub(in crate::cli) state: State,
     /// `None` if the leader has confirmed that the state includes every acknowledged change.
-    pub(in crate::cli) old: Option<Old>,
+    pub(in crate::cli) stale: Option<StaleState>,
 }
 
 /// A state that no leader has confirmed.
-pub(in crate::cli) struct Old {
+pub(in crate::cli) struct StaleState {
     epoch: Epoch,
     /// The name of the node that returned the state.
-    by: String,
+    node_name: String,
 }
 
-impl fmt::Display for Old {
+impl fmt::Display for StaleState {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { epoch, by } = self;
+        let Self { epoch, node_name } = self;
         write!(
             f,
-            "no leader: state as of epoch {epoch} at node {by}, may be old"
+            "no leader: state as of epoch {epoch} at node {node_name}, may be old"
         )
     }
 }
 
-impl Look {
+impl Observation {
     /// Returns the staleness warning that precedes text output; empty if the state is confirmed.
-    pub(in crate::cli) fn mark(&self) -> String {
-        let old = self.old.as_ref();
-        old.map_or_else(String::new, |old| format!("{old}\n\n"))
+    pub(in crate::cli) fn warning(&self) -> String {
+        let stale = self.stale.as_ref();
+        stale.map_or_else(String::new, |stale| format!("{stale}\n\n"))
     }
 
     /// Returns the staleness warning for JSON output; null if the state is confirmed.
     pub(in crate::cli) fn json(&self) -> Value {
-        self.old.as_ref().map(ToString::to_string).into()
+        self.stale.as_ref().map(ToString::to_string).into()
     }
 }
 
@@ -64,10 +64,10 @@ impl Cluster {
     }
 
     async fn find_newest(&self) -> Result<State, Failure> {
-        let mut states = shown(&self.seeds).await;
+        let mut states = local_states(&self.seeds).await;
         if states.is_empty() {
             // Queries the statuses to distinguish an unreachable node from one in another cluster, or in none.
-            let found = self.newest_of(&self.standings().await).await;
+            let found = self.newest_of(&self.statuses().await).await;
             return found.map(|(state, _)| state).map_err(Failure::Failed);
         }
         let members = states.iter().flat_map(State::members);
@@ -76,58 +76,58 @@ impl Cluster {
             .filter(|member| !self.seeds.contains(member))
             .collect();
         others.dedup();
-        others.truncate(ASKED_MAX);
-        states.extend(shown(&others).await);
+        others.truncate(MAX_QUERIED_MEMBERS);
+        states.extend(local_states(&others).await);
         newest(states).map_err(Failure::Failed)
     }
 
     /// Returns the leader's confirmed state. If no responding node knows a leader, returns the newest state on any node
     /// without waiting for an election.
-    pub(in crate::cli) async fn look(&self) -> Result<Look, Failure> {
-        let (selected, look) =
+    pub(in crate::cli) async fn observe(&self) -> Result<Observation, Failure> {
+        let (selected, observed) =
             tokio::try_join!(self.selected(), Box::pin(self.confirmed_or_newest()))?;
-        match self.redirected(selected, &look.state) {
+        match self.redirected(selected, &observed.state) {
             Some(cluster) => Box::pin(cluster.confirmed_or_newest()).await,
-            None => Ok(look),
+            None => Ok(observed),
         }
     }
 
-    async fn confirmed_or_newest(&self) -> Result<Look, Failure> {
+    async fn confirmed_or_newest(&self) -> Result<Observation, Failure> {
         let mut confirmed = std::pin::pin!(self.state());
-        let (standings, failure) = loop {
-            let standings = tokio::select! {
+        let (statuses, failure) = loop {
+            let statuses = tokio::select! {
                 state = &mut confirmed => match state {
-                    Ok(state) => return Ok(Look { state, old: None }),
-                    Err(failure) => break (self.standings().await, Some(failure)),
+                    Ok(state) => return Ok(Observation { state, stale: None }),
+                    Err(failure) => break (self.statuses().await, Some(failure)),
                 },
-                found = self.standings() => found,
+                found = self.statuses() => found,
             };
-            if standings.iter().all(|(_, status)| status.leader == 0) {
-                break (standings, None);
+            if statuses.iter().all(|(_, status)| status.leader == 0) {
+                break (statuses, None);
             }
             tokio::select! {
                 state = &mut confirmed => match state {
-                    Ok(state) => return Ok(Look { state, old: None }),
-                    Err(failure) => break (standings, Some(failure)),
+                    Ok(state) => return Ok(Observation { state, stale: None }),
+                    Err(failure) => break (statuses, Some(failure)),
                 },
                 () = tokio::time::sleep(PAUSE) => {}
             }
         };
-        let (state, by) = match self.newest_of(&standings).await {
+        let (state, node_name) = match self.newest_of(&statuses).await {
             Ok(found) => found,
             Err(why) => return Err(failure.unwrap_or(Failure::Failed(format!("no leader: {why}")))),
         };
-        let old = Some(Old {
+        let stale = Some(StaleState {
             epoch: state.epoch(),
-            by,
+            node_name,
         });
-        Ok(Look { state, old })
+        Ok(Observation { state, stale })
     }
 
     /// Queries the status of the seeds and of the members that they list. Omits nodes that do not respond.
-    async fn standings(&self) -> Vec<(Target, StatusReply)> {
-        let mut answers = self.stand(self.seeds.clone()).await;
-        let members = answers.iter().flat_map(|(_, status)| &status.members);
+    async fn statuses(&self) -> Vec<(Target, StatusReply)> {
+        let mut responses = self.query_statuses(self.seeds.clone()).await;
+        let members = responses.iter().flat_map(|(_, status)| &status.members);
         let members = members.filter_map(|member| {
             let port = u16::try_from(member.grpc_port).ok()?;
             Some(self.target(&member.host, port))
@@ -138,18 +138,18 @@ impl Cluster {
                 others.push(member);
             }
         }
-        others.truncate(ASKED_MAX);
-        answers.extend(self.stand(others).await);
-        answers
+        others.truncate(MAX_QUERIED_MEMBERS);
+        responses.extend(self.query_statuses(others).await);
+        responses
     }
 
     /// Queries the status of `targets`. Omits nodes that do not respond, and records how they failed.
-    async fn stand(&self, targets: Vec<Target>) -> Vec<(Target, StatusReply)> {
-        let asked = targets.into_iter().map(async |target| {
+    async fn query_statuses(&self, targets: Vec<Target>) -> Vec<(Target, StatusReply)> {
+        let requests = targets.into_iter().map(async |target| {
             let start = Instant::now();
-            let status = control::status(&target, STAND_PATIENCE).await;
+            let status = control::status(&target, QUICK_STATUS_TIMEOUT).await;
             let status = status.inspect_err(|error| {
-                let symptom = if start.elapsed() >= STAND_PATIENCE {
+                let symptom = if start.elapsed() >= QUICK_STATUS_TIMEOUT {
                     Symptom::TimedOut
                 } else if error.to_string().contains("Connection refused") {
                     Symptom::NotListening
@@ -166,50 +166,55 @@ impl Cluster {
             });
             Some((target, status.ok()?))
         });
-        let answers = join_all(asked).await;
-        answers.into_iter().flatten().collect()
+        let responses = join_all(requests).await;
+        responses.into_iter().flatten().collect()
     }
 
     /// Returns the newest state among the responding nodes, and the name of the node that has it.
     async fn newest_of(
         &self,
-        standings: &[(Target, StatusReply)],
+        statuses: &[(Target, StatusReply)],
     ) -> Result<(State, String), String> {
-        let are_members = standings.iter().filter(|(_, status)| status.node != 0);
-        let asked = are_members.map(async |(target, status)| {
-            let state = control::shown(target, STATUS_PATIENCE).await.ok()?;
+        let are_members = statuses.iter().filter(|(_, status)| status.node != 0);
+        let requests = are_members.map(async |(target, status)| {
+            let state = control::shown(target, STATUS_TIMEOUT).await.ok()?;
             Some((state, status.name.clone()))
         });
-        let shown = join_all(asked).await;
-        let shown: Vec<_> = shown.into_iter().flatten().collect();
-        let newest = newest(shown.iter().map(|(state, _)| state.clone()).collect());
+        let local_states = join_all(requests).await;
+        let local_states: Vec<_> = local_states.into_iter().flatten().collect();
+        let newest = newest(
+            local_states
+                .iter()
+                .map(|(state, _)| state.clone())
+                .collect(),
+        );
         let refusal = self.other_name.lock().take();
-        let newest = newest.map_err(|why| match standings.is_empty() {
+        let newest = newest.map_err(|why| match statuses.is_empty() {
             _ if refusal.is_some() => refusal.unwrap_or_default(),
             true => format!(
                 "no node responds at {}{}",
                 listed(&self.named()),
-                self.doubt()
+                self.failure_hint()
             ),
-            false if shown.is_empty() => {
+            false if local_states.is_empty() => {
                 "the responding nodes have not joined a cluster yet; /readyz?verbose on their admin port says why"
                     .to_owned()
             }
             false => why,
         })?;
-        let by = shown.into_iter().find(|(state, _)| *state == newest);
-        let by = by.map(|(_, name)| name).unwrap_or_default();
-        Ok((newest, by))
+        let node_name = local_states.into_iter().find(|(state, _)| *state == newest);
+        let node_name = node_name.map(|(_, name)| name).unwrap_or_default();
+        Ok((newest, node_name))
     }
 }
 
 /// Fetches each node's local state, which may be stale.
-async fn shown(targets: &[Target]) -> Vec<State> {
-    let asked = targets
+async fn local_states(targets: &[Target]) -> Vec<State> {
+    let requests = targets
         .iter()
-        .map(|target| control::shown(target, STATUS_PATIENCE));
-    let shown = join_all(asked).await;
-    shown.into_iter().flatten().collect()
+        .map(|target| control::shown(target, STATUS_TIMEOUT));
+    let local_states = join_all(requests).await;
+    local_states.into_iter().flatten().collect()
 }
 
 /// Selects the newest state of the cluster that supersedes all others in `states`.
@@ -259,12 +264,12 @@ mod tests {
 
     #[test]
     fn the_newest_state_is_of_the_cluster_that_supersedes_the_others() {
-        let (old, newer) = (state(1, &[], 3), state(1, &[], 5));
-        let states = vec![old.clone(), newer.clone(), old.clone()];
+        let (stale, newer) = (state(1, &[], 3), state(1, &[], 5));
+        let states = vec![stale.clone(), newer.clone(), stale.clone()];
         assert_eq!(newest(states), Ok(newer.clone()));
         let recovered = state(2, &[1], 1);
         assert_eq!(newest(vec![newer, recovered.clone()]), Ok(recovered));
-        let reason = newest(vec![old, state(3, &[], 1)]).unwrap_err();
+        let reason = newest(vec![stale, state(3, &[], 1)]).unwrap_err();
         assert!(reason.contains("pass --seeds for only one"), "{reason}");
         assert!(newest(Vec::new()).is_err());
     }

@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 use tokio::sync::OnceCell;
 use tokio::time::{Instant, timeout_at};
 
-pub(super) use self::look::Look;
+pub(super) use self::look::Observation;
 use super::args;
 use super::failure::Failure;
 use crate::config::{NAME_VARIABLE, parse_seeds, read_cluster_name};
@@ -40,22 +40,22 @@ pub(super) const START_HINT: &str =
 const DEADLINE: Duration = Duration::from_secs(10);
 
 /// The timeout of one request to one node.
-const PATIENCE: Duration = Duration::from_secs(4);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// The timeout for removing a member, which takes several commits.
-const REMOVE_PATIENCE: Duration = Duration::from_secs(9);
+const REMOVE_TIMEOUT: Duration = Duration::from_secs(9);
 
 /// The maximum number of members that are queried in addition to the seeds.
-const ASKED_MAX: usize = 64;
+const MAX_QUERIED_MEMBERS: usize = 64;
 
 /// The timeout of a status request.
-const STATUS_PATIENCE: Duration = Duration::from_secs(1);
+const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A shorter status timeout, so that two consecutive rounds take less than a second.
-const STAND_PATIENCE: Duration = Duration::from_millis(400);
+const QUICK_STATUS_TIMEOUT: Duration = Duration::from_millis(400);
 
 /// The timeout for a node to confirm that its frontends have a new topology. The node waits for up to a second.
-const REACH_PATIENCE: Duration = Duration::from_millis(1_500);
+const PROPAGATION_TIMEOUT: Duration = Duration::from_millis(1_500);
 
 /// The kernel chooses the source address of connections.
 const FROM: Ipv4Addr = Ipv4Addr::UNSPECIFIED;
@@ -72,7 +72,7 @@ pub(super) struct Cluster {
     /// The addresses of the seeds, set once `monitor` has queried them.
     queried: OnceCell<Vec<Target>>,
     /// The last known leader, which is tried first.
-    last: Mutex<Option<Target>>,
+    last_leader: Mutex<Option<Target>>,
     /// The error from a node that rejected this client's cluster name.
     other_name: Mutex<Option<String>>,
     /// The most informative failure of a status request so far.
@@ -91,47 +91,50 @@ enum Symptom {
 }
 
 /// A node's response to a request that only the leader can serve.
-enum Said<T> {
+enum LeaderReply<T> {
     Done(T),
-    Ask(Redirect),
+    Redirect(Redirect),
     /// Incomplete for this reason. A retry resumes the operation.
-    Wait(String),
-    Never(String),
+    Retry(String),
+    Refused(String),
     Unknown(String),
 }
 
 impl Cluster {
     /// The cluster at `--seeds` or `GCACHE_SEEDS`; without either, the `gcache dev` on this machine.
-    pub(super) async fn of(reach: &args::Reach) -> Result<Self, Failure> {
-        if let Some((source, text)) = reach.given_seeds() {
-            return Self::at(reach, source, &text, None).await;
+    pub(super) async fn of(operator: &args::OperatorArgs) -> Result<Self, Failure> {
+        if let Some((source, text)) = operator.given_seeds() {
+            return Self::at(operator, source, &text, None).await;
         }
         let dev = Manifest::find().await.ok_or_else(|| {
             Failure::Usage(format!(
                 "no gcache dev responds at {DEFAULT_URL} or {DEFAULT_ADMIN_URL}: {START_HINT}"
             ))
         })?;
-        Self::of_dev(reach, &dev).await
+        Self::of_dev(operator, &dev).await
     }
 
     /// The cluster of a `gcache dev`.
-    pub(super) async fn of_dev(reach: &args::Reach, dev: &Manifest) -> Result<Self, Failure> {
-        Self::at(reach, "gcache dev", &dev.seeds(), Some(&dev.cluster)).await
+    pub(super) async fn of_dev(
+        operator: &args::OperatorArgs,
+        dev: &Manifest,
+    ) -> Result<Self, Failure> {
+        Self::at(operator, "gcache dev", &dev.seeds(), Some(&dev.cluster)).await
     }
 
     /// The cluster at the seeds in `text`, which come from `source`. `dev_name` applies unless the user names the cluster.
     pub(super) async fn at(
-        reach: &args::Reach,
+        operator: &args::OperatorArgs,
         source: &str,
         text: &str,
         dev_name: Option<&str>,
     ) -> Result<Self, Failure> {
         let seeds = parse_seeds(text)
             .map_err(|cause| Failure::Usage(format!("{source} is {text:?}; {cause}")))?;
-        let cluster = name_of(reach, dev_name)?;
+        let cluster = name_of(operator, dev_name)?;
         let from = Caller {
             address: FROM.into(),
-            security: reach.credentials.open(cluster.as_str())?,
+            security: operator.credentials.open(cluster.as_str())?,
             cluster,
         };
         let seeds = discovery::find(&seeds).await.map_err(Failure::Failed)?;
@@ -141,7 +144,7 @@ impl Cluster {
             monitor: SeedMonitor::default(),
             queried: OnceCell::new(),
             from,
-            last: Mutex::new(None),
+            last_leader: Mutex::new(None),
             other_name: Mutex::new(None),
             symptom: Mutex::default(),
         })
@@ -164,7 +167,7 @@ impl Cluster {
             monitor: SeedMonitor::default(),
             // Nodes of one cluster need no comparison in advance.
             queried: OnceCell::from(Vec::new()),
-            last: Mutex::default(),
+            last_leader: Mutex::default(),
             other_name: Mutex::default(),
             symptom: Mutex::default(),
         }
@@ -192,23 +195,23 @@ impl Cluster {
 
     /// Reads the state from the leader. The read is linearizable.
     pub(super) async fn state(&self) -> Result<State, Failure> {
-        self.ask(false, async |target| {
+        self.call(false, async |target| {
             let request = WatchRequest {
                 linearizable: true,
                 ..WatchRequest::default()
             };
-            let mut topologies = control::watch(target, request, PATIENCE).await?;
+            let mut topologies = control::watch(target, request, REQUEST_TIMEOUT).await?;
             let first = topologies.message().await;
             let first = first.map_err(|status| Unanswered::new(target, status.message()))?;
             let first = first.ok_or_else(|| {
                 Unanswered::new(target, "the topology stream ended without a response")
             })?;
             if let Some(redirect) = first.redirect {
-                return Ok(Said::Ask(redirect));
+                return Ok(LeaderReply::Redirect(redirect));
             }
             Ok(match State::decode(&first.state) {
-                Ok(state) => Said::Done(state),
-                Err(error) => Said::Never(error.to_string()),
+                Ok(state) => LeaderReply::Done(state),
+                Err(error) => LeaderReply::Refused(error.to_string()),
             })
         })
         .await
@@ -217,14 +220,14 @@ impl Cluster {
     /// Commits a command.
     pub(super) async fn commit(&self, command: &Command) -> Result<Committed, Failure> {
         let command: Bytes = command.encode();
-        self.ask(true, async |target| {
-            let reply = control::commit(target, command.clone(), PATIENCE).await?;
+        self.call(true, async |target| {
+            let reply = control::commit(target, command.clone(), REQUEST_TIMEOUT).await?;
             Ok(match reply.outcome {
-                Some(Outcome::Committed(committed)) => Said::Done(committed),
-                Some(Outcome::Redirect(redirect)) => Said::Ask(redirect),
-                Some(Outcome::Refused(why)) => Said::Never(why),
-                Some(Outcome::Unknown(why)) => Said::Unknown(why),
-                None => Said::Unknown("unrecognized response".into()),
+                Some(Outcome::Committed(committed)) => LeaderReply::Done(committed),
+                Some(Outcome::Redirect(redirect)) => LeaderReply::Redirect(redirect),
+                Some(Outcome::Refused(why)) => LeaderReply::Refused(why),
+                Some(Outcome::Unknown(why)) => LeaderReply::Unknown(why),
+                None => LeaderReply::Unknown("unrecognized response".into()),
             })
         })
         .await
@@ -232,12 +235,12 @@ impl Cluster {
 
     /// Transfers Raft leadership to `to`.
     pub(super) async fn transfer(&self, to: NodeId) -> Result<(), Failure> {
-        self.ask(true, async |target| {
-            let reply = control::transfer(target, to, PATIENCE).await?;
+        self.call(true, async |target| {
+            let reply = control::transfer(target, to, REQUEST_TIMEOUT).await?;
             Ok(match reply.redirect {
-                Some(redirect) => Said::Ask(redirect),
-                None if reply.refused.is_empty() => Said::Done(()),
-                None => Said::Never(reply.refused),
+                Some(redirect) => LeaderReply::Redirect(redirect),
+                None if reply.refused.is_empty() => LeaderReply::Done(()),
+                None => LeaderReply::Refused(reply.refused),
             })
         })
         .await
@@ -246,15 +249,17 @@ impl Cluster {
     /// Waits until all nodes with a lease have applied the committed `epoch`. This takes a few seconds after a leader
     /// change.
     pub(super) async fn settle(&self, epoch: Epoch) -> Result<(), Failure> {
-        let asked = self.ask(false, async |target| {
-            let reply = control::settle(target, epoch, PATIENCE).await?;
+        let requests = self.call(false, async |target| {
+            let reply = control::settle(target, epoch, REQUEST_TIMEOUT).await?;
             Ok(match reply.redirect {
-                Some(redirect) => Said::Ask(redirect),
-                None if reply.is_settled => Said::Done(()),
-                None => Said::Wait(format!("not yet applied by {}", reply.behind.join(", "))),
+                Some(redirect) => LeaderReply::Redirect(redirect),
+                None if reply.is_settled => LeaderReply::Done(()),
+                None => {
+                    LeaderReply::Retry(format!("not yet applied by {}", reply.behind.join(", ")))
+                }
             })
         });
-        asked.await.map_err(|failure| match failure {
+        requests.await.map_err(|failure| match failure {
             Failure::Failed(why) => Failure::Failed(format!(
                 "committed as epoch {epoch}, but whether all nodes have applied it is unknown: {why}"
             )),
@@ -264,18 +269,20 @@ impl Cluster {
 
     /// Waits briefly for the frontends that watch these members to apply `epoch`. Returns how many did, and how many
     /// timed out.
-    pub(super) async fn reach(&self, state: &State, epoch: Epoch) -> (u64, u64) {
+    pub(super) async fn wait_for_frontends(&self, state: &State, epoch: Epoch) -> (u64, u64) {
         let up = state
             .members()
             .filter(|member| member.status != MemberStatus::Down);
-        let asked = up.map(async |member| {
+        let requests = up.map(async |member| {
             let target = self.target(&member.host, member.grpc_port);
-            control::reach(&target, epoch, REACH_PATIENCE).await.ok()
+            control::reach(&target, epoch, PROPAGATION_TIMEOUT)
+                .await
+                .ok()
         });
-        let answers = futures_util::future::join_all(asked).await;
-        let answers = answers.into_iter().flatten();
-        answers.fold((0, 0), |(reached, behind), answer| {
-            (reached + answer.reached, behind + answer.behind)
+        let responses = futures_util::future::join_all(requests).await;
+        let responses = responses.into_iter().flatten();
+        responses.fold((0, 0), |(reached, behind), response| {
+            (reached + response.reached, behind + response.behind)
         })
     }
 
@@ -291,32 +298,32 @@ impl Cluster {
         let up = state
             .members()
             .filter(|member| member.status != MemberStatus::Down);
-        let asked = up.take(ASKED_MAX).map(async |member| {
+        let requests = up.take(MAX_QUERIED_MEMBERS).map(async |member| {
             let target = self.target(&member.host, member.grpc_port);
-            let followers = control::list_followers(&target, STATUS_PATIENCE).await;
+            let followers = control::list_followers(&target, STATUS_TIMEOUT).await;
             followers.unwrap_or_default()
         });
-        FollowerList::merge(futures_util::future::join_all(asked).await)
+        FollowerList::merge(futures_util::future::join_all(requests).await)
     }
 
     /// Removes `member` permanently.
     pub(super) async fn remove(&self, member: NodeId) -> Result<Removed, Failure> {
         // Removal is idempotent, so it is safe to retry.
-        self.ask(false, async |target| {
-            let reply = control::remove(target, member, REMOVE_PATIENCE).await?;
+        self.call(false, async |target| {
+            let reply = control::remove(target, member, REMOVE_TIMEOUT).await?;
             Ok(match reply.outcome {
-                Some(Removal::Removed(removed)) => Said::Done(removed),
-                Some(Removal::Redirect(redirect)) => Said::Ask(redirect),
-                Some(Removal::Refused(why)) => Said::Never(why),
-                Some(Removal::Unfinished(why)) => Said::Wait(why),
-                None => Said::Wait("unrecognized response".into()),
+                Some(Removal::Removed(removed)) => LeaderReply::Done(removed),
+                Some(Removal::Redirect(redirect)) => LeaderReply::Redirect(redirect),
+                Some(Removal::Refused(why)) => LeaderReply::Refused(why),
+                Some(Removal::Unfinished(why)) => LeaderReply::Retry(why),
+                None => LeaderReply::Retry("unrecognized response".into()),
             })
         })
         .await
     }
 
     /// Returns a troubleshooting hint for when no node responds.
-    fn doubt(&self) -> &'static str {
+    fn failure_hint(&self) -> &'static str {
         match *self.symptom.lock() {
             Symptom::NotListening => {
                 "; the connection was refused: check that the nodes are running, and that the seeds name their gRPC port"
@@ -340,58 +347,60 @@ impl Cluster {
 
     /// Tries the nodes in turn and follows redirects, until the request completes or the deadline passes. A change is
     /// not retried once it may have been applied.
-    async fn ask<T>(
+    async fn call<T>(
         &self,
         is_change: bool,
-        ask: impl AsyncFn(&Target) -> Result<Said<T>, Unanswered>,
+        call: impl AsyncFn(&Target) -> Result<LeaderReply<T>, Unanswered>,
     ) -> Result<T, Failure> {
         let deadline = Instant::now() + DEADLINE;
-        let (mut tried, mut is_led) = (Vec::new(), false);
+        let (mut tried, mut has_leader) = (Vec::new(), false);
         while Instant::now() < deadline {
             let mut targets = self.candidates().await?;
-            let most = 3 * targets.len();
+            let max_attempts = 3 * targets.len();
             // The last leader is tried first, because a change that is sent to any hung node has an unknown outcome.
-            targets.extend(self.last.lock().take());
-            let before = (std::mem::take(&mut tried), is_led);
-            is_led = false;
-            let mut search = Search::new(targets, most, self.from.clone());
+            targets.extend(self.last_leader.lock().take());
+            let before = (std::mem::take(&mut tried), has_leader);
+            has_leader = false;
+            let mut search = Search::new(targets, max_attempts, self.from.clone());
             while let Some(next) = search.next() {
-                let said = match timeout_at(deadline, self.ask_verified(&next, &ask)).await {
-                    Ok(Ok(said)) => said,
+                let reply = match timeout_at(deadline, self.call_verified(&next, &call)).await {
+                    Ok(Ok(reply)) => reply,
                     Ok(Err(error)) if is_change && error.is_sent => {
-                        Said::Unknown(error.to_string())
+                        LeaderReply::Unknown(error.to_string())
                     }
                     Ok(Err(error)) => {
                         tried.push(error.to_string());
                         continue;
                     }
                     Err(_) if is_change => {
-                        Said::Unknown(format!("no response within {DEADLINE:?}"))
+                        LeaderReply::Unknown(format!("no response within {DEADLINE:?}"))
                     }
                     Err(_) => {
                         // The previous round's errors are more informative than those of an interrupted round.
                         if !before.0.is_empty() {
-                            (tried, is_led) = before;
+                            (tried, has_leader) = before;
                         }
                         break;
                     }
                 };
-                match said {
-                    Said::Done(done) => {
-                        *self.last.lock() = Some(next);
+                match reply {
+                    LeaderReply::Done(done) => {
+                        *self.last_leader.lock() = Some(next);
                         return Ok(done);
                     }
-                    Said::Wait(why) => {
-                        is_led = true;
+                    LeaderReply::Retry(why) => {
+                        has_leader = true;
                         tried.push(format!("{next}: {why}"));
                     }
-                    Said::Never(why) => return Err(Failure::Failed(format!("refused: {why}"))),
-                    Said::Unknown(why) => {
+                    LeaderReply::Refused(why) => {
+                        return Err(Failure::Failed(format!("refused: {why}")));
+                    }
+                    LeaderReply::Unknown(why) => {
                         return Err(Failure::Failed(format!(
                             "outcome unknown: {why}; check the cluster state before retrying"
                         )));
                     }
-                    Said::Ask(redirect) => {
+                    LeaderReply::Redirect(redirect) => {
                         if !search.follow(&redirect) {
                             tried.push(format!("{next}: no known leader"));
                         }
@@ -400,18 +409,22 @@ impl Cluster {
             }
             tokio::time::sleep(PAUSE).await;
         }
-        let lacks = if is_led { "not completed" } else { "no quorum" };
+        let cause = if has_leader {
+            "not completed"
+        } else {
+            "no quorum"
+        };
         Err(Failure::Failed(format!(
-            "{lacks} within {DEADLINE:?}: {}",
+            "{cause} within {DEADLINE:?}: {}",
             tried.join("; ")
         )))
     }
 }
 
 /// The expected cluster name: `--cluster-name` or `GCACHE_CLUSTER_NAME`, or else `dev_name`.
-fn name_of(reach: &args::Reach, dev_name: Option<&str>) -> Result<ClusterName, Failure> {
+fn name_of(operator: &args::OperatorArgs, dev_name: Option<&str>) -> Result<ClusterName, Failure> {
     let variable = || crate::cli::setup::variable(NAME_VARIABLE);
-    let flag = reach
+    let flag = operator
         .cluster_name
         .clone()
         .map(|text| ("--cluster-name", text));
@@ -425,6 +438,6 @@ fn name_of(reach: &args::Reach, dev_name: Option<&str>) -> Result<ClusterName, F
 }
 
 /// Queries the status of the node at `target`. Returns `None` if it does not respond.
-pub(super) async fn standing(target: &Target) -> Option<StatusReply> {
-    control::status(target, STATUS_PATIENCE).await.ok()
+pub(super) async fn node_status(target: &Target) -> Option<StatusReply> {
+    control::status(target, STATUS_TIMEOUT).await.ok()
 }

@@ -6,7 +6,7 @@ use futures_util::future::join_all;
 use tokio::net::lookup_host;
 use tokio::time::timeout;
 
-use super::{Cluster, PATIENCE, STATUS_PATIENCE, Said};
+use super::{Cluster, LeaderReply, REQUEST_TIMEOUT, STATUS_TIMEOUT};
 use crate::cli::failure::Failure;
 use crate::discovery::ADDRESSES_MAX;
 use crate::ids::ClusterId;
@@ -69,32 +69,34 @@ impl Cluster {
         Ok(targets)
     }
 
-    /// Calls `ask` if the node at `target` belongs to the selected cluster. A node that has not reported its cluster yet,
+    /// Runs `call` if the node at `target` belongs to the selected cluster. A node that has not reported its cluster yet,
     /// such as a slow seed or the target of a redirect, is queried first.
-    pub(super) async fn ask_verified<T>(
+    pub(super) async fn call_verified<T>(
         &self,
         target: &Target,
-        ask: &impl AsyncFn(&Target) -> Result<Said<T>, Unanswered>,
-    ) -> Result<Said<T>, Unanswered> {
+        call: &impl AsyncFn(&Target) -> Result<LeaderReply<T>, Unanswered>,
+    ) -> Result<LeaderReply<T>, Unanswered> {
         let address = target.to_string();
         let unsent = |mut error: Unanswered| {
             error.is_sent = false;
             error
         };
         if self.monitor.known().report(&address).is_none() {
-            let query = self.monitor.query(std::slice::from_ref(target), PATIENCE);
+            let query = self
+                .monitor
+                .query(std::slice::from_ref(target), REQUEST_TIMEOUT);
             if let Some(error) = Box::pin(query).await.pop() {
                 return Err(unsent(error));
             }
         }
         let cluster = self.monitor.known().cluster_of(&address);
         match self.selected().await {
-            Ok(selected) if selected == cluster => ask(target).await,
+            Ok(selected) if selected == cluster => call(target).await,
             Ok(_) => {
                 let reason = "its cluster was superseded by a recovery";
                 Err(unsent(Unanswered::new(target, reason)))
             }
-            Err(split) => Ok(Said::Never(split.text())),
+            Err(split) => Ok(LeaderReply::Refused(split.text())),
         }
     }
 
@@ -108,7 +110,7 @@ impl Cluster {
                     addresses.push(address);
                 }
             }
-            self.monitor.query(&addresses, STATUS_PATIENCE).await;
+            self.monitor.query(&addresses, STATUS_TIMEOUT).await;
             addresses
         };
         self.queried.get_or_init(|| Box::pin(query())).await

@@ -9,11 +9,11 @@ use clap::Args as ClapArgs;
 use serde_json::{Value, json};
 
 use super::findings::{Findings, find};
-use crate::cli::args::Reach;
+use crate::cli::args::OperatorArgs;
 use crate::cli::cluster_client::Cluster;
 use crate::cli::failure::Failure;
 use crate::cli::print::{print_json, table, write};
-use crate::cli::setup::groups_of;
+use crate::cli::setup::load_groups;
 use crate::clock::unix_ms;
 use crate::ids::Epoch;
 use crate::telemetry::complain;
@@ -42,7 +42,7 @@ pub(in crate::cli) struct GroupFile {
     #[arg(long)]
     pub(super) unchecked: bool,
     #[command(flatten)]
-    pub(super) reach: Reach,
+    pub(super) operator: OperatorArgs,
 }
 
 /// The difference between a groups file and the cluster's groups.
@@ -50,7 +50,7 @@ struct Difference {
     upserts: Vec<(Arc<str>, GroupSpec)>,
     removed: Vec<Arc<str>>,
     /// The `upserts` with a new statement or new followed tables, which need validation against the origin.
-    unseen: Vec<(Arc<str>, GroupSpec)>,
+    unvalidated: Vec<(Arc<str>, GroupSpec)>,
     /// The other `upserts` whose `max_value_bytes` grows, possibly beyond what a node can send.
     enlarged: Vec<(Arc<str>, GroupSpec)>,
     rows: Vec<Value>,
@@ -61,7 +61,7 @@ fn difference(state: &State, wanted: Vec<(String, GroupSpec)>, is_pruned: bool) 
     let mut difference = Difference {
         upserts: Vec::new(),
         removed: Vec::new(),
-        unseen: Vec::new(),
+        unvalidated: Vec::new(),
         enlarged: Vec::new(),
         rows: Vec::new(),
         found: Findings::default(),
@@ -81,7 +81,7 @@ fn difference(state: &State, wanted: Vec<(String, GroupSpec)>, is_pruned: bool) 
             .push(json!({ "group": name, "change": change }));
         let name: Arc<str> = name.into();
         if matches!(change, "new" | "statement") || change == "follow" && spec.is_followed() {
-            difference.unseen.push((name.clone(), spec.clone()));
+            difference.unvalidated.push((name.clone(), spec.clone()));
         } else if known.is_some_and(|it| it.spec.max_cached_bytes() < spec.max_cached_bytes()) {
             difference.enlarged.push((name.clone(), spec.clone()));
         }
@@ -102,24 +102,24 @@ fn difference(state: &State, wanted: Vec<(String, GroupSpec)>, is_pruned: bool) 
 }
 
 pub(super) async fn change(args: &GroupFile, is_applied: bool) -> Result<(), Failure> {
-    let wanted = groups_of(&args.file)?;
+    let wanted = load_groups(&args.file)?;
     let all = wanted
         .iter()
         .map(|(name, spec)| (name.as_str().into(), spec.clone()));
     let all: Vec<(Arc<str>, GroupSpec)> = all.collect();
-    let cluster = Cluster::of(&args.reach).await?;
+    let cluster = Cluster::of(&args.operator).await?;
     let state = cluster.state().await?;
     let mut difference = difference(&state, wanted, args.prune);
     if !difference.is_empty() {
         check_accepted(&state, &difference, &args.note, is_applied)?;
     }
-    let unseen = std::mem::take(&mut difference.unseen);
-    let asked = match (args.unchecked, is_applied) {
+    let unvalidated = std::mem::take(&mut difference.unvalidated);
+    let to_check = match (args.unchecked, is_applied) {
         (true, _) => Vec::new(),
-        (false, true) => unseen,
+        (false, true) => unvalidated,
         (false, false) => all,
     };
-    difference.found = find(&cluster, asked).await;
+    difference.found = find(&cluster, to_check).await;
     if is_applied && !args.unchecked {
         // Only warnings: a change of policy applies even while the group's source is broken.
         let found = find(&cluster, std::mem::take(&mut difference.enlarged)).await;
@@ -129,7 +129,14 @@ pub(super) async fn change(args: &GroupFile, is_applied: bool) -> Result<(), Fai
     }
     let errors = difference.found.errors;
     if is_applied && errors == 0 {
-        return settle(&cluster, &state, difference, args.note.clone(), &args.reach).await;
+        return settle(
+            &cluster,
+            &state,
+            difference,
+            args.note.clone(),
+            &args.operator,
+        )
+        .await;
     }
     let end = match (difference.is_empty(), is_applied) {
         (true, _) => "nothing to change",
@@ -137,14 +144,14 @@ pub(super) async fn change(args: &GroupFile, is_applied: bool) -> Result<(), Fai
         (false, false) => PLANNED,
     };
     let now = (state.revision(), state.epoch().0);
-    report(&difference, now, end, &args.reach)?;
+    report(&difference, now, end, &args.operator)?;
     match (errors, is_applied) {
         (0, _) => Ok(()),
         (_, true) => Err(Failure::Failed(format!(
             "{}; no changes applied: fix the file, or pass --unchecked",
-            counted(errors)
+            error_summary(errors)
         ))),
-        (_, false) => Err(Failure::Failed(counted(errors))),
+        (_, false) => Err(Failure::Failed(error_summary(errors))),
     }
 }
 
@@ -166,7 +173,11 @@ fn check_accepted(
     state
         .check_members_support(&command)
         .map_err(Failure::Failed)?;
-    if difference.unseen.iter().any(|(_, spec)| spec.is_followed()) {
+    if difference
+        .unvalidated
+        .iter()
+        .any(|(_, spec)| spec.is_followed())
+    {
         check_connections(state)?;
     }
     if !is_applied && let Err(refusal) = state.clone().apply(&command) {
@@ -191,7 +202,7 @@ fn check_connections(state: &State) -> Result<(), Failure> {
     )))
 }
 
-fn counted(errors: usize) -> String {
+fn error_summary(errors: usize) -> String {
     match errors {
         1 => "validation against the origin found 1 error".into(),
         errors => format!("validation against the origin found {errors} errors"),
@@ -210,11 +221,11 @@ async fn settle(
     state: &State,
     mut difference: Difference,
     note: String,
-    reach: &Reach,
+    operator: &OperatorArgs,
 ) -> Result<(), Failure> {
     if difference.is_empty() {
         let now = (state.revision(), state.epoch().0);
-        return report(&difference, now, "nothing to change", reach);
+        return report(&difference, now, "nothing to change", operator);
     }
     let command = Command::SetGroups(SetGroups {
         expected: state.revision(),
@@ -226,13 +237,13 @@ async fn settle(
     let epoch = Epoch(cluster.commit(&command).await?.epoch);
     // The change is committed and will propagate even if these waits fail.
     cluster.settle(epoch).await?;
-    note_late(cluster.reach(state, epoch).await);
+    warn_if_behind(cluster.wait_for_frontends(state, epoch).await);
     let now = (state.revision() + 1, epoch.0);
-    report(&difference, now, APPLIED, reach)
+    report(&difference, now, APPLIED, operator)
 }
 
 /// Warns if some frontends have not applied the change yet.
-fn note_late((reached, behind): (u64, u64)) {
+fn warn_if_behind((reached, behind): (u64, u64)) {
     if behind > 0 {
         let all = reached + behind;
         complain(&format!(
@@ -245,11 +256,11 @@ fn report(
     difference: &Difference,
     now: (u64, u64),
     end: &str,
-    reach: &Reach,
+    operator: &OperatorArgs,
 ) -> Result<(), Failure> {
     let Difference { rows, found, .. } = difference;
     let (revision, epoch) = now;
-    if reach.json {
+    if operator.json {
         return print_json(&json!({
             "groups": rows,
             "findings": found.rows,
@@ -272,8 +283,8 @@ fn report(
     write(text.as_bytes(), false)
 }
 
-pub(super) async fn rollback(number: u64, reach: &Reach) -> Result<(), Failure> {
-    let cluster = Cluster::of(reach).await?;
+pub(super) async fn rollback(number: u64, operator: &OperatorArgs) -> Result<(), Failure> {
+    let cluster = Cluster::of(operator).await?;
     let state = cluster.state().await?;
     let known: Vec<_> = state.revisions().iter().map(|known| known.number).collect();
     let revision = state
@@ -290,5 +301,5 @@ pub(super) async fn rollback(number: u64, reach: &Reach) -> Result<(), Failure> 
     let difference = difference(&state, wanted.collect(), true);
     let note = format!("back to revision {number}");
     // Validation is skipped: the statements have been in use before, and a rollback is usually urgent.
-    settle(&cluster, &state, difference, note, reach).await
+    settle(&cluster, &state, difference, note, operator).await
 }

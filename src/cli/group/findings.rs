@@ -12,10 +12,10 @@ use crate::topology::commands::{Command, SetGroups};
 use crate::topology::model::group::GroupSpec;
 
 /// The timeout of the status request that precedes validation.
-const STATUS_PATIENCE: Duration = Duration::from_secs(1);
+const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The timeout for validating all groups. It exceeds the node's own time limit.
-const CHECK_PATIENCE: Duration = Duration::from_secs(30);
+const CHECK_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The validation results, in their output format.
 #[derive(Debug, Default)]
@@ -76,11 +76,11 @@ pub(in crate::cli) async fn find(
     let mut tried = Vec::new();
     for target in cluster.seeds() {
         // Detects an unresponsive node without waiting for the long validation timeout.
-        if let Err(error) = control::status(target, STATUS_PATIENCE).await {
+        if let Err(error) = control::status(target, STATUS_TIMEOUT).await {
             tried.push(error.to_string());
             continue;
         }
-        match control::check_groups(target, command.clone(), CHECK_PATIENCE).await {
+        match control::check_groups(target, command.clone(), CHECK_TIMEOUT).await {
             Ok(reply) => return findings_of(&reply),
             Err(error) => tried.push(error.to_string()),
         }

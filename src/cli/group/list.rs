@@ -2,15 +2,15 @@
 
 use serde_json::json;
 
-use crate::cli::args::Reach;
+use crate::cli::args::OperatorArgs;
 use crate::cli::cluster_client::Cluster;
 use crate::cli::failure::Failure;
 use crate::cli::print::{print_json, table, write};
 use crate::topology::model::group::Group;
 
-pub(super) async fn list(reach: &Reach) -> Result<(), Failure> {
-    let look = Cluster::of(reach).await?.look().await?;
-    let state = &look.state;
+pub(super) async fn list(operator: &OperatorArgs) -> Result<(), Failure> {
+    let observed = Cluster::of(operator).await?.observe().await?;
+    let state = &observed.state;
     let group = |group: &Group| {
         json!({
             "name": &*group.name,
@@ -23,11 +23,11 @@ pub(super) async fn list(reach: &Reach) -> Result<(), Failure> {
         })
     };
     let groups: Vec<_> = state.groups().map(group).collect();
-    if reach.json {
+    if operator.json {
         return print_json(&json!({
             "revision": state.revision(),
             "epoch": state.epoch().0,
-            "may_be_old": look.json(),
+            "may_be_old": observed.json(),
             "groups": groups,
         }));
     }
@@ -38,6 +38,6 @@ pub(super) async fn list(reach: &Reach) -> Result<(), Failure> {
     if state.groups().any(|group| group.spec.uses_near_cache()) {
         columns.push("near_cache");
     }
-    let text = look.mark() + &table(&columns, &groups);
+    let text = observed.warning() + &table(&columns, &groups);
     write(text.as_bytes(), false)
 }

@@ -18,7 +18,7 @@ use self::list::list;
 use self::reset::reset;
 use self::show::show;
 use self::verify::{Verify, verify};
-use super::args::Reach;
+use super::args::OperatorArgs;
 use super::args::help::examples;
 use super::failure::Failure;
 
@@ -54,7 +54,7 @@ pub(super) enum GroupCommand {
     #[command(after_help = examples(&["gcache group list"]))]
     List {
         #[command(flatten)]
-        reach: Reach,
+        operator: OperatorArgs,
     },
     /// Show a group's settings
     #[command(after_help = examples(&["gcache group show scores"]))]
@@ -62,13 +62,13 @@ pub(super) enum GroupCommand {
         /// Cache group
         name: String,
         #[command(flatten)]
-        reach: Reach,
+        operator: OperatorArgs,
     },
     /// List the retained revisions and their notes
     #[command(after_help = examples(&["gcache group history"]))]
     History {
         #[command(flatten)]
-        reach: Reach,
+        operator: OperatorArgs,
     },
     /// Restore the groups of an earlier revision
     ///
@@ -79,7 +79,7 @@ pub(super) enum GroupCommand {
         /// Revision number
         number: u64,
         #[command(flatten)]
-        reach: Reach,
+        operator: OperatorArgs,
     },
     /// Invalidate all cached values of a group
     ///
@@ -89,7 +89,7 @@ pub(super) enum GroupCommand {
         /// Cache group
         name: String,
         #[command(flatten)]
-        reach: Reach,
+        operator: OperatorArgs,
     },
     /// Compare a group's cached values with the database
     ///
@@ -105,11 +105,11 @@ pub(super) async fn group(command: GroupCommand) -> Result<(), Failure> {
         GroupCommand::Init(args) => Box::pin(init(&args)).await,
         GroupCommand::Plan(args) => change(&args, false).await,
         GroupCommand::Apply(args) => change(&args, true).await,
-        GroupCommand::List { reach } => list(&reach).await,
-        GroupCommand::Show { name, reach } => show(&name, &reach).await,
-        GroupCommand::History { reach } => history(&reach).await,
-        GroupCommand::Rollback { number, reach } => rollback(number, &reach).await,
-        GroupCommand::Reset { name, reach } => reset(&name, &reach).await,
+        GroupCommand::List { operator } => list(&operator).await,
+        GroupCommand::Show { name, operator } => show(&name, &operator).await,
+        GroupCommand::History { operator } => history(&operator).await,
+        GroupCommand::Rollback { number, operator } => rollback(number, &operator).await,
+        GroupCommand::Reset { name, operator } => reset(&name, &operator).await,
         GroupCommand::Verify(args) => verify(&args).await,
     }
 }

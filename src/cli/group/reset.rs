@@ -2,21 +2,21 @@
 
 use serde_json::json;
 
-use crate::cli::args::Reach;
+use crate::cli::args::OperatorArgs;
 use crate::cli::cluster_client::Cluster;
 use crate::cli::failure::Failure;
 use crate::cli::print::{print_json, write};
 use crate::ids::Epoch;
 use crate::topology::commands::{Command, GroupRef};
 
-pub(super) async fn reset(name: &str, reach: &Reach) -> Result<(), Failure> {
-    let cluster = Cluster::of(reach).await?;
+pub(super) async fn reset(name: &str, operator: &OperatorArgs) -> Result<(), Failure> {
+    let cluster = Cluster::of(operator).await?;
     // Locates the leader with a read, which is safe to retry.
     cluster.state().await?;
     let command = Command::ResetGroup(GroupRef::Name(name.into()));
     let epoch = Epoch(cluster.commit(&command).await?.epoch);
     cluster.settle(epoch).await?;
-    if reach.json {
+    if operator.json {
         return print_json(&json!({ "group": name, "epoch": epoch.0 }));
     }
     let text = format!("invalidated all cached values of {name} at epoch {epoch}\n");

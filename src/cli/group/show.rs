@@ -4,7 +4,7 @@ use std::fmt::Write as _;
 
 use serde_json::{Value, json};
 
-use crate::cli::args::Reach;
+use crate::cli::args::OperatorArgs;
 use crate::cli::cluster_client::Cluster;
 use crate::cli::failure::Failure;
 use crate::cli::print::{plain, print_json, write};
@@ -17,13 +17,13 @@ use crate::topology::model::names::spelling;
 /// The width of the column of field names.
 const NAME_WIDTH: usize = 16;
 
-pub(super) async fn show(name: &str, reach: &Reach) -> Result<(), Failure> {
-    let state = Cluster::of(reach).await?.state().await?;
+pub(super) async fn show(name: &str, operator: &OperatorArgs) -> Result<(), Failure> {
+    let state = Cluster::of(operator).await?.state().await?;
     let group = state.groups().find(|group| *group.name == *name);
     let group = group.ok_or_else(|| Failure::Failed(format!("group {name:?} does not exist")))?;
     let follow = group.spec.follow();
     let follow = follow.as_ref();
-    let answer = json!({
+    let report = json!({
         "name": name,
         "id": group.id.0,
         "generation": group.generation.0,
@@ -51,11 +51,11 @@ pub(super) async fn show(name: &str, reach: &Reach) -> Result<(), Failure> {
         "consistency": follow.map(|it| it.consistency.name()),
         "on_change": follow.map(|it| it.on_change.name()),
     });
-    if reach.json {
-        return print_json(&answer);
+    if operator.json {
+        return print_json(&report);
     }
     let mut text = String::new();
-    for (field, value) in answer.as_object().into_iter().flatten() {
+    for (field, value) in report.as_object().into_iter().flatten() {
         // Line breaks and tabs are kept, so that a query can be pasted into psql.
         let lines =
             |text: &str| escape::text(text).replace('\n', &format!("\n{:NAME_WIDTH$} ", ""));

@@ -6,7 +6,7 @@ use clap::Args as ClapArgs;
 use futures_util::future::join_all;
 use serde_json::{Value, json};
 
-use crate::cli::args::Reach;
+use crate::cli::args::OperatorArgs;
 use crate::cli::cluster_client::Cluster;
 use crate::cli::failure::Failure;
 use crate::cli::print::{print_json, table, write};
@@ -28,7 +28,7 @@ pub(in crate::cli) struct Verify {
     #[arg(long, value_name = "N", default_value_t = 10_000, value_parser = clap::value_parser!(u64).range(1..))]
     limit: u64,
     #[command(flatten)]
-    reach: Reach,
+    operator: OperatorArgs,
 }
 
 /// The verdicts of one node.
@@ -77,8 +77,12 @@ impl Tally {
 }
 
 pub(super) async fn verify(args: &Verify) -> Result<(), Failure> {
-    let Verify { name, limit, reach } = args;
-    let cluster = Cluster::of(reach).await?;
+    let Verify {
+        name,
+        limit,
+        operator,
+    } = args;
+    let cluster = Cluster::of(operator).await?;
     let state = cluster.state().await?;
     let group = state.groups().find(|group| *group.name == **name);
     let group = group.ok_or_else(|| Failure::Failed(format!("group {name:?} does not exist")))?;
@@ -104,7 +108,7 @@ pub(super) async fn verify(args: &Verify) -> Result<(), Failure> {
     let sum = |count: fn(&Tally) -> u64| tallies.iter().map(count).sum::<u64>();
     let (checked, mismatched) = (sum(Tally::checked), sum(|tally| tally.mismatched));
     let rows: Vec<Value> = tallies.iter().map(Tally::json).collect();
-    if reach.json {
+    if operator.json {
         let keys: Vec<_> = tallies.iter().flat_map(|tally| &tally.keys).collect();
         print_json(&json!({
             "group": name,

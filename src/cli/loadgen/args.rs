@@ -7,7 +7,7 @@ use clap::Args as ClapArgs;
 
 use super::experiment::args::{Experiment, Reports};
 use crate::cli::args::help::{FRONTEND, LOAD, OUTPUT, VERIFICATION};
-use crate::cli::args::{Visitor, duration};
+use crate::cli::args::{ClientArgs, duration};
 use crate::config::OriginUrl;
 use crate::loadgen::ReadCommand;
 use crate::loadgen::plan::{Arrivals, Distribution};
@@ -67,7 +67,7 @@ pub(in crate::cli) struct Loadgen {
     #[arg(long = "url", value_name = "URL", help_heading = FRONTEND)]
     pub(in crate::cli) urls: Vec<String>,
     #[command(flatten)]
-    pub(in crate::cli) visitor: Visitor,
+    pub(in crate::cli) client: ClientArgs,
     /// Request timeout
     #[arg(long, value_name = "TIME", default_value = "10s", value_parser = duration, help_heading = FRONTEND)]
     pub(in crate::cli) timeout: Duration,

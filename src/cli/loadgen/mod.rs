@@ -10,7 +10,7 @@ use self::experiment::experiment;
 use super::failure::Failure;
 use super::print::write;
 use super::security;
-use super::setup::{groups_of, open_origin};
+use super::setup::{load_groups, open_origin};
 use crate::config::{self, Layers};
 use crate::dev::manifest::DEFAULT_URL;
 use crate::ids::{Epoch, Generation, GroupId};
@@ -36,7 +36,7 @@ pub(super) async fn loadgen(mut args: Loadgen) -> Result<(), Failure> {
         check_folder("--timeline", path)?;
     }
     let (json, timeline) = (args.json.clone(), args.timeline.clone());
-    let visitor = security::visitor(&args.visitor)?;
+    let visitor = security::for_client(&args.client)?;
     let client = if args.failover {
         Client::Failover
     } else {
@@ -117,17 +117,17 @@ fn truth(args: &Loadgen) -> Result<Option<Truth>, Failure> {
     let (Some(url), Some(path)) = (&args.verify_with, &args.groups) else {
         return Ok(None);
     };
-    let groups = groups_of(path)?;
+    let groups = load_groups(path)?;
     let group = args.group.as_deref().unwrap_or_default();
     let names: Vec<_> = groups.iter().map(|(name, _)| name.as_str()).collect();
-    let lacks = format!(
+    let message = format!(
         "--group: {} has no group {group:?}; it defines {}",
         path.display(),
         names.join(", ")
     );
     let found = groups.into_iter().find(|(name, _)| name == group);
-    let (name, spec) = found.ok_or(Failure::Usage(lacks))?;
-    let origin = open_origin("--verify-with", url, &bounds()?, "gcache/loadgen")?;
+    let (name, spec) = found.ok_or(Failure::Usage(message))?;
+    let origin = open_origin("--verify-with", url, &origin_config()?, "gcache/loadgen")?;
     Ok(Some(Truth {
         origin,
         group: Group {
@@ -142,7 +142,7 @@ fn truth(args: &Loadgen) -> Result<Option<Truth>, Failure> {
 }
 
 /// Loads the origin settings from the environment and the defaults, as a node does.
-fn bounds() -> Result<config::Config, Failure> {
+fn origin_config() -> Result<config::Config, Failure> {
     let mut loaded = config::load(&Layers {
         file: None,
         environment: std::env::vars_os().collect(),

@@ -13,7 +13,7 @@ use futures_util::future::join_all;
 use serde_json::{Value, json};
 use tokio::time::timeout;
 
-use crate::cli::args::Reach;
+use crate::cli::args::OperatorArgs;
 use crate::cli::cluster_client::Cluster;
 use crate::cli::failure::Failure;
 use crate::cli::print::{plain, print_json, table, write};
@@ -29,10 +29,10 @@ use crate::topology::model::member::MemberRecord;
 use crate::topology::state::State;
 
 /// The timeout for finding the leader, which must outlast an election.
-const LEADER_PATIENCE: Duration = Duration::from_secs(4);
+const LEADER_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// The timeout for connecting to a node, and again for its response.
-const PATIENCE: Duration = Duration::from_secs(1);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The key's fields in the text output, in order.
 const FIELDS: [&str; 10] = [
@@ -74,7 +74,7 @@ const MEMBER_FIELDS: [&str; 19] = [
 pub(in crate::cli) async fn explain(
     group: &str,
     key: &OsStr,
-    reach: &Reach,
+    operator: &OperatorArgs,
 ) -> Result<(), Failure> {
     let key = key.as_bytes();
     if key.is_empty() || key.len() > MAX_KEY_BYTES {
@@ -83,38 +83,38 @@ pub(in crate::cli) async fn explain(
             key.len()
         )));
     }
-    let cluster = Cluster::of(reach).await?;
+    let cluster = Cluster::of(operator).await?;
     let (state, is_confirmed) = state(&cluster).await?;
-    let group = named(&state, group)?;
+    let group = find_group(&state, group)?;
     // Frontends route by the normalized key.
     let normalized = state
         .view()
         .ok()
         .and_then(|view| view.normalize_key(group, key));
     let key = normalized.as_deref().unwrap_or(key);
-    let answer = as_json(&cluster, &state, group, key, is_confirmed).await;
-    if reach.json {
-        return print_json(&answer);
+    let response = as_json(&cluster, &state, group, key, is_confirmed).await;
+    if operator.json {
+        return print_json(&response);
     }
     let mut text = String::new();
     for field in FIELDS {
-        let _infallible = writeln!(text, "{:<11} {}", label(field), plain(&answer[field]));
+        let _infallible = writeln!(text, "{:<11} {}", label(field), plain(&response[field]));
     }
     text.push('\n');
-    text.push_str(&side_by_side(&answer["members"]));
+    text.push_str(&side_by_side(&response["members"]));
     write(text.as_bytes(), false)
 }
 
 /// Returns the newest available state, and whether the leader has confirmed it.
 async fn state(cluster: &Cluster) -> Result<(State, bool), Failure> {
-    let confirmed = timeout(LEADER_PATIENCE, cluster.state()).await;
+    let confirmed = timeout(LEADER_TIMEOUT, cluster.state()).await;
     if let Ok(Ok(state)) = confirmed {
         return Ok((state, true));
     }
     Ok((cluster.newest().await?, false))
 }
 
-pub(in crate::cli) fn named<'a>(state: &'a State, name: &str) -> Result<&'a Group, Failure> {
+pub(in crate::cli) fn find_group<'a>(state: &'a State, name: &str) -> Result<&'a Group, Failure> {
     let group = state.groups().find(|group| *group.name == *name);
     group.ok_or_else(|| {
         let known: Vec<_> = state.groups().map(|group| &*group.name).collect();
@@ -140,10 +140,10 @@ async fn as_json(
 ) -> Value {
     let partition = KeyHash::of(group.id, key).partition();
     let assignment = state.table()[partition];
-    let asked = [("owner", assignment.owner), ("standby", assignment.standby)];
-    let members = asked.into_iter().filter_map(|(role, id)| {
+    let roles = [("owner", assignment.owner), ("standby", assignment.standby)];
+    let members = roles.into_iter().filter_map(|(role, id)| {
         let record = state.member(id?)?;
-        Some(ask(cluster, role, record, group.id, key))
+        Some(query_member(cluster, role, record, group.id, key))
     });
     let name = |id: NodeId| state.member(id).map(|member| member.name.to_string());
     json!({
@@ -162,7 +162,7 @@ async fn as_json(
 }
 
 /// Queries a member for its cache entry.
-async fn ask(
+async fn query_member(
     cluster: &Cluster,
     role: &str,
     record: &MemberRecord,
@@ -173,21 +173,21 @@ async fn ask(
         group: group.0,
         key: Bytes::copy_from_slice(key),
     };
-    let place = cluster.target(&record.host, record.grpc_port);
-    let answer = explain::explain(&place, request, PATIENCE).await;
-    let (answer, note) = match answer {
-        Ok(answer) if answer.node != record.id.0 => {
+    let target = cluster.target(&record.host, record.grpc_port);
+    let response = explain::explain(&target, request, REQUEST_TIMEOUT).await;
+    let (response, note) = match response {
+        Ok(response) if response.node != record.id.0 => {
             let note = format!(
                 "a different node (id {}) responded at this address",
-                answer.node
+                response.node
             );
             (None, Some(note))
         }
-        Ok(answer) if !answer.has_group => {
+        Ok(response) if !response.has_group => {
             let note = "the group does not exist at this member's epoch".to_owned();
-            (Some(answer), Some(note))
+            (Some(response), Some(note))
         }
-        Ok(answer) => (Some(answer), None),
+        Ok(response) => (Some(response), None),
         Err(error) => (None, Some(error.to_string())),
     };
     let mut row = json!({
@@ -197,36 +197,36 @@ async fn ask(
         "zone": record.zone.as_str(),
         "status": record.status.to_string(),
         "host": &*record.host,
-        "reachable": answer.is_some(),
-        "epoch": answer.as_ref().map(|answer| answer.epoch),
-        "cached": answer.as_ref().map(|answer| answer.entry.is_some()),
-        "loans": answer.as_ref().map(|answer| answer.loans),
+        "reachable": response.is_some(),
+        "epoch": response.as_ref().map(|response| response.epoch),
+        "cached": response.as_ref().map(|response| response.entry.is_some()),
+        "loans": response.as_ref().map(|response| response.loans),
         "note": note,
     });
-    for (field, value) in entry(answer.as_ref()) {
+    for (field, value) in entry(response.as_ref()) {
         row[field] = value;
     }
     row
 }
 
 /// Returns the fields of a member's cache entry. All are null if there is no entry.
-fn entry(answer: Option<&ExplainReply>) -> [(&'static str, Value); 10] {
-    let held = answer.and_then(|answer| answer.entry.as_ref());
-    let of = |show: fn(&CachedEntry) -> Value| held.map_or(Value::Null, show);
+fn entry(response: Option<&ExplainReply>) -> [(&'static str, Value); 10] {
+    let cached = response.and_then(|response| response.entry.as_ref());
+    let of = |show: fn(&CachedEntry) -> Value| cached.map_or(Value::Null, show);
     [
-        ("kind", of(|held| kind(held.kind()).into())),
-        ("phase", of(|held| phase(held.phase()).into())),
-        ("age_ms", of(|held| held.age_ms.into())),
-        ("ttl_left_ms", of(|held| held.ttl_ms.into())),
-        ("bytes", of(|held| held.value_bytes.into())),
-        ("tenure", of(|held| held.tenure.into())),
-        ("generation", of(|held| held.generation.into())),
-        ("stamps", of(|held| stamps(held).into())),
-        ("how", of(|held| how(held).into())),
+        ("kind", of(|cached| kind(cached.kind()).into())),
+        ("phase", of(|cached| phase(cached.phase()).into())),
+        ("age_ms", of(|cached| cached.age_ms.into())),
+        ("ttl_left_ms", of(|cached| cached.ttl_ms.into())),
+        ("bytes", of(|cached| cached.value_bytes.into())),
+        ("tenure", of(|cached| cached.tenure.into())),
+        ("generation", of(|cached| cached.generation.into())),
+        ("stamps", of(|cached| validity(cached).into())),
+        ("how", of(|cached| source(cached).into())),
         (
             "error",
-            of(|held| match held.kind() {
-                EntryKind::Error => held.error.clone().into(),
+            of(|cached| match cached.kind() {
+                EntryKind::Error => cached.error.clone().into(),
                 EntryKind::Value | EntryKind::Absent => Value::Null,
             }),
         ),
@@ -251,17 +251,17 @@ fn phase(phase: EntryPhase) -> &'static str {
 }
 
 /// Describes whether the entry's tenure and generation allow it to be served.
-fn stamps(held: &CachedEntry) -> &'static str {
-    match held.standing() {
-        _ if held.standing == STANDING_RETAINED => "retained",
+fn validity(cached: &CachedEntry) -> &'static str {
+    match cached.standing() {
+        _ if cached.standing == STANDING_RETAINED => "retained",
         EntryStanding::Valid => "valid",
         EntryStanding::Void => "void",
         EntryStanding::Unused => "unused",
     }
 }
 
-fn how(held: &CachedEntry) -> &'static str {
-    match (held.is_copy, held.is_standby) {
+fn source(cached: &CachedEntry) -> &'static str {
+    match (cached.is_copy, cached.is_standby) {
         (true, _) => "a copy of the owner's",
         (false, true) => "kept as standby",
         (false, false) => "loaded as owner",
@@ -320,7 +320,7 @@ mod tests {
     #[test]
     fn a_member_without_an_answer_has_every_field_and_no_entry() {
         assert!(entry(None).iter().all(|(_, value)| value.is_null()));
-        let held = CachedEntry {
+        let cached = CachedEntry {
             kind: EntryKind::Absent.into(),
             phase: EntryPhase::StaleOnError.into(),
             standing: EntryStanding::Void.into(),
@@ -328,11 +328,11 @@ mod tests {
             ttl_ms: -5,
             ..CachedEntry::default()
         };
-        let answer = ExplainReply {
-            entry: Some(held),
+        let response = ExplainReply {
+            entry: Some(cached),
             ..ExplainReply::default()
         };
-        let shown: Value = entry(Some(&answer))
+        let shown: Value = entry(Some(&response))
             .into_iter()
             .map(|(f, v)| (f.to_owned(), v))
             .collect();

@@ -11,7 +11,7 @@ use clap::Subcommand;
 use self::explain::explain;
 use self::pause::set_paused;
 use self::plan::Plan;
-use super::args::Reach;
+use super::args::OperatorArgs;
 use super::args::help::examples;
 use super::failure::Failure;
 
@@ -24,7 +24,7 @@ pub(super) enum RingCommand {
     #[command(after_help = examples(&["gcache ring show"]))]
     Show {
         #[command(flatten)]
-        reach: Reach,
+        operator: OperatorArgs,
     },
     /// Show a key's owner, standby and cache state
     ///
@@ -43,7 +43,7 @@ pub(super) enum RingCommand {
         /// Key, without percent-encoding
         key: std::ffi::OsString,
         #[command(flatten)]
-        reach: Reach,
+        operator: OperatorArgs,
     },
     /// Preview the rebalancing for a join, leave or weight change
     ///
@@ -73,22 +73,26 @@ pub(super) enum RingCommand {
     #[command(after_help = examples(&["gcache ring pause"]))]
     Pause {
         #[command(flatten)]
-        reach: Reach,
+        operator: OperatorArgs,
     },
     /// Resume rebalancing
     #[command(after_help = examples(&["gcache ring resume"]))]
     Resume {
         #[command(flatten)]
-        reach: Reach,
+        operator: OperatorArgs,
     },
 }
 
 pub(super) async fn ring(command: RingCommand) -> Result<(), Failure> {
     match command {
-        RingCommand::Show { reach } => show::show(&reach).await,
+        RingCommand::Show { operator } => show::show(&operator).await,
         RingCommand::Plan(args) => plan::plan(&args).await,
-        RingCommand::Pause { reach } => set_paused(true, &reach).await,
-        RingCommand::Resume { reach } => set_paused(false, &reach).await,
-        RingCommand::Explain { group, key, reach } => explain(&group, &key, &reach).await,
+        RingCommand::Pause { operator } => set_paused(true, &operator).await,
+        RingCommand::Resume { operator } => set_paused(false, &operator).await,
+        RingCommand::Explain {
+            group,
+            key,
+            operator,
+        } => explain(&group, &key, &operator).await,
     }
 }

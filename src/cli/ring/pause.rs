@@ -2,7 +2,7 @@
 
 use serde_json::json;
 
-use crate::cli::args::Reach;
+use crate::cli::args::OperatorArgs;
 use crate::cli::cluster_client::Cluster;
 use crate::cli::failure::Failure;
 use crate::cli::print::{print_json, write};
@@ -15,11 +15,11 @@ pub(super) const PAUSED: &str = "paused: no rebalancing until gcache ring resume
 /// Pauses or resumes rebalancing, and prints the resulting state. Idempotent.
 ///
 /// No move starts after a pause has returned: a plan that the leader computed earlier is rejected.
-pub(super) async fn set_paused(is_paused: bool, reach: &Reach) -> Result<(), Failure> {
-    let cluster = Cluster::of(reach).await?;
+pub(super) async fn set_paused(is_paused: bool, operator: &OperatorArgs) -> Result<(), Failure> {
+    let cluster = Cluster::of(operator).await?;
     let before = cluster.state().await?;
-    let was_so = before.is_paused() == is_paused;
-    let state = match was_so {
+    let is_unchanged = before.is_paused() == is_paused;
+    let state = match is_unchanged {
         true => before,
         false => {
             cluster.commit(&Command::SetPaused(is_paused)).await?;
@@ -27,15 +27,15 @@ pub(super) async fn set_paused(is_paused: bool, reach: &Reach) -> Result<(), Fai
         }
     };
     let moving = moving(&state);
-    if reach.json {
+    if operator.json {
         return print_json(&json!({
             "paused": is_paused,
-            "was_so": was_so,
+            "was_so": is_unchanged,
             "epoch": state.epoch().0,
             "moving": moving,
         }));
     }
-    let text = describe(is_paused, was_so, moving);
+    let text = describe(is_paused, is_unchanged, moving);
     write(format!("{text}\n").as_bytes(), false)
 }
 
@@ -45,14 +45,14 @@ fn moving(state: &State) -> usize {
     moves.filter(|(_, at)| at.move_to.is_some()).count()
 }
 
-fn describe(is_paused: bool, was_so: bool, moving: usize) -> String {
-    let already = if was_so { "already " } else { "" };
+fn describe(is_paused: bool, is_unchanged: bool, moving: usize) -> String {
+    let already = if is_unchanged { "already " } else { "" };
     match (is_paused, moving) {
         (true, 0) => format!("{already}{PAUSED}"),
         (true, moving) => {
             format!("{already}{PAUSED}; {moving} partition moves in progress will finish")
         }
-        (false, _) if was_so => "not paused: rebalancing is already enabled".into(),
+        (false, _) if is_unchanged => "not paused: rebalancing is already enabled".into(),
         (false, _) => "resumed: rebalancing is enabled".into(),
     }
 }

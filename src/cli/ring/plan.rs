@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 
 use super::pause::PAUSED;
 use super::samples::{self, Sample};
-use crate::cli::args::Reach;
+use crate::cli::args::OperatorArgs;
 use crate::cli::cluster_client::Cluster;
 use crate::cli::failure::Failure;
 use crate::cli::print::{print_json, table, write};
@@ -35,7 +35,7 @@ pub(in crate::cli) struct Plan {
     #[arg(long, value_name = "NAME=N", value_parser = weight)]
     weight: Vec<Change>,
     #[command(flatten)]
-    reach: Reach,
+    operator: OperatorArgs,
 }
 
 fn join(text: &str) -> Result<Change, String> {
@@ -65,7 +65,7 @@ fn checked_name(kind: &str, text: &str) -> Result<String, String> {
     ))
 }
 
-#[expect(clippy::unnecessary_wraps, reason = "what a parser of arguments gives")]
+#[expect(clippy::unnecessary_wraps, reason = "clap requires a Result")]
 fn leave(text: &str) -> Result<Change, String> {
     Ok(Change::Leave(text.to_owned()))
 }
@@ -82,7 +82,7 @@ fn number(text: &str) -> Result<u32, String> {
 
 /// Prints the partition moves that the changes would cause.
 pub(super) async fn plan(args: &Plan) -> Result<(), Failure> {
-    let state = Cluster::of(&args.reach).await?.state().await?;
+    let state = Cluster::of(&args.operator).await?.state().await?;
     let changes = [&args.weight[..], &args.join, &args.leave].concat();
     let forecast = Forecast::of(&state, &changes).map_err(|impossible| match impossible {
         Impossible::Weight(_) => Failure::Usage(impossible.to_string()),
@@ -95,11 +95,11 @@ pub(super) async fn plan(args: &Plan) -> Result<(), Failure> {
         .zip(sampled)
         .filter_map(|(record, sample)| Some((record.id, sample?)))
         .collect();
-    let answer = as_json(&state, &forecast, &sampled);
-    if args.reach.json {
-        return print_json(&answer);
+    let report = as_json(&state, &forecast, &sampled);
+    if args.operator.json {
+        return print_json(&report);
     }
-    write(text(&answer).as_bytes(), false)
+    write(text(&report).as_bytes(), false)
 }
 
 /// The sample of each responding member.
@@ -121,14 +121,17 @@ fn per_partition(share: &Share, sampled: &Sampled) -> Option<Sample> {
 
 fn as_json(state: &State, forecast: &Forecast, sampled: &Sampled) -> Value {
     let share_of = |id: NodeId| forecast.shares.iter().find(|share| share.member.id == id);
-    let worth = |id: NodeId| per_partition(share_of(id)?, sampled);
-    let handed = |is_it: &dyn Fn(NodeId, NodeId) -> bool, what: fn(&Sample) -> f64| -> f64 {
-        let moves = forecast.moved.iter();
-        let moves = moves.filter(|((from, to), _)| is_it(*from, *to));
-        moves
-            .filter_map(|((from, _), count)| Some(what(&worth(*from)?) * *count as f64))
-            .sum()
-    };
+    let partition_sample = |id: NodeId| per_partition(share_of(id)?, sampled);
+    let transferred =
+        |includes: &dyn Fn(NodeId, NodeId) -> bool, metric: fn(&Sample) -> f64| -> f64 {
+            let moves = forecast.moved.iter();
+            let moves = moves.filter(|((from, to), _)| includes(*from, *to));
+            moves
+                .filter_map(|((from, _), count)| {
+                    Some(metric(&partition_sample(*from)?) * *count as f64)
+                })
+                .sum()
+        };
     let members = forecast.shares.iter().map(|share| {
         let id = share.member.id;
         let sample = sampled.get(&id);
@@ -141,36 +144,36 @@ fn as_json(state: &State, forecast: &Forecast, sampled: &Sampled) -> Value {
             "after": share.after,
             "gained": share.gained,
             "lost": share.lost,
-            "bytes_out": sample.map(|_| whole(handed(&|from, _| from == id, |one| one.bytes))),
-            "bytes_in": whole(handed(&|_, to| to == id, |one| one.bytes)),
-            "requests_per_s": sample.map(|sample| tenth(sample.requests)),
-            "hits_per_s": sample.map(|sample| tenth(sample.hits)),
-            "loads_per_s": sample.map(|sample| tenth(sample.loads)),
+            "bytes_out": sample.map(|_| round_to_integer(transferred(&|from, _| from == id, |one| one.bytes))),
+            "bytes_in": round_to_integer(transferred(&|_, to| to == id, |one| one.bytes)),
+            "requests_per_s": sample.map(|sample| round_to_tenth(sample.requests)),
+            "hits_per_s": sample.map(|sample| round_to_tenth(sample.hits)),
+            "loads_per_s": sample.map(|sample| round_to_tenth(sample.loads)),
         })
     });
-    let silent = state
+    let unreachable = state
         .members()
         .filter(|member| !sampled.contains_key(&member.id));
-    let silent: Vec<&str> = silent.map(|member| &*member.name).collect();
+    let unreachable: Vec<&str> = unreachable.map(|member| &*member.name).collect();
     let moved: usize = forecast.moved.values().sum();
     let now: f64 = sampled.values().map(|sample| sample.loads).sum();
     let every = |_, _| true;
-    let cold = now + handed(&every, |one| one.hits);
+    let cold = now + transferred(&every, |one| one.hits);
     json!({
         "epoch": state.epoch().0,
         "paused": state.is_paused(),
         "members": members.collect::<Vec<_>>(),
-        "silent": silent,
+        "silent": unreachable,
         "moved": {
             "partitions": moved,
-            "percent": tenth(100.0 * moved as f64 / PARTITIONS as f64),
-            "entries": whole(handed(&every, |one| one.entries)),
-            "bytes": whole(handed(&every, |one| one.bytes)),
+            "percent": round_to_tenth(100.0 * moved as f64 / PARTITIONS as f64),
+            "entries": round_to_integer(transferred(&every, |one| one.entries)),
+            "bytes": round_to_integer(transferred(&every, |one| one.bytes)),
         },
         "origin_loads_per_s": {
-            "now": tenth(now),
-            "warmed": tenth(now),
-            "cold": tenth(cold),
+            "now": round_to_tenth(now),
+            "warmed": round_to_tenth(now),
+            "cold": round_to_tenth(cold),
         },
     })
 }
@@ -188,16 +191,16 @@ fn change(state: &State, share: &Share) -> Option<String> {
     is_other.then(|| format!("weighed {}", was.weight))
 }
 
-fn whole(number: f64) -> u64 {
+fn round_to_integer(number: f64) -> u64 {
     number.round() as u64
 }
 
-fn tenth(number: f64) -> f64 {
+fn round_to_tenth(number: f64) -> f64 {
     (number * 10.0).round() / 10.0
 }
 
 /// Renders the plan as text.
-fn text(answer: &Value) -> String {
+fn text(report: &Value) -> String {
     let columns = [
         "name",
         "change",
@@ -213,9 +216,9 @@ fn text(answer: &Value) -> String {
         "hits/s",
         "loads/s",
     ];
-    let members = answer["members"].as_array().map(Vec::as_slice);
+    let members = report["members"].as_array().map(Vec::as_slice);
     let rows: Vec<Value> = members.unwrap_or_default().iter().map(row).collect();
-    let (moved, origin) = (&answer["moved"], &answer["origin_loads_per_s"]);
+    let (moved, origin) = (&report["moved"], &report["origin_loads_per_s"]);
     let mut text = table(&columns, &rows);
     let lines = [
         (
@@ -246,17 +249,17 @@ fn text(answer: &Value) -> String {
         ),
     ];
     text.push('\n');
-    for (name, said) in lines {
-        let _infallible = writeln!(text, "{name:<13} {said}");
+    for (name, value) in lines {
+        let _infallible = writeln!(text, "{name:<13} {value}");
     }
-    if answer["paused"] == true {
+    if report["paused"] == true {
         text.push_str(&format!("\n{PAUSED}\n"));
     }
-    if let Some(silent) = answer["silent"]
+    if let Some(unreachable) = report["silent"]
         .as_array()
-        .filter(|silent| !silent.is_empty())
+        .filter(|unreachable| !unreachable.is_empty())
     {
-        let names: Vec<_> = silent.iter().filter_map(Value::as_str).collect();
+        let names: Vec<_> = unreachable.iter().filter_map(Value::as_str).collect();
         let _infallible = writeln!(
             text,
             "{:<13} {}: no response on the admin port, excluded from the totals",

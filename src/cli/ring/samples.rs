@@ -12,10 +12,10 @@ use crate::metrics::{CACHE_ENTRIES, CACHE_MEMORY, LOADED_KEYS, NODE_CALLS};
 use crate::topology::model::member::MemberRecord;
 
 /// The interval between the scrapes: long enough to compute a rate, and short enough for interactive use.
-const BETWEEN: Duration = Duration::from_secs(2);
+const SAMPLE_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The timeout and size limit of a scrape.
-const BOUNDS: Bounds = Bounds {
+const LIMITS: Bounds = Bounds {
     deadline: Duration::from_secs(1),
     body_bytes: 16 << 20,
 };
@@ -49,10 +49,10 @@ pub(super) struct Sample {
 /// Samples each member. A member's sample is `None` unless both scrapes succeed.
 pub(super) async fn of(members: &[&MemberRecord]) -> Vec<Option<Sample>> {
     let began = Instant::now();
-    let first = look(members).await;
-    sleep(BETWEEN).await;
+    let first = scrape_all(members).await;
+    sleep(SAMPLE_INTERVAL).await;
     let passed = began.elapsed().as_secs_f64();
-    let second = look(members).await;
+    let second = scrape_all(members).await;
     let both = first.into_iter().zip(second);
     both.map(|(first, second)| Some(rate(first?, second?, passed)))
         .collect()
@@ -70,16 +70,19 @@ fn rate(first: Sample, second: Sample, seconds: f64) -> Sample {
     }
 }
 
-async fn look(members: &[&MemberRecord]) -> Vec<Option<Sample>> {
+async fn scrape_all(members: &[&MemberRecord]) -> Vec<Option<Sample>> {
     join_all(members.iter().map(async |member| {
         let host = match member.host.contains(':') {
             true => format!("[{}]", member.host),
             false => member.host.to_string(),
         };
         let url = format!("http://{host}:{}/metrics", member.admin_port);
-        let answer = ask_within(Method::GET, &url, BOUNDS).await.ok()?;
-        let text = str::from_utf8(&answer.body).ok()?;
-        answer.status.is_success().then(|| read(text, &member.name))
+        let response = ask_within(Method::GET, &url, LIMITS).await.ok()?;
+        let text = str::from_utf8(&response.body).ok()?;
+        response
+            .status
+            .is_success()
+            .then(|| read(text, &member.name))
     }))
     .await
 }

@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 
 use super::pause::PAUSED;
-use crate::cli::args::Reach;
+use crate::cli::args::OperatorArgs;
 use crate::cli::cluster_client::Cluster;
 use crate::cli::failure::Failure;
 use crate::cli::print::{print_json, table, write};
@@ -18,19 +18,19 @@ const OWNED: &str = "█";
 const STANDBY: &str = "░";
 
 /// Prints the distribution from the leader's state. Without a leader, uses the newest state on any node and warns.
-pub(super) async fn show(reach: &Reach) -> Result<(), Failure> {
-    let look = Cluster::of(reach).await?.look().await?;
-    let state = &look.state;
+pub(super) async fn show(operator: &OperatorArgs) -> Result<(), Failure> {
+    let observed = Cluster::of(operator).await?.observe().await?;
+    let state = &observed.state;
     let members = members(state);
-    if reach.json {
+    if operator.json {
         return print_json(&json!({
             "epoch": state.epoch().0,
             "paused": state.is_paused(),
-            "may_be_old": look.json(),
+            "may_be_old": observed.json(),
             "members": members,
         }));
     }
-    let mut text = look.mark() + &drawn(&members);
+    let mut text = observed.warning() + &render(&members);
     if state.is_paused() {
         text.push_str(&format!("\n{PAUSED}\n"));
     }
@@ -39,7 +39,7 @@ pub(super) async fn show(reach: &Reach) -> Result<(), Failure> {
 
 fn members(state: &State) -> Vec<Value> {
     let weights: u64 = state.members().map(weight).sum();
-    let standing_by = |id| {
+    let standby_count = |id| {
         let assignments = state.table().iter();
         assignments
             .filter(|(_, assignment)| assignment.standby == Some(id))
@@ -57,7 +57,7 @@ fn members(state: &State) -> Vec<Value> {
             "partitions": owned,
             "fair": (fair * 10.0).round() / 10.0,
             "off_percent": (fair > 0.0).then(|| (off * 100.0).round() / 100.0),
-            "standby": standing_by(member.id),
+            "standby": standby_count(member.id),
         })
     };
     state.members().map(member).collect()
@@ -72,12 +72,12 @@ fn weight(member: &MemberRecord) -> u64 {
 }
 
 /// Renders the table, with one bar per member on a common scale.
-fn drawn(members: &[Value]) -> String {
+fn render(members: &[Value]) -> String {
     let count = |member: &Value, field: &str| member[field].as_u64().unwrap_or_default() as usize;
     let both = |member: &Value| count(member, "partitions") + count(member, "standby");
-    let most = members.iter().map(both).max().unwrap_or_default().max(1);
+    let largest = members.iter().map(both).max().unwrap_or_default().max(1);
     // Cumulative widths are rounded, so that equal totals give bars of equal length.
-    let width = |partitions: usize| (partitions * BAR_WIDTH + most / 2) / most;
+    let width = |partitions: usize| (partitions * BAR_WIDTH + largest / 2) / largest;
     let bar = format!("{OWNED} owned {STANDBY} standby");
     let rows: Vec<Value> = members
         .iter()
@@ -117,7 +117,7 @@ mod tests {
                 "fair": 1024.0, "off_percent": off, "standby": standby,
             })
         };
-        let text = drawn(&[
+        let text = render(&[
             member("n1", 2048, 1024, Some(100.0)),
             member("n2", 1024, 2048, Some(-0.049)),
             member("n3", 0, 0, None),

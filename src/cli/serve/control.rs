@@ -116,7 +116,8 @@ fn command_version() -> u32 {
 /// The highest command version that this node advertises. Tests can lower it to simulate an older release.
 #[cfg(feature = "simulation")]
 fn command_version() -> u32 {
-    let said = std::env::var("GCACHE_SIMULATED_VERSION").ok();
-    said.and_then(|said| said.parse().ok())
+    let version = std::env::var("GCACHE_SIMULATED_VERSION").ok();
+    version
+        .and_then(|version| version.parse().ok())
         .unwrap_or(COMMAND_VERSION)
 }

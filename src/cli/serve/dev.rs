@@ -200,7 +200,7 @@ pub(in crate::cli) async fn dev(
     security::check_dev(&config)?;
     let mut own = Box::pin(source.load(&config)).await?;
     let own_origin = origin(&config)?;
-    let kept = config.cluster.data_dir.clone();
+    let persistent = config.cluster.data_dir.clone();
     let is_sample = own.specs.is_none() && own_origin.is_none();
     let groups = source.resolve(own.specs.take(), &config)?;
     let origin = match own_origin {
@@ -212,7 +212,7 @@ pub(in crate::cli) async fn dev(
     let mut signals = Signals::catch().map_err(anyhow::Error::from)?;
     let shutdown = Shutdown::new();
     let origin_name = origin.describe();
-    let folder = Folder::of(kept)?;
+    let folder = DataDir::of(persistent)?;
     let parts = dev::Parts {
         nodes,
         origin,
@@ -253,42 +253,42 @@ pub(in crate::cli) async fn dev(
 }
 
 /// The data directory of `gcache dev`.
-enum Folder {
-    Kept(PathBuf),
+enum DataDir {
+    Persistent(PathBuf),
     /// Removed when this is dropped.
-    Forgotten(tempfile::TempDir),
+    Temporary(tempfile::TempDir),
 }
 
-impl Folder {
-    fn of(kept: Option<PathBuf>) -> Result<Self, Failure> {
-        if let Some(kept) = kept {
-            return Ok(Self::Kept(kept));
+impl DataDir {
+    fn of(persistent: Option<PathBuf>) -> Result<Self, Failure> {
+        if let Some(persistent) = persistent {
+            return Ok(Self::Persistent(persistent));
         }
         let made = tempfile::Builder::new().prefix("gcache-dev-").tempdir();
-        made.map(Self::Forgotten).map_err(|error| {
-            let place = std::env::temp_dir();
+        made.map(Self::Temporary).map_err(|error| {
+            let parent = std::env::temp_dir();
             let what = "failed to create a temporary data directory in";
             Failure::Failed(format!(
                 "{what} {}: {error}; pass --data-dir DIR",
-                place.display()
+                parent.display()
             ))
         })
     }
 
     fn path(&self) -> &Path {
         match self {
-            Self::Kept(path) => path,
-            Self::Forgotten(folder) => folder.path(),
+            Self::Persistent(path) => path,
+            Self::Temporary(folder) => folder.path(),
         }
     }
 }
 
-impl fmt::Display for Folder {
+impl fmt::Display for DataDir {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let path = self.path().display();
         match self {
-            Self::Kept(_) => write!(f, "{path} (persistent)"),
-            Self::Forgotten(_) => {
+            Self::Persistent(_) => write!(f, "{path} (persistent)"),
+            Self::Temporary(_) => {
                 write!(f, "{path} (deleted on exit; use --data-dir DIR to persist)")
             }
         }

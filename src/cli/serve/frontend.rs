@@ -89,8 +89,8 @@ pub(in crate::cli) async fn frontend(configured: Configured, cores: Cores) -> Re
     } = configured;
     require(&config, false)?;
     let own = described(&config, &addresses)?;
-    let security = security::of_process(&config, Role::Frontend)?;
-    let entrance = security::entrance(&config)?;
+    let security = security::for_process(&config, Role::Frontend)?;
+    let entrance = security::for_client_ports(&config)?;
     let host = frontend_host.unwrap_or_else(|| config.process.address());
     let listener = bind(
         host,
@@ -131,7 +131,7 @@ pub(in crate::cli) async fn frontend(configured: Configured, cores: Cores) -> Re
             resp,
         },
     );
-    let asked = Asked {
+    let endpoints = Asked {
         who: format!("frontend {}", name(&config)),
         ready: frontend.ready,
         targets: None,
@@ -141,7 +141,7 @@ pub(in crate::cli) async fn frontend(configured: Configured, cores: Cores) -> Re
         .drain_delay
         .unwrap_or_else(security::drain_delay);
     let leave = frontend.drainer.drain(delay);
-    process.run(&config, asked, leave).await
+    process.run(&config, endpoints, leave).await
 }
 
 /// Describes this frontend to the nodes. Without a host, they use the source address of its connection.

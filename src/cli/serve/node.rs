@@ -96,7 +96,7 @@ impl Node {
 
 pub(in crate::cli) async fn node(
     configured: Configured,
-    is_founder: bool,
+    has_bootstrap_flag: bool,
     cores: Cores,
 ) -> Result<(), Failure> {
     let Configured {
@@ -108,9 +108,10 @@ pub(in crate::cli) async fn node(
         ..
     } = configured;
     require(&config, true)?;
-    let initial_members = initial_members(bootstrap_expect, &config.cluster.seeds, is_founder)?;
+    let initial_members =
+        initial_members(bootstrap_expect, &config.cluster.seeds, has_bootstrap_flag)?;
     control::check(&config, &addresses)?;
-    let security = security::of_process(&config, Role::Node)?;
+    let security = security::for_process(&config, Role::Node)?;
     let origin = origin(&config)?.expect("required above");
     let listener = bind(
         config.process.address(),
@@ -123,7 +124,7 @@ pub(in crate::cli) async fn node(
         &config,
         &addresses,
         address.port(),
-        is_founder,
+        has_bootstrap_flag,
         security.clone(),
     )?;
     let (name, zone) = (control.own.name.clone(), control.own.zone.clone());
@@ -153,11 +154,11 @@ pub(in crate::cli) async fn node(
             shutdown: process.shutdown.clone(),
         },
     );
-    let asked = Asked {
+    let endpoints = Asked {
         who: format!("node {name}"),
         ready: node.ready,
         targets: node.targets,
     };
     let leave = node.leaver.leave(config.node.leave_timeout);
-    process.run(&config, asked, leave).await
+    process.run(&config, endpoints, leave).await
 }

@@ -48,7 +48,7 @@ impl Process {
     pub(super) async fn run(
         self,
         config: &Config,
-        asked: Asked,
+        endpoints: Asked,
         leave: impl Future<Output = ()>,
     ) -> Result<(), Failure> {
         let Self {
@@ -57,7 +57,7 @@ impl Process {
             shutdown,
             signals,
         } = self;
-        let serving = admin::run(admin, registry, asked, shutdown.clone());
+        let serving = admin::run(admin, registry, endpoints, shutdown.clone());
         shutdown.spawn_critical("admin port", serving);
         end(config, signals, &shutdown, leave).await
     }
@@ -70,7 +70,7 @@ pub(super) async fn end(
     shutdown: &Shutdown,
     leave: impl Future<Output = ()>,
 ) -> Result<(), Failure> {
-    let is_asked = tokio::select! {
+    let is_signaled = tokio::select! {
         signal = signals.next() => {
             tracing::info!(signal, "shutting down");
             true
@@ -78,7 +78,7 @@ pub(super) async fn end(
         () = shutdown.begun() => false,
     };
     let stopped = async {
-        if is_asked {
+        if is_signaled {
             leave.await;
         }
         shutdown.finish(config.process.shutdown_grace).await
@@ -99,7 +99,7 @@ pub(super) async fn end(
             "stopped after a fatal error: {failed}"
         )));
     }
-    if !is_asked {
+    if !is_signaled {
         let why = "see the log output for the cause";
         return Err(Failure::Failed(format!(
             "stopped after a fatal error: {why}"

@@ -12,8 +12,8 @@ use futures_util::future::join_all;
 use serde_json::{Value, json};
 
 use self::costs::{Machine, Size, costs};
-use super::args::Reach;
-use super::demand::{Heard, percent, rate};
+use super::args::OperatorArgs;
+use super::demand::{Demand, percent, rate};
 use super::failure::Failure;
 use super::print::{table, write};
 use super::scrape::{Scrape, scrape};
@@ -36,7 +36,7 @@ pub(super) struct Sizing {
     #[arg(long, value_name = "FILE", num_args = 0..=1)]
     pub(super) prices: Option<Option<PathBuf>>,
     #[command(flatten)]
-    pub(super) reach: Reach,
+    pub(super) operator: OperatorArgs,
 }
 
 /// Prints the estimates for each group, and the total costs.
@@ -46,10 +46,10 @@ pub(super) async fn sizing(args: Sizing) -> Result<(), Failure> {
         .as_ref()
         .map(|file| prices(file.as_deref()))
         .transpose()?;
-    let heard = Heard::of(&args.reach, args.group.as_deref(), 0).await?;
-    let weights = heard.answers.iter().map(|(member, _)| member.weight);
+    let demand = Demand::of(&args.operator, args.group.as_deref(), 0).await?;
+    let weights = demand.responses.iter().map(|(member, _)| member.weight);
     let mebibytes: u64 = weights.map(u64::from).sum();
-    let merged = merge(heard.answers.iter().map(|(_, answer)| answer));
+    let merged = merge(demand.responses.iter().map(|(_, response)| response));
     let groups: Vec<Value> = merged
         .iter()
         .map(|(group, (calls, sizes))| {
@@ -62,7 +62,7 @@ pub(super) async fn sizing(args: Sizing) -> Result<(), Failure> {
                 })
             };
             json!({
-                "group": heard.name(*group),
+                "group": demand.name(*group),
                 "calls_per_second": calls,
                 "sizes": sizes.iter().map(size).collect::<Vec<Value>>(),
             })
@@ -84,16 +84,20 @@ pub(super) async fn sizing(args: Sizing) -> Result<(), Failure> {
     });
     let rows: Vec<Value> = rows.collect();
     let columns = ["group", "lookups/s", "cache memory", "hit ratio", "loads/s"];
-    let mut value = json!({ "groups": groups, "silent": heard.silent });
+    let mut value = json!({ "groups": groups, "silent": demand.silent });
     let costs = match &prices {
         None => Vec::new(),
-        Some(prices) => costs(prices, &machines(&heard).await?, &together(merged.values())),
+        Some(prices) => costs(
+            prices,
+            &machines(&demand).await?,
+            &sum_groups(merged.values()),
+        ),
     };
     if args.prices.is_some() {
         value["costs"] = json!(costs);
     }
-    heard.print(&args.reach, &columns, &rows, &value)?;
-    match args.reach.json || costs.is_empty() {
+    demand.print(&args.operator, &columns, &rows, &value)?;
+    match args.operator.json || costs.is_empty() {
         true => Ok(()),
         false => {
             let table = table(&costs::COLUMNS, &costs::rows(&costs));
@@ -113,10 +117,10 @@ fn prices(file: Option<&Path>) -> Result<Prices, Failure> {
 }
 
 /// Scrapes the CPU limit, memory limit and capacity type of the responding nodes.
-async fn machines(heard: &Heard) -> Result<Vec<Machine>, Failure> {
+async fn machines(demand: &Demand) -> Result<Vec<Machine>, Failure> {
     // The nodes of `dev` share one process.
     let mut seen = BTreeSet::new();
-    let members = heard.answers.iter().map(|(member, _)| process(member));
+    let members = demand.responses.iter().map(|(member, _)| process(member));
     let members = members.filter(|it| seen.insert((it.host.clone(), it.admin_port)));
     let scrapes = join_all(members.map(scrape)).await;
     let machine = |scrape: &Scrape| {
@@ -144,25 +148,25 @@ async fn machines(heard: &Heard) -> Result<Vec<Machine>, Failure> {
 }
 
 /// Sums the estimates of all groups by size.
-fn together<'a>(groups: impl Iterator<Item = &'a Sizes>) -> Vec<Size> {
+fn sum_groups<'a>(groups: impl Iterator<Item = &'a Sizes>) -> Vec<Size> {
     let mut all: Vec<Size> = Vec::new();
     for (calls, sizes) in groups {
         for (times, (hits, loads)) in sizes {
-            let place = all.partition_point(|size| size.times_memory < *times);
+            let index = all.partition_point(|size| size.times_memory < *times);
             if all
-                .get(place)
+                .get(index)
                 .is_none_or(|size| size.times_memory != *times)
             {
                 let times_memory = *times;
                 all.insert(
-                    place,
+                    index,
                     Size {
                         times_memory,
                         ..Size::default()
                     },
                 );
             }
-            let size = &mut all[place];
+            let size = &mut all[index];
             size.calls_per_second += calls;
             size.hits_per_second += hits;
             size.loads_per_second += loads;
@@ -175,19 +179,19 @@ fn together<'a>(groups: impl Iterator<Item = &'a Sizes>) -> Vec<Size> {
 type Sizes = (f64, Vec<(f64, (f64, f64))>);
 
 /// Sums the estimates of all nodes by group, in ascending order of memory. Omits idle groups.
-fn merge<'a>(answers: impl Iterator<Item = &'a DemandReply>) -> BTreeMap<u32, Sizes> {
+fn merge<'a>(responses: impl Iterator<Item = &'a DemandReply>) -> BTreeMap<u32, Sizes> {
     let mut groups: BTreeMap<u32, Sizes> = BTreeMap::new();
-    for group in answers.flat_map(|answer| &answer.groups) {
+    for group in responses.flat_map(|response| &response.groups) {
         let calls = group.calls_per_second;
         let (sum, sizes) = groups.entry(group.group).or_default();
         *sum += calls;
         for size in &group.sizes {
             let times = size.times_memory;
-            let place = sizes.partition_point(|(known, _)| *known < times);
-            if sizes.get(place).is_none_or(|(known, _)| *known != times) {
-                sizes.insert(place, (times, (0.0, 0.0)));
+            let index = sizes.partition_point(|(known, _)| *known < times);
+            if sizes.get(index).is_none_or(|(known, _)| *known != times) {
+                sizes.insert(index, (times, (0.0, 0.0)));
             }
-            let (hits, loads) = &mut sizes[place].1;
+            let (hits, loads) = &mut sizes[index].1;
             *hits += calls * size.hit_ratio;
             *loads += calls * size.load_ratio;
         }
@@ -201,7 +205,7 @@ mod tests {
     use super::*;
     use crate::rpc::proto::{GroupDemand, SizeEstimate};
 
-    fn answer(calls_per_second: f64, ratios: [f64; 2]) -> DemandReply {
+    fn response(calls_per_second: f64, ratios: [f64; 2]) -> DemandReply {
         let size = |(times_memory, hit_ratio)| SizeEstimate {
             times_memory,
             hit_ratio,
@@ -220,8 +224,8 @@ mod tests {
 
     #[test]
     fn a_busy_node_counts_for_more_than_an_idle_one() {
-        let answers = [answer(90.0, [0.9, 0.5]), answer(10.0, [0.4, 0.1])];
-        let merged = merge(answers.iter());
+        let responses = [response(90.0, [0.9, 0.5]), response(10.0, [0.4, 0.1])];
+        let merged = merge(responses.iter());
         let (calls, sizes) = &merged[&1];
         assert_eq!(*calls, 100.0);
         let hits: Vec<_> = sizes
@@ -229,13 +233,13 @@ mod tests {
             .map(|(times, (hits, _))| (*times, *hits))
             .collect();
         assert_eq!(hits, [(0.5, 46.0), (1.0, 85.0)]);
-        assert!(merge([answer(0.0, [0.0, 0.0])].iter()).is_empty());
+        assert!(merge([response(0.0, [0.0, 0.0])].iter()).is_empty());
     }
 
     #[test]
     fn groups_are_added_up_by_size() {
         let group = |calls, hits| (calls, vec![(0.5, (hits / 2.0, 1.0)), (1.0, (hits, 0.5))]);
-        let all = together([group(10.0, 8.0), group(30.0, 20.0)].iter());
+        let all = sum_groups([group(10.0, 8.0), group(30.0, 20.0)].iter());
         let hits: Vec<_> = all
             .iter()
             .map(|size| (size.calls_per_second, size.hits_per_second))

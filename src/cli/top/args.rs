@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use clap::{Args as ClapArgs, ValueEnum};
 
-use crate::cli::args::Reach;
+use crate::cli::args::OperatorArgs;
 use crate::config::read_duration;
 
 /// `gcache top`.
@@ -20,7 +20,7 @@ pub(in crate::cli) struct Top {
     #[arg(long, value_name = "VIEW", value_enum, default_value = "processes")]
     pub(in crate::cli) view: TopView,
     #[command(flatten)]
-    pub(in crate::cli) reach: Reach,
+    pub(in crate::cli) operator: OperatorArgs,
 }
 
 /// A view of `gcache top`.

@@ -16,7 +16,7 @@ const LATENCY_BUCKETS: &str = "gcache_frontend_request_seconds_bucket";
 
 /// The statistics of a cluster.
 #[derive(Clone, Debug, Default, Serialize, PartialEq)]
-pub(super) struct Figures {
+pub(super) struct Stats {
     /// The nodes that claim leadership; normally one.
     pub(super) leaders: Vec<String>,
     pub(super) requests_per_second: f64,
@@ -66,7 +66,7 @@ pub(super) struct Row {
     pub(super) resident_bytes: f64,
 }
 
-impl Figures {
+impl Stats {
     /// Aggregates `rates`. Each process in `roster` whose address has no metrics is reported as lost.
     pub(super) fn new(
         roster: &[Process],

@@ -64,7 +64,7 @@ fn row(name: &str, series: &Selection<'_>) -> GroupRow {
 mod tests {
     use std::time::Duration;
 
-    use super::super::figures::Figures;
+    use super::super::figures::Stats;
     use super::super::rates::rates;
     use super::super::roster::tests::scrape;
     use super::*;
@@ -97,9 +97,6 @@ gcache_cache_group_entries{group="a"} 7"#;
             name: "idle".into(),
             ..GroupRow::default()
         };
-        assert_eq!(
-            Figures::new(&[], &rates, &["idle", "a"]).groups,
-            [busy, idle]
-        );
+        assert_eq!(Stats::new(&[], &rates, &["idle", "a"]).groups, [busy, idle]);
     }
 }

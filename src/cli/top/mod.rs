@@ -32,10 +32,10 @@ const DEFAULT_WIDTH: usize = 80;
 
 /// Shows the cluster until the user quits, or prints one interval.
 pub(super) async fn top(args: Top) -> Result<(), Failure> {
-    let cluster = Cluster::of(&args.reach).await?;
+    let cluster = Cluster::of(&args.operator).await?;
     let security = cluster.from().security;
     let sampler = Sampler::start(cluster, args.every).await?;
-    if args.reach.json || args.once {
+    if args.operator.json || args.once {
         return print_once(sampler, &args).await;
     }
     // The screen may stay open for longer than an operator's certificate is valid.
@@ -57,7 +57,7 @@ async fn print_once(mut sampler: Sampler, args: &Top) -> Result<(), Failure> {
     } else {
         None
     };
-    if args.reach.json {
+    if args.operator.json {
         let mut value = json!(figures);
         if let Some(hot_keys) = hot_keys {
             value["hot_keys"] = json!(hot_keys);

@@ -8,11 +8,11 @@ use serde::Serialize;
 use serde_json::Value;
 use tokio::time::Instant;
 
-use super::figures::Figures;
+use super::figures::Stats;
 use super::rates::rates;
 use super::roster::{Roster, address};
 use crate::cli::cluster_client::Cluster;
-use crate::cli::demand::Heard;
+use crate::cli::demand::Demand;
 use crate::cli::failure::Failure;
 use crate::cli::loadgen::experiment::LOADGEN;
 use crate::cli::scrape::{Scrape, scrape};
@@ -45,7 +45,7 @@ pub(super) struct Sampler {
 impl Sampler {
     /// Takes the first sample. Fails if no node responds.
     pub(super) async fn start(cluster: Cluster, interval: Duration) -> Result<Self, Failure> {
-        let state = cluster.look().await?.state;
+        let state = cluster.observe().await?.state;
         let mut sampler = Self {
             cluster,
             interval,
@@ -67,7 +67,7 @@ impl Sampler {
 
     /// Returns the statistics since the previous sample, and the error if no node returned the cluster state.
     /// In that case it scrapes the processes that it already knows.
-    pub(super) async fn sample(&mut self) -> (Figures, Option<String>) {
+    pub(super) async fn sample(&mut self) -> (Stats, Option<String>) {
         let error = match self.fetch_state().await {
             Ok(state) => {
                 self.state = state;
@@ -80,16 +80,16 @@ impl Sampler {
         self.scrape_all().await;
         let rates = rates(&before, &self.scrapes, self.scraped_at - since);
         let groups: Vec<&str> = self.state.groups().map(|group| &*group.name).collect();
-        let figures = Figures::new(&self.roster.processes(), &rates, &groups);
+        let figures = Stats::new(&self.roster.processes(), &rates, &groups);
         (figures, error)
     }
 
     /// Fetches the hot keys. Keys are user data, so they come from the gRPC port, which enforces mTLS if it is enabled.
     pub(super) async fn hot_keys(&self) -> Result<HotKeys, Failure> {
-        let heard = Heard::collect(&self.cluster, self.state.clone(), None, MAX_HOT_KEYS).await?;
+        let demand = Demand::collect(&self.cluster, self.state.clone(), None, MAX_HOT_KEYS).await?;
         Ok(HotKeys {
-            keys: heard.hottest(MAX_HOT_KEYS),
-            silent: heard.silent,
+            keys: demand.hottest(MAX_HOT_KEYS),
+            silent: demand.silent,
         })
     }
 

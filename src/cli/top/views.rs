@@ -4,7 +4,7 @@ use bytesize::ByteSize;
 use serde_json::Value;
 
 use super::args::TopView;
-use super::figures::{Figures, Row, Status};
+use super::figures::{Row, Stats, Status};
 use super::groups::GroupRow;
 use super::layout::Column::{self, Label, Number, Text};
 use super::layout::{Line, TableRow, Tone, elide, table};
@@ -63,7 +63,7 @@ const KEY_COLUMNS: [Column; 5] = [
 /// Everything that one refresh shows.
 #[derive(Clone, Debug)]
 pub(super) struct Snapshot {
-    pub(super) figures: Figures,
+    pub(super) figures: Stats,
     /// Why no node returned the cluster state.
     pub(super) error: Option<String>,
     /// The hot keys or the error; none unless their view is selected.
@@ -126,7 +126,7 @@ impl Snapshot {
     }
 }
 
-fn health(figures: &Figures, width: usize) -> Line {
+fn health(figures: &Stats, width: usize) -> Line {
     let mut parts = vec![match &figures.leaders[..] {
         [] => "no leader".to_owned(),
         [leader] => format!("leader {}", elide(leader, SHORT_NAME_WIDTH)),
@@ -153,7 +153,7 @@ fn health(figures: &Figures, width: usize) -> Line {
     Line::new(&parts.join(" · "), tone, width)
 }
 
-fn traffic(figures: &Figures, width: usize) -> Line {
+fn traffic(figures: &Stats, width: usize) -> Line {
     // Frontends count requests and errors. Without one, "0 errors" would hide an outage.
     if !figures
         .processes
@@ -362,7 +362,7 @@ pub(super) mod tests {
         };
         let key = json!({"key": "\u{1b}日".repeat(500), "group": group.name, "owner": row(0).name});
         Snapshot {
-            figures: Figures {
+            figures: Stats {
                 leaders: vec![row(0).name],
                 requests_per_second: 1_234_567.0,
                 failed_per_second: 99_999.0,
@@ -410,7 +410,7 @@ pub(super) mod tests {
         let scrapes = [scrape("n1", leader), scrape("n2", ""), scrape("f1", "")];
         let rates = rates(&scrapes, &scrapes, Duration::from_secs(1));
         let snapshot = Snapshot {
-            figures: Figures::new(&["n1", "n2", "f1"].map(process), &rates, &[]),
+            figures: Stats::new(&["n1", "n2", "f1"].map(process), &rates, &[]),
             error: None,
             hot_keys: None,
         };

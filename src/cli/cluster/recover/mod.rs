@@ -13,7 +13,7 @@ use clap::Args as ClapArgs;
 use serde_json::{Value, json};
 
 use self::text::text;
-use super::snapshot::{holds, read};
+use super::snapshot::{read, summarize};
 use crate::cli::args::help::OUTPUT;
 use crate::cli::failure::Failure;
 use crate::cli::identity::endpoint;
@@ -78,13 +78,13 @@ pub(in crate::cli) async fn recover(args: &Recover) -> Result<(), Failure> {
             "flags after -- are passed to the node that --run starts: add --run, or remove them";
         return Err(Failure::Usage(why.into()));
     }
-    let mut answer = found(args, founder.as_ref(), is_task)?;
-    answer["runs"] = json!(runs);
+    let mut report = bootstrap(args, founder.as_ref(), is_task)?;
+    report["runs"] = json!(runs);
     match args.json {
-        true => print_json(&answer)?,
-        false => write(text(&answer).as_bytes(), false)?,
+        true => print_json(&report)?,
+        false => write(text(&report).as_bytes(), false)?,
     }
-    match &answer["founder"] {
+    match &report["founder"] {
         Value::String(founder) if runs && !args.dry_run => Err(run(args, founder, is_task)),
         _ => Ok(()),
     }
@@ -123,16 +123,16 @@ fn run(args: &Recover, founder: &str, is_task: bool) -> Failure {
 
 /// Bootstraps the new cluster, or resumes an earlier recovery. An ECS task implies `--force`, because the tasks that
 /// own the existing Raft logs never restart.
-fn found(args: &Recover, founder: Option<&Founder>, is_task: bool) -> Result<Value, Failure> {
+fn bootstrap(args: &Recover, founder: Option<&Founder>, is_task: bool) -> Result<Value, Failure> {
     let saved = args.from.as_deref().map(read).transpose()?;
     let mut survey = Survey::take(&args.data_dir, saved.is_none()).map_err(failure_of)?;
     let id = founder.map(|founder| &*founder.name);
-    if let Some((begun, _)) = survey.unfinished() {
+    if let Some((earlier, _)) = survey.unfinished() {
         if saved.is_some() {
             let why = "an earlier recovery of this directory was interrupted: finish it without --from, then recover again";
             return Err(Failure::Failed(why.into()));
         }
-        if !is_task || args.dry_run || id == Some(begun) {
+        if !is_task || args.dry_run || id == Some(earlier) {
             return finish(args, id, survey);
         }
         survey.finish(None).map_err(failure_of)?;
@@ -148,16 +148,16 @@ fn found(args: &Recover, founder: Option<&Founder>, is_task: bool) -> Result<Val
     };
     if let Some((founder, done)) = done.or_else(own).filter(|_| !args.force) {
         let from = "the completed recovery in this directory";
-        let mut answer = begun(from, founder, &done.state, &survey);
-        answer_with(&mut answer, &done);
-        return Ok(answer);
+        let mut report = earlier_report(from, founder, &done.state, &survey);
+        add_result(&mut report, &done);
+        return Ok(report);
     }
     let is_forced = args.force || is_task;
-    found_anew(args, saved, founder, is_forced, survey)
+    start_recovery(args, saved, founder, is_forced, survey)
 }
 
 /// Starts a new recovery. Unless it is forced, fails if no data appears to be lost.
-fn found_anew(
+fn start_recovery(
     args: &Recover,
     saved: Option<State>,
     founder: Option<&Founder>,
@@ -170,7 +170,7 @@ fn found_anew(
     }
     let mut warnings = saved
         .as_ref()
-        .map_or_else(Vec::new, |saved| behind(saved, survey.found()));
+        .map_or_else(Vec::new, |saved| newer_log_warnings(saved, survey.found()));
     warnings.extend(intact);
     let mut plan = survey.plan(saved, founder).map_err(failure_of)?;
     if let Some(name) = &args.cluster_name
@@ -187,10 +187,10 @@ fn found_anew(
         (Some(file), _) => format!("the file {}", file.display()),
         (None, log) => format!("the Raft log of {}", log.as_deref().unwrap_or_default()),
     };
-    let mut answer = json!({
+    let mut report = json!({
         "is_recovered": false,
         "from": source,
-        "continues": holds(&plan.from),
+        "continues": summarize(&plan.from),
         "founder": &*plan.recovery.founder.name,
         "cluster": plan.recovery.founder.cluster_name.as_deref(),
         "logs": survey.found().iter().map(|found| log(found, plan.log.as_deref())).collect::<Vec<_>>(),
@@ -199,32 +199,32 @@ fn found_anew(
         "warnings": warnings,
     });
     if !args.dry_run {
-        answer_with(&mut answer, &survey.recover(plan).map_err(failure_of)?);
+        add_result(&mut report, &survey.recover(plan).map_err(failure_of)?);
     }
-    Ok(answer)
+    Ok(report)
 }
 
 /// Finishes a recovery that was interrupted after it had created the new cluster.
 fn finish(args: &Recover, id: Option<&str>, survey: Survey) -> Result<Value, Failure> {
     let unfinished = survey.unfinished();
-    let (founder, state) = unfinished.expect("the caller has looked");
+    let (founder, state) = unfinished.expect("the caller found an unfinished recovery");
     let from = "the interrupted recovery in this directory";
-    let mut answer = begun(from, founder, state, &survey);
+    let mut report = earlier_report(from, founder, state, &survey);
     if !args.dry_run
         && let Some(recovered) = survey.finish(id).map_err(failure_of)?
     {
-        answer_with(&mut answer, &recovered);
+        add_result(&mut report, &recovered);
     }
-    Ok(answer)
+    Ok(report)
 }
 
 /// Builds the report for a recovery that an earlier command started.
-fn begun(from: &str, founder: &str, state: &State, survey: &Survey) -> Value {
+fn earlier_report(from: &str, founder: &str, state: &State, survey: &Survey) -> Value {
     let found = survey.found().iter();
     json!({
         "is_recovered": false,
         "from": from,
-        "continues": holds(state),
+        "continues": summarize(state),
         "founder": founder,
         "logs": found.map(|found| log(found, None)).collect::<Vec<_>>(),
         "uncommitted": 0,
@@ -233,20 +233,20 @@ fn begun(from: &str, founder: &str, state: &State, survey: &Survey) -> Value {
     })
 }
 
-fn answer_with(answer: &mut Value, recovered: &Recovered) {
+fn add_result(report: &mut Value, recovered: &Recovered) {
     let Recovered {
         state,
         founder,
         aside,
     } = recovered;
     let supersedes = state.supersedes().iter();
-    answer["is_recovered"] = json!(true);
-    answer["cluster"] = json!(state.cluster_name().map(|name| &**name));
-    answer["cluster_id"] = json!(state.cluster().to_string());
-    answer["supersedes"] = supersedes.map(|cluster| cluster.to_string()).collect();
-    answer["epoch"] = json!(state.epoch().0);
-    answer["founder_id"] = json!(founder.0);
-    answer["set_aside"] = json!(aside.as_ref().map(|aside| aside.display().to_string()));
+    report["is_recovered"] = json!(true);
+    report["cluster"] = json!(state.cluster_name().map(|name| &**name));
+    report["cluster_id"] = json!(state.cluster().to_string());
+    report["supersedes"] = supersedes.map(|cluster| cluster.to_string()).collect();
+    report["epoch"] = json!(state.epoch().0);
+    report["founder_id"] = json!(founder.0);
+    report["set_aside"] = json!(aside.as_ref().map(|aside| aside.display().to_string()));
 }
 
 /// Formats a Raft log as a table row. `taken` is the log that is restored.
@@ -283,7 +283,7 @@ fn removed(state: &State) -> Vec<Value> {
 }
 
 /// Returns a warning for each Raft log that is newer than the restored snapshot file.
-fn behind(saved: &State, found: &[Found]) -> Vec<String> {
+fn newer_log_warnings(saved: &State, found: &[Found]) -> Vec<String> {
     let logs = found
         .iter()
         .filter_map(|found| Some((found, found.log.as_ref().ok()?)));

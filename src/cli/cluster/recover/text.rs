@@ -7,9 +7,9 @@ use serde_json::{Value, json};
 use crate::cli::print::{plain, table};
 
 /// Renders the JSON report as text.
-pub(super) fn text(answer: &Value) -> String {
+pub(super) fn text(report: &Value) -> String {
     let mut text = String::new();
-    let mut logs = list(&answer["logs"]);
+    let mut logs = list(&report["logs"]);
     if !logs.is_empty() {
         for log in &mut logs {
             log["taken"] = json!((log["is_taken"] == true).then_some("yes"));
@@ -28,20 +28,20 @@ pub(super) fn text(answer: &Value) -> String {
         text.push_str(&table(&columns, &logs));
         text.push('\n');
     }
-    for (name, said) in before(answer).into_iter().chain(after(answer)) {
-        let _infallible = writeln!(text, "{name:<9}  {said}");
+    for (name, value) in plan_lines(report).into_iter().chain(result_lines(report)) {
+        let _infallible = writeln!(text, "{name:<9}  {value}");
     }
     text
 }
 
 /// Returns the lines about the restored and the lost state.
-fn before(answer: &Value) -> Vec<(&'static str, String)> {
-    let continues = &answer["continues"];
+fn plan_lines(report: &Value) -> Vec<(&'static str, String)> {
+    let continues = &report["continues"];
     let from = format!(
         "cluster {} at epoch {}, from {}",
         plain(&continues["cluster_id"]),
         continues["epoch"],
-        plain(&answer["from"])
+        plain(&report["from"])
     );
     let groups: Vec<_> = list(&continues["groups"]).iter().map(plain).collect();
     let groups = match groups.is_empty() {
@@ -49,12 +49,12 @@ fn before(answer: &Value) -> Vec<(&'static str, String)> {
         false => groups.join(", "),
     };
     let mut lines = vec![("restores", from), ("groups", groups)];
-    if answer["uncommitted"] != 0 {
-        let entries = &answer["uncommitted"];
+    if report["uncommitted"] != 0 {
+        let entries = &report["uncommitted"];
         let kept = format!("{entries} Raft log entries not known to be committed");
         lines.push(("kept", kept));
     }
-    let removed = list(&answer["removed"]);
+    let removed = list(&report["removed"]);
     let removed = removed
         .iter()
         .map(|member| format!("{} ({})", plain(&member["name"]), member["id"]));
@@ -68,33 +68,33 @@ fn before(answer: &Value) -> Vec<(&'static str, String)> {
     }
     let lost = "acknowledged changes that are in none of these Raft logs; all cached values";
     lines.push(("lost", lost.to_owned()));
-    let warnings = list(&answer["warnings"]);
+    let warnings = list(&report["warnings"]);
     lines.extend(warnings.iter().map(|warning| ("warning", plain(warning))));
     lines
 }
 
 /// Returns the lines about the result and the next step.
-fn after(answer: &Value) -> Vec<(&'static str, String)> {
-    let founder = plain(&answer["founder"]);
-    if answer["is_recovered"] != true {
-        let would = format!("{founder} would bootstrap a new cluster; no changes made");
+fn result_lines(report: &Value) -> Vec<(&'static str, String)> {
+    let node = plain(&report["founder"]);
+    if report["is_recovered"] != true {
+        let would = format!("{node} would bootstrap a new cluster; no changes made");
         return vec![("dry run", would)];
     }
-    let founded = format!(
-        "cluster {} at epoch {}, {founder} is member {}",
-        plain(&answer["cluster_id"]),
-        answer["epoch"],
-        answer["founder_id"]
+    let created = format!(
+        "cluster {} at epoch {}, {node} is member {}",
+        plain(&report["cluster_id"]),
+        report["epoch"],
+        report["founder_id"]
     );
-    let mut lines = vec![("created", founded)];
-    if let Some(aside) = answer["set_aside"].as_str() {
+    let mut lines = vec![("created", created)];
+    if let Some(aside) = report["set_aside"].as_str() {
         lines.push(("archived", aside.to_owned()));
     }
-    let next = match answer["runs"] == true {
+    let next = match report["runs"] == true {
         true => format!(
-            "{founder} now runs in this process: once other nodes are voters, stop it like any other node"
+            "{node} now runs in this process: once other nodes are voters, stop it like any other node"
         ),
-        false => format!("start {founder}, then the other nodes"),
+        false => format!("start {node}, then the other nodes"),
     };
     lines.push(("next", next));
     lines

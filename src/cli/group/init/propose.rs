@@ -254,7 +254,7 @@ impl<'a> Proposer<'a> {
         text += &field("ttl", self.options.ttl.as_deref().unwrap_or(DEFAULT_TTL));
         let spec = match parse(&text) {
             Ok(spec) => spec,
-            Err(mistakes) => return skipped(subject, mistakes),
+            Err(errors) => return skipped(subject, errors),
         };
         let followed = followed(table, key, &text);
         let has_secret_key = key.columns.iter().any(|column| is_secret(column));
@@ -297,8 +297,8 @@ fn parse(text: &str) -> Result<GroupSpec, String> {
         text,
     };
     let mut groups = read_groups(file).map_err(|error| {
-        let mistakes: Vec<_> = error.mistakes().iter().map(ToString::to_string).collect();
-        mistakes.join("; ")
+        let errors: Vec<_> = error.mistakes().iter().map(ToString::to_string).collect();
+        errors.join("; ")
     })?;
     Ok(groups.remove(0).1)
 }

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use clap::{Args as ClapArgs, Subcommand, ValueEnum};
 
-use crate::cli::args::Reach;
+use crate::cli::args::OperatorArgs;
 use crate::cli::args::help::{CLUSTER, examples};
 use crate::cli::security::Credentials;
 use crate::loadgen::experiments::scenario::operation::Operation;
@@ -83,8 +83,8 @@ impl Experiment {
     }
 
     /// Moves the cluster connection flags out of these arguments.
-    pub(in crate::cli) fn reach(&mut self) -> Reach {
-        Reach {
+    pub(in crate::cli) fn operator_args(&mut self) -> OperatorArgs {
+        OperatorArgs {
             seeds: self.seeds.take(),
             cluster_name: self.cluster_name.take(),
             credentials: std::mem::take(&mut self.credentials),

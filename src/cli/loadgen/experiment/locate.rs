@@ -12,8 +12,8 @@ use crate::loadgen::plan::is_resp_url;
 ///
 /// Without seeds, the nodes are those of the `gcache dev` behind the first URL, or else on that URL's host.
 pub(super) async fn locate(args: &mut Loadgen) -> Result<(Cluster, bool), Failure> {
-    let reach = args.experiment.reach();
-    let has_seeds = reach.given_seeds().is_some();
+    let operator = args.experiment.operator_args();
+    let has_seeds = operator.given_seeds().is_some();
     let dev = match args.urls.first() {
         _ if has_seeds => None,
         Some(url) if is_resp_url(url) => {
@@ -28,10 +28,10 @@ pub(super) async fn locate(args: &mut Loadgen) -> Result<(Cluster, bool), Failur
         args.urls.push(of_dev.unwrap_or_else(|| DEFAULT_URL.into()));
     }
     if has_seeds {
-        return Ok((Cluster::of(&reach).await?, false));
+        return Ok((Cluster::of(&operator).await?, false));
     }
     if let Some(dev) = &dev {
-        return Ok((Cluster::of_dev(&reach, dev).await?, dev.is_debug));
+        return Ok((Cluster::of_dev(&operator, dev).await?, dev.is_debug));
     }
     let url = &args.urls[0];
     let parsed = url.parse::<Uri>().ok();
@@ -40,7 +40,7 @@ pub(super) async fn locate(args: &mut Loadgen) -> Result<(Cluster, bool), Failur
             "--url is {url:?}; expected a URL such as {DEFAULT_URL}"
         ))
     })?;
-    let cluster = Cluster::at(&reach, "the host of --url", host, None).await?;
+    let cluster = Cluster::at(&operator, "the host of --url", host, None).await?;
     match cluster.newest().await {
         Ok(_) => Ok((cluster, false)),
         Err(failure) => Err(Failure::Failed(format!(

@@ -9,7 +9,7 @@ use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
-use super::sight::Eyes;
+use super::sight::Observer;
 use crate::admin::{self, Asked, Readiness};
 use crate::cli::failure::Failure;
 use crate::loadgen::experiments::{Live, Record};
@@ -28,10 +28,10 @@ const PORT: u16 = 2112;
 const BACKLOG: u32 = 16;
 
 /// How long a node may take to open a stream.
-const OPEN_PATIENCE: Duration = Duration::from_secs(1);
+const OPEN_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The idle timeout of a stream. Nodes send a message every second.
-const SILENCE_MAX: Duration = Duration::from_secs(3);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The pause between two rounds of registration attempts.
 const PAUSE: Duration = Duration::from_millis(500);
@@ -43,13 +43,13 @@ const GRACE: Duration = Duration::from_secs(1);
 const MAX_SCRAPE_GAP: Duration = Duration::from_secs(6);
 
 /// The metrics endpoint of a running experiment.
-pub(super) struct Shown {
+pub(super) struct MetricsEndpoint {
     pub(super) live: Live,
     last_scrape: watch::Receiver<Option<Instant>>,
     shutdown: Shutdown,
 }
 
-impl Shown {
+impl MetricsEndpoint {
     /// Closes the metrics port. If it is being scraped, first waits for the scrape that collects the final results.
     pub(super) async fn end(mut self) {
         let last = *self.last_scrape.borrow_and_update();
@@ -62,33 +62,33 @@ impl Shown {
 
 /// Serves the metrics of the experiment of `record`. Fails if the given `port` cannot be bound; without a given port,
 /// the experiment runs even if no port is available.
-pub(super) async fn show(
-    eyes: &Arc<Eyes>,
+pub(super) async fn serve(
+    observer: &Arc<Observer>,
     record: &Record,
     port: Option<u16>,
-) -> Result<Shown, Failure> {
+) -> Result<MetricsEndpoint, Failure> {
     let registry = Registry::new().labelled("node", LOADGEN);
     let live = Live::new(registry.clone(), record);
     let (scraped, last_scrape) = watch::channel(None);
     registry.on_scrape(move || scraped.send(Some(Instant::now())).is_ok());
     let shutdown = Shutdown::new();
     let bound = match port {
-        Some(port) => Some(bind(eyes, port)?),
-        None => bind(eyes, PORT).or_else(|_| bind(eyes, 0)).ok(),
+        Some(port) => Some(bind(observer, port)?),
+        None => bind(observer, PORT).or_else(|_| bind(observer, 0)).ok(),
     };
     let Some((listener, address)) = bound else {
-        return Ok(Shown {
+        return Ok(MetricsEndpoint {
             live,
             last_scrape,
             shutdown,
         });
     };
-    let asked = Asked {
+    let endpoints = Asked {
         who: LOADGEN.into(),
         ready: Arc::new(Readiness::default),
         targets: None,
     };
-    shutdown.spawn(admin::run(listener, registry, asked, shutdown.clone()));
+    shutdown.spawn(admin::run(listener, registry, endpoints, shutdown.clone()));
     let own = Process {
         name: LOADGEN.into(),
         role: LOADGEN.into(),
@@ -96,14 +96,14 @@ pub(super) async fn show(
         host: address.ip().to_string(),
         admin_port: address.port().into(),
     };
-    let (eyes, stop) = (Arc::clone(eyes), shutdown.clone());
+    let (observer, stop) = (Arc::clone(observer), shutdown.clone());
     shutdown.spawn(async move {
         tokio::select! {
-            () = announce(&eyes, own) => {}
+            () = announce(&observer, own) => {}
             () = stop.begun() => {}
         }
     });
-    Ok(Shown {
+    Ok(MetricsEndpoint {
         live,
         last_scrape,
         shutdown,
@@ -111,8 +111,8 @@ pub(super) async fn show(
 }
 
 /// Listens on the address by which nodes reach this process.
-fn bind(eyes: &Eyes, port: u16) -> Result<(TcpListener, SocketAddr), Failure> {
-    let host = own_address(eyes).ok_or_else(|| {
+fn bind(observer: &Observer, port: u16) -> Result<(TcpListener, SocketAddr), Failure> {
+    let host = own_address(observer).ok_or_else(|| {
         Failure::Failed("--admin-port: no local address has a route to the nodes".into())
     })?;
     let listener = listen((host, port).into(), "metrics (--admin-port)", BACKLOG)
@@ -123,9 +123,9 @@ fn bind(eyes: &Eyes, port: u16) -> Result<(TcpListener, SocketAddr), Failure> {
 
 /// Keeps this process registered as a topology watcher, and moves to the next node when a stream ends. It reports the
 /// maximum epoch and no updates, so that no command waits for it.
-async fn announce(eyes: &Eyes, own: Process) {
+async fn announce(observer: &Observer, own: Process) {
     loop {
-        for target in eyes.cluster().seeds() {
+        for target in observer.cluster().seeds() {
             let request = WatchRequest {
                 epoch: u64::MAX,
                 follower: Some(own.clone()),
@@ -133,8 +133,8 @@ async fn announce(eyes: &Eyes, own: Process) {
             };
             // Closing the request stream would end the registration.
             let epochs = stream::pending();
-            if let Ok(mut heard) = follow(target, request, OPEN_PATIENCE, epochs).await {
-                while let Ok(Ok(Some(_))) = timeout(SILENCE_MAX, heard.message()).await {}
+            if let Ok(mut topologies) = follow(target, request, OPEN_TIMEOUT, epochs).await {
+                while let Ok(Ok(Some(_))) = timeout(IDLE_TIMEOUT, topologies.message()).await {}
             }
         }
         sleep(PAUSE).await;
@@ -142,8 +142,8 @@ async fn announce(eyes: &Eyes, own: Process) {
 }
 
 /// Returns the local address that has a route to the nodes.
-fn own_address(eyes: &Eyes) -> Option<IpAddr> {
-    let cluster = eyes.cluster();
+fn own_address(observer: &Observer) -> Option<IpAddr> {
+    let cluster = observer.cluster();
     let node = cluster.seeds().first()?;
     let families: [IpAddr; 2] = [Ipv4Addr::UNSPECIFIED.into(), Ipv6Addr::UNSPECIFIED.into()];
     families.into_iter().find_map(|any| {

@@ -14,16 +14,16 @@ use std::time::Duration;
 use futures_util::FutureExt;
 use http::Method;
 
-use self::args::{Driver as Wanted, Experiment};
+use self::args::{Driver as DriverArg, Experiment};
 pub(in crate::cli) use self::metrics::LOADGEN;
 pub(in crate::cli) use self::reports::reports;
 use self::reports::{check, create, publish};
-use self::sight::Eyes;
+use self::sight::Observer;
 use super::args::Loadgen;
 use crate::cli::cluster_client::Cluster;
 use crate::cli::failure::Failure;
 use crate::cli::group::findings::find;
-use crate::cli::print::day_and_time;
+use crate::cli::print::format_timestamp;
 use crate::cli::security;
 use crate::cli::setup::enable_near_cache;
 use crate::client::{ClientError, OF_COMMANDS, send_text};
@@ -44,7 +44,7 @@ use crate::topology::model::group::GroupSpec;
 const LOCAL_VARIABLE: &str = "GCACHE_ECS_LOCAL";
 
 /// How long nodes may take to export the metrics of a new group, whose name may have been used before.
-const COUNTED_AFTER: Duration = Duration::from_secs(2);
+const METRICS_DELAY: Duration = Duration::from_secs(2);
 
 /// Describes the baseline build (feature `naive`) in reports.
 const NAIVE: &str = "without singleflight and without standbys";
@@ -63,22 +63,31 @@ pub(in crate::cli) async fn experiment(mut args: Loadgen) -> Result<(), Failure>
     let folder = folder(&mut args.experiment, &scenario.name);
     let frontend = args.experiment.frontend_tls_bundle.take();
     let (cluster, is_debug) = locate::locate(&mut args).await?;
-    let frontend = security::of_frontend(frontend, cluster.from().cluster.as_str())?;
-    let visitor = security::visitor(&args.visitor)?;
+    let frontend = security::for_frontend(frontend, cluster.from().cluster.as_str())?;
+    let visitor = security::for_client(&args.client)?;
     let folder = folder.map(create).transpose()?;
     raise_open_files();
     // From here on, a signal must not skip the cleanup.
     let mut signals = Signals::with_hangup().map_err(anyhow::Error::from)?;
-    let eyes = Arc::new(Eyes::new(cluster, frontend));
-    let (begun, members) = begin(&scenario, &eyes, args.experiment.note.take(), is_debug).await?;
-    let shown = metrics::show(&eyes, &begun, args.experiment.admin_port).await?;
+    let observer = Arc::new(Observer::new(cluster, frontend));
+    let (metadata, members) =
+        begin(&scenario, &observer, args.experiment.note.take(), is_debug).await?;
+    let endpoint = metrics::serve(&observer, &metadata, args.experiment.admin_port).await?;
     let mut skipped = Vec::new();
     let added = match &args.group {
         Some(_) => Vec::new(),
-        None => add_groups(&eyes.cluster(), &scenario, &args.experiment, &mut skipped).await?,
+        None => {
+            add_groups(
+                &observer.cluster(),
+                &scenario,
+                &args.experiment,
+                &mut skipped,
+            )
+            .await?
+        }
     };
     let group = match (args.group, added.is_empty()) {
-        (None, true) => Some(first_group(&eyes.cluster()).await?),
+        (None, true) => Some(first_group(&observer.cluster()).await?),
         (given, _) => given,
     };
     let place = Place {
@@ -89,9 +98,9 @@ pub(in crate::cli) async fn experiment(mut args: Loadgen) -> Result<(), Failure>
     };
     let setting = Setting {
         place: &place,
-        cluster: &*eyes,
+        cluster: &*observer,
         driver: driver.as_ref(),
-        live: &shown.live,
+        live: &endpoint.live,
     };
     let mut runs = Runs::to(folder);
     for number in 0..args.experiment.repeat {
@@ -107,7 +116,7 @@ pub(in crate::cli) async fn experiment(mut args: Loadgen) -> Result<(), Failure>
         }
         let record = Record {
             skipped: skipped.clone(),
-            ..begun.clone()
+            ..metadata.clone()
         };
         if !runs.add(&scenario, &setting, record, &mut signals).await {
             break;
@@ -118,9 +127,9 @@ pub(in crate::cli) async fn experiment(mut args: Loadgen) -> Result<(), Failure>
         let ended = driver.end().await.map_err(Failure::Failed);
         runs.failures.extend(ended.err());
     }
-    let removed = remove_groups(&eyes.cluster(), added).await;
+    let removed = remove_groups(&observer.cluster(), added).await;
     runs.failures.extend(removed.err());
-    shown.end().await;
+    endpoint.end().await;
     runs.end(args.experiment.upload.as_deref()).await
 }
 
@@ -154,7 +163,7 @@ impl Runs {
     async fn add(
         &mut self,
         scenario: &Spec,
-        setting: &Setting<'_, Eyes>,
+        setting: &Setting<'_, Observer>,
         record: Record,
         signals: &mut Signals,
     ) -> bool {
@@ -166,12 +175,12 @@ impl Runs {
                 "the experiment panicked; see the message above".into(),
             ))
         });
-        let goes_on = ended.is_ok() && !record.is_interrupted;
+        let should_continue = ended.is_ok() && !record.is_interrupted;
         self.failures.extend(ended.err());
         if !record.verdicts.is_empty() {
             self.records.push(record);
         }
-        goes_on
+        should_continue
     }
 
     /// Writes the merged and per-run reports. Fails if a hypothesis was refuted or an error occurred.
@@ -201,20 +210,20 @@ async fn send(record: &Results, url: &str) -> Result<(), Failure> {
             error.to_string().replace(url, "URL")
         ))
     };
-    let answer = sent.map_err(unsent)?;
-    match answer.status.is_success() {
+    let response = sent.map_err(unsent)?;
+    match response.status.is_success() {
         true => Ok(()),
         false => Err(Failure::Failed(format!(
             "--upload: {}: {}",
-            answer.status,
-            String::from_utf8_lossy(&answer.body)
+            response.status,
+            String::from_utf8_lossy(&response.body)
         ))),
     }
 }
 
 fn scenario(args: &Experiment) -> Result<Spec, Failure> {
     let scenario = match (&args.experiment, &args.scenario) {
-        (Some(name), _) => Spec::built_in(name).expect("its parser knows all names"),
+        (Some(name), _) => Spec::built_in(name).expect("clap accepts only built-in names"),
         (None, path) => {
             let path = path.as_deref().unwrap_or(Path::new(""));
             let failed = |reason| Failure::Usage(format!("{}: {reason}", path.display()));
@@ -246,16 +255,16 @@ fn driver(args: &Experiment) -> Result<Option<Driver>, Failure> {
         return Ok(None);
     };
     let kind = match wanted {
-        Wanted::Manual => Kind::Manual,
-        Wanted::Local => match std::env::var_os(LOCAL_VARIABLE) {
+        DriverArg::Manual => Kind::Manual,
+        DriverArg::Local => match std::env::var_os(LOCAL_VARIABLE) {
             Some(folder) => Kind::LocalEcs(PathBuf::from(folder).join("control.sock")),
             None => Kind::Processes,
         },
-        Wanted::Ecs if !args.yes => {
-            let lacks = "--driver ecs stops tasks in the cluster: pass --yes to confirm";
-            return Err(Failure::Usage(lacks.into()));
+        DriverArg::Ecs if !args.yes => {
+            let message = "--driver ecs stops tasks in the cluster: pass --yes to confirm";
+            return Err(Failure::Usage(message.into()));
         }
-        Wanted::Ecs => {
+        DriverArg::Ecs => {
             let name = args.cluster_name.clone();
             let name = name.or_else(|| crate::cli::setup::variable(crate::config::NAME_VARIABLE));
             // The naming scheme of the stacks in ecs/.
@@ -268,11 +277,11 @@ fn driver(args: &Experiment) -> Result<Option<Driver>, Failure> {
 /// Returns a record with the run's metadata, and the number of members that are up.
 async fn begin(
     scenario: &Spec,
-    eyes: &Eyes,
+    observer: &Observer,
     note: Option<String>,
     is_debug_cluster: bool,
 ) -> Result<(Record, usize), Failure> {
-    let look = experiments::sight::Cluster::look(eyes).await;
+    let look = experiments::sight::Cluster::look(observer).await;
     let look = look.map_err(Failure::Failed)?;
     let cores = std::thread::available_parallelism().map_or(1, usize::from);
     let members = look.up().count();
@@ -297,7 +306,7 @@ async fn begin(
     let mut record = Record {
         experiment: scenario.name.clone(),
         question: scenario.question.clone(),
-        began: day_and_time(unix_ms()).unwrap_or_default(),
+        began: format_timestamp(unix_ms()).unwrap_or_default(),
         command: words.collect::<Vec<_>>().join(" "),
         environment: environment.collect(),
         ..Record::default()
@@ -311,7 +320,7 @@ async fn begin(
 /// Runs the experiment. A first signal stops it gracefully, and a second aborts it.
 async fn until_signal(
     scenario: &Spec,
-    setting: &Setting<'_, Eyes>,
+    setting: &Setting<'_, Observer>,
     record: &mut Results,
     signals: &mut Signals,
 ) -> Result<(), Failure> {
@@ -371,7 +380,7 @@ async fn add_groups(
         return Err(failure);
     }
     // If a group of this name existed before, its old counters reappear within a second.
-    tokio::time::sleep(COUNTED_AFTER).await;
+    tokio::time::sleep(METRICS_DELAY).await;
     Ok(names)
 }
 
@@ -406,7 +415,7 @@ async fn set_groups(
     supported.map_err(Failure::Failed)?;
     let epoch = Epoch(cluster.commit(&command).await?.epoch);
     cluster.settle(epoch).await?;
-    cluster.reach(&state, epoch).await;
+    cluster.wait_for_frontends(&state, epoch).await;
     Ok(())
 }
 

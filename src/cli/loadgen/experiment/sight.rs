@@ -25,19 +25,19 @@ use crate::topology::state::State;
 use crate::topology::view::View;
 
 /// The timeout for fetching a member's state. It is short, so that a frozen member does not stall sampling.
-const PATIENCE: Duration = Duration::from_millis(400);
+const REQUEST_TIMEOUT: Duration = Duration::from_millis(400);
 
 /// The timeout of a commit, which blocks while there is no quorum.
-const COMMIT_PATIENCE: Duration = Duration::from_secs(5);
+const COMMIT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The finite upper bound that replaces a histogram's `+Inf`.
 const LONGEST_SECONDS: f64 = 3600.0;
 
 /// The outcomes of invalidations, and of lookups that the node did not serve.
-const NO_LOOKUPS: [&str; 4] = ["deleted", "expired", "not-owner", "refused"];
+const NOT_SERVED: [&str; 4] = ["deleted", "expired", "not-owner", "refused"];
 
 /// Polls a cluster.
-pub(super) struct Eyes {
+pub(super) struct Observer {
     cluster: Cluster,
     /// The frontend credentials for direct lookups on nodes, if they were given.
     frontend: Option<Security>,
@@ -47,7 +47,7 @@ pub(super) struct Eyes {
     keys: Vec<u32>,
 }
 
-impl Eyes {
+impl Observer {
     pub(super) fn new(cluster: Cluster, frontend: Option<Security>) -> Self {
         Self {
             cluster,
@@ -62,7 +62,7 @@ impl Eyes {
         let last = self.last.lock();
         let last = last.as_ref();
         self.cluster
-            .at_members_of(last.expect("whoever has eyes looks first"))
+            .at_members_of(last.expect("the state is fetched before this call"))
     }
 
     /// Fetches the newest state from any member.
@@ -72,8 +72,8 @@ impl Eyes {
         let targets: Vec<_> = members
             .map(|member| self.cluster.target(&member.host, member.grpc_port))
             .collect();
-        let asked = targets.iter().map(|target| shown(target, PATIENCE));
-        let states = join_all(asked).await.into_iter().flatten();
+        let requests = targets.iter().map(|target| shown(target, REQUEST_TIMEOUT));
+        let states = join_all(requests).await.into_iter().flatten();
         let newest = match states.max_by_key(State::epoch) {
             Some(newest) => newest,
             None => {
@@ -86,7 +86,7 @@ impl Eyes {
     }
 }
 
-impl sight::Cluster for Eyes {
+impl sight::Cluster for Observer {
     async fn frontends(&self) -> usize {
         let Ok(state) = self.state().await else {
             return 0;
@@ -105,8 +105,8 @@ impl sight::Cluster for Eyes {
         };
         let target = self.cluster.target(&member.host, member.grpc_port);
         // A no-op, because experiments run with rebalancing enabled.
-        let nothing = Command::SetPaused(false).encode();
-        let reply = commit(&target, nothing, COMMIT_PATIENCE).await;
+        let no_op = Command::SetPaused(false).encode();
+        let reply = commit(&target, no_op, COMMIT_TIMEOUT).await;
         reply.is_ok_and(|reply| matches!(reply.outcome, Some(Outcome::Committed(_))))
     }
 
@@ -153,7 +153,7 @@ fn look(state: &State, scrapes: &[Scrape], keys: &[u32]) -> Look {
     let node = |member: &MemberRecord| {
         let at = (member.host.to_string(), u32::from(member.admin_port));
         let mut scrapes = scrapes.iter();
-        let said = scrapes.find(|it| (it.process.host.clone(), it.process.admin_port) == at);
+        let scraped = scrapes.find(|it| (it.process.host.clone(), it.process.admin_port) == at);
         Node {
             name: member.name.to_string(),
             zone: member.zone.as_str().to_owned(),
@@ -163,7 +163,7 @@ fn look(state: &State, scrapes: &[Scrape], keys: &[u32]) -> Look {
             owned: state.table().owned_by(member.id),
             fair: partitions * share(member) / all.max(1.0),
             keys: owned.get(&member.id).copied().unwrap_or(0).into(),
-            figures: said.and_then(|said| figures(&said.samples, &member.name)),
+            figures: scraped.and_then(|scraped| figures(&scraped.samples, &member.name)),
         }
     };
     Look {
@@ -192,9 +192,9 @@ fn figures(samples: &[Sample], node: &str) -> Option<Figures> {
         counted.map(|sample| sample.value)
     };
     let sum = |name| values(name).sum::<f64>();
-    let most = |name| values(name).fold(0.0, f64::max);
+    let maximum = |name| values(name).fold(0.0, f64::max);
     named("gcache_process_info").next()?;
-    let lookups = named(NODE_CALLS).filter(|it| !NO_LOOKUPS.contains(&it.label("outcome")));
+    let lookups = named(NODE_CALLS).filter(|it| !NOT_SERVED.contains(&it.label("outcome")));
     let evicted = named("gcache_cache_removed_entries_total");
     let evicted = evicted.filter(|sample| sample.label("cause") == "evicted");
     let mut loaded_keys: BTreeMap<String, f64> = BTreeMap::new();
@@ -229,8 +229,8 @@ fn figures(samples: &[Sample], node: &str) -> Option<Figures> {
             .map(|it| it.value)
             .sum(),
         unfinished: sum("gcache_cache_flights") + sum("gcache_cache_waiters"),
-        connections: most("gcache_origin_open_connections"),
-        max_connections: most("gcache_origin_max_connections"),
+        connections: maximum("gcache_origin_open_connections"),
+        max_connections: maximum("gcache_origin_max_connections"),
         waits,
         leads_in: leads.then(|| sum("gcache_raft_current_term") as u64),
         voters: (sum("gcache_raft_voters"), sum("gcache_raft_active_voters")),
