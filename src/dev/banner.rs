@@ -5,7 +5,7 @@ use std::net::{Ipv4Addr, SocketAddr};
 
 use percent_encoding::percent_decode_str;
 
-use super::{Addresses, Endpoints, SEEDS_SHOWN, inside};
+use super::{Addresses, Endpoints, SEEDS_SHOWN, internal_address};
 
 /// Returns the startup banner. `sample` is an existing `GROUP/KEY`, and `data` describes the data directory.
 #[must_use]
@@ -67,7 +67,7 @@ Try:
 /// The `redis-cli` command that reads the key at `path`, a percent-encoded `GROUP/KEY`.
 fn redis_cli(address: SocketAddr, path: &str) -> String {
     let mut command = "redis-cli".to_owned();
-    let host = inside(address.ip());
+    let host = internal_address(address.ip());
     if host != Ipv4Addr::LOCALHOST {
         let _ = write!(command, " -h {host}");
     }

@@ -22,7 +22,7 @@ use crate::topology::model::member::MemberStatus;
 use crate::topology::state::State;
 
 /// The timeout of a request to a node in this process.
-const PATIENCE: Duration = Duration::from_secs(2);
+const TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The polling interval.
 pub(super) const POLL: Duration = Duration::from_millis(20);
@@ -41,17 +41,17 @@ pub(super) struct Forming<'a> {
 }
 
 /// One node's local state.
-struct Shown {
+struct LocalState {
     state: State,
     is_isolated: bool,
 }
 
 impl Forming<'_> {
     /// Waits until the first node has bootstrapped the cluster and is its leader.
-    pub(super) async fn founded(&self) -> anyhow::Result<()> {
+    pub(super) async fn wait_for_bootstrap(&self) -> anyhow::Result<()> {
         loop {
             if let Some(first) = self.nodes.first()
-                && let Ok(status) = status(first, PATIENCE).await
+                && let Ok(status) = status(first, TIMEOUT).await
             {
                 if !status.ended.is_empty() {
                     bail!("node-1: {}", status.ended);
@@ -65,9 +65,9 @@ impl Forming<'_> {
     }
 
     /// Waits until all nodes are up at their current addresses, hold a lease and own their share of the partitions.
-    pub(super) async fn formed(&self) -> anyhow::Result<()> {
-        while let Err(lack) = self.look().await {
-            if let Lack::ForEver(why) = lack {
+    pub(super) async fn wait_until_formed(&self) -> anyhow::Result<()> {
+        while let Err(reason) = self.check_formed().await {
+            if let NotReady::Fatal(why) = reason {
                 bail!(why);
             }
             sleep(POLL).await;
@@ -76,31 +76,31 @@ impl Forming<'_> {
     }
 
     /// Describes why the cluster is not ready.
-    pub(super) async fn lacks(&self) -> String {
-        match self.look().await {
+    pub(super) async fn not_ready_reason(&self) -> String {
+        match self.check_formed().await {
             Ok(_) => "the frontend is not serving yet".to_owned(),
-            Err(Lack::Yet(why) | Lack::ForEver(why)) => why,
+            Err(NotReady::Transient(why) | NotReady::Fatal(why)) => why,
         }
     }
 
     /// Returns the state if all nodes agree on it and the cluster has formed.
-    async fn look(&self) -> Result<State, Lack> {
-        let asked = self.nodes.iter().map(shown);
-        let shown = futures_util::future::join_all(asked).await;
+    async fn check_formed(&self) -> Result<State, NotReady> {
+        let requests = self.nodes.iter().map(local_state);
+        let local = futures_util::future::join_all(requests).await;
         let mut all = Vec::new();
-        for (number, shown) in (1..).zip(shown) {
-            match shown {
-                Ok(shown) => all.push(shown),
-                Err(why) => return Err(self.silent(number, &why).await),
+        for (number, local) in (1..).zip(local) {
+            match local {
+                Ok(local) => all.push(local),
+                Err(why) => return Err(self.diagnose(number, &why).await),
             }
         }
-        let newest = all.iter().map(|shown| &shown.state);
+        let newest = all.iter().map(|local| &local.state);
         let newest = newest.max_by_key(|state| state.epoch());
-        let newest = newest.ok_or_else(|| Lack::Yet("there are no nodes".into()))?;
+        let newest = newest.ok_or_else(|| NotReady::Transient("there are no nodes".into()))?;
         self.check_members(newest)?;
-        for (number, shown) in (1..).zip(&all) {
-            if shown.is_isolated || shown.state.epoch() != newest.epoch() {
-                return Err(Lack::Yet(format!(
+        for (number, local) in (1..).zip(&all) {
+            if local.is_isolated || local.state.epoch() != newest.epoch() {
+                return Err(NotReady::Transient(format!(
                     "{} has no lease or has not applied the latest epoch",
                     name(number)
                 )));
@@ -111,13 +111,13 @@ impl Forming<'_> {
     }
 
     /// Diagnoses a node that returned no state.
-    async fn silent(&self, number: u16, why: &str) -> Lack {
+    async fn diagnose(&self, number: u16, why: &str) -> NotReady {
         let node = &self.nodes[usize::from(number - 1)];
-        match status(node, PATIENCE).await {
+        match status(node, TIMEOUT).await {
             Ok(status) if !status.ended.is_empty() => {
-                Lack::ForEver(format!("{}: {}", name(number), status.ended))
+                NotReady::Fatal(format!("{}: {}", name(number), status.ended))
             }
-            _ => Lack::Yet(format!(
+            _ => NotReady::Transient(format!(
                 "{}: {why}; {} may be in use by another process",
                 name(number),
                 self.data_dir.display()
@@ -126,28 +126,30 @@ impl Forming<'_> {
     }
 
     /// Checks that every node is up at its current address, and that the cluster has no more nodes than this process.
-    fn check_members(&self, state: &State) -> Result<(), Lack> {
+    fn check_members(&self, state: &State) -> Result<(), NotReady> {
         for (number, node) in (1..).zip(&self.nodes) {
             let name = name(number);
             let member = state.members().find(|member| *member.name == *name);
             let is_here = |port| port == node.port;
             match member {
                 Some(member) if !is_here(member.grpc_port) => {
-                    return Err(Lack::Yet(format!(
+                    return Err(NotReady::Transient(format!(
                         "{name} has not registered its current address"
                     )));
                 }
                 Some(member) if member.status == MemberStatus::Up => {}
-                Some(member) => return Err(Lack::Yet(format!("{name} is {}", member.status))),
-                None => return Err(Lack::Yet(format!("{name} has not joined yet"))),
+                Some(member) => {
+                    return Err(NotReady::Transient(format!("{name} is {}", member.status)));
+                }
+                None => return Err(NotReady::Transient(format!("{name} has not joined yet"))),
             }
         }
         let numbers = state
             .members()
             .filter_map(|member| member.name.strip_prefix("node-")?.parse::<usize>().ok());
         match numbers.max() {
-            Some(most) if most > self.nodes.len() => Err(Lack::ForEver(format!(
-                "the cluster in {} has {most} nodes: pass --nodes {most}",
+            Some(highest) if highest > self.nodes.len() => Err(NotReady::Fatal(format!(
+                "the cluster in {} has {highest} nodes: pass --nodes {highest}",
                 self.data_dir.display()
             ))),
             _ => Ok(()),
@@ -161,7 +163,7 @@ impl Forming<'_> {
         at_unix_ms: u64,
     ) -> anyhow::Result<()> {
         loop {
-            let Ok(state) = self.look().await else {
+            let Ok(state) = self.check_formed().await else {
                 sleep(POLL).await;
                 continue;
             };
@@ -178,14 +180,14 @@ impl Forming<'_> {
             });
             let command = command.encode();
             for node in &self.nodes {
-                let Ok(reply) = commit(node, command.clone(), PATIENCE).await else {
+                let Ok(reply) = commit(node, command.clone(), TIMEOUT).await else {
                     continue;
                 };
                 match reply.outcome {
                     Some(Outcome::Committed(_)) => break,
                     Some(Outcome::Refused(why)) => {
                         // An earlier attempt may have been committed although its response was lost.
-                        let now = self.look().await.ok();
+                        let now = self.check_formed().await.ok();
                         if now.is_some_and(|now| now.revision() == state.revision()) {
                             bail!("failed to apply the groups: {why}");
                         }
@@ -200,11 +202,11 @@ impl Forming<'_> {
     }
 
     /// Waits until the latest epoch is settled, and the frontend has applied it and is ready.
-    pub(super) async fn served(&self, ready: &Probe) -> anyhow::Result<()> {
+    pub(super) async fn wait_until_serving(&self, ready: &Probe) -> anyhow::Result<()> {
         loop {
-            if let Ok(state) = self.look().await
+            if let Ok(state) = self.check_formed().await
                 && self.is_settled(state.epoch()).await
-                && self.is_followed(state.epoch()).await
+                && self.frontend_has_epoch(state.epoch()).await
                 && ready().is_ready()
             {
                 return Ok(());
@@ -215,7 +217,7 @@ impl Forming<'_> {
 
     async fn is_settled(&self, epoch: Epoch) -> bool {
         for node in &self.nodes {
-            let reply = settle(node, epoch, PATIENCE).await;
+            let reply = settle(node, epoch, TIMEOUT).await;
             if reply.is_ok_and(|reply| reply.redirect.is_none() && reply.is_settled) {
                 return true;
             }
@@ -223,11 +225,11 @@ impl Forming<'_> {
         false
     }
 
-    async fn is_followed(&self, epoch: Epoch) -> bool {
-        let asked = self.nodes.iter().map(|node| reach(node, epoch, PATIENCE));
-        let answers = futures_util::future::join_all(asked).await;
-        let mut answers = answers.iter().flatten();
-        answers.any(|answer| answer.reached > 0)
+    async fn frontend_has_epoch(&self, epoch: Epoch) -> bool {
+        let requests = self.nodes.iter().map(|node| reach(node, epoch, TIMEOUT));
+        let responses = futures_util::future::join_all(requests).await;
+        let mut responses = responses.iter().flatten();
+        responses.any(|response| response.reached > 0)
     }
 }
 
@@ -237,49 +239,53 @@ pub(super) fn name(number: u16) -> String {
 }
 
 /// The reason that the cluster is not ready.
-enum Lack {
+enum NotReady {
     /// Waiting may resolve the problem.
-    Yet(String),
+    Transient(String),
     /// Startup must fail.
-    ForEver(String),
+    Fatal(String),
 }
 
 /// Returns the `wanted` groups that are missing from `state` or differ from it.
 fn missing(state: &State, wanted: &[(String, GroupSpec)]) -> Vec<(Arc<str>, GroupSpec)> {
-    let is_there = |name: &str, spec: &GroupSpec| {
+    let is_current = |name: &str, spec: &GroupSpec| {
         let mut groups = state.groups();
         groups.any(|group| *group.name == *name && group.spec == *spec)
     };
-    let missing = wanted.iter().filter(|(name, spec)| !is_there(name, spec));
+    let missing = wanted.iter().filter(|(name, spec)| !is_current(name, spec));
     missing
         .map(|(name, spec)| (name.as_str().into(), spec.clone()))
         .collect()
 }
 
 /// Checks that there are enough voters and that the partitions are balanced.
-fn check_shares(state: &State, nodes: usize) -> Result<(), Lack> {
+fn check_shares(state: &State, nodes: usize) -> Result<(), NotReady> {
     let quorum = state.quorum();
     let voters = if nodes < VOTERS { 1 } else { VOTERS };
     if quorum.is_joint() || quorum.voters.len() < voters {
         let now = quorum.voters.len();
-        return Err(Lack::Yet(format!("{now} of {voters} voters are ready")));
+        return Err(NotReady::Transient(format!(
+            "{now} of {voters} voters are ready"
+        )));
     }
     match state.plan_assign() {
-        Some(_) => Err(Lack::Yet("the partitions are not balanced yet".into())),
+        Some(_) => Err(NotReady::Transient(
+            "the partitions are not balanced yet".into(),
+        )),
         None => Ok(()),
     }
 }
 
 /// Fetches a node's local state.
-async fn shown(node: &Target) -> Result<Shown, String> {
+async fn local_state(node: &Target) -> Result<LocalState, String> {
     let request = WatchRequest::default();
-    let opened = watch(node, request, PATIENCE).await;
+    let opened = watch(node, request, TIMEOUT).await;
     let mut topologies = opened.map_err(|error| error.to_string())?;
-    let first = tokio::time::timeout(PATIENCE, topologies.message()).await;
+    let first = tokio::time::timeout(TIMEOUT, topologies.message()).await;
     let first = first.map_err(|_| "timed out waiting for the topology".to_owned())?;
     let first = first.map_err(|status| status.message().to_owned())?;
     let first = first.ok_or("the topology stream ended without a response")?;
-    Ok(Shown {
+    Ok(LocalState {
         state: State::decode(&first.state).map_err(|error| error.to_string())?,
         is_isolated: first.is_isolated,
     })

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use http::Method;
 use serde::{Deserialize, Serialize};
 
-use super::{Endpoints, SEEDS_SHOWN, inside};
+use super::{Endpoints, SEEDS_SHOWN, internal_address};
 use crate::admin::DEV_PATH;
 use crate::client::{Bounds, ask_within};
 
@@ -45,7 +45,8 @@ impl Manifest {
     /// The JSON document that a cluster publishes.
     pub(super) fn encode(cluster: &str, endpoints: &Endpoints) -> Bytes {
         let Endpoints { addresses, resp } = endpoints;
-        let reachable = |bound: SocketAddr| SocketAddr::new(inside(bound.ip()), bound.port());
+        let reachable =
+            |bound: SocketAddr| SocketAddr::new(internal_address(bound.ip()), bound.port());
         let manifest = Self {
             cluster: cluster.to_owned(),
             http: reachable(addresses.http),

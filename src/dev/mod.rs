@@ -128,7 +128,7 @@ impl Listeners {
             .map_or(PortChoice::Off, |resp| resp.port);
         let http = (frontend_host, config.frontend.port).into();
         let admin = (host, config.process.admin_port).into();
-        let nodes = (0..nodes).map(|_| Ports::bind(inside(host)));
+        let nodes = (0..nodes).map(|_| Ports::bind(internal_address(host)));
         Ok(Self {
             http: listen(http, "HTTP (--port)", config.frontend.backlog)?,
             admin: listen(admin, "metrics (--admin-port)", BACKLOG)?,
@@ -158,10 +158,10 @@ struct Ports {
 }
 
 impl Ports {
-    fn bind(inside: IpAddr) -> anyhow::Result<Self> {
+    fn bind(internal_address: IpAddr) -> anyhow::Result<Self> {
         Ok(Self {
-            grpc: listen((inside, 0).into(), "gRPC", BACKLOG)?,
-            raft: listen((inside, 0).into(), "Raft", BACKLOG)?,
+            grpc: listen((internal_address, 0).into(), "gRPC", BACKLOG)?,
+            raft: listen((internal_address, 0).into(), "Raft", BACKLOG)?,
         })
     }
 }
@@ -186,11 +186,11 @@ pub(crate) async fn start_with(
     let access = frontend::Access::open(&config.frontend)?;
     let listeners = Listeners::bind(config, &extras, parts.nodes)?;
     let endpoints = listeners.endpoints()?;
-    let world = World {
+    let context = ProcessContext {
         config,
         near_cache: &extras.near_cache,
         cores: &extras.cores,
-        inside: inside(config.process.address()),
+        internal_address: internal_address(config.process.address()),
         data_dir: &parts.data_dir,
         origin: Arc::clone(&parts.origin),
         registry: Registry::new(),
@@ -200,46 +200,49 @@ pub(crate) async fn start_with(
         manifest: Manifest::encode(config.cluster.name.as_str(), &endpoints),
         node_probes: Mutex::default(),
     };
-    world.origin.register(&world.registry);
-    parts.lost.register(&world.registry);
-    machine::watch(&world.registry, &world.cores.everywhere(&world.shutdown));
-    machine::scale_workers(world.cores, &world.registry, &world.shutdown);
+    context.origin.register(&context.registry);
+    parts.lost.register(&context.registry);
+    machine::watch(
+        &context.registry,
+        &context.cores.everywhere(&context.shutdown),
+    );
+    machine::scale_workers(context.cores, &context.registry, &context.shutdown);
     let forming = Forming {
-        nodes: world.targets(),
+        nodes: context.targets(),
         data_dir: &parts.data_dir,
     };
     let deadline = Instant::now() + START_DEADLINE;
     let mut ports = listeners.nodes.into_iter();
     // A new cluster is bootstrapped before the other nodes start, so that they join at the first attempt. The nodes of
     // an existing cluster start together, because they need a quorum.
-    let is_founded = Root::peek(&parts.data_dir)?.is_some();
-    let first_of_all = if is_founded { None } else { ports.next() };
-    let next = if is_founded { 1 } else { 2 };
+    let is_bootstrapped = Root::peek(&parts.data_dir)?.is_some();
+    let bootstrap_ports = if is_bootstrapped { None } else { ports.next() };
+    let next = if is_bootstrapped { 1 } else { 2 };
     let mut targets = None;
-    if let Some(ports) = first_of_all {
+    if let Some(ports) = bootstrap_ports {
         // The other seeds are bound but not served yet, so requests to them would time out.
-        let own = world.seeds().into_iter().take(1).collect();
-        targets = world.node(1, ports, own)?;
-        by(deadline, &forming, Box::pin(forming.founded())).await?;
+        let own = context.seeds().into_iter().take(1).collect();
+        targets = context.node(1, ports, own)?;
+        with_deadline(deadline, &forming, Box::pin(forming.wait_for_bootstrap())).await?;
     }
     for (number, ports) in (next..).zip(ports) {
-        targets = world.node(number, ports, world.seeds())?;
+        targets = context.node(number, ports, context.seeds())?;
     }
     let resp = listeners.resp.zip(extras.resp);
     let resp = resp.map(|(listener, settings)| frontend::RespPort { listener, settings });
-    let ready = world.frontend(listeners.http, resp, access);
+    let ready = context.frontend(listeners.http, resp, access);
     let has_groups = Arc::new(AtomicBool::new(false));
-    let nodes = world.node_probes.lock().clone();
+    let nodes = context.node_probes.lock().clone();
     // All nodes share the origin, so the first node's group checks apply to all.
     let node = nodes.first().cloned();
     let whole = with_groups(Arc::clone(&ready), node, Arc::clone(&has_groups));
-    world.admin(listeners.admin, whole, targets);
+    context.admin(listeners.admin, whole, targets);
     let rest = Box::pin(async {
-        forming.formed().await?;
+        forming.wait_until_formed().await?;
         forming.apply(&parts.groups, parts.at_unix_ms).await?;
-        forming.served(&ready).await
+        forming.wait_until_serving(&ready).await
     });
-    by(deadline, &forming, rest).await?;
+    with_deadline(deadline, &forming, rest).await?;
     wait_until_current(&nodes).await;
     has_groups.store(true, Ordering::Relaxed);
     Ok(endpoints)
@@ -278,7 +281,7 @@ fn with_groups(ready: Probe, node: Option<Probe>, has_groups: Arc<AtomicBool>) -
 }
 
 /// Returns the address that nodes bind and advertise: `host`, or loopback if that is a wildcard.
-fn inside(host: IpAddr) -> IpAddr {
+fn internal_address(host: IpAddr) -> IpAddr {
     match host {
         IpAddr::V4(host) if host.is_unspecified() => Ipv4Addr::LOCALHOST.into(),
         IpAddr::V6(host) if host.is_unspecified() => Ipv6Addr::LOCALHOST.into(),
@@ -287,7 +290,7 @@ fn inside(host: IpAddr) -> IpAddr {
 }
 
 /// Runs one startup step. If `deadline` passes, the error names the unmet condition.
-async fn by(
+async fn with_deadline(
     deadline: Instant,
     forming: &Forming<'_>,
     step: impl Future<Output = anyhow::Result<()>>,
@@ -296,18 +299,18 @@ async fn by(
         Ok(done) => done,
         Err(_) => bail!(
             "not ready after {START_DEADLINE:?}: {}",
-            forming.lacks().await
+            forming.not_ready_reason().await
         ),
     }
 }
 
 /// The resources that all roles of the process share.
-struct World<'a> {
+struct ProcessContext<'a> {
     config: &'a Config,
     near_cache: &'a NearCache,
     cores: &'a Cores,
     /// The address that nodes listen on and connect from.
-    inside: IpAddr,
+    internal_address: IpAddr,
     data_dir: &'a Path,
     origin: Arc<dyn Origin>,
     registry: Registry,
@@ -320,8 +323,8 @@ struct World<'a> {
     node_probes: Mutex<Vec<Probe>>,
 }
 
-impl World<'_> {
-    fn places(&self) -> impl Iterator<Item = NodeAddress> {
+impl ProcessContext<'_> {
+    fn node_addresses(&self) -> impl Iterator<Item = NodeAddress> {
         let nodes = self.addresses.nodes.iter();
         nodes.map(|address| NodeAddress {
             host: address.ip().to_string(),
@@ -330,18 +333,20 @@ impl World<'_> {
     }
 
     fn seeds(&self) -> Vec<Seed> {
-        self.places().map(Seed::At).collect()
+        self.node_addresses().map(Seed::At).collect()
     }
 
     fn targets(&self) -> Vec<Target> {
         let from = self.caller();
-        let places = self.places();
-        places.map(|place| Target::at(place, &from)).collect()
+        let node_addresses = self.node_addresses();
+        node_addresses
+            .map(|place| Target::at(place, &from))
+            .collect()
     }
 
     fn caller(&self) -> Caller {
         Caller {
-            address: self.inside,
+            address: self.internal_address,
             cluster: self.config.cluster.name.as_str().into(),
             // Traffic within one process needs no mTLS.
             security: Security::default(),
@@ -375,7 +380,7 @@ impl World<'_> {
             u32::try_from(machine::cache_bytes(self.config.node.memory) >> 20).unwrap_or(u32::MAX);
         Ok(Joiner {
             name: name(number).into(),
-            host: self.inside.to_string().into(),
+            host: self.internal_address.to_string().into(),
             raft_port: ports.raft.local_addr()?.port(),
             grpc_port: ports.grpc.local_addr()?.port(),
             admin_port: self.addresses.admin.port(),
@@ -421,14 +426,20 @@ impl World<'_> {
 
     fn admin(&self, listener: TcpListener, ready: Probe, targets: Option<Targets>) {
         let who = "dev".into();
-        let asked = Asked {
+        let endpoints = Asked {
             who,
             ready,
             targets,
         };
         let shutdown = self.shutdown.clone();
         let manifest = Some(self.manifest.clone());
-        let serving = admin::run_with(listener, self.registry.clone(), asked, manifest, shutdown);
+        let serving = admin::run_with(
+            listener,
+            self.registry.clone(),
+            endpoints,
+            manifest,
+            shutdown,
+        );
         self.shutdown.spawn_critical("admin port", serving);
     }
 
@@ -455,7 +466,7 @@ impl World<'_> {
                     name: FRONTEND.into(),
                     role: "frontend".into(),
                     zone: self.config.process.zone().into(),
-                    host: self.inside.to_string(),
+                    host: self.internal_address.to_string(),
                     admin_port: self.addresses.admin.port().into(),
                 },
             },

@@ -42,7 +42,7 @@ async fn a_node_answers_nobody_who_follows_another_cluster() {
     let (nodes, node_view) = watch::channel(Arc::clone(&ours));
     let (frontends, frontend_view) = watch::channel(Arc::clone(&ours));
     let (shutdown, registry) = (Shutdown::new(), Registry::new());
-    let given = |view| Given {
+    let fixture = |view| Fixture {
         config: &config,
         view,
         origin: embedded("t", "k,v\na,1\n", Faults::default()).unwrap(),
@@ -50,14 +50,14 @@ async fn a_node_answers_nobody_who_follows_another_cluster() {
         clock: Clock::start(),
         shutdown: shutdown.clone(),
     };
-    given(node_view).node(&member, listener);
+    fixture(node_view).node(&member, listener);
     let http = listen((host, 0).into(), "HTTP", BACKLOG).unwrap();
     let url = |group: &str| {
         let base = format!("http://{}", http_address(&http));
         key_url(&base, group, b"a")
     };
     let [ours_url, theirs_url] = GROUPS.map(url);
-    let ready = given(frontend_view).frontend(http);
+    let ready = fixture(frontend_view).frontend(http);
     until_ready(&ready).await.unwrap();
     let get = async |url: &str| -> Answer { ask(Method::GET, url).await.unwrap() };
     assert_eq!(get(&ours_url).await.status, StatusCode::OK);
@@ -65,8 +65,8 @@ async fn a_node_answers_nobody_who_follows_another_cluster() {
     // The node switches clusters, as in a recovery, before the frontend does.
     nodes.send_replace(Arc::clone(&theirs));
     for method in [Method::GET, Method::DELETE] {
-        let answer = ask(method.clone(), &ours_url).await.unwrap();
-        assert_eq!(answer.status, StatusCode::SERVICE_UNAVAILABLE, "{method}");
+        let response = ask(method.clone(), &ours_url).await.unwrap();
+        assert_eq!(response.status, StatusCode::SERVICE_UNAVAILABLE, "{method}");
     }
     // The frontend switches too.
     frontends.send_replace(theirs);

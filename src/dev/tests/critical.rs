@@ -45,7 +45,7 @@ const CRITICAL: [&str; 30] = [
 ];
 
 /// The number of test cases that run concurrently.
-const AT_ONCE: usize = 4;
+const CONCURRENCY: usize = 4;
 
 fn config() -> AllSections {
     let layers = Layers {
@@ -110,5 +110,8 @@ async fn no_critical_task_ends_without_ending_the_process_with_a_reason() {
             failed.unwrap_or_else(|| panic!("{task} ended by a {end:?}, and nothing stopped"));
         assert_eq!((failed.task, &*failed.reason), (task, reason));
     });
-    drills.buffer_unordered(AT_ONCE).collect::<Vec<()>>().await;
+    drills
+        .buffer_unordered(CONCURRENCY)
+        .collect::<Vec<()>>()
+        .await;
 }

@@ -41,18 +41,18 @@ impl Origin for Versions {
         &'a self,
         _: &'a Group,
         keys: &'a [Bytes],
-        land: &'a mut Land<'_>,
+        deliver: &'a mut Land<'_>,
     ) -> BoxFuture<'a, Result<(), LoadError>> {
         Box::pin(async move {
             self.loads.fetch_add(1, Ordering::Relaxed);
             let version = |key: &Bytes| {
-                let place: usize = std::str::from_utf8(key).unwrap().parse().unwrap();
-                self.now[place].load(Ordering::SeqCst)
+                let index: usize = std::str::from_utf8(key).unwrap().parse().unwrap();
+                self.now[index].load(Ordering::SeqCst)
             };
             let versions: Vec<_> = keys.iter().map(version).collect();
             tokio::time::sleep(Duration::from_micros(fastrand::u64(..3_000))).await;
-            for (place, version) in versions.into_iter().enumerate() {
-                land(place, Ok(Some(version.to_string().into())));
+            for (index, version) in versions.into_iter().enumerate() {
+                deliver(index, Ok(Some(version.to_string().into())));
             }
             Ok(())
         })
@@ -82,7 +82,7 @@ async fn start(origin: &Arc<Versions>, shutdown: &Shutdown) -> [SocketAddr; 2] {
     })
     .unwrap();
     let view = fixed_view(members.clone(), groups).unwrap();
-    let world = Given {
+    let fixture = Fixture {
         config: &config,
         view: watch::channel(Arc::new(view)).1,
         origin: Arc::<Versions>::clone(origin),
@@ -91,13 +91,13 @@ async fn start(origin: &Arc<Versions>, shutdown: &Shutdown) -> [SocketAddr; 2] {
         shutdown: shutdown.clone(),
     };
     for (member, listener) in members.iter().zip(listeners) {
-        world.node(member, listener);
+        fixture.node(member, listener);
     }
     let mut addresses = Vec::new();
     for _ in 0..2 {
         let listener = listen((host, 0).into(), "HTTP", BACKLOG).unwrap();
         addresses.push(listener.local_addr().unwrap());
-        until_ready(&world.frontend(listener)).await.unwrap();
+        until_ready(&fixture.frontend(listener)).await.unwrap();
     }
     addresses.try_into().unwrap()
 }
@@ -115,8 +115,8 @@ async fn after_an_acknowledged_delete_no_frontend_answers_with_the_older_value()
     let writer = async |key: usize| {
         for version in 1..=WRITES {
             origin.now[key].store(version, Ordering::SeqCst);
-            let answer = ask(Method::DELETE, &url(key)).await.unwrap();
-            assert_eq!(answer.status, StatusCode::NO_CONTENT);
+            let response = ask(Method::DELETE, &url(key)).await.unwrap();
+            assert_eq!(response.status, StatusCode::NO_CONTENT);
             acknowledged[key].store(version, Ordering::SeqCst);
         }
     };
@@ -128,9 +128,12 @@ async fn after_an_acknowledged_delete_no_frontend_answers_with_the_older_value()
         {
             let key = fastrand::usize(..KEYS);
             let floor = acknowledged[key].load(Ordering::SeqCst);
-            let answer = ask(Method::GET, &url(key)).await.unwrap();
-            assert_eq!(answer.status, StatusCode::OK);
-            let seen: u64 = std::str::from_utf8(&answer.body).unwrap().parse().unwrap();
+            let response = ask(Method::GET, &url(key)).await.unwrap();
+            assert_eq!(response.status, StatusCode::OK);
+            let seen: u64 = std::str::from_utf8(&response.body)
+                .unwrap()
+                .parse()
+                .unwrap();
             assert!(
                 seen >= floor,
                 "key {key}: {seen} after {floor} was acknowledged"

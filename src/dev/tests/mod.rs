@@ -14,10 +14,10 @@ use crate::topology::view::View;
 use crate::topology::view::fixed::fixed_view;
 
 /// How long a frontend may take to reach its nodes.
-const PATIENCE: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The resources that all roles of a test share.
-struct Given<'a> {
+struct Fixture<'a> {
     config: &'a Config,
     view: watch::Receiver<Arc<View>>,
     origin: Arc<dyn Origin>,
@@ -26,7 +26,7 @@ struct Given<'a> {
     shutdown: Shutdown,
 }
 
-impl Given<'_> {
+impl Fixture<'_> {
     fn node(&self, member: &Member, listener: TcpListener) {
         let parts = node::Parts {
             place: node::Place::Fixed {
@@ -76,8 +76,8 @@ async fn until_ready(ready: &Probe) -> anyhow::Result<()> {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     };
-    if tokio::time::timeout(PATIENCE, wait).await.is_err() {
-        bail!("not ready after {PATIENCE:?}: {:?}", ready().checks);
+    if tokio::time::timeout(TIMEOUT, wait).await.is_err() {
+        bail!("not ready after {TIMEOUT:?}: {:?}", ready().checks);
     }
     Ok(())
 }

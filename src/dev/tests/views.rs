@@ -67,7 +67,7 @@ async fn cluster_of(nodes: [Choose; 2], frontends: Choose) -> Cluster {
     let (frontend, frontend_view) = watch::channel(frontends(&old, &new));
     let rows: String = (0..100).map(|i| format!("key-{i},{i}\n")).collect();
     let (shutdown, registry) = (Shutdown::new(), Registry::new());
-    let world = |view| Given {
+    let fixture = |view| Fixture {
         config: &config,
         view,
         origin: embedded("t", &format!("k,v\n{rows}"), Faults::default()).unwrap(),
@@ -76,11 +76,11 @@ async fn cluster_of(nodes: [Choose; 2], frontends: Choose) -> Cluster {
         shutdown: shutdown.clone(),
     };
     for ((member, listener), node) in members.iter().zip(listeners).zip(nodes) {
-        world(watch::channel(node(&old, &new)).1).node(member, listener);
+        fixture(watch::channel(node(&old, &new)).1).node(member, listener);
     }
     let listener = listen((host, 0).into(), "HTTP", BACKLOG).unwrap();
     let http = listener.local_addr().unwrap();
-    let ready = world(frontend_view).frontend(listener);
+    let ready = fixture(frontend_view).frontend(listener);
     until_ready(&ready).await.unwrap();
     Cluster {
         old,
@@ -101,7 +101,7 @@ impl Cluster {
         };
         let number = (0..100)
             .find(|i| is_moved(&format!("key-{i}")))
-            .expect("half of them are");
+            .expect("half of the keys move");
         (format!("key-{number}"), number.to_string())
     }
 
@@ -114,7 +114,7 @@ impl Cluster {
         };
         tokio::time::timeout(Duration::from_secs(5), wait)
             .await
-            .expect("the frontend hears of it");
+            .expect("the frontend refreshes its view");
     }
 
     async fn get(&self, key: &str) -> Answer {
@@ -135,12 +135,12 @@ impl Cluster {
 async fn a_frontend_that_is_behind_hears_so_and_asks_the_new_owner() {
     let cluster = cluster().await;
     let (key, value) = cluster.moved();
-    let (answer, ()) = tokio::join!(cluster.get(&key), async {
+    let (response, ()) = tokio::join!(cluster.get(&key), async {
         cluster.until_it_refreshes().await;
         cluster.frontend.send_replace(Arc::clone(&cluster.new));
     });
     assert_eq!(
-        (answer.status, &*answer.body),
+        (response.status, &*response.body),
         (StatusCode::OK, value.as_bytes())
     );
     assert!(cluster.shutdown.finish(Duration::from_secs(5)).await);
@@ -150,17 +150,17 @@ async fn a_frontend_that_is_behind_hears_so_and_asks_the_new_owner() {
 async fn a_frontend_that_stays_behind_reads_elsewhere_and_deletes_nowhere() {
     let cluster = cluster().await;
     let (key, value) = cluster.moved();
-    let answer = cluster.get(&key).await;
+    let response = cluster.get(&key).await;
     assert_eq!(
-        (answer.status, &*answer.body),
+        (response.status, &*response.body),
         (StatusCode::OK, value.as_bytes())
     );
-    let counted = "gcache_frontend_failovers_total{node=\"frontend\",to=\"last-resort\"} 1";
+    let metric = "gcache_frontend_failovers_total{node=\"frontend\",to=\"last-resort\"} 1";
     let counters = cluster.registry.render();
-    assert!(counters.contains(counted), "{counters}");
-    let answer = cluster.ask(Method::DELETE, &key).await;
-    assert_eq!(answer.status, StatusCode::SERVICE_UNAVAILABLE);
-    let body = String::from_utf8_lossy(&answer.body);
+    assert!(counters.contains(metric), "{counters}");
+    let response = cluster.ask(Method::DELETE, &key).await;
+    assert_eq!(response.status, StatusCode::SERVICE_UNAVAILABLE);
+    let body = String::from_utf8_lossy(&response.body);
     assert!(body.contains("ownership-unsettled"), "{body}");
     assert!(cluster.shutdown.finish(Duration::from_secs(5)).await);
 }
@@ -169,13 +169,13 @@ async fn a_frontend_that_stays_behind_reads_elsewhere_and_deletes_nowhere() {
 async fn an_owner_that_does_not_know_yet_that_it_is_one_is_stood_in_for() {
     let cluster = cluster_of([NEW, OLD], NEW).await;
     let (key, value) = cluster.moved();
-    let answer = cluster.get(&key).await;
+    let response = cluster.get(&key).await;
     assert_eq!(
-        (answer.status, &*answer.body),
+        (response.status, &*response.body),
         (StatusCode::OK, value.as_bytes())
     );
-    let counted = "gcache_frontend_failovers_total{node=\"frontend\",to=\"standby\"} 1";
-    assert!(cluster.registry.render().contains(counted));
+    let metric = "gcache_frontend_failovers_total{node=\"frontend\",to=\"standby\"} 1";
+    assert!(cluster.registry.render().contains(metric));
     assert!(cluster.shutdown.finish(Duration::from_secs(5)).await);
 }
 
@@ -184,7 +184,7 @@ async fn an_owner_that_does_not_know_yet_that_it_is_one_is_stood_in_for() {
 const CALLS_MAX: f64 = 4.0;
 
 /// Returns the sum of a metric's samples, and their labels.
-fn counted(registry: &Registry, name: &str) -> (f64, Vec<String>) {
+fn metric(registry: &Registry, name: &str) -> (f64, Vec<String>) {
     let text = registry.render();
     let samples = text.lines().filter_map(|line| line.strip_prefix(name));
     let samples = samples.filter_map(|rest| rest.strip_prefix('{')?.rsplit_once(' '));
@@ -208,29 +208,29 @@ async fn whatever_members_think_of_each_other_no_look_up_goes_round_in_circles()
         for frontends in [OLD, NEW] {
             let cluster = cluster_of(nodes, frontends).await;
             let (key, value) = cluster.moved();
-            let answer = cluster.get(&key).await;
-            let body = String::from_utf8_lossy(&answer.body);
-            match answer.status {
+            let response = cluster.get(&key).await;
+            let body = String::from_utf8_lossy(&response.body);
+            match response.status {
                 StatusCode::OK => assert_eq!(body, value),
                 StatusCode::SERVICE_UNAVAILABLE => {
                     assert!(body.contains("ownership-unsettled"), "{body}");
                 }
                 other => panic!("{number}: {other} {body}"),
             }
-            let (taken, _) = counted(&cluster.registry, "gcache_node_calls_total");
-            let (sent, _) = counted(&cluster.registry, "gcache_pipeline_sent_batch_calls_sum");
+            let (received, _) = metric(&cluster.registry, "gcache_node_calls_total");
+            let (sent, _) = metric(&cluster.registry, "gcache_pipeline_sent_batch_calls_sum");
             // A node with an outdated view rejects a call without counting it.
-            let is_so = taken <= sent && (1.0..=CALLS_MAX).contains(&sent);
-            assert!(is_so, "{number}: {sent} sent, {taken} taken");
+            let is_bounded = received <= sent && (1.0..=CALLS_MAX).contains(&sent);
+            assert!(is_bounded, "{number}: {sent} sent, {received} taken");
             // Only the frontend has pipelines: nodes never forward a lookup.
-            let (_, lines) = counted(&cluster.registry, "gcache_pipeline_connects_total");
+            let (_, lines) = metric(&cluster.registry, "gcache_pipeline_connects_total");
             assert!(
                 lines
                     .iter()
                     .all(|labels| labels.contains("node=\"frontend\"")),
                 "{lines:?}"
             );
-            let (loaded, _) = counted(&cluster.registry, "gcache_origin_loaded_keys_total");
+            let (loaded, _) = metric(&cluster.registry, "gcache_origin_loaded_keys_total");
             assert!(loaded <= 1.0, "{number}: {loaded}");
             assert!(cluster.shutdown.finish(Duration::from_secs(5)).await);
         }
