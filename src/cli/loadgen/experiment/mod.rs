@@ -69,25 +69,17 @@ pub(in crate::cli) async fn experiment(mut args: Loadgen) -> Result<(), Failure>
     raise_open_files();
     // From here on, a signal must not skip the cleanup.
     let mut signals = Signals::with_hangup().map_err(anyhow::Error::from)?;
-    let observer = Arc::new(Observer::new(cluster, frontend));
+    let probe = Arc::new(Observer::new(cluster, frontend));
     let (metadata, members) =
-        begin(&scenario, &observer, args.experiment.note.take(), is_debug).await?;
-    let endpoint = metrics::serve(&observer, &metadata, args.experiment.admin_port).await?;
+        begin(&scenario, &probe, args.experiment.note.take(), is_debug).await?;
+    let endpoint = metrics::serve(&probe, &metadata, args.experiment.admin_port).await?;
     let mut skipped = Vec::new();
     let added = match &args.group {
         Some(_) => Vec::new(),
-        None => {
-            add_groups(
-                &observer.cluster(),
-                &scenario,
-                &args.experiment,
-                &mut skipped,
-            )
-            .await?
-        }
+        None => add_groups(&probe.cluster(), &scenario, &args.experiment, &mut skipped).await?,
     };
     let group = match (args.group, added.is_empty()) {
-        (None, true) => Some(first_group(&observer.cluster()).await?),
+        (None, true) => Some(first_group(&probe.cluster()).await?),
         (given, _) => given,
     };
     let place = Place {
@@ -98,7 +90,7 @@ pub(in crate::cli) async fn experiment(mut args: Loadgen) -> Result<(), Failure>
     };
     let setting = Setting {
         place: &place,
-        cluster: &*observer,
+        cluster: &*probe,
         driver: driver.as_ref(),
         live: &endpoint.live,
     };
@@ -127,7 +119,7 @@ pub(in crate::cli) async fn experiment(mut args: Loadgen) -> Result<(), Failure>
         let ended = driver.end().await.map_err(Failure::Failed);
         runs.failures.extend(ended.err());
     }
-    let removed = remove_groups(&observer.cluster(), added).await;
+    let removed = remove_groups(&probe.cluster(), added).await;
     runs.failures.extend(removed.err());
     endpoint.end().await;
     runs.end(args.experiment.upload.as_deref()).await
