@@ -5,11 +5,11 @@ use std::net::{IpAddr, Ipv6Addr};
 use std::time::Duration;
 
 use super::names::{HOST, Host};
-use super::rule::{Rule, Span, Text};
+use super::rule::{DurationRange, Rule, Text};
 // An import cycle: the schema names the rules of this file.
 use super::sections::PORT;
 use super::settings::Settings;
-use super::value::Given;
+use super::value::RawValue;
 
 /// The limits of DNS for a name and for each of its labels.
 const MAX_NAME_BYTES: usize = 253;
@@ -45,7 +45,7 @@ impl Addresses {
     }
 }
 
-pub(super) const RESOLVE_TIMEOUT: Span = Span {
+pub(super) const RESOLVE_TIMEOUT: DurationRange = DurationRange {
     min: Duration::from_secs(1),
     max: Duration::from_secs(600),
 };
@@ -85,8 +85,8 @@ pub(super) struct HostOrName;
 impl Rule for HostOrName {
     type Out = Host;
 
-    fn read(&self, given: &Given) -> Option<Host> {
-        BIND_HOST.read(given).map(|host| match host {
+    fn read(&self, raw: &RawValue) -> Option<Host> {
+        BIND_HOST.read(raw).map(|host| match host {
             BindHost::Address(host) => host,
             BindHost::Name(_) => Host::Auto,
         })
@@ -100,8 +100,8 @@ impl Rule for HostOrName {
         HOST.show(value)
     }
 
-    fn normalize(&self, given: &Given) -> Option<String> {
-        BIND_HOST.normalize(given)
+    fn normalize(&self, raw: &RawValue) -> Option<String> {
+        BIND_HOST.normalize(raw)
     }
 }
 

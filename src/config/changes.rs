@@ -6,9 +6,9 @@
 use std::sync::{Arc, LazyLock};
 
 use super::Config;
-use super::layers::{Layers, lay_all};
+use super::layers::{Layers, apply_all};
 use super::names::{OriginUrl, PostgresUrl};
-use super::report::Mistakes;
+use super::report::ErrorList;
 use super::rule::Text;
 use super::sections::{Changes, SCHEMA};
 use super::settings::Settings;
@@ -36,7 +36,7 @@ pub(super) const PUBLICATION: Text<String> = Text {
 
 static DEFAULTS: LazyLock<Changes> = LazyLock::new(|| {
     let mut settings = Settings::new(SCHEMA);
-    lay_all(&Layers::default(), &mut settings, &mut Mistakes::default());
+    apply_all(&Layers::default(), &mut settings, &mut ErrorList::default());
     Changes::read(&settings)
 });
 

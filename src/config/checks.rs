@@ -3,7 +3,7 @@
 use super::Config;
 use super::names::OriginUrl;
 use super::pooler::Pooler;
-use super::report::Mistakes;
+use super::report::ErrorList;
 use super::resp::PortChoice;
 use super::sections::{Frontend, Origin, Resp, Tls};
 use super::settings::Settings;
@@ -16,20 +16,23 @@ struct Conflict {
     /// The setting whose location is reported, unless it still has its default.
     first: (&'static str, &'static str),
     second: (&'static str, &'static str),
-    what: String,
-    right: &'static str,
+    problem: String,
+    remedy: &'static str,
 }
 
 /// Reports every conflict, except those that involve a setting that already has an error.
-pub(super) fn check(config: &Config, resp: &Resp, settings: &Settings, mistakes: &mut Mistakes) {
-    for conflict in conflicts(config).into_iter().chain(of_resp(config, resp)) {
+pub(super) fn check(config: &Config, resp: &Resp, settings: &Settings, errors: &mut ErrorList) {
+    for conflict in conflicts(config)
+        .into_iter()
+        .chain(resp_conflict(config, resp))
+    {
         let row = |(section, key)| {
             settings
                 .row(section, key)
                 .expect("conflicts name settings of the schema")
         };
         let (first, second) = (row(conflict.first), row(conflict.second));
-        if first.doubtful || second.doubtful {
+        if first.has_error || second.has_error {
             continue;
         }
         let place = if first.place == super::Place::Default {
@@ -37,7 +40,7 @@ pub(super) fn check(config: &Config, resp: &Resp, settings: &Settings, mistakes:
         } else {
             &first.place
         };
-        mistakes.push(place.clone(), conflict.what, conflict.right.to_owned());
+        errors.push(place.clone(), conflict.problem, conflict.remedy.to_owned());
     }
 }
 
@@ -75,70 +78,70 @@ fn conflicts(config: &Config) -> Vec<Conflict> {
         pipeline,
         ..
     } = config;
-    let mut found = of_origin(origin);
-    found.extend(of_tls(&config.tls));
-    found.extend(of_frontend(&config.frontend));
+    let mut found = origin_conflicts(origin);
+    found.extend(tls_conflict(&config.tls));
+    found.extend(frontend_conflicts(&config.frontend));
     if pipeline.ping_timeout < pipeline.ping_interval * 2 {
         found.push(Conflict {
             first: ("pipeline", "ping_timeout"),
             second: ("pipeline", "ping_interval"),
-            what: format!(
+            problem: format!(
                 "pipeline.ping_timeout is \"{}\" and pipeline.ping_interval is \"{}\"",
                 show_duration(pipeline.ping_timeout),
                 show_duration(pipeline.ping_interval)
             ),
-            right: "expected ping_timeout to be at least twice ping_interval, to tolerate one late ping",
+            remedy: "expected ping_timeout to be at least twice ping_interval, to tolerate one late ping",
         });
     }
     if pipeline.reconnect_max < pipeline.reconnect_min {
         found.push(Conflict {
             first: ("pipeline", "reconnect_max"),
             second: ("pipeline", "reconnect_min"),
-            what: format!(
+            problem: format!(
                 "pipeline.reconnect_max is \"{}\" and pipeline.reconnect_min is \"{}\"",
                 show_duration(pipeline.reconnect_max),
                 show_duration(pipeline.reconnect_min)
             ),
-            right: "expected reconnect_max to be at least reconnect_min",
+            remedy: "expected reconnect_max to be at least reconnect_min",
         });
     }
     if node.max_waiters_per_group < node.max_waiters_per_key {
         found.push(Conflict {
             first: ("node", "max_waiters_per_group"),
             second: ("node", "max_waiters_per_key"),
-            what: format!(
+            problem: format!(
                 "node.max_waiters_per_group is {} and node.max_waiters_per_key is {}",
                 node.max_waiters_per_group, node.max_waiters_per_key
             ),
-            right: "expected max_waiters_per_group to be at least max_waiters_per_key",
+            remedy: "expected max_waiters_per_group to be at least max_waiters_per_key",
         });
     }
     found
 }
 
-fn of_frontend(frontend: &Frontend) -> Vec<Conflict> {
+fn frontend_conflicts(frontend: &Frontend) -> Vec<Conflict> {
     let mut found = Vec::new();
     if frontend.tls_certificate.is_some() != frontend.tls_key.is_some() {
         found.push(Conflict {
             first: ("frontend", "tls_certificate"),
             second: ("frontend", "tls_key"),
-            what: "only one of frontend.tls_certificate and frontend.tls_key is set".to_owned(),
-            right: "expected both or neither",
+            problem: "only one of frontend.tls_certificate and frontend.tls_key is set".to_owned(),
+            remedy: "expected both or neither",
         });
     }
     if matches!(frontend.access, Access::Delete | Access::All) && frontend.tokens.is_empty() {
         found.push(Conflict {
             first: ("frontend", "access"),
             second: ("frontend", "tokens"),
-            what: "frontend.access requires a token, but frontend.tokens is empty".to_owned(),
-            right: "expected at least one token, or frontend.access=open",
+            problem: "frontend.access requires a token, but frontend.tokens is empty".to_owned(),
+            remedy: "expected at least one token, or frontend.access=open",
         });
     }
     found
 }
 
 /// A RESP port that another listener of the frontend uses on the same address.
-fn of_resp(config: &Config, resp: &Resp) -> Option<Conflict> {
+fn resp_conflict(config: &Config, resp: &Resp) -> Option<Conflict> {
     let PortChoice::Number(port @ 1..) = resp.port else {
         return None;
     };
@@ -152,31 +155,31 @@ fn of_resp(config: &Config, resp: &Resp) -> Option<Conflict> {
     Some(Conflict {
         first: ("resp", "port"),
         second: (section, key),
-        what: format!("resp.port and {section}.{key} are both {port}"),
-        right: "expected different ports",
+        problem: format!("resp.port and {section}.{key} are both {port}"),
+        remedy: "expected different ports",
     })
 }
 
-fn of_tls(tls: &Tls) -> Option<Conflict> {
+fn tls_conflict(tls: &Tls) -> Option<Conflict> {
     let files = [
         ("certificate", tls.certificate.is_some()),
         ("key", tls.key.is_some()),
         ("ca", tls.ca.is_some()),
     ];
-    let given = files.iter().find(|(_, is_given)| *is_given);
-    let lacking = files.iter().find(|(_, is_given)| !*is_given);
-    match (given, lacking) {
-        (Some((given, _)), _) if tls.bundle.is_some() => Some(Conflict {
-            first: ("tls", given),
+    let present = files.iter().find(|(_, is_set)| *is_set);
+    let missing = files.iter().find(|(_, is_set)| !*is_set);
+    match (present, missing) {
+        (Some((present, _)), _) if tls.bundle.is_some() => Some(Conflict {
+            first: ("tls", present),
             second: ("tls", "bundle"),
-            what: format!("tls.bundle and tls.{given} are both set"),
-            right: "expected either tls.bundle, or tls.certificate, tls.key and tls.ca",
+            problem: format!("tls.bundle and tls.{present} are both set"),
+            remedy: "expected either tls.bundle, or tls.certificate, tls.key and tls.ca",
         }),
-        (Some((given, _)), Some((lacking, _))) => Some(Conflict {
-            first: ("tls", given),
-            second: ("tls", lacking),
-            what: format!("tls.{given} is set, but tls.{lacking} is not"),
-            right: "expected all of tls.certificate, tls.key and tls.ca",
+        (Some((present, _)), Some((missing, _))) => Some(Conflict {
+            first: ("tls", present),
+            second: ("tls", missing),
+            problem: format!("tls.{present} is set, but tls.{missing} is not"),
+            remedy: "expected all of tls.certificate, tls.key and tls.ca",
         }),
         (None, _)
             if tls.bundle.is_none() && matches!(tls.mode, TlsMode::Migrate | TlsMode::Required) =>
@@ -184,25 +187,25 @@ fn of_tls(tls: &Tls) -> Option<Conflict> {
             Some(Conflict {
                 first: ("tls", "mode"),
                 second: ("tls", "bundle"),
-                what: format!(
+                problem: format!(
                     "tls.mode is {:?}, but no certificate is configured",
                     tls.mode.word()
                 ),
-                right: "expected either tls.bundle, or tls.certificate, tls.key and tls.ca",
+                remedy: "expected either tls.bundle, or tls.certificate, tls.key and tls.ca",
             })
         }
         _ => None,
     }
 }
 
-fn of_origin(origin: &Origin) -> Vec<Conflict> {
+fn origin_conflicts(origin: &Origin) -> Vec<Conflict> {
     let mut found = Vec::new();
     if origin.password.is_some() && origin.password_file.is_some() {
         found.push(Conflict {
             first: ("origin", "password_file"),
             second: ("origin", "password"),
-            what: "origin.password and origin.password_file are both set".to_owned(),
-            right: "expected only one of them",
+            problem: "origin.password and origin.password_file are both set".to_owned(),
+            remedy: "expected only one of them",
         });
     }
     if origin.password_command.is_some()
@@ -215,27 +218,27 @@ fn of_origin(origin: &Origin) -> Vec<Conflict> {
         found.push(Conflict {
             first: ("origin", "password_command"),
             second: ("origin", other),
-            what: format!("origin.password_command and origin.{other} are both set"),
-            right: "expected only one of them",
+            problem: format!("origin.password_command and origin.{other} are both set"),
+            remedy: "expected only one of them",
         });
     }
     if !origin.replicas.is_empty() && origin.pooler != Pooler::None {
         found.push(Conflict {
             first: ("origin", "replicas"),
             second: ("origin", "pooler"),
-            what: "origin.replicas is set and origin.pooler is \"transaction\"".to_owned(),
-            right: "expected no pooler: tracking a replica's WAL position requires a direct connection",
+            problem: "origin.replicas is set and origin.pooler is \"transaction\"".to_owned(),
+            remedy: "expected no pooler: tracking a replica's WAL position requires a direct connection",
         });
     }
     if origin.memory_failure_ratio + origin.memory_hang_ratio > 1.0 {
         found.push(Conflict {
             first: ("origin", "memory_failure_ratio"),
             second: ("origin", "memory_hang_ratio"),
-            what: format!(
+            problem: format!(
                 "origin.memory_failure_ratio is {:?} and origin.memory_hang_ratio is {:?}",
                 origin.memory_failure_ratio, origin.memory_hang_ratio
             ),
-            right: "expected a sum of at most 1.0, since a call either fails or hangs",
+            remedy: "expected a sum of at most 1.0, since a call either fails or hangs",
         });
     }
     found

@@ -9,10 +9,10 @@ use serde::de::DeserializeOwned;
 use toml::de::{DeTable, DeValue};
 
 use super::place::{Lines, Place, SourceFile};
-use super::report::{Mistakes, paste_artifact, quote};
+use super::report::{ErrorList, paste_artifact, quote};
 use super::rule::Rule;
-use super::suggest::instead_of;
-use super::value::Given;
+use super::suggest::suggest_name;
+use super::value::RawValue;
 
 /// The maximum file size. A configuration is a few KiB, but a wrong path can name a file of any size.
 const MAX_TEXT_BYTES: usize = 1 << 18;
@@ -42,7 +42,7 @@ pub(crate) fn from_toml<T: DeserializeOwned>(text: &str) -> Result<T, String> {
         let lines = Lines::of(SourceFile { name: "", text });
         match error.span().map(|span| lines.place(span.start)) {
             Some(Place::File { line, column, .. }) => match paste_artifact(lines.text(line - 1)) {
-                Some((what, right)) => format!("line {line} has {what}; {right}"),
+                Some((problem, remedy)) => format!("line {line} has {problem}; {remedy}"),
                 None => format!("line {line}, column {column}: {message}"),
             },
             _ => message,
@@ -66,24 +66,27 @@ pub(super) struct Document<'a> {
 
 impl<'a> Document<'a> {
     /// Parses `file`. Returns `None` if its errors prevent further validation.
-    pub(super) fn parse(file: SourceFile<'a>, mistakes: &mut Mistakes) -> Option<Self> {
+    pub(super) fn parse(file: SourceFile<'a>, errors: &mut ErrorList) -> Option<Self> {
         let lines = Lines::of(file);
         if file.text.len() > MAX_TEXT_BYTES {
-            let what = format!("the file is too large ({} bytes)", file.text.len());
-            mistakes.push(
+            let problem = format!("the file is too large ({} bytes)", file.text.len());
+            errors.push(
                 lines.whole(),
-                what,
+                problem,
                 format!("expected at most {MAX_TEXT_BYTES} bytes"),
             );
             return None;
         }
-        let (root, mut errors) = DeTable::parse_recoverable(file.text);
+        let (root, mut syntax_errors) = DeTable::parse_recoverable(file.text);
         let offset = |error: &toml::de::Error| error.span().map_or(0, |span| span.start);
-        errors.sort_by_key(offset);
+        syntax_errors.sort_by_key(offset);
         // The parser's recovery from this error causes others, which would hide it.
-        if let Some(error) = errors.iter().find(|error| is_too_deep(error.message())) {
+        if let Some(error) = syntax_errors
+            .iter()
+            .find(|error| is_too_deep(error.message()))
+        {
             let place = error.span().map(|span| lines.place(span.start));
-            mistakes.push(
+            errors.push(
                 place.unwrap_or_else(|| lines.whole()),
                 format!("invalid TOML: {TOO_DEEP}"),
                 "expected lines of the form key = value under a [section]".to_owned(),
@@ -91,28 +94,28 @@ impl<'a> Document<'a> {
             return None;
         }
         let mut broken = HashSet::new();
-        let mut headers_hold = true;
-        for error in errors {
+        let mut are_headers_valid = true;
+        for error in syntax_errors {
             let line = lines.line(offset(&error));
             // Report only the first error of a line; the others follow from it.
             if !broken.insert(line) {
                 continue;
             }
-            headers_hold &=
+            are_headers_valid &=
                 error.message() == DUPLICATE || !lines.text(line).trim_start().starts_with('[');
-            mistakes.push_with(|| {
-                let (what, right) = match paste_artifact(lines.text(line)) {
-                    Some((what, right)) => (format!("the line has {what}"), right),
+            errors.push_with(|| {
+                let (problem, remedy) = match paste_artifact(lines.text(line)) {
+                    Some((problem, remedy)) => (format!("the line has {problem}"), remedy),
                     None => explain(error.message()),
                 };
                 (
                     lines.place(offset(&error)),
-                    format!("invalid TOML: {what}"),
-                    right.to_owned(),
+                    format!("invalid TOML: {problem}"),
+                    remedy.to_owned(),
                 )
             });
         }
-        headers_hold.then(|| Self {
+        are_headers_valid.then(|| Self {
             lines,
             root: root.into_inner(),
             broken,
@@ -135,13 +138,13 @@ impl<'a> Document<'a> {
     }
 
     /// Reports every top-level key other than `expected`.
-    pub(super) fn only(&self, expected: &str, right: &str, mistakes: &mut Mistakes) {
+    pub(super) fn only(&self, expected: &str, remedy: &str, errors: &mut ErrorList) {
         for key in self.root.keys().filter(|key| key.get_ref() != expected) {
             let offset = key.span().start;
             if !self.is_broken_at(offset) {
-                mistakes.push_with(|| {
-                    let what = format!("unknown section {}", quote(key.get_ref()));
-                    (self.place(offset), what, right.to_owned())
+                errors.push_with(|| {
+                    let problem = format!("unknown section {}", quote(key.get_ref()));
+                    (self.place(offset), problem, remedy.to_owned())
                 });
             }
         }
@@ -156,15 +159,15 @@ fn explain(message: &str) -> (String, &'static str) {
             "expected each setting and each [section] to appear only once",
         )
     } else if message.starts_with(UNQUOTED) {
-        let what = "missing or unquoted value".to_owned();
+        let problem = "missing or unquoted value".to_owned();
         (
-            what,
+            problem,
             "expected strings, durations and sizes in quotes, such as \"10s\"",
         )
     } else {
-        let what = message.replace('\n', ", ");
+        let problem = message.replace('\n', ", ");
         (
-            what,
+            problem,
             "expected lines of the form key = value under a [section]",
         )
     }
@@ -204,15 +207,15 @@ impl<'d, 'a> Fields<'d, 'a> {
         &mut self,
         key: &'static str,
         rule: &R,
-        mistakes: &mut Mistakes,
+        errors: &mut ErrorList,
     ) -> Option<R::Out> {
         self.known.push(key);
         if self.table.contains_key(key) {
-            return self.read(key, rule, mistakes);
+            return self.read(key, rule, errors);
         }
-        let what = format!("{} has no {key}", self.name);
-        let right = format!("expected {}", rule.expects());
-        mistakes.push(self.document.place(self.start), what, right);
+        let problem = format!("{} has no {key}", self.name);
+        let remedy = format!("expected {}", rule.expects());
+        errors.push(self.document.place(self.start), problem, remedy);
         None
     }
 
@@ -222,11 +225,11 @@ impl<'d, 'a> Fields<'d, 'a> {
         key: &'static str,
         rule: &R,
         default: R::Out,
-        mistakes: &mut Mistakes,
+        errors: &mut ErrorList,
     ) -> Option<R::Out> {
         self.known.push(key);
         if self.table.contains_key(key) {
-            self.read(key, rule, mistakes)
+            self.read(key, rule, errors)
         } else {
             Some(default)
         }
@@ -237,11 +240,11 @@ impl<'d, 'a> Fields<'d, 'a> {
         &mut self,
         key: &'static str,
         rule: &R,
-        mistakes: &mut Mistakes,
+        errors: &mut ErrorList,
     ) -> Option<Option<R::Out>> {
         self.known.push(key);
         if self.has(key) {
-            self.read(key, rule, mistakes).map(Some)
+            self.read(key, rule, errors).map(Some)
         } else {
             Some(None)
         }
@@ -268,53 +271,58 @@ impl<'d, 'a> Fields<'d, 'a> {
     }
 
     /// Registers `key` as a valid field name without reading it.
-    pub(super) fn know(&mut self, key: &'static str) {
+    pub(super) fn declare(&mut self, key: &'static str) {
         self.known.push(key);
     }
 
     /// Reports the field, if it is present, as conflicting with another field.
-    pub(super) fn refuse(&mut self, key: &'static str, right: &str, mistakes: &mut Mistakes) {
-        self.reject(key, "conflicts with another field", right, mistakes);
+    pub(super) fn reject_conflict(
+        &mut self,
+        key: &'static str,
+        remedy: &str,
+        errors: &mut ErrorList,
+    ) {
+        self.reject(key, "conflicts with another field", remedy, errors);
     }
 
-    /// Reports the field, if it is present, with `what` as the end of a sentence about it.
+    /// Reports the field, if it is present, with `problem` as the end of a sentence about it.
     pub(super) fn reject(
         &mut self,
         key: &'static str,
-        what: &str,
-        right: &str,
-        mistakes: &mut Mistakes,
+        problem: &str,
+        remedy: &str,
+        errors: &mut ErrorList,
     ) {
         self.known.push(key);
         if let Some(value) = self.table.get(key) {
-            let what = format!("{}.{key} {what}", self.name);
+            let problem = format!("{}.{key} {problem}", self.name);
             let place = self.document.place(value.span().start);
-            mistakes.push(place, what, right.to_owned());
+            errors.push(place, problem, remedy.to_owned());
         }
     }
 
-    /// Reports that the table has no `what`.
-    pub(super) fn lacks(&self, what: &str, right: &str, mistakes: &mut Mistakes) {
-        let what = format!("{} has no {what}", self.name);
-        mistakes.push(self.document.place(self.start), what, right.to_owned());
+    /// Reports that the table has no `field`.
+    pub(super) fn report_missing(&self, field: &str, remedy: &str, errors: &mut ErrorList) {
+        let problem = format!("{} has no {field}", self.name);
+        errors.push(self.document.place(self.start), problem, remedy.to_owned());
     }
 
     /// Parses a field that is present, and reports an invalid value.
-    fn read<R: Rule>(&self, key: &str, rule: &R, mistakes: &mut Mistakes) -> Option<R::Out> {
+    fn read<R: Rule>(&self, key: &str, rule: &R, errors: &mut ErrorList) -> Option<R::Out> {
         let value = self.table.get(key)?;
-        let given = Given::of(value.get_ref());
-        let out = rule.read(&given);
+        let raw = RawValue::of(value.get_ref());
+        let out = rule.read(&raw);
         let offset = value.span().start;
         if out.is_none() && !self.document.is_broken_at(offset) {
-            let what = format!("{}.{key} is {}", self.name, given.describe());
-            let right = rule.explain(&given);
-            mistakes.push(self.document.place(offset), what, right);
+            let problem = format!("{}.{key} is {}", self.name, raw.describe());
+            let remedy = rule.explain(&raw);
+            errors.push(self.document.place(offset), problem, remedy);
         }
         out
     }
 
     /// Reports unknown fields. Call it after all valid fields are read or registered.
-    pub(super) fn finish(self, mistakes: &mut Mistakes) {
+    pub(super) fn finish(self, errors: &mut ErrorList) {
         for key in self
             .table
             .keys()
@@ -322,13 +330,13 @@ impl<'d, 'a> Fields<'d, 'a> {
         {
             let offset = key.span().start;
             if !self.document.is_broken_at(offset) {
-                let what = format!(
+                let problem = format!(
                     "{} has an unknown field {}",
                     self.name,
                     quote(key.get_ref())
                 );
-                let right = instead_of(key.get_ref(), self.known.iter().copied());
-                mistakes.push(self.document.place(offset), what, right);
+                let remedy = suggest_name(key.get_ref(), self.known.iter().copied());
+                errors.push(self.document.place(offset), problem, remedy);
             }
         }
     }
@@ -336,5 +344,5 @@ impl<'d, 'a> Fields<'d, 'a> {
 
 /// Describes a value that was found where a table was expected.
 pub(super) fn describe(value: &DeValue<'_>) -> String {
-    Given::of(value).describe()
+    RawValue::of(value).describe()
 }

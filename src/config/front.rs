@@ -2,22 +2,22 @@
 
 use std::time::Duration;
 
-use super::rule::{Rule, Span, Text, explain_or_auto};
-use super::value::Given;
+use super::rule::{DurationRange, Rule, Text, explain_or_auto};
+use super::value::RawValue;
 
 /// The keyword that selects automatic detection.
 const AUTO: &str = "auto";
 
 /// A duration, or `"auto"`, which parses as `None`.
-pub(super) struct AutoSpan(pub(super) Span);
+pub(super) struct AutoDuration(pub(super) DurationRange);
 
-impl Rule for AutoSpan {
+impl Rule for AutoDuration {
     type Out = Option<Duration>;
 
-    fn read(&self, given: &Given) -> Option<Option<Duration>> {
-        match self.0.read(given) {
+    fn read(&self, raw: &RawValue) -> Option<Option<Duration>> {
+        match self.0.read(raw) {
             Some(span) => Some(Some(span)),
-            None => (given.text()? == AUTO).then_some(None),
+            None => (raw.text()? == AUTO).then_some(None),
         }
     }
 
@@ -25,8 +25,8 @@ impl Rule for AutoSpan {
         format!("{}, or \"{AUTO}\"", self.0.expects())
     }
 
-    fn explain(&self, given: &Given) -> String {
-        explain_or_auto(&self.0, given)
+    fn explain(&self, raw: &RawValue) -> String {
+        explain_or_auto(&self.0, raw)
     }
 
     fn show(&self, value: &Option<Duration>) -> String {

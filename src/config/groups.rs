@@ -22,9 +22,9 @@ use self::query::Query;
 use super::ConfigError;
 use super::document::{Document, Fields, describe};
 use super::place::SourceFile;
-use super::report::{Mistakes, quote};
-use super::rule::{Count, Rule, Share, Size, Span, Switch, Text};
-use super::value::{ByteSize, Given};
+use super::report::{ErrorList, quote};
+use super::rule::{Count, DurationRange, FloatRange, Rule, Size, Switch, Text};
+use super::value::{ByteSize, RawValue};
 use crate::topology::model::follow::{Consistency, Follow};
 use crate::topology::model::group::{
     Admission, GroupSpec, MAX_COPIES, MAX_KEY_COLUMNS, OnIsolated, OnOversize, OnPrimaryDown,
@@ -39,19 +39,19 @@ use crate::topology::model::rules::{
 
 const GROUP_NAME: &str = "1 to 64 characters (a-z, 0-9, \"_\" and \"-\"), starting with a letter";
 
-const TTL: Span = Span {
+const TTL: DurationRange = DurationRange {
     min: MIN_TTL,
     max: MAX_TTL,
 };
-const WINDOW: Span = Span {
+const WINDOW: DurationRange = DurationRange {
     min: Duration::ZERO,
     max: MAX_TTL,
 };
-const ERROR_TTL: Span = Span {
+const ERROR_TTL: DurationRange = DurationRange {
     min: MIN_ERROR_TTL,
     max: MAX_ERROR_TTL,
 };
-const TTL_JITTER: Share = Share {
+const TTL_JITTER: FloatRange = FloatRange {
     min: 0.0,
     max: MAX_TTL_JITTER,
 };
@@ -79,8 +79,8 @@ const COLUMNS: Columns = Columns { max: MAX_COLUMNS };
 impl Rule for Columns {
     type Out = Vec<String>;
 
-    fn read(&self, given: &Given) -> Option<Vec<String>> {
-        let Given::Texts(names) = given else {
+    fn read(&self, raw: &RawValue) -> Option<Vec<String>> {
+        let RawValue::Texts(names) = raw else {
             return None;
         };
         let names = names.iter().map(|name| parse_column(name));
@@ -92,8 +92,8 @@ impl Rule for Columns {
         format!("an array of 1 to {} distinct column names", self.max)
     }
 
-    fn syntax_hint(&self, given: &Given) -> Option<&'static str> {
-        let Given::Texts(names) = given else {
+    fn syntax_hint(&self, raw: &RawValue) -> Option<&'static str> {
+        let RawValue::Texts(names) = raw else {
             return None;
         };
         let is_malformed = names.iter().any(|name| parse_column(name).is_none());
@@ -111,8 +111,8 @@ struct UuidColumns<'a>(&'a [String]);
 impl Rule for UuidColumns<'_> {
     type Out = u8;
 
-    fn read(&self, given: &Given) -> Option<u8> {
-        KEY_COLUMNS.read(given)?.iter().try_fold(0, |bits, name| {
+    fn read(&self, raw: &RawValue) -> Option<u8> {
+        KEY_COLUMNS.read(raw)?.iter().try_fold(0, |bits, name| {
             let position = self.0.iter().position(|key| key == name)?;
             Some(bits | (1 << position))
         })
@@ -196,38 +196,38 @@ const CONTENT_TYPE: Text<String> = Text {
 ///
 /// Returns all errors in the file. A file that defines no group is an error.
 pub fn read_groups(file: SourceFile<'_>) -> Result<Vec<(String, GroupSpec)>, ConfigError> {
-    let mut mistakes = Mistakes::default();
+    let mut errors = ErrorList::default();
     let mut groups = Vec::new();
-    if let Some(document) = Document::parse(file, &mut mistakes) {
-        groups = read_document(&document, &mut mistakes);
+    if let Some(document) = Document::parse(file, &mut errors) {
+        groups = read_document(&document, &mut errors);
         groups.sort_by(|(a, _), (b, _)| a.cmp(b));
     }
-    mistakes.or(groups)
+    errors.or(groups)
 }
 
 /// Reads all valid groups.
-fn read_document(document: &Document<'_>, mistakes: &mut Mistakes) -> Vec<(String, GroupSpec)> {
-    document.only("groups", "expected [groups.NAME]", mistakes);
+fn read_document(document: &Document<'_>, errors: &mut ErrorList) -> Vec<(String, GroupSpec)> {
+    document.only("groups", "expected [groups.NAME]", errors);
     let Some(value) = document.root.get("groups") else {
-        let what = "no groups are defined".to_owned();
-        mistakes.push(
+        let problem = "no groups are defined".to_owned();
+        errors.push(
             document.whole(),
-            what,
+            problem,
             "expected at least one [groups.NAME]".to_owned(),
         );
         return Vec::new();
     };
     let DeValue::Table(table) = value.get_ref() else {
-        let what = format!("groups is {}", describe(value.get_ref()));
+        let problem = format!("groups is {}", describe(value.get_ref()));
         let place = document.place(value.span().start);
-        mistakes.push(place, what, "expected [groups.NAME]".to_owned());
+        errors.push(place, problem, "expected [groups.NAME]".to_owned());
         return Vec::new();
     };
     if table.len() > MAX_GROUPS {
-        let what = format!("{} groups are defined", table.len());
-        mistakes.push(
+        let problem = format!("{} groups are defined", table.len());
+        errors.push(
             document.whole(),
-            what,
+            problem,
             format!("expected at most {MAX_GROUPS}"),
         );
     }
@@ -238,68 +238,68 @@ fn read_document(document: &Document<'_>, mistakes: &mut Mistakes) -> Vec<(Strin
         let mut shown = name.to_string();
         if !is_group_name(name) {
             shown = quote(name);
-            let what = format!("the group name is {shown}");
-            mistakes.push(
+            let problem = format!("the group name is {shown}");
+            errors.push(
                 document.place(start),
-                what,
+                problem,
                 format!("expected {GROUP_NAME}"),
             );
         }
         let DeValue::Table(table) = value.get_ref() else {
-            let what = format!("groups.{shown} is {}", describe(value.get_ref()));
-            mistakes.push(
+            let problem = format!("groups.{shown} is {}", describe(value.get_ref()));
+            errors.push(
                 document.place(start),
-                what,
+                problem,
                 "expected [groups.NAME]".to_owned(),
             );
             continue;
         };
         let fields = Fields::new(document, table, format!("groups.{shown}"), start);
-        groups.extend(read_group(fields, mistakes).map(|spec| (name.to_string(), spec)));
+        groups.extend(read_group(fields, errors).map(|spec| (name.to_string(), spec)));
     }
     groups
 }
 
 /// Reads one group; `None` if it is invalid.
-fn read_group(mut fields: Fields<'_, '_>, mistakes: &mut Mistakes) -> Option<GroupSpec> {
-    let source = read_source(&mut fields, mistakes);
-    let uuid_columns = read_uuid_columns(&mut fields, source.as_ref(), mistakes);
+fn read_group(mut fields: Fields<'_, '_>, errors: &mut ErrorList) -> Option<GroupSpec> {
+    let source = read_source(&mut fields, errors);
+    let uuid_columns = read_uuid_columns(&mut fields, source.as_ref(), errors);
     let is_json = matches!(
         &source,
         Some(Source::Table { value, .. }) if !matches!(value.selection(), Selection::Column(_))
     );
-    let usual = match is_json {
+    let default_type = match is_json {
         true => "application/json",
         false => "application/octet-stream",
     };
-    let usual = usual.to_owned();
-    let content_type = fields.optional("content_type", &CONTENT_TYPE, usual, mistakes);
-    let ttl = fields.required("ttl", &TTL, mistakes);
-    let ttl_jitter = fields.optional("ttl_jitter", &TTL_JITTER, 0.1, mistakes);
-    let stale = fields.optional("stale", &WINDOW, Duration::ZERO, mistakes);
-    let stale_if_error = fields.optional("stale_if_error", &WINDOW, Duration::ZERO, mistakes);
+    let default_type = default_type.to_owned();
+    let content_type = fields.optional("content_type", &CONTENT_TYPE, default_type, errors);
+    let ttl = fields.required("ttl", &TTL, errors);
+    let ttl_jitter = fields.optional("ttl_jitter", &TTL_JITTER, 0.1, errors);
+    let stale = fields.optional("stale", &WINDOW, Duration::ZERO, errors);
+    let stale_if_error = fields.optional("stale_if_error", &WINDOW, Duration::ZERO, errors);
     let five_seconds = Duration::from_secs(5);
-    let negative_ttl = fields.optional("negative_ttl", &WINDOW, five_seconds, mistakes);
+    let negative_ttl = fields.optional("negative_ttl", &WINDOW, five_seconds, errors);
     let half_second = Duration::from_millis(500);
-    let error_ttl = fields.optional("error_ttl", &ERROR_TTL, half_second, mistakes);
+    let error_ttl = fields.optional("error_ttl", &ERROR_TTL, half_second, errors);
     let one_mib = ByteSize::mib(1);
-    let max_value_bytes = fields.optional("max_value_bytes", &MAX_VALUE, one_mib, mistakes);
-    let on_oversize = fields.optional("on_oversize", &ON_OVERSIZE, OnOversize::Serve, mistakes);
+    let max_value_bytes = fields.optional("max_value_bytes", &MAX_VALUE, one_mib, errors);
+    let on_oversize = fields.optional("on_oversize", &ON_OVERSIZE, OnOversize::Serve, errors);
     let serve = OnIsolated::Serve;
-    let on_isolated = fields.optional("on_isolated", &ON_ISOLATED, serve, mistakes);
-    let copies = fields.optional("copies", &COPIES, 1, mistakes);
-    let max_age = fields.optional("max_age", &WINDOW, Duration::ZERO, mistakes);
+    let on_isolated = fields.optional("on_isolated", &ON_ISOLATED, serve, errors);
+    let copies = fields.optional("copies", &COPIES, 1, errors);
+    let max_age = fields.optional("max_age", &WINDOW, Duration::ZERO, errors);
     let auto = Admission::Auto;
-    let admission = fields.optional("admission", &ADMISSION, auto, mistakes);
+    let admission = fields.optional("admission", &ADMISSION, auto, errors);
     let fail = OnPrimaryDown::Fail;
-    let on_primary_down = fields.optional("on_primary_down", &ON_PRIMARY_DOWN, fail, mistakes);
-    let follow = read_follow(&mut fields, source.as_ref(), mistakes);
+    let on_primary_down = fields.optional("on_primary_down", &ON_PRIMARY_DOWN, fail, errors);
+    let follow = read_follow(&mut fields, source.as_ref(), errors);
     let near_cache = read_near_cache(
         &mut fields,
         follow.as_ref().and_then(Option::as_ref),
-        mistakes,
+        errors,
     );
-    fields.finish(mistakes);
+    fields.finish(errors);
     let spec = GroupSpec {
         source: source?,
         content_type: content_type?,
@@ -328,24 +328,24 @@ fn read_group(mut fields: Fields<'_, '_>, mistakes: &mut Mistakes) -> Option<Gro
 fn read_near_cache(
     fields: &mut Fields<'_, '_>,
     follow: Option<&Follow>,
-    mistakes: &mut Mistakes,
+    errors: &mut ErrorList,
 ) -> Option<bool> {
-    let is_enabled = fields.optional("near_cache", &Switch, false, mistakes)?;
+    let is_enabled = fields.optional("near_cache", &Switch, false, errors)?;
     if is_enabled && follow.is_some_and(|follow| follow.consistency == Consistency::Strict) {
-        let right = "strict reads cannot use the near cache: remove near_cache, or set consistency = \"bounded\"";
-        fields.reject("near_cache", "is true in a strict group", right, mistakes);
+        let remedy = "strict reads cannot use the near cache: remove near_cache, or set consistency = \"bounded\"";
+        fields.reject("near_cache", "is true in a strict group", remedy, errors);
         return None;
     }
     Some(is_enabled)
 }
 
 /// Reads a group's source: a table with key and value columns, or a query.
-fn read_source(fields: &mut Fields<'_, '_>, mistakes: &mut Mistakes) -> Option<Source> {
-    let key_type = fields.maybe("key_type", &KEY_TYPE, mistakes);
+fn read_source(fields: &mut Fields<'_, '_>, errors: &mut ErrorList) -> Option<Source> {
+    let key_type = fields.maybe("key_type", &KEY_TYPE, errors);
     if fields.has("query") {
-        let statement = fields.required("query", &Query, mistakes);
+        let statement = fields.required("query", &Query, errors);
         for field in TABLE_FIELDS {
-            fields.refuse(field, "expected a query or a table, not both", mistakes);
+            fields.reject_conflict(field, "expected a query or a table, not both", errors);
         }
         return Some(Source::Query {
             statement: statement?,
@@ -353,31 +353,31 @@ fn read_source(fields: &mut Fields<'_, '_>, mistakes: &mut Mistakes) -> Option<S
         });
     }
     if !TABLE_FIELDS.iter().any(|field| fields.has(field)) {
-        let right = "expected table, key_column and value_column, or a query";
-        fields.lacks("table or query", right, mistakes);
+        let remedy = "expected table, key_column and value_column, or a query";
+        fields.report_missing("table or query", remedy, errors);
         TABLE_FIELDS
             .into_iter()
-            .for_each(|field| fields.know(field));
-        fields.know("query");
+            .for_each(|field| fields.declare(field));
+        fields.declare("query");
         return None;
     }
-    let table = fields.required("table", &TABLE, mistakes);
+    let table = fields.required("table", &TABLE, errors);
     let key_columns = if fields.has("key_columns") {
-        let right = "expected key_column or key_columns, not both";
-        fields.refuse("key_column", right, mistakes);
-        let columns = fields.required("key_columns", &KEY_COLUMNS, mistakes);
+        let remedy = "expected key_column or key_columns, not both";
+        fields.reject_conflict("key_column", remedy, errors);
+        let columns = fields.required("key_columns", &KEY_COLUMNS, errors);
         if columns.as_ref().is_some_and(|columns| columns.len() > 1) {
-            let right = "each column of a composite key has its own type";
-            fields.refuse("key_type", right, mistakes);
+            let remedy = "each column of a composite key has its own type";
+            fields.reject_conflict("key_type", remedy, errors);
         }
         columns
     } else {
-        fields.know("key_columns");
-        let column = fields.required("key_column", &IDENTIFIER, mistakes);
+        fields.declare("key_columns");
+        let column = fields.required("key_column", &IDENTIFIER, errors);
         column.map(|column| vec![column])
     };
-    let value = read_value(fields, mistakes);
-    fields.know("query");
+    let value = read_value(fields, errors);
+    fields.declare("query");
     Some(Source::Table {
         table: table?,
         key_columns: key_columns?,
@@ -390,38 +390,38 @@ fn read_source(fields: &mut Fields<'_, '_>, mistakes: &mut Mistakes) -> Option<S
 fn read_uuid_columns(
     fields: &mut Fields<'_, '_>,
     source: Option<&Source>,
-    mistakes: &mut Mistakes,
+    errors: &mut ErrorList,
 ) -> Option<u8> {
     match source {
         Some(Source::Table { key_columns, .. }) if key_columns.len() > 1 => {
-            return fields.optional("uuid_columns", &UuidColumns(key_columns), 0, mistakes);
+            return fields.optional("uuid_columns", &UuidColumns(key_columns), 0, errors);
         }
         Some(_) => {
-            let right = "it applies to composite keys; for a single key, use key_type = \"uuid\"";
-            fields.refuse("uuid_columns", right, mistakes);
+            let remedy = "it applies to composite keys; for a single key, use key_type = \"uuid\"";
+            fields.reject_conflict("uuid_columns", remedy, errors);
         }
-        None => fields.know("uuid_columns"),
+        None => fields.declare("uuid_columns"),
     }
     Some(0)
 }
 
 /// Reads which columns of a table make up the value.
-fn read_value(fields: &mut Fields<'_, '_>, mistakes: &mut Mistakes) -> Option<TableValue> {
+fn read_value(fields: &mut Fields<'_, '_>, errors: &mut ErrorList) -> Option<TableValue> {
     if fields.has("columns") {
-        let right = "expected value_column or columns, not both";
-        fields.refuse("value_column", right, mistakes);
-        let row = fields.maybe("value", &VALUE, mistakes);
-        let columns = fields.required("columns", &COLUMNS, mistakes);
+        let remedy = "expected value_column or columns, not both";
+        fields.reject_conflict("value_column", remedy, errors);
+        let row = fields.maybe("value", &VALUE, errors);
+        let columns = fields.required("columns", &COLUMNS, errors);
         return row.and(columns).map(|names| TableValue::columns(&names));
     }
-    fields.know("columns");
+    fields.declare("columns");
     if fields.has("value") {
-        let right = "expected value_column or value, not both";
-        fields.refuse("value_column", right, mistakes);
-        return fields.required("value", &VALUE, mistakes);
+        let remedy = "expected value_column or value, not both";
+        fields.reject_conflict("value_column", remedy, errors);
+        return fields.required("value", &VALUE, errors);
     }
-    fields.know("value");
-    let column = fields.required("value_column", &IDENTIFIER, mistakes);
+    fields.declare("value");
+    let column = fields.required("value_column", &IDENTIFIER, errors);
     column.map(TableValue::Column)
 }
 
@@ -613,8 +613,8 @@ mod tests {
                 "its own type",
             ),
         ] {
-            let told = group(fields).unwrap_err().to_string();
-            assert!(told.contains(words), "{fields}: {told}");
+            let message = group(fields).unwrap_err().to_string();
+            assert!(message.contains(words), "{fields}: {message}");
         }
     }
 

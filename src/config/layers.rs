@@ -9,11 +9,11 @@ use toml::de::DeValue;
 use super::document::{Document, describe};
 use super::place::{Place, SourceFile};
 use super::redact::HIDDEN;
-use super::report::{Mistakes, quote};
+use super::report::{ErrorList, quote};
 use super::sections::SCHEMA;
 use super::settings::Settings;
-use super::suggest::instead_of;
-use super::value::{Given, without_line_ending};
+use super::suggest::suggest_name;
+use super::value::{RawValue, without_line_ending};
 use super::variables::suggestion;
 
 /// The prefix of environment variables for settings, and the separator between section and key.
@@ -62,39 +62,39 @@ pub struct Flag {
 }
 
 /// Applies the defaults and then `layers`.
-pub(super) fn lay_all(layers: &Layers<'_>, settings: &mut Settings, mistakes: &mut Mistakes) {
+pub(super) fn apply_all(layers: &Layers<'_>, settings: &mut Settings, errors: &mut ErrorList) {
     let defaults = SourceFile {
         name: "config/default.toml",
         text: DEFAULTS,
     };
-    lay_document(defaults, true, settings, mistakes);
+    apply_document(defaults, true, settings, errors);
     if let Some(file) = layers.file {
-        lay_document(file, false, settings, mistakes);
+        apply_document(file, false, settings, errors);
     }
-    lay_environment(&layers.environment, settings, mistakes);
+    apply_environment(&layers.environment, settings, errors);
     for set in &layers.sets {
-        lay_set(set, settings, mistakes);
+        apply_set(set, settings, errors);
     }
     for flag in &layers.flags {
         let (section, key) = flag.setting.split_once('.').unwrap_or((flag.setting, ""));
         let place = Place::Flag(flag.name.to_owned());
-        settings.lay(
+        settings.apply(
             (section, key),
-            Given::Word(flag.value.clone()),
+            RawValue::Untyped(flag.value.clone()),
             place,
-            mistakes,
+            errors,
         );
     }
 }
 
 /// Applies a TOML file. Source positions are not recorded for the defaults.
-fn lay_document(
+fn apply_document(
     file: SourceFile<'_>,
     is_default: bool,
     settings: &mut Settings,
-    mistakes: &mut Mistakes,
+    errors: &mut ErrorList,
 ) {
-    let Some(document) = Document::parse(file, mistakes) else {
+    let Some(document) = Document::parse(file, errors) else {
         return;
     };
     for (section, value) in &document.root {
@@ -115,47 +115,47 @@ fn lay_document(
                     } else {
                         document.place(offset)
                     };
-                    let given = Given::of(value.get_ref());
-                    settings.lay((name, key.get_ref()), given, place, mistakes);
+                    let raw = RawValue::of(value.get_ref());
+                    settings.apply((name, key.get_ref()), raw, place, errors);
                 }
             }
         } else if !document.is_broken_at(offset) {
-            mistakes.push_with(|| {
-                let (what, right) = no_section(name, value.get_ref());
-                (document.place(offset), what, right)
+            errors.push_with(|| {
+                let (problem, remedy) = section_error(name, value.get_ref());
+                (document.place(offset), problem, remedy)
             });
         }
     }
 }
 
 /// Returns the problem and a suggestion for a top-level key that is not a known section.
-fn no_section(name: &str, value: &DeValue<'_>) -> (String, String) {
+fn section_error(name: &str, value: &DeValue<'_>) -> (String, String) {
     if value.is_table() {
         return SCHEMA.unknown(name, "");
     }
     if SCHEMA.section_named(name).is_some() {
-        let what = format!("{name} is {}", describe(value));
-        return (what, format!("expected a section [{name}]"));
+        let problem = format!("{name} is {}", describe(value));
+        return (problem, format!("expected a section [{name}]"));
     }
     let owner = SCHEMA
         .sections
         .iter()
         .find(|section| section.keys.iter().any(|key| key.name == name));
-    let what = format!("{} is outside any section", quote(name));
+    let problem = format!("{} is outside any section", quote(name));
     match owner {
-        Some(section) => (what, format!("did you mean {}.{name}?", section.name)),
+        Some(section) => (problem, format!("did you mean {}.{name}?", section.name)),
         None => (
-            what,
-            instead_of(name, SCHEMA.sections.iter().map(|section| section.name)),
+            problem,
+            suggest_name(name, SCHEMA.sections.iter().map(|section| section.name)),
         ),
     }
 }
 
 /// Applies gcache's environment variables, sorted by name because the environment's order is arbitrary.
-fn lay_environment(
+fn apply_environment(
     environment: &[(OsString, OsString)],
     settings: &mut Settings,
-    mistakes: &mut Mistakes,
+    errors: &mut ErrorList,
 ) {
     for (variable, key) in SHORT_VARIABLES {
         let mut set = environment.iter().filter(|(name, value)| {
@@ -165,31 +165,31 @@ fn lay_environment(
             continue;
         };
         // Invalid UTF-8 becomes U+FFFD, which the rules for seeds and names reject.
-        let text = Given::Word(text.to_string_lossy().into_owned());
+        let text = RawValue::Untyped(text.to_string_lossy().into_owned());
         let place = Place::Environment(variable.to_owned());
-        settings.lay(("cluster", key), text, place, mistakes);
+        settings.apply(("cluster", key), text, place, errors);
     }
-    let mut ours: Vec<(String, &OsStr)> = environment
+    let mut prefixed: Vec<(String, &OsStr)> = environment
         .iter()
         .map(|(name, value)| (name.to_string_lossy().into_owned(), value.as_os_str()))
         .filter(|(name, _)| name.starts_with(PREFIX))
         .collect();
-    ours.sort();
-    for (name, value) in ours {
+    prefixed.sort();
+    for (name, value) in prefixed {
         let place = Place::Environment(name.clone());
         let spelled = name
             .strip_prefix(PREFIX)
             .and_then(|rest| rest.split_once(SEPARATOR));
         let Some((section, key)) = spelled else {
-            let right = match suggestion(&name) {
-                Some(meant) => format!("did you mean {meant}?"),
+            let remedy = match suggestion(&name) {
+                Some(intended) => format!("did you mean {intended}?"),
                 None => format!("expected {PREFIX}SECTION{SEPARATOR}KEY"),
             };
-            mistakes.push(place, "invalid variable name".to_owned(), right);
+            errors.push(place, "invalid variable name".to_owned(), remedy);
             continue;
         };
         let Some(value) = value.to_str() else {
-            mistakes.push(
+            errors.push(
                 place,
                 "the value is not UTF-8".to_owned(),
                 "expected UTF-8 text".to_owned(),
@@ -198,26 +198,26 @@ fn lay_environment(
         };
         // Require uppercase, so that two variables cannot name the same setting.
         if name.chars().any(char::is_lowercase) {
-            let right = format!("expected {}", name.to_uppercase());
-            mistakes.push(
+            let remedy = format!("expected {}", name.to_uppercase());
+            errors.push(
                 place,
                 "the variable name contains lowercase letters".to_owned(),
-                right,
+                remedy,
             );
             continue;
         }
         let (section, key) = (section.to_lowercase(), key.to_lowercase());
-        settings.lay(
+        settings.apply(
             (&section, &key),
-            Given::Word(value.to_owned()),
+            RawValue::Untyped(value.to_owned()),
             place,
-            mistakes,
+            errors,
         );
     }
 }
 
 /// Applies one `section.key=value` argument.
-fn lay_set(set: &str, settings: &mut Settings, mistakes: &mut Mistakes) {
+fn apply_set(set: &str, settings: &mut Settings, errors: &mut ErrorList) {
     // With the `=` missing or mistyped, the value is part of what looks like the name.
     let is_separator = |c: char| c == ' ' || c.is_ascii_punctuation() && !"._-".contains(c);
     let parts = set.split_once('=').and_then(|(name, value)| {
@@ -231,7 +231,7 @@ fn lay_set(set: &str, settings: &mut Settings, mistakes: &mut Mistakes) {
             Some(at) => format!("{}{HIDDEN}", &set[..=at]),
             None => set.to_owned(),
         };
-        mistakes.push(
+        errors.push(
             Place::Set(String::new()),
             format!("invalid argument {}", quote(&shown)),
             "expected section.key=value".to_owned(),
@@ -239,11 +239,11 @@ fn lay_set(set: &str, settings: &mut Settings, mistakes: &mut Mistakes) {
         return;
     };
     let place = Place::Set(shown(&format!("{section}.{key}")));
-    settings.lay(
+    settings.apply(
         (section, key),
-        Given::Word(value.to_owned()),
+        RawValue::Untyped(value.to_owned()),
         place,
-        mistakes,
+        errors,
     );
 }
 
@@ -294,7 +294,7 @@ mod tests {
             environment: vec![env("GCACHE_SEEDS", "a b")],
             ..Layers::default()
         };
-        let told = load(&wrong).unwrap_err().to_string();
-        assert!(told.contains("GCACHE_SEEDS"), "{told}");
+        let message = load(&wrong).unwrap_err().to_string();
+        assert!(message.contains("GCACHE_SEEDS"), "{message}");
     }
 }

@@ -6,7 +6,7 @@
 use super::report::quote_part;
 use super::rule::Rule;
 use super::suggest::nearest;
-use super::value::Given;
+use super::value::RawValue;
 
 const LEVELS: [&str; 6] = ["off", "error", "warn", "info", "debug", "trace"];
 
@@ -47,16 +47,16 @@ pub(super) struct LogFilter;
 impl Rule for LogFilter {
     type Out = String;
 
-    fn read(&self, given: &Given) -> Option<String> {
-        normalize(given.text()?).ok().filter(|it| !it.is_empty())
+    fn read(&self, raw: &RawValue) -> Option<String> {
+        normalize(raw.text()?).ok().filter(|it| !it.is_empty())
     }
 
     fn expects(&self) -> String {
         "a filter such as \"info\" or \"info,gcache::raft=debug\"".to_owned()
     }
 
-    fn explain(&self, given: &Given) -> String {
-        let cause = given.text().and_then(|text| normalize(text).err());
+    fn explain(&self, raw: &RawValue) -> String {
+        let cause = raw.text().and_then(|text| normalize(text).err());
         cause.unwrap_or_else(|| format!("expected {}", Rule::expects(self)))
     }
 
@@ -124,8 +124,8 @@ fn normalize(filter: &str) -> Result<String, String> {
 fn unknown_level(filter: &str, word: &str) -> String {
     let mut foreign = FOREIGN_LEVELS.into_iter();
     let foreign = foreign.find(|(name, _)| word.eq_ignore_ascii_case(name));
-    let meant = foreign.map(|(_, level)| level);
-    let remedy = match meant.or_else(|| nearest(word, LEVELS.into_iter())) {
+    let intended = foreign.map(|(_, level)| level);
+    let remedy = match intended.or_else(|| nearest(word, LEVELS.into_iter())) {
         Some(level) => format!("did you mean {level}?"),
         None => format!("use one of {}", LEVELS.join(", ")),
     };

@@ -1,16 +1,16 @@
 //! The cache's memory budget (`node.memory`).
 
 use super::rule::{Rule, Size, explain_or_auto};
-use super::value::{ByteSize, Given};
+use super::value::{ByteSize, RawValue};
 
 /// The keyword that selects automatic sizing.
 const AUTO: &str = "auto";
 
 /// Memory reserved for uses other than the cache: connections, loads, responses and Raft.
-const BESIDE: ByteSize = ByteSize::mib(128);
+const RESERVED: ByteSize = ByteSize::mib(128);
 
 /// The budget if the process has no memory limit.
-const UNLIMITED: ByteSize = ByteSize::mib(256);
+const DEFAULT_BUDGET: ByteSize = ByteSize::mib(256);
 
 /// A fixed or automatically sized memory budget for the cache.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -37,9 +37,9 @@ impl CacheMemory {
             Self::Auto { task } => task.map(|task| task.0),
         };
         let Some(limit) = limit.into_iter().chain(task).min() else {
-            return UNLIMITED;
+            return DEFAULT_BUDGET;
         };
-        let share = (limit / 4 * 3).saturating_sub(BESIDE.0);
+        let share = (limit / 4 * 3).saturating_sub(RESERVED.0);
         ByteSize(share.max(limit / 4))
     }
 }
@@ -50,10 +50,10 @@ pub(super) struct Memory(pub(super) Size);
 impl Rule for Memory {
     type Out = CacheMemory;
 
-    fn read(&self, given: &Given) -> Option<CacheMemory> {
-        match self.0.read(given) {
+    fn read(&self, raw: &RawValue) -> Option<CacheMemory> {
+        match self.0.read(raw) {
             Some(size) => Some(CacheMemory::Literal(size)),
-            None => (given.text()? == AUTO).then_some(CacheMemory::Auto { task: None }),
+            None => (raw.text()? == AUTO).then_some(CacheMemory::Auto { task: None }),
         }
     }
 
@@ -61,8 +61,8 @@ impl Rule for Memory {
         format!("{}, or \"{AUTO}\"", self.0.expects())
     }
 
-    fn explain(&self, given: &Given) -> String {
-        explain_or_auto(&self.0, given)
+    fn explain(&self, raw: &RawValue) -> String {
+        explain_or_auto(&self.0, raw)
     }
 
     fn show(&self, value: &CacheMemory) -> String {

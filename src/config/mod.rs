@@ -87,7 +87,7 @@ pub use crate::topology::model::rules::is_name;
 
 use std::net::{IpAddr, Ipv4Addr};
 
-use report::Mistakes;
+use report::ErrorList;
 use sections::SCHEMA;
 use settings::Settings;
 
@@ -213,12 +213,12 @@ pub fn load(layers: &Layers<'_>) -> Result<Loaded, ConfigError> {
 /// As [`load`], and also returns the settings that are not public.
 pub(crate) fn load_all(layers: &Layers<'_>) -> Result<AllSections, ConfigError> {
     let mut settings = Settings::new(SCHEMA);
-    let mut mistakes = Mistakes::default();
-    layers::lay_all(layers, &mut settings, &mut mistakes);
+    let mut errors = ErrorList::default();
+    layers::apply_all(layers, &mut settings, &mut errors);
     let config = Config::read(&settings);
     let resp = Resp::read(&settings);
-    checks::check(&config, &resp, &settings, &mut mistakes);
-    mistakes.or(())?;
+    checks::check(&config, &resp, &settings, &mut errors);
+    errors.or(())?;
     let loaded = Loaded {
         config,
         printed: print::print(&settings),

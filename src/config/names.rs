@@ -12,7 +12,7 @@ use super::rule::{Rule, Switch, Text};
 // An import cycle: `origin.url` carries the `[changes]` section, which has a URL of its own.
 use super::sections::Changes;
 use super::seeds::NodeAddress;
-use super::value::{Given, without_line_ending};
+use super::value::{RawValue, without_line_ending};
 use crate::topology::model::rules::is_name;
 
 /// The prefix reserved for keywords such as `from-hostname`. An unknown ID or zone with this prefix is an error.
@@ -259,10 +259,10 @@ pub(super) struct Vote;
 impl Rule for Vote {
     type Out = MayVote;
 
-    fn read(&self, given: &Given) -> Option<MayVote> {
-        match Switch.read(given) {
+    fn read(&self, raw: &RawValue) -> Option<MayVote> {
+        match Switch.read(raw) {
             Some(may_vote) => Some(MayVote::Literal(may_vote)),
-            None => (given.text()? == FROM_TASK).then_some(MayVote::FromTaskMetadata),
+            None => (raw.text()? == FROM_TASK).then_some(MayVote::FromTaskMetadata),
         }
     }
 
@@ -336,10 +336,10 @@ pub(super) const OPTIONAL_COLLECTOR: Text<Option<String>> = Text {
         if text.is_empty() {
             return Some(None);
         }
-        let place = text.strip_prefix("http://")?.trim_end_matches('/');
-        let port = NodeAddress::read(place)?.port;
+        let authority = text.strip_prefix("http://")?.trim_end_matches('/');
+        let port = NodeAddress::read(authority)?.port;
         // Without a port the URL would mean 80, where no collector listens.
-        let has_port = place.ends_with(&format!(":{port}"));
+        let has_port = authority.ends_with(&format!(":{port}"));
         has_port.then(|| Some(text.to_owned()))
     },
     write: |url| url.clone().unwrap_or_default(),

@@ -1,14 +1,14 @@
 //! The defaults of the `[near_cache]` section, for callers that have only a [`Config`](super::Config). Pure.
 
-use super::layers::{Layers, lay_all};
-use super::report::Mistakes;
+use super::layers::{Layers, apply_all};
+use super::report::ErrorList;
 use super::sections::{NearCache, SCHEMA};
 use super::settings::Settings;
 
 impl Default for NearCache {
     fn default() -> Self {
         let mut settings = Settings::new(SCHEMA);
-        lay_all(&Layers::default(), &mut settings, &mut Mistakes::default());
+        apply_all(&Layers::default(), &mut settings, &mut ErrorList::default());
         Self::read(&settings)
     }
 }

@@ -9,7 +9,7 @@ use yaml_rust2::{Yaml, YamlLoader};
 use super::report::{paste_artifact, quote};
 
 /// The built-in price file.
-const OURS: &str = include_str!("../../grafana/prometheus/prices.yml");
+const BUILT_IN: &str = include_str!("../../grafana/prometheus/prices.yml");
 
 /// The name suffix of the series that record prices.
 const SERIES: &str = "_price_usd";
@@ -44,7 +44,7 @@ impl Prices {
     /// Returns the built-in prices.
     #[must_use]
     pub fn ours() -> Self {
-        Self::read(OURS).expect("a test reads it")
+        Self::read(BUILT_IN).expect("the built-in price file is valid")
     }
 
     /// Parses a Prometheus rules file. Rules that do not record a price are ignored.
@@ -56,8 +56,8 @@ impl Prices {
         Self::parse(text).map_err(|error| {
             let mut lines = (1..).zip(text.lines());
             match lines.find_map(|(number, line)| Some((number, paste_artifact(line)?))) {
-                Some((number, (what, right))) => {
-                    format!("{error} (line {number} has {what}; {right})")
+                Some((number, (problem, remedy))) => {
+                    format!("{error} (line {number} has {problem}; {remedy})")
                 }
                 None => error,
             }
@@ -119,8 +119,9 @@ impl Prices {
     #[must_use]
     pub fn nodes(&self, count: usize, cores: f64, gib: f64) -> f64 {
         let each = |task: Task| task.core * cores + task.gib * gib;
-        let steady = count.min(ON_DEMAND);
-        steady as f64 * each(self.on_demand) + (count - steady) as f64 * each(self.spot)
+        let on_demand_count = count.min(ON_DEMAND);
+        on_demand_count as f64 * each(self.on_demand)
+            + (count - on_demand_count) as f64 * each(self.spot)
     }
 
     /// The hourly cost of loading `per_second` keys per second from the database.

@@ -17,10 +17,10 @@ pub(super) fn print(settings: &Settings) -> String {
             section = row.section;
         }
         let value = row
-            .given
+            .raw
             .as_ref()
-            .and_then(|given| row.key.rule.show_given(given))
-            .expect("default.toml has every setting, and only right values are laid");
+            .and_then(|raw| row.key.rule.show_raw(raw))
+            .expect("default.toml has every setting, and only valid values are applied");
         let _ = writeln!(
             out,
             "{} = {value}  # {}",

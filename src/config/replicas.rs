@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use super::names::{OriginUrl, PostgresUrl};
 use super::redact::{redact, redact_path};
 use super::rule::Rule;
-use super::value::Given;
+use super::value::RawValue;
 
 /// The maximum number of replicas. Every node keeps a connection pool for each.
 pub(super) const MAX_REPLICAS: usize = 8;
@@ -74,13 +74,13 @@ impl Replica {
 impl Rule for Replicas {
     type Out = Vec<Replica>;
 
-    fn read(&self, given: &Given) -> Option<Vec<Replica>> {
-        let replicas: Option<Vec<_>> = match given {
-            Given::Text(text) | Given::Word(text) => {
+    fn read(&self, raw: &RawValue) -> Option<Vec<Replica>> {
+        let replicas: Option<Vec<_>> = match raw {
+            RawValue::Text(text) | RawValue::Untyped(text) => {
                 text.split_whitespace().map(Replica::at).collect()
             }
-            Given::Texts(urls) => urls.iter().map(|url| Replica::at(url)).collect(),
-            Given::Tables(tables) => tables.iter().map(|fields| Replica::of(fields)).collect(),
+            RawValue::Texts(urls) => urls.iter().map(|url| Replica::at(url)).collect(),
+            RawValue::Tables(tables) => tables.iter().map(|fields| Replica::of(fields)).collect(),
             _ => None,
         };
         let is_new = |(at, replica): (usize, &Replica), all: &[Replica]| {
@@ -119,7 +119,7 @@ mod tests {
 
     #[test]
     fn replicas_are_urls_or_tables_and_show_no_password() {
-        let word = |text: &str| Given::Word(text.to_owned());
+        let word = |text: &str| RawValue::Untyped(text.to_owned());
         let one = Replicas.read(&word("postgres://u:secret@a/d")).unwrap();
         let shown = Replicas.show(&one);
         assert_eq!(shown, "\"postgres://u:***@a/d\"");
@@ -132,7 +132,7 @@ mod tests {
             let fields = fields
                 .iter()
                 .map(|(name, value)| ((*name).to_owned(), (*value).to_owned()));
-            Replicas.read(&Given::Tables(vec![fields.collect()]))
+            Replicas.read(&RawValue::Tables(vec![fields.collect()]))
         };
         let replica = table(&[
             ("url", "postgres://a/d"),

@@ -1,6 +1,6 @@
 //! Collects and formats configuration errors, with credentials redacted.
 //!
-//! Every parser in `config` adds its errors to one [`Mistakes`] and continues, so that one run reports all of them.
+//! Every parser in `config` adds its errors to one [`ErrorList`] and continues, so that one run reports all of them.
 
 use std::fmt;
 
@@ -67,12 +67,12 @@ impl fmt::Display for ConfigError {
 
 /// Accumulates errors during parsing.
 #[derive(Default)]
-pub(super) struct Mistakes {
+pub(super) struct ErrorList {
     listed: Vec<Mistake>,
     unlisted: usize,
 }
 
-impl Mistakes {
+impl ErrorList {
     pub(super) fn push(&mut self, place: Place, what: String, right: String) {
         self.push_with(|| (place, what, right));
     }
@@ -146,15 +146,15 @@ mod tests {
 
     #[test]
     fn a_report_is_bounded_and_counts_the_rest() {
-        let mut mistakes = Mistakes::default();
+        let mut errors = ErrorList::default();
         for n in 0..250 {
-            mistakes.push(
+            errors.push(
                 Place::Default,
                 format!("mistake {n}"),
                 "expected none".to_owned(),
             );
         }
-        let error = mistakes.or(()).unwrap_err();
+        let error = errors.or(()).unwrap_err();
         assert_eq!(error.mistakes().len(), MAX_LISTED);
         let text = error.to_string();
         assert!(text.starts_with("250 configuration errors"), "{text}");

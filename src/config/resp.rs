@@ -2,7 +2,7 @@
 
 use super::rule::Rule;
 use super::sections::PORT;
-use super::value::Given;
+use super::value::RawValue;
 
 /// Whether and where a frontend listens for the Redis protocol.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -21,11 +21,11 @@ pub(super) struct OptionalPort;
 impl Rule for OptionalPort {
     type Out = PortChoice;
 
-    fn read(&self, given: &Given) -> Option<PortChoice> {
-        if let Some(port) = PORT.read(given) {
+    fn read(&self, raw: &RawValue) -> Option<PortChoice> {
+        if let Some(port) = PORT.read(raw) {
             return Some(PortChoice::Number(port));
         }
-        match given.text()? {
+        match raw.text()? {
             "auto" => Some(PortChoice::Auto),
             // Deployment templates pass an empty variable for an option that is not set.
             "off" | "" => Some(PortChoice::Off),

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use super::redact::redact;
 use super::units::{read_duration, read_size};
-use super::value::{ByteSize, Given, show_duration};
+use super::value::{ByteSize, RawValue, show_duration};
 
 /// The syntax and valid values of a setting.
 pub(super) trait Rule {
@@ -15,24 +15,24 @@ pub(super) trait Rule {
     type Out;
 
     /// Reads a value; `None` if the rule does not accept it.
-    fn read(&self, given: &Given) -> Option<Self::Out>;
+    fn read(&self, raw: &RawValue) -> Option<Self::Out>;
 
     /// Describes the valid values, for "expected {}". The comment in `default.toml` must match.
     fn expects(&self) -> String;
 
-    /// Describes the accepted syntax if `given` does not parse. `None` if it parses, or if `expects` is sufficient.
-    fn syntax_hint(&self, _given: &Given) -> Option<&'static str> {
+    /// Describes the accepted syntax if `raw` does not parse. `None` if it parses, or if `expects` is sufficient.
+    fn syntax_hint(&self, _given: &RawValue) -> Option<&'static str> {
         None
     }
 
-    /// Returns the second half of the error for the rejected value `given`: the rule that it breaks, and the remedy.
-    fn explain(&self, given: &Given) -> String {
-        if let Given::Text(text) = given
-            && self.read(&Given::Word(text.clone())).is_some()
+    /// Returns the second half of the error for the rejected value `raw`: the rule that it breaks, and the remedy.
+    fn explain(&self, raw: &RawValue) -> String {
+        if let RawValue::Text(text) = raw
+            && self.read(&RawValue::Untyped(text.clone())).is_some()
         {
             return "write the value without quotes".to_owned();
         }
-        match self.syntax_hint(given) {
+        match self.syntax_hint(raw) {
             Some(hint) => format!("expected {} ({hint})", self.expects()),
             None => format!("expected {}", self.expects()),
         }
@@ -41,9 +41,9 @@ pub(super) trait Rule {
     /// The value as TOML, without credentials.
     fn show(&self, value: &Self::Out) -> String;
 
-    /// Reads `given` and shows it; `None` if the rule does not accept it.
-    fn normalize(&self, given: &Given) -> Option<String> {
-        self.read(given).map(|value| self.show(&value))
+    /// Reads `raw` and shows it; `None` if the rule does not accept it.
+    fn normalize(&self, raw: &RawValue) -> Option<String> {
+        self.read(raw).map(|value| self.show(&value))
     }
 }
 
@@ -54,10 +54,10 @@ pub(super) trait AnyRule: Sync {
     fn expects(&self) -> String;
 
     /// See [`Rule::explain`].
-    fn explain(&self, given: &Given) -> String;
+    fn explain(&self, raw: &RawValue) -> String;
 
     /// The value as TOML, without credentials; `None` if the rule does not accept it.
-    fn show_given(&self, given: &Given) -> Option<String>;
+    fn show_raw(&self, raw: &RawValue) -> Option<String>;
 }
 
 impl<R: Rule + Sync> AnyRule for R {
@@ -66,12 +66,12 @@ impl<R: Rule + Sync> AnyRule for R {
         Rule::expects(self)
     }
 
-    fn explain(&self, given: &Given) -> String {
-        Rule::explain(self, given)
+    fn explain(&self, raw: &RawValue) -> String {
+        Rule::explain(self, raw)
     }
 
-    fn show_given(&self, given: &Given) -> Option<String> {
-        self.normalize(given)
+    fn show_raw(&self, raw: &RawValue) -> Option<String> {
+        self.normalize(raw)
     }
 }
 
@@ -84,8 +84,8 @@ pub(super) struct Count<T> {
 impl<T: Copy + TryFrom<i128> + PartialOrd + fmt::Display> Rule for Count<T> {
     type Out = T;
 
-    fn read(&self, given: &Given) -> Option<T> {
-        let Given::Integer(number) = given.scalar() else {
+    fn read(&self, raw: &RawValue) -> Option<T> {
+        let RawValue::Integer(number) = raw.scalar() else {
             return None;
         };
         T::try_from(number)
@@ -108,8 +108,8 @@ pub(super) struct Either(pub(super) usize, pub(super) usize);
 impl Rule for Either {
     type Out = usize;
 
-    fn read(&self, given: &Given) -> Option<usize> {
-        let Given::Integer(number) = given.scalar() else {
+    fn read(&self, raw: &RawValue) -> Option<usize> {
+        let RawValue::Integer(number) = raw.scalar() else {
             return None;
         };
         let number = usize::try_from(number).ok()?;
@@ -126,19 +126,19 @@ impl Rule for Either {
 }
 
 /// A floating-point number in an inclusive range.
-pub(super) struct Share {
+pub(super) struct FloatRange {
     pub(super) min: f64,
     pub(super) max: f64,
 }
 
-impl Rule for Share {
+impl Rule for FloatRange {
     type Out = f64;
 
-    fn read(&self, given: &Given) -> Option<f64> {
-        let number = match given.scalar() {
-            Given::Float(number) => number,
+    fn read(&self, raw: &RawValue) -> Option<f64> {
+        let number = match raw.scalar() {
+            RawValue::Float(number) => number,
             // Accept `1` for `1.0`. An integer large enough to be rounded is out of range anyway.
-            Given::Integer(number) => number as f64,
+            RawValue::Integer(number) => number as f64,
             _ => return None,
         };
         (self.min..=self.max).contains(&number).then_some(number)
@@ -160,9 +160,9 @@ pub(super) struct Switch;
 impl Rule for Switch {
     type Out = bool;
 
-    fn read(&self, given: &Given) -> Option<bool> {
-        match given.scalar() {
-            Given::Boolean(boolean) => Some(boolean),
+    fn read(&self, raw: &RawValue) -> Option<bool> {
+        match raw.scalar() {
+            RawValue::Boolean(boolean) => Some(boolean),
             _ => None,
         }
     }
@@ -177,16 +177,16 @@ impl Rule for Switch {
 }
 
 /// A duration in an inclusive range, with millisecond precision.
-pub(super) struct Span {
+pub(super) struct DurationRange {
     pub(super) min: Duration,
     pub(super) max: Duration,
 }
 
-impl Rule for Span {
+impl Rule for DurationRange {
     type Out = Duration;
 
-    fn read(&self, given: &Given) -> Option<Duration> {
-        let duration = read_duration(&given.quantity()).ok()?;
+    fn read(&self, raw: &RawValue) -> Option<Duration> {
+        let duration = read_duration(&raw.quantity()).ok()?;
         (self.min..=self.max)
             .contains(&duration)
             .then_some(duration)
@@ -197,8 +197,8 @@ impl Rule for Span {
         format!("a duration from \"{min}\" to \"{max}\"")
     }
 
-    fn explain(&self, given: &Given) -> String {
-        let cause = read_duration(&given.quantity()).err();
+    fn explain(&self, raw: &RawValue) -> String {
+        let cause = read_duration(&raw.quantity()).err();
         cause.unwrap_or_else(|| format!("expected {}", Rule::expects(self)))
     }
 
@@ -216,8 +216,8 @@ pub(super) struct Size {
 impl Rule for Size {
     type Out = ByteSize;
 
-    fn read(&self, given: &Given) -> Option<ByteSize> {
-        let size = ByteSize(read_size(&given.quantity()).ok()?);
+    fn read(&self, raw: &RawValue) -> Option<ByteSize> {
+        let size = ByteSize(read_size(&raw.quantity()).ok()?);
         (self.min..=self.max).contains(&size).then_some(size)
     }
 
@@ -225,8 +225,8 @@ impl Rule for Size {
         format!("a size from \"{}\" to \"{}\"", self.min, self.max)
     }
 
-    fn explain(&self, given: &Given) -> String {
-        let (text, range) = (given.quantity(), Rule::expects(self));
+    fn explain(&self, raw: &RawValue) -> String {
+        let (text, range) = (raw.quantity(), Rule::expects(self));
         match read_size(&text) {
             Err(cause) => cause,
             Ok(1..) if text.parse::<u64>().is_ok() => {
@@ -242,8 +242,8 @@ impl Rule for Size {
 }
 
 /// Explains a value that is neither valid for `rule` nor the word `auto`.
-pub(super) fn explain_or_auto(rule: &impl Rule, given: &Given) -> String {
-    let cause = rule.explain(given);
+pub(super) fn explain_or_auto(rule: &impl Rule, raw: &RawValue) -> String {
+    let cause = rule.explain(raw);
     if cause.starts_with("expected ") {
         format!("{cause}, or \"auto\"")
     } else {
@@ -264,8 +264,8 @@ pub(super) struct Text<T> {
 impl<T> Rule for Text<T> {
     type Out = T;
 
-    fn read(&self, given: &Given) -> Option<T> {
-        given.text().and_then(self.read)
+    fn read(&self, raw: &RawValue) -> Option<T> {
+        raw.text().and_then(self.read)
     }
 
     fn expects(&self) -> String {
@@ -282,8 +282,8 @@ mod tests {
     use super::*;
     use crate::config::{Layers, load};
 
-    fn word(text: &str) -> Given {
-        Given::Word(text.to_owned())
+    fn word(text: &str) -> RawValue {
+        RawValue::Untyped(text.to_owned())
     }
 
     #[test]
@@ -292,7 +292,7 @@ mod tests {
         for (text, expected) in [("0", None), ("1", Some(1)), ("9", Some(9)), ("10", None)] {
             assert_eq!(count.read(&word(text)), expected, "{text}");
         }
-        let span = Span {
+        let span = DurationRange {
             min: Duration::from_millis(10),
             max: Duration::from_secs(1),
         };
@@ -311,7 +311,7 @@ mod tests {
         for (text, accepted) in [("1", false), ("2B", true), ("1KiB", true), ("1025", false)] {
             assert_eq!(size.read(&word(text)).is_some(), accepted, "{text}");
         }
-        let share = Share { min: 0.0, max: 1.0 };
+        let share = FloatRange { min: 0.0, max: 1.0 };
         for (text, accepted) in [("-0.1", false), ("0", true), ("1", true), ("1.1", false)] {
             assert_eq!(share.read(&word(text)).is_some(), accepted, "{text}");
         }
@@ -343,16 +343,16 @@ mod tests {
 
     #[test]
     fn a_switch_is_on_or_off_and_nothing_between() {
-        for (given, expected) in [
+        for (raw, expected) in [
             (word("true"), Some(true)),
             (word("false"), Some(false)),
-            (Given::Boolean(true), Some(true)),
+            (RawValue::Boolean(true), Some(true)),
             (word("yes"), None),
             (word("1"), None),
             (word(""), None),
-            (Given::Text("true".to_owned()), None),
+            (RawValue::Text("true".to_owned()), None),
         ] {
-            assert_eq!(Switch.read(&given), expected, "{}", given.describe());
+            assert_eq!(Switch.read(&raw), expected, "{}", raw.describe());
         }
     }
 
@@ -365,7 +365,7 @@ mod tests {
 
     #[test]
     fn what_is_no_number_is_no_number() {
-        let share = Share { min: 0.0, max: 1.0 };
+        let share = FloatRange { min: 0.0, max: 1.0 };
         let count = Count {
             min: 0u64,
             max: u64::MAX,
@@ -375,7 +375,7 @@ mod tests {
             assert_eq!(count.read(&word(text)), None, "{text}");
         }
         assert_eq!(
-            count.read(&Given::Text("5".to_owned())),
+            count.read(&RawValue::Text("5".to_owned())),
             None,
             "a string in a file"
         );

@@ -2,7 +2,7 @@
 
 use super::report::quote;
 use super::rule::AnyRule;
-use super::suggest::instead_of;
+use super::suggest::suggest_name;
 
 /// Every section, in the order of the declaration.
 #[derive(Clone, Copy)]
@@ -34,13 +34,13 @@ impl Schema {
     /// Returns the problem and a suggestion for an unknown setting.
     pub(super) fn unknown(self, section: &str, key: &str) -> (String, String) {
         let Some(known) = self.section_named(section) else {
-            let what = format!("unknown section {}", quote(section));
+            let problem = format!("unknown section {}", quote(section));
             return (
-                what,
-                instead_of(section, self.sections.iter().map(|section| section.name)),
+                problem,
+                suggest_name(section, self.sections.iter().map(|section| section.name)),
             );
         };
-        let what = format!("unknown setting {}", quote(&format!("{section}.{key}")));
+        let problem = format!("unknown setting {}", quote(&format!("{section}.{key}")));
         // The right name in the wrong section is likelier than a mistyped one.
         let elsewhere = self.sections.iter().filter_map(|other| {
             // The section may be part of the name, as in the flag `--resp-port`.
@@ -50,11 +50,11 @@ impl Schema {
             Some(format!("{}.{name}", other.name))
         });
         let elsewhere: Vec<_> = elsewhere.collect();
-        let right = if elsewhere.is_empty() {
-            instead_of(key, known.keys.iter().map(|key| key.name))
+        let remedy = if elsewhere.is_empty() {
+            suggest_name(key, known.keys.iter().map(|key| key.name))
         } else {
             format!("did you mean {}?", elsewhere.join(" or "))
         };
-        (what, right)
+        (problem, remedy)
     }
 }

@@ -6,7 +6,7 @@ use std::fmt;
 
 use super::redact::HIDDEN;
 use super::rule::Rule;
-use super::value::Given;
+use super::value::RawValue;
 
 /// A credential. `Debug` hides it.
 #[derive(Clone, PartialEq, Eq)]
@@ -36,8 +36,8 @@ pub(super) struct OptionalSecret;
 impl Rule for OptionalSecret {
     type Out = Option<Secret>;
 
-    fn read(&self, given: &Given) -> Option<Option<Secret>> {
-        let text = given.text().filter(|text| !text.contains('\0'))?;
+    fn read(&self, raw: &RawValue) -> Option<Option<Secret>> {
+        let text = raw.text().filter(|text| !text.contains('\0'))?;
         Some((!text.is_empty()).then(|| Secret::new(text)))
     }
 

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use super::addresses::{ADVERTISED_HOST, HostOrName, RESOLVE_TIMEOUT};
 use super::changes::{OPTIONAL_POSTGRES_URL, PUBLICATION};
-use super::front::{ACCESS_LOG, AccessLog, AutoSpan};
+use super::front::{ACCESS_LOG, AccessLog, AutoDuration};
 use super::log_filter::LogFilter;
 use super::memory::{CacheMemory, Memory};
 use super::names::{
@@ -20,7 +20,7 @@ use super::names::{
 use super::pooler::{POOLER, Pooler};
 use super::replicas::{Replica, Replicas};
 use super::resp::{OptionalPort, PortChoice};
-use super::rule::{Count, Either, Rule, Share, Size, Span, Switch};
+use super::rule::{Count, DurationRange, Either, FloatRange, Rule, Size, Switch};
 use super::schema::{Key, Schema, Section};
 use super::secret::{OptionalSecret, Secret};
 use super::seeds::{SEED_COUNT, Seed, Seeds};
@@ -84,8 +84,8 @@ macro_rules! sections {
 }
 
 /// A duration rule with an inclusive range in milliseconds.
-const fn span_ms(min: u64, max: u64) -> Span {
-    Span {
+const fn span_ms(min: u64, max: u64) -> DurationRange {
+    DurationRange {
         min: Duration::from_millis(min),
         max: Duration::from_millis(max),
     }
@@ -103,7 +103,7 @@ pub(super) const PORT: Count<u16> = Count {
 };
 
 /// A fraction from 0 to 1.
-const SHARE: Share = Share { min: 0.0, max: 1.0 };
+const RATIO: FloatRange = FloatRange { min: 0.0, max: 1.0 };
 
 sections! {
     /// Settings common to all roles.
@@ -265,9 +265,9 @@ sections! {
         /// The maximum additional latency, uniformly distributed.
         memory_jitter: Duration = span_ms(0, MINUTE);
         /// The fraction of embedded origin calls that fail.
-        memory_failure_ratio: f64 = SHARE;
+        memory_failure_ratio: f64 = RATIO;
         /// The fraction of embedded origin calls that hang.
-        memory_hang_ratio: f64 = SHARE;
+        memory_hang_ratio: f64 = RATIO;
         /// Suppresses the warning about a database role with write privileges.
         read_only: bool = Switch;
     }
@@ -330,15 +330,15 @@ sections! {
         tls_key: Option<PathBuf> = OPTIONAL_FILE;
         /// How long a frontend keeps serving at shutdown while it reports not ready, so that load balancers can
         /// deregister it. `None` selects a suitable delay on ECS, and no delay elsewhere.
-        drain_delay: Option<Duration> = AutoSpan(span_ms(0, 5 * MINUTE));
+        drain_delay: Option<Duration> = AutoDuration(span_ms(0, 5 * MINUTE));
         /// Selects the requests that are written to the access log.
         access_log: AccessLog = ACCESS_LOG;
         /// The fraction of successful requests that are logged in `sampled` mode.
-        access_log_ratio: f64 = SHARE;
+        access_log_ratio: f64 = RATIO;
         /// Whether the access log includes keys.
         access_log_keys: bool = Switch;
         /// The retry budget, as a fraction of requests.
-        retry_ratio: f64 = SHARE;
+        retry_ratio: f64 = RATIO;
         /// The retries per second that are allowed regardless of `retry_ratio`.
         retry_floor_per_second: u32 = Count { min: 0, max: 100_000 };
     }
@@ -394,7 +394,7 @@ sections! {
         /// The OpenTelemetry collector; `None` disables tracing.
         endpoint: Option<String> = OPTIONAL_COLLECTOR;
         /// The fraction of requests without a `traceparent` that are traced.
-        sample_ratio: f64 = SHARE;
+        sample_ratio: f64 = RATIO;
         /// The maximum number of traces started per second, including those that clients request.
         max_per_second: u32 = Count { min: 1, max: 100_000 };
     }

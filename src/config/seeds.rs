@@ -4,7 +4,7 @@ use std::fmt;
 
 use super::report::quote_part;
 use super::rule::{Count, Rule};
-use super::value::{Given, without_line_ending};
+use super::value::{RawValue, without_line_ending};
 
 /// A node's gRPC address.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -60,11 +60,11 @@ const SYNTAX: &str =
 pub(super) struct Seeds;
 
 impl Seeds {
-    fn parse(given: &Given) -> Option<Result<Vec<Seed>, String>> {
-        match given {
-            Given::Texts(items) if items.is_empty() => Some(Ok(Vec::new())),
-            Given::Texts(items) => Some(parse_seeds(&items.join(","))),
-            _ => match given.text()? {
+    fn parse(raw: &RawValue) -> Option<Result<Vec<Seed>, String>> {
+        match raw {
+            RawValue::Texts(items) if items.is_empty() => Some(Ok(Vec::new())),
+            RawValue::Texts(items) => Some(parse_seeds(&items.join(","))),
+            _ => match raw.text()? {
                 "" => Some(Ok(Vec::new())),
                 text => Some(parse_seeds(text)),
             },
@@ -75,8 +75,8 @@ impl Seeds {
 impl Rule for Seeds {
     type Out = Vec<Seed>;
 
-    fn read(&self, given: &Given) -> Option<Vec<Seed>> {
-        Self::parse(given)?.ok()
+    fn read(&self, raw: &RawValue) -> Option<Vec<Seed>> {
+        Self::parse(raw)?.ok()
     }
 
     fn expects(&self) -> String {
@@ -86,8 +86,8 @@ impl Rule for Seeds {
         )
     }
 
-    fn explain(&self, given: &Given) -> String {
-        let cause = Self::parse(given).and_then(Result::err);
+    fn explain(&self, raw: &RawValue) -> String {
+        let cause = Self::parse(raw).and_then(Result::err);
         cause.unwrap_or_else(|| format!("expected {}", self.expects()))
     }
 
@@ -199,12 +199,12 @@ impl NodeAddress {
         // Docker Compose puts underscores in host names.
         let is_plain =
             |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'.' | b'-' | b'_' | b':');
-        let is_right = !host.is_empty() && host.len() <= 253 && host.bytes().all(is_plain);
+        let is_valid = !host.is_empty() && host.len() <= 253 && host.bytes().all(is_plain);
         let address = Self {
             host: host.to_owned(),
             port: read_port(port)?,
         };
-        is_right.then_some(address)
+        is_valid.then_some(address)
     }
 }
 
@@ -301,7 +301,7 @@ mod tests {
         ] {
             assert_eq!(parse_seeds(text).as_ref(), Ok(&expected), "{text}");
         }
-        let array = Given::Texts(vec!["gcache_node_1".into(), "b:1".into()]);
+        let array = RawValue::Texts(vec!["gcache_node_1".into(), "b:1".into()]);
         assert_eq!(Seeds.read(&array), Some(expected));
     }
 

@@ -3,10 +3,10 @@
 //! `layers` fills this table, and `Config` is built from it.
 
 use super::place::Place;
-use super::report::Mistakes;
+use super::report::ErrorList;
 use super::rule::Rule;
 use super::schema::{Key, Schema};
-use super::value::Given;
+use super::value::RawValue;
 
 /// Every setting of the schema with its current value.
 pub(super) struct Settings {
@@ -19,19 +19,19 @@ pub(super) struct Row {
     pub(super) section: &'static str,
     pub(super) key: &'static Key,
     /// The last valid value; `None` until the defaults are applied.
-    pub(super) given: Option<Given>,
+    pub(super) raw: Option<RawValue>,
     /// The source location of that value.
     pub(super) place: Place,
     /// A later layer had an invalid value, so the current value is not the intended one.
-    pub(super) doubtful: bool,
+    pub(super) has_error: bool,
 }
 
-/// Whether an error may quote `given`, after redaction, as the rejected value of the setting `key`.
-fn may_quote(key: &str, given: &Given) -> bool {
+/// Whether an error may quote `raw`, after redaction, as the rejected value of the setting `key`.
+fn may_quote(key: &str, raw: &RawValue) -> bool {
     match key {
         "tokens" | "bundle" | "key" | "tls_key" => false,
         // Only in a URL can the credentials be located.
-        "url" | "replicas" | "endpoint" => given.text().is_none_or(|text| text.contains("://")),
+        "url" | "replicas" | "endpoint" => raw.text().is_none_or(|text| text.contains("://")),
         _ => !key.contains("password"),
     }
 }
@@ -46,9 +46,9 @@ impl Settings {
             .map(|(section, key)| Row {
                 section,
                 key,
-                given: None,
+                raw: None,
                 place: Place::Default,
-                doubtful: false,
+                has_error: false,
             })
             .collect();
         Self { schema, rows }
@@ -66,52 +66,52 @@ impl Settings {
             .find(|row| row.section == section && row.key.name == key)
     }
 
-    /// Overrides the setting with `given`, or reports an unknown name or an invalid value.
-    pub(super) fn lay(
+    /// Overrides the setting with `raw`, or reports an unknown name or an invalid value.
+    pub(super) fn apply(
         &mut self,
         (section, key): (&str, &str),
-        given: Given,
+        raw: RawValue,
         place: Place,
-        mistakes: &mut Mistakes,
+        errors: &mut ErrorList,
     ) {
         let Some(row) = self
             .rows
             .iter_mut()
             .find(|row| row.section == section && row.key.name == key)
         else {
-            let (what, right) = self.schema.unknown(section, key);
-            mistakes.push(place, what, right);
+            let (problem, remedy) = self.schema.unknown(section, key);
+            errors.push(place, problem, remedy);
             return;
         };
         // A password or a directory name can end in a line break, so `checks::warnings` reports these instead.
-        let given = match key {
-            "password" | "data_dir" => given,
-            _ => given.without_line_ending(),
+        let raw = match key {
+            "password" | "data_dir" => raw,
+            _ => raw.without_line_ending(),
         };
-        if row.key.rule.show_given(&given).is_some() {
-            row.given = Some(given);
+        if row.key.rule.show_raw(&raw).is_some() {
+            row.raw = Some(raw);
             row.place = place;
-            row.doubtful = false;
+            row.has_error = false;
         } else {
-            row.doubtful = true;
-            let what = if key.ends_with("password") {
+            row.has_error = true;
+            let problem = if key.ends_with("password") {
                 format!("{section}.{key} is not a valid string")
-            } else if !may_quote(key, &given) {
+            } else if !may_quote(key, &raw) {
                 format!(
                     "{section}.{key} has an invalid value (not shown, because it may contain credentials)"
                 )
             } else {
-                format!("{section}.{key} is {}", given.describe())
+                format!("{section}.{key} is {}", raw.describe())
             };
-            mistakes.push(place, what, row.key.rule.explain(&given));
+            errors.push(place, problem, row.key.rule.explain(&raw));
         }
     }
 
     /// The value of a setting of the schema.
     pub(super) fn read<R: Rule>(&self, section: &str, key: &str, rule: &R) -> R::Out {
         self.row(section, key)
-            .and_then(|row| row.given.as_ref())
-            .and_then(|given| rule.read(given))
-            .expect("default.toml has every setting, and only right values are laid")
+            .and_then(|row| row.raw.as_ref())
+            .and_then(|raw| rule.read(raw))
+            .expect("default.toml has every setting, and only valid values are applied")
     }
 }

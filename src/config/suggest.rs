@@ -6,7 +6,7 @@ use strsim::osa_distance;
 const MAX_COMPARED_CHARS: usize = 64;
 
 /// Returns a suggestion for the unknown `name`: the nearest of `known`, or a list of all of them.
-pub(super) fn instead_of<'k>(name: &str, known: impl Iterator<Item = &'k str> + Clone) -> String {
+pub(super) fn suggest_name<'k>(name: &str, known: impl Iterator<Item = &'k str> + Clone) -> String {
     match nearest(name, known.clone()) {
         Some(near) => format!("did you mean {near}?"),
         None => format!("expected one of {}", known.collect::<Vec<_>>().join(", ")),
@@ -34,19 +34,19 @@ mod tests {
     fn a_near_name_is_proposed_and_a_far_one_is_answered_with_the_list() {
         let known = ["memory", "grpc_port"];
         assert_eq!(
-            instead_of("memroy", known.into_iter()),
+            suggest_name("memroy", known.into_iter()),
             "did you mean memory?"
         );
         assert_eq!(
-            instead_of("GRPC-PORT", known.into_iter()),
+            suggest_name("GRPC-PORT", known.into_iter()),
             "did you mean grpc_port?"
         );
         assert_eq!(
-            instead_of("colour", known.into_iter()),
+            suggest_name("colour", known.into_iter()),
             "expected one of memory, grpc_port"
         );
         assert_eq!(
-            instead_of(&"m".repeat(1_000_000), known.into_iter()),
+            suggest_name(&"m".repeat(1_000_000), known.into_iter()),
             "expected one of memory, grpc_port"
         );
     }

@@ -102,7 +102,7 @@ fn every_default_is_explained_with_its_bounds() {
         );
         assert!(
             comment.len() > bounds.len() + 15,
-            "{section}.{key} is hardly explained:{comment}"
+            "{section}.{key} needs a longer description:{comment}"
         );
     }
 }

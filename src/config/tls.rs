@@ -68,12 +68,12 @@ impl TextSource {
         }
         match text.strip_prefix(VARIABLE) {
             Some(name) => {
-                let is_sound = !name.is_empty() && !name.contains(['=', '\0']);
-                is_sound.then(|| Self::Variable(name.to_owned()))
+                let is_valid = !name.is_empty() && !name.contains(['=', '\0']);
+                is_valid.then(|| Self::Variable(name.to_owned()))
             }
             None => {
-                let is_sound = !text.is_empty() && !text.contains('\0');
-                is_sound.then(|| Self::File(PathBuf::from(text)))
+                let is_valid = !text.is_empty() && !text.contains('\0');
+                is_valid.then(|| Self::File(PathBuf::from(text)))
             }
         }
     }

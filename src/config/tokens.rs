@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use super::redact::{HIDDEN, redact_path, redact_variable};
 use super::rule::{Rule, Text};
-use super::value::Given;
+use super::value::RawValue;
 use crate::topology::model::rules::{is_group_name, is_name};
 
 /// Selects the requests that require a token.
@@ -197,13 +197,13 @@ pub(super) struct Tokens;
 impl Rule for Tokens {
     type Out = Vec<Token>;
 
-    fn read(&self, given: &Given) -> Option<Vec<Token>> {
-        let tokens: Option<Vec<_>> = match given {
-            Given::Text(text) | Given::Word(text) => {
+    fn read(&self, raw: &RawValue) -> Option<Vec<Token>> {
+        let tokens: Option<Vec<_>> = match raw {
+            RawValue::Text(text) | RawValue::Untyped(text) => {
                 text.split_whitespace().map(Token::read).collect()
             }
-            Given::Texts(none) if none.is_empty() => Some(Vec::new()),
-            Given::Tables(tables) => tables.iter().map(|fields| Token::of(fields)).collect(),
+            RawValue::Texts(none) if none.is_empty() => Some(Vec::new()),
+            RawValue::Tables(tables) => tables.iter().map(|fields| Token::of(fields)).collect(),
             _ => None,
         };
         let is_new = |(at, token): (usize, &Token), all: &[Token]| {
@@ -242,9 +242,9 @@ mod tests {
         let table = |fields: &[(&str, &str)]| {
             let fields = fields.iter();
             let fields = fields.map(|(name, value)| ((*name).to_owned(), (*value).to_owned()));
-            Tokens.read(&Given::Tables(vec![fields.collect()]))
+            Tokens.read(&RawValue::Tables(vec![fields.collect()]))
         };
-        let word = |text: &str| Tokens.read(&Given::Word(text.to_owned()));
+        let word = |text: &str| Tokens.read(&RawValue::Untyped(text.to_owned()));
         let hex = "0a".repeat(32);
         let one = table(&[
             ("name", "app"),

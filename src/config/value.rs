@@ -95,9 +95,9 @@ pub(crate) fn without_line_ending(text: &str) -> &str {
 
 /// A raw setting value from a file, the environment or the command line.
 ///
-/// Not `Debug`: it may hold credentials. Messages use [`Given::describe`].
+/// Not `Debug`: it may hold credentials. Messages use [`RawValue::describe`].
 #[derive(Clone, PartialEq)]
-pub(super) enum Given {
+pub(super) enum RawValue {
     /// A TOML string.
     Text(String),
     /// A TOML integer.
@@ -113,10 +113,10 @@ pub(super) enum Given {
     /// Any other TOML value, with a description of its type.
     Other(&'static str),
     /// Untyped text from the environment or the command line.
-    Word(String),
+    Untyped(String),
 }
 
-impl Given {
+impl RawValue {
     /// Converts a TOML value.
     pub(super) fn of(value: &DeValue<'_>) -> Self {
         match value {
@@ -165,7 +165,7 @@ impl Given {
     /// The value for a string setting. Untyped text is used verbatim.
     pub(super) fn text(&self) -> Option<&str> {
         match self {
-            Self::Text(text) | Self::Word(text) => Some(text),
+            Self::Text(text) | Self::Untyped(text) => Some(text),
             _ => None,
         }
     }
@@ -173,7 +173,7 @@ impl Given {
     /// The value for a non-string setting. Untyped text is parsed as TOML, and as an unquoted string if that fails, so
     /// that `10s` and `"10s"` both work.
     pub(super) fn scalar(&self) -> Self {
-        let Self::Word(word) = self else {
+        let Self::Untyped(word) = self else {
             return self.clone();
         };
         DeValue::parse(word.trim())
@@ -195,7 +195,7 @@ impl Given {
     pub(super) fn without_line_ending(self) -> Self {
         match self {
             Self::Text(text) => Self::Text(without_line_ending(&text).to_owned()),
-            Self::Word(word) => Self::Word(without_line_ending(&word).to_owned()),
+            Self::Untyped(word) => Self::Untyped(without_line_ending(&word).to_owned()),
             other => other,
         }
     }
@@ -204,7 +204,7 @@ impl Given {
     pub(super) fn describe(&self) -> String {
         match self {
             Self::Text(text) => format!("the string {}", quote(text)),
-            Self::Word(word) => quote(word),
+            Self::Untyped(word) => quote(word),
             Self::Integer(integer) => integer.to_string(),
             Self::Float(float) => float.to_string(),
             Self::Boolean(boolean) => format!("the boolean {boolean}"),
@@ -224,7 +224,7 @@ mod tests {
 
     #[test]
     fn a_word_is_read_as_toml_where_the_setting_is_not_text() {
-        let scalar = |word: &str| Given::Word(word.to_owned()).scalar().describe();
+        let scalar = |word: &str| RawValue::Untyped(word.to_owned()).scalar().describe();
         assert_eq!(scalar("0x10"), "16");
         assert_eq!(scalar("65_536"), "65536");
         assert_eq!(scalar("\"10s\""), "the string \"10s\"");
@@ -245,7 +245,7 @@ mod tests {
         fn no_text_panics(text in "\\PC{0,20}") {
             let _read = read_size(&text);
             let _read = parse_duration(&text);
-            Given::Word(text).scalar().describe();
+            RawValue::Untyped(text).scalar().describe();
         }
     }
 }

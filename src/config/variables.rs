@@ -62,7 +62,7 @@ impl Environment<'_> {
     /// Returns a warning for each variable that a command with settings ignores.
     pub(crate) fn warnings(&self) -> Vec<String> {
         let warn = |name: String| match suggestion(&name) {
-            Some(meant) => misspelled(&name, &meant),
+            Some(intended) => misspelled(&name, &intended),
             None => format!(
                 "unknown environment variable {} is ignored; settings are named {PREFIX}SECTION__KEY",
                 quote(&name)
@@ -75,29 +75,29 @@ impl Environment<'_> {
     /// misspellings of its own variables count.
     pub(crate) fn command_warnings(&self) -> Vec<String> {
         let warn = |name: String| {
-            let meant = closest(&name, &COMMAND_VARIABLES.map(str::to_owned))?;
-            Some(misspelled(&name, &meant))
+            let intended = closest(&name, &COMMAND_VARIABLES.map(str::to_owned))?;
+            Some(misspelled(&name, &intended))
         };
         self.unused().into_iter().filter_map(warn).collect()
     }
 
     /// The sorted names that start with `GCACHE` in any case, and that nothing reads.
     fn unused(&self) -> Vec<String> {
-        let ours: Vec<_> = self
+        let prefixed: Vec<_> = self
             .variables
             .iter()
             .map(|(name, value)| (name.to_string_lossy(), value.to_string_lossy()))
             .filter(|(name, _)| name.to_uppercase().starts_with(PRODUCT))
             .collect();
         let is_mentioned = |name: &str| {
-            let values = ours.iter().map(|(_, value)| &**value);
+            let values = prefixed.iter().map(|(_, value)| &**value);
             let texts = self.texts.iter().map(String::as_str).chain(values);
             let is_separator = |c: char| !c.is_ascii_alphanumeric() && c != '_';
             texts
                 .flat_map(|text| text.split(is_separator))
                 .any(|word| word == name)
         };
-        let mut names: Vec<_> = ours
+        let mut names: Vec<_> = prefixed
             .iter()
             .filter(|(name, value)| !is_known(name) && !is_service_link(name, value))
             .map(|(name, _)| name.to_string())
@@ -108,9 +108,9 @@ impl Environment<'_> {
     }
 }
 
-fn misspelled(name: &str, meant: &str) -> String {
+fn misspelled(name: &str, intended: &str) -> String {
     let name = quote(name);
-    format!("unknown environment variable {name} is ignored; did you mean {meant}?")
+    format!("unknown environment variable {name} is ignored; did you mean {intended}?")
 }
 
 /// Names with the prefix of settings count as known, because `load` rejects the invalid ones. So does a plain `GCACHE`,

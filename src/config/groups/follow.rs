@@ -3,9 +3,9 @@
 use super::query::Mapping;
 use super::{KEY_COLUMNS, TABLE};
 use crate::config::document::Fields;
-use crate::config::report::Mistakes;
-use crate::config::rule::{Rule, Span, Switch, Text};
-use crate::config::value::Given;
+use crate::config::report::ErrorList;
+use crate::config::rule::{DurationRange, Rule, Switch, Text};
+use crate::config::value::RawValue;
 use crate::topology::model::follow::{
     Consistency, Follow, FollowAction, FollowedTable, MAX_FOLLOWED_TABLES, MAX_STALENESS,
     MIN_STALENESS, OnBehind, OnChange,
@@ -17,7 +17,7 @@ const OPTIONS: [&str; 4] = ["max_staleness", "on_behind", "consistency", "on_cha
 
 const EXAMPLE: &str = "[{ table = \"orders\", columns = [\"id\"] }]";
 
-const STALENESS: Span = Span {
+const STALENESS: DurationRange = DurationRange {
     min: MIN_STALENESS,
     max: MAX_STALENESS,
 };
@@ -46,8 +46,8 @@ struct Enabled;
 impl Rule for Enabled {
     type Out = bool;
 
-    fn read(&self, given: &Given) -> Option<bool> {
-        Switch.read(given)
+    fn read(&self, raw: &RawValue) -> Option<bool> {
+        Switch.read(raw)
     }
 
     fn expects(&self) -> String {
@@ -63,23 +63,23 @@ impl Rule for Enabled {
 pub(super) fn read_follow(
     fields: &mut Fields<'_, '_>,
     source: Option<&Source>,
-    mistakes: &mut Mistakes,
+    errors: &mut ErrorList,
 ) -> Option<Option<Follow>> {
     let tables = if let Some(entries) = fields.entries("follow") {
-        read_tables(fields, entries, source, mistakes)
+        read_tables(fields, entries, source, errors)
     } else {
-        match fields.optional("follow", &Enabled, false, mistakes) {
+        match fields.optional("follow", &Enabled, false, errors) {
             Some(false) => {
                 for option in OPTIONS {
-                    let right = "add follow = true, or remove the field";
-                    fields.reject(option, "is set without follow", right, mistakes);
+                    let remedy = "add follow = true, or remove the field";
+                    fields.reject(option, "is set without follow", remedy, errors);
                 }
                 return Some(None);
             }
             Some(true) if matches!(source, Some(Source::Query { .. })) => {
-                let right =
+                let remedy =
                     format!("list the tables that the query reads, as in follow = {EXAMPLE}");
-                fields.reject("follow", "is true in a query group", &right, mistakes);
+                fields.reject("follow", "is true in a query group", &remedy, errors);
                 None
             }
             Some(true) => Some(Vec::new()),
@@ -87,10 +87,10 @@ pub(super) fn read_follow(
         }
     };
     let default = Follow::default();
-    let staleness = fields.optional("max_staleness", &STALENESS, default.max_staleness, mistakes);
-    let on_behind = fields.optional("on_behind", &ON_BEHIND, default.on_behind, mistakes);
-    let consistency = fields.optional("consistency", &CONSISTENCY, default.consistency, mistakes);
-    let on_change = fields.optional("on_change", &ON_CHANGE, default.on_change, mistakes);
+    let staleness = fields.optional("max_staleness", &STALENESS, default.max_staleness, errors);
+    let on_behind = fields.optional("on_behind", &ON_BEHIND, default.on_behind, errors);
+    let consistency = fields.optional("consistency", &CONSISTENCY, default.consistency, errors);
+    let on_change = fields.optional("on_change", &ON_CHANGE, default.on_change, errors);
     Some(Some(Follow {
         tables: tables?,
         max_staleness: staleness?,
@@ -105,19 +105,19 @@ fn read_tables(
     group: &mut Fields<'_, '_>,
     entries: Vec<Fields<'_, '_>>,
     source: Option<&Source>,
-    mistakes: &mut Mistakes,
+    errors: &mut ErrorList,
 ) -> Option<Vec<FollowedTable>> {
     if !(1..=MAX_FOLLOWED_TABLES).contains(&entries.len()) {
-        let what = format!("has {} entries", entries.len());
-        let right = format!("expected 1 to {MAX_FOLLOWED_TABLES}, as in {EXAMPLE}");
-        group.reject("follow", &what, &right, mistakes);
+        let problem = format!("has {} entries", entries.len());
+        let remedy = format!("expected 1 to {MAX_FOLLOWED_TABLES}, as in {EXAMPLE}");
+        group.reject("follow", &problem, &remedy, errors);
         return None;
     }
     let mut tables: Vec<FollowedTable> = Vec::new();
     let count = entries.len();
     for mut entry in entries {
-        let table = entry.required("table", &TABLE, mistakes);
-        let action = read_action(&mut entry, source, mistakes);
+        let table = entry.required("table", &TABLE, errors);
+        let action = read_action(&mut entry, source, errors);
         if let (Some(table), Some(action)) = (table, action) {
             let is_exclusive = |action: &FollowAction| action.columns().is_empty();
             let conflicts = |other: &FollowedTable| {
@@ -127,20 +127,20 @@ fn read_tables(
                         || is_exclusive(&other.action))
             };
             if tables.iter().any(conflicts) {
-                let right = "a table can have several entries only with different columns or keys";
-                entry.reject("table", "is already listed", right, mistakes);
+                let remedy = "a table can have several entries only with different columns or keys";
+                entry.reject("table", "is already listed", remedy, errors);
             } else {
                 tables.push(FollowedTable { table, action });
             }
         }
-        entry.finish(mistakes);
+        entry.finish(errors);
     }
     if tables.len() < count {
         return None;
     }
     if tables.iter().all(|it| it.action == FollowAction::Ignore) {
-        let right = "follow at least one table, or remove follow";
-        group.reject("follow", "ignores every table", right, mistakes);
+        let remedy = "follow at least one table, or remove follow";
+        group.reject("follow", "ignores every table", remedy, errors);
         return None;
     }
     tables.sort();
@@ -150,13 +150,13 @@ fn read_tables(
 fn read_action(
     entry: &mut Fields<'_, '_>,
     source: Option<&Source>,
-    mistakes: &mut Mistakes,
+    errors: &mut ErrorList,
 ) -> Option<FollowAction> {
     const ONE_ACTION: &str = "expected exactly one of columns, reset = true and ignore = true";
-    let reset = entry.optional("reset", &Switch, false, mistakes);
-    let ignore = entry.optional("ignore", &Switch, false, mistakes);
-    let columns = entry.maybe("columns", &KEY_COLUMNS, mistakes);
-    let query = entry.maybe("keys", &Mapping, mistakes);
+    let reset = entry.optional("reset", &Switch, false, errors);
+    let ignore = entry.optional("ignore", &Switch, false, errors);
+    let columns = entry.maybe("columns", &KEY_COLUMNS, errors);
+    let query = entry.maybe("keys", &Mapping, errors);
     match (columns?, query?, reset?, ignore?) {
         (None, None, true, false) => return Some(FollowAction::Reset),
         (None, None, false, true) => return Some(FollowAction::Ignore),
@@ -165,27 +165,29 @@ fn read_action(
             if columns.len() == parts {
                 return Some(FollowAction::Keys { columns });
             }
-            let right = format!(
+            let remedy = format!(
                 "expected {parts}: one column for each part of the group's key, or one column and a keys query"
             );
-            let what = format!("has a length of {}", columns.len());
-            entry.reject("columns", &what, &right, mistakes);
+            let problem = format!("has a length of {}", columns.len());
+            entry.reject("columns", &problem, &remedy, errors);
         }
         (Some(columns), Some(query), false, false) => {
             if columns.len() == 1 {
                 return Some(FollowAction::Mapping { columns, query });
             }
-            let right = "expected one column, whose changed values the keys query receives as $1";
-            let what = format!("has a length of {}", columns.len());
-            entry.reject("columns", &what, right, mistakes);
+            let remedy = "expected one column, whose changed values the keys query receives as $1";
+            let problem = format!("has a length of {}", columns.len());
+            entry.reject("columns", &problem, remedy, errors);
         }
         (None, Some(_), false, false) => {
-            let right = "expected the column whose changed values the keys query receives as $1";
-            entry.lacks("columns", right, mistakes);
+            let remedy = "expected the column whose changed values the keys query receives as $1";
+            entry.report_missing("columns", remedy, errors);
         }
-        (None, None, false, false) => entry.lacks("columns, reset or ignore", ONE_ACTION, mistakes),
-        (_, _, true, _) => entry.refuse("reset", ONE_ACTION, mistakes),
-        (_, _, false, true) => entry.refuse("ignore", ONE_ACTION, mistakes),
+        (None, None, false, false) => {
+            entry.report_missing("columns, reset or ignore", ONE_ACTION, errors)
+        }
+        (_, _, true, _) => entry.reject_conflict("reset", ONE_ACTION, errors),
+        (_, _, false, true) => entry.reject_conflict("ignore", ONE_ACTION, errors),
     }
     None
 }

@@ -1,7 +1,7 @@
 //! Lexical checks of a group's query: its size, its parameters and its terminator. Pure.
 
 use crate::config::rule::Rule;
-use crate::config::value::Given;
+use crate::config::value::RawValue;
 use crate::sql_lexer::{Kind, tokenize};
 use crate::topology::model::rules::{MAX_STATEMENT_BYTES, is_statement};
 
@@ -11,8 +11,8 @@ pub(super) struct Query;
 impl Rule for Query {
     type Out = String;
 
-    fn read(&self, given: &Given) -> Option<String> {
-        let Given::Text(text) = given else {
+    fn read(&self, raw: &RawValue) -> Option<String> {
+        let RawValue::Text(text) = raw else {
             return None;
         };
         statement(text).ok()
@@ -23,8 +23,8 @@ impl Rule for Query {
             .to_owned()
     }
 
-    fn syntax_hint(&self, given: &Given) -> Option<&'static str> {
-        let Given::Text(text) = given else {
+    fn syntax_hint(&self, raw: &RawValue) -> Option<&'static str> {
+        let RawValue::Text(text) = raw else {
             return None;
         };
         statement(text).err()
@@ -41,8 +41,8 @@ pub(super) struct Mapping;
 impl Rule for Mapping {
     type Out = String;
 
-    fn read(&self, given: &Given) -> Option<String> {
-        Query.read(given)
+    fn read(&self, raw: &RawValue) -> Option<String> {
+        Query.read(raw)
     }
 
     fn expects(&self) -> String {
@@ -50,8 +50,8 @@ impl Rule for Mapping {
             .to_owned()
     }
 
-    fn syntax_hint(&self, given: &Given) -> Option<&'static str> {
-        Query.syntax_hint(given)
+    fn syntax_hint(&self, raw: &RawValue) -> Option<&'static str> {
+        Query.syntax_hint(raw)
     }
 
     fn show(&self, value: &String) -> String {

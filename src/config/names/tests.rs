@@ -100,7 +100,7 @@ fn a_collector_is_a_place_without_tls() {
 fn only_the_driver_sees_the_password() {
     let Some(Some(OriginUrl::Postgres(url))) = (OPTIONAL_ORIGIN.read)("postgres://u:secret@h/d")
     else {
-        panic!("a good url was refused");
+        panic!("a valid URL was rejected");
     };
     assert_eq!(url.expose(), "postgres://u:secret@h/d");
     assert!(!format!("{url} {url:?}").contains("secret"));

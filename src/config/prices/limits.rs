@@ -68,7 +68,7 @@ pub(super) fn check(text: &str) -> Result<(), String> {
 #[cfg(test)]
 mod tests {
     use crate::config::Prices;
-    use crate::config::prices::OURS;
+    use crate::config::prices::BUILT_IN;
 
     #[test]
     fn deep_nesting_is_an_error() {
@@ -87,7 +87,7 @@ mod tests {
 
     #[test]
     fn ordinary_aliases_are_accepted() {
-        let text = format!("{OURS}\nfirst: &labels {{ team: cache }}\nsecond: *labels\n");
+        let text = format!("{BUILT_IN}\nfirst: &labels {{ team: cache }}\nsecond: *labels\n");
         assert_eq!(Prices::read(&text), Ok(Prices::ours()));
     }
 }

@@ -7,7 +7,7 @@ use crate::config::{Layers, load};
 
 #[test]
 fn credentials_are_hidden() {
-    for (given, shown) in [
+    for (raw, shown) in [
         ("postgres://u:S@h:5432/db", "postgres://u:***@h:5432/db"),
         ("postgres://u:S@a:1,b:2/db", "postgres://u:***@a:1,b:2/db"),
         ("postgres://u:S/S@S?S@h/db", "postgres://u:***"),
@@ -41,7 +41,7 @@ fn credentials_are_hidden() {
         ("https://S@h/?api-key=S", "https://***@h/?api-key=***"),
         ("x\n-----BEGIN PRIVATE KEY-----\nS", "***"),
     ] {
-        assert_eq!(redact(given), shown, "{given}");
+        assert_eq!(redact(raw), shown, "{raw}");
     }
 }
 

@@ -15,7 +15,7 @@ fn with<T>(variables: &[(&str, &str)], text: &str, call: impl Fn(&Environment<'_
 
 #[test]
 fn a_misspelled_variable_gets_a_suggestion() {
-    for (name, meant) in [
+    for (name, intended) in [
         ("GCACHE_NODE_MEMORY", "GCACHE__NODE__MEMORY"),
         ("GCACHE_FRONTEND__ACCESS", "GCACHE__FRONTEND__ACCESS"),
         ("gcache__node__memory", "GCACHE__NODE__MEMORY"),
@@ -35,7 +35,7 @@ fn a_misspelled_variable_gets_a_suggestion() {
         ),
     ] {
         let warnings = with(&[(name, "1")], "", |it| it.warnings());
-        assert_eq!(warnings, [misspelled(name, meant)]);
+        assert_eq!(warnings, [misspelled(name, intended)]);
     }
 }
 
@@ -43,8 +43,8 @@ fn a_misspelled_variable_gets_a_suggestion() {
 fn every_setting_is_found_with_single_underscores() {
     for section in SCHEMA.sections {
         for key in section.keys {
-            let meant = format!("GCACHE__{}__{}", section.name, key.name).to_uppercase();
-            assert_eq!(suggestion(&meant.replace("__", "_")), Some(meant));
+            let intended = format!("GCACHE__{}__{}", section.name, key.name).to_uppercase();
+            assert_eq!(suggestion(&intended.replace("__", "_")), Some(intended));
         }
     }
 }
