@@ -94,7 +94,7 @@ impl Memory {
             ..
         } = source
         else {
-            return Err(refuse(
+            return Err(bad_statement(
                 "the embedded origin does not support queries; specify a table from its data file"
                     .into(),
             ));
@@ -137,7 +137,7 @@ impl Memory {
             } else {
                 format!("available tables: {}", known.join(", "))
             };
-            refuse(format!("table {plain:?} does not exist; {cause}"))
+            bad_statement(format!("table {plain:?} does not exist; {cause}"))
         })?;
         Ok((name, table))
     }
@@ -152,7 +152,7 @@ impl Memory {
         index.clone()
     }
 
-    async fn misbehave(&self) -> Result<(), LoadError> {
+    async fn inject_faults(&self) -> Result<(), LoadError> {
         let Faults {
             latency,
             jitter,
@@ -176,7 +176,7 @@ impl Memory {
     }
 }
 
-fn refuse(message: String) -> LoadError {
+fn bad_statement(message: String) -> LoadError {
     LoadError::new(LoadErrorKind::BadStatement, message)
 }
 
@@ -204,7 +204,7 @@ fn position(name: &str, table: &Table, column: &str) -> Result<usize, LoadError>
         let known: Vec<_> = names().map(|name| format!("{name:?}")).collect();
         // The warnings come first, because a long message is truncated.
         let warnings: String = table.warnings.iter().map(|it| format!("{it}; ")).collect();
-        refuse(format!(
+        bad_statement(format!(
             "table {name:?} has no column {column:?}; {warnings}available columns: {}",
             known.join(", ")
         ))
@@ -216,7 +216,7 @@ fn check_utf8(name: &str, table: &Table, position: usize) -> Result<usize, LoadE
     let column = &table.columns[position];
     match column.invalid_line {
         None => Ok(position),
-        Some(line) => Err(refuse(format!(
+        Some(line) => Err(bad_statement(format!(
             "line {line} of table {name:?} is not valid UTF-8 in column {:?}; save the file as UTF-8 text",
             column.name
         ))),
@@ -245,11 +245,11 @@ impl Origin for Memory {
         &'a self,
         group: &'a Group,
         keys: &'a [Bytes],
-        land: &'a mut Land<'_>,
+        on_row: &'a mut Land<'_>,
     ) -> BoxFuture<'a, Result<(), LoadError>> {
         Box::pin(async move {
             self.calls.fetch_add(1, Ordering::Relaxed);
-            self.misbehave().await?;
+            self.inject_faults().await?;
             let lookup = self.resolve(&group.spec.source)?;
             let index = self.index(&lookup).await?;
             let row = |key: &Bytes| {
@@ -257,7 +257,7 @@ impl Origin for Memory {
                 index.get(lookup.table, key, &lookup.projection)
             };
             let rows = keys.iter().map(row).enumerate();
-            rows.for_each(|(place, row)| land(place, row));
+            rows.for_each(|(key_index, row)| on_row(key_index, row));
             Ok(())
         })
     }

@@ -123,24 +123,24 @@ pub async fn load_all(
     keys: &[Bytes],
 ) -> Result<Vec<Row>, LoadError> {
     let mut rows: Vec<Option<Row>> = vec![None; keys.len()];
-    let mut land = |place: usize, row| rows[place] = Some(row);
-    origin.load(group, keys, &mut land).await?;
-    let landed: Vec<Row> = rows.into_iter().flatten().collect();
-    match landed.len() == keys.len() {
-        true => Ok(landed),
-        false => Err(unanswered(landed.len(), keys.len())),
+    let mut on_row = |index: usize, row| rows[index] = Some(row);
+    origin.load(group, keys, &mut on_row).await?;
+    let loaded: Vec<Row> = rows.into_iter().flatten().collect();
+    match loaded.len() == keys.len() {
+        true => Ok(loaded),
+        false => Err(unanswered(loaded.len(), keys.len())),
     }
 }
 
 /// The error for a load that completed without a result for every key.
-pub(crate) fn unanswered(answered: usize, keys: usize) -> LoadError {
-    let message = format!("the origin returned results for only {answered} of {keys} keys");
+pub(crate) fn unanswered(returned: usize, keys: usize) -> LoadError {
+    let message = format!("the origin returned results for only {returned} of {keys} keys");
     LoadError::new(LoadErrorKind::Internal, message)
 }
 
 /// A source of values for the cache.
 pub trait Origin: Send + Sync + std::fmt::Debug {
-    /// Loads `keys` of `group` in one call. Passes each key's row to `land` once, in any order, before returning.
+    /// Loads `keys` of `group` in one call. Passes each key's row to `on_row` once, in any order, before returning.
     ///
     /// The caller limits the duration and concurrency of calls. If it drops the future, the origin should cancel the
     /// work.
@@ -151,7 +151,7 @@ pub trait Origin: Send + Sync + std::fmt::Debug {
         &'a self,
         group: &'a Group,
         keys: &'a [Bytes],
-        land: &'a mut Land<'_>,
+        on_row: &'a mut Land<'_>,
     ) -> BoxFuture<'a, Result<(), LoadError>>;
 
     /// Checks that `group` can be loaded, without reading its rows.
@@ -218,10 +218,10 @@ pub trait Origin: Send + Sync + std::fmt::Debug {
         group: &'a Group,
         keys: &'a [Bytes],
         needs: &'a [Need],
-        land: &'a mut Land<'_>,
+        on_row: &'a mut Land<'_>,
     ) -> BoxFuture<'a, Result<(), LoadError>> {
         let _only_one_server = needs;
-        self.load(group, keys, land)
+        self.load(group, keys, on_row)
     }
 
     /// As [`load_where`](Self::load_where), but while the primary is unreachable, a replica serves the keys that need it.
@@ -232,11 +232,11 @@ pub trait Origin: Send + Sync + std::fmt::Debug {
     fn load_with_fallback<'a>(
         &'a self,
         load: FallbackLoad<'a>,
-        land: &'a mut LandMarked<'_>,
+        on_row: &'a mut LandMarked<'_>,
     ) -> BoxFuture<'a, Result<(), LoadError>> {
         Box::pin(async move {
-            let mut land = |place: usize, row: Row| land(place, row, Fallback::None);
-            self.load_where(load.group, load.keys, load.needs, &mut land)
+            let mut on_row = |index: usize, row: Row| on_row(index, row, Fallback::None);
+            self.load_where(load.group, load.keys, load.needs, &mut on_row)
                 .await
         })
     }

@@ -18,10 +18,10 @@ use crate::topology::state::State;
 
 /// The timelines of one origin. Clones share them.
 #[derive(Clone, Debug)]
-pub struct Timelines(Arc<Shared>);
+pub struct Timelines(Arc<TimelinesState>);
 
 #[derive(Debug)]
-struct Shared {
+struct TimelinesState {
     inner: Mutex<Inner>,
     wal_epoch: AtomicU64,
     /// Signals that there may be something to report to the cluster.
@@ -50,7 +50,7 @@ impl Timelines {
             replaced_at_unix_ms: 0,
             cluster_replaced_at_unix_ms: None,
         };
-        Self(Arc::new(Shared {
+        Self(Arc::new(TimelinesState {
             inner: Mutex::new(inner),
             wal_epoch: AtomicU64::new(0),
             observed: watch::Sender::new(()),

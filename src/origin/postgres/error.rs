@@ -39,7 +39,7 @@ pub(super) fn blocked(group: &str) -> LoadError {
 
 /// A failure to obtain a connection.
 #[derive(Clone, Debug)]
-pub(super) struct Refusal {
+pub(super) struct ConnectError {
     /// The error reported to callers and operators.
     pub(super) error: LoadError,
     /// A connection limit was reached, or the circuit breaker is open. Existing connections may still be usable.
@@ -47,24 +47,24 @@ pub(super) struct Refusal {
     /// The user or the password is wrong.
     pub(super) is_denied: bool,
     /// The login succeeded, but the server does not match `target_session_attrs`.
-    pub(super) is_unwanted: bool,
+    pub(super) is_wrong_role: bool,
     /// A server responded with an error, or there are no credentials to send. Neither is an outage.
     pub(super) is_rejected: bool,
 }
 
-impl From<LoadError> for Refusal {
+impl From<LoadError> for ConnectError {
     fn from(error: LoadError) -> Self {
         Self {
             error,
             is_full: false,
             is_denied: false,
-            is_unwanted: false,
+            is_wrong_role: false,
             is_rejected: false,
         }
     }
 }
 
-impl Refusal {
+impl ConnectError {
     /// Classifies a connection error from the driver.
     pub(super) fn of(error: &Error) -> Self {
         Self {
@@ -73,7 +73,7 @@ impl Refusal {
             is_denied: error
                 .code()
                 .is_some_and(|code| code.code().starts_with("28")),
-            is_unwanted: false,
+            is_wrong_role: false,
             is_rejected: !is_outage(error),
         }
     }
@@ -101,12 +101,12 @@ impl Refusal {
         self.error.message == POOLED
     }
 
-    /// The node has reached its own limit of `most` connections.
-    pub(super) fn of_share(most: usize) -> Self {
-        let message = match most {
+    /// The node has reached its own limit of `limit` connections.
+    pub(super) fn of_share(limit: usize) -> Self {
+        let message = match limit {
             0 => "this node has not been assigned a share of the PostgreSQL connections yet (see gcache settings)"
                 .to_owned(),
-            _ => format!("this node has reached its limit of {most} PostgreSQL connections"),
+            _ => format!("this node has reached its limit of {limit} PostgreSQL connections"),
         };
         Self {
             is_full: true,
@@ -150,17 +150,17 @@ const POOLED: &str = "detected a connection pooler between gcache and PostgreSQL
 fn of_connect(error: &Error) -> LoadError {
     match error.as_db_error() {
         // Poolers accept only a few startup parameters.
-        Some(refusal) if refusal.message().contains("startup parameter") => unavailable(POOLED),
-        Some(refusal) if refusal.code().code().starts_with("28") => unavailable(format!(
+        Some(db_error) if db_error.message().contains("startup parameter") => unavailable(POOLED),
+        Some(db_error) if db_error.code().code().starts_with("28") => unavailable(format!(
             "PostgreSQL authentication failed: wrong user or password, or pg_hba.conf does not allow this host ({})",
-            refusal.code().code()
+            db_error.code().code()
         )),
         // PostgreSQL's own message may name the user.
-        Some(refusal) if *refusal.code() == SqlState::TOO_MANY_CONNECTIONS => unavailable(
+        Some(db_error) if *db_error.code() == SqlState::TOO_MANY_CONNECTIONS => unavailable(
             "PostgreSQL has no free connection slots: max_connections or the connection limit of the database \
              or user has been reached (53300)",
         ),
-        Some(refusal) => unavailable(describe(refusal)),
+        Some(db_error) => unavailable(describe(db_error)),
         None => unavailable(format!(
             "cannot connect to PostgreSQL: {}",
             innermost(error)
@@ -178,7 +178,7 @@ pub(super) enum Scope {
     /// An unidentified key or row. The other keys can be loaded without it.
     Row,
     /// A key whose error has already been delivered. Another statement can load the other keys.
-    Told,
+    FailedKey,
 }
 
 /// The failure of a statement for a batch of keys.
@@ -198,7 +198,7 @@ impl Failure {
     /// Classifies the error of a statement for `keys`. The kind is [`BadKey`](LoadErrorKind::BadKey) if there is a
     /// single key and the query cannot cast it, in which case no row can match.
     pub(super) fn of(error: &Error, keys: &[Bytes]) -> Self {
-        let Some(refusal) = error.as_db_error() else {
+        let Some(db_error) = error.as_db_error() else {
             return Self {
                 error: of_statement(error),
                 scope: Scope::Server,
@@ -207,10 +207,10 @@ impl Failure {
                 reported: None,
             };
         };
-        let (code, message) = (refusal.code(), refusal.message());
+        let (code, message) = (db_error.code(), db_error.message());
         let is_bad_key = matches!(keys, [key] if blames_key(code, message, key));
         let error = match is_bad_key {
-            true => LoadError::new(LoadErrorKind::BadKey, describe(refusal)),
+            true => LoadError::new(LoadErrorKind::BadKey, describe(db_error)),
             false => of_statement(error),
         };
         let scope = match error.kind {
@@ -221,9 +221,9 @@ impl Failure {
         Self {
             error,
             scope,
-            is_lost: ends_session(refusal),
+            is_lost: ends_session(db_error),
             is_sent: true,
-            reported: Some(Box::new(refusal.clone())),
+            reported: Some(Box::new(db_error.clone())),
         }
     }
 
@@ -239,7 +239,7 @@ impl Failure {
     }
 
     /// A failure to obtain a connection for the statement.
-    pub(super) fn of_refusal(error: LoadError) -> Self {
+    pub(super) fn of_connect_error(error: LoadError) -> Self {
         Self {
             error,
             scope: Scope::Server,
@@ -261,10 +261,10 @@ impl Failure {
     }
 
     /// A failure caused by a key whose error has already been delivered.
-    pub(super) fn of_told(error: LoadError) -> Self {
+    pub(super) fn of_failed_key(error: LoadError) -> Self {
         Self {
             error,
-            scope: Scope::Told,
+            scope: Scope::FailedKey,
             is_lost: false,
             is_sent: true,
             reported: None,
@@ -292,11 +292,11 @@ impl Failure {
 }
 
 /// Whether the server ends the session with this error.
-fn ends_session(refusal: &DbError) -> bool {
-    match refusal.parsed_severity() {
+fn ends_session(db_error: &DbError) -> bool {
+    match db_error.parsed_severity() {
         Some(severity) => matches!(severity, Severity::Fatal | Severity::Panic),
         // A pooler's own errors lack the non-localized severity field.
-        None => matches!(refusal.severity(), "FATAL" | "PANIC"),
+        None => matches!(db_error.severity(), "FATAL" | "PANIC"),
     }
 }
 
@@ -329,14 +329,14 @@ fn blames_key(code: &SqlState, message: &str, key: &[u8]) -> bool {
 
 /// Converts a statement error.
 pub(super) fn of_statement(error: &Error) -> LoadError {
-    let Some(refusal) = error.as_db_error() else {
+    let Some(db_error) = error.as_db_error() else {
         return unavailable(format!(
             "the connection to PostgreSQL was lost: {}",
             innermost(error)
         ));
     };
-    let code = refusal.code();
-    match kind_of(refusal) {
+    let code = db_error.code();
+    match kind_of(db_error) {
         LoadErrorKind::BadValue => LoadError::new(
             LoadErrorKind::BadValue,
             format!(
@@ -354,7 +354,7 @@ pub(super) fn of_statement(error: &Error) -> LoadError {
                 code.code()
             ),
         ),
-        kind => LoadError::new(kind, describe(refusal)),
+        kind => LoadError::new(kind, describe(db_error)),
     }
 }
 
@@ -369,10 +369,10 @@ pub(super) fn of_catalog(error: &Error) -> LoadError {
 
 /// Classifies a server error. An internal error that does not end the session is attributed to the row: it indicates a
 /// corrupt value, or an extension that sets no specific SQLSTATE.
-fn kind_of(refusal: &DbError) -> LoadErrorKind {
-    match refusal.code().code().starts_with("XX") && !ends_session(refusal) {
+fn kind_of(db_error: &DbError) -> LoadErrorKind {
+    match db_error.code().code().starts_with("XX") && !ends_session(db_error) {
         true => LoadErrorKind::BadValue,
-        false => kind(refusal.code()),
+        false => kind(db_error.code()),
     }
 }
 
@@ -425,9 +425,9 @@ fn hint_at_comparison(code: &SqlState, message: &str) -> Option<&'static str> {
     })
 }
 
-fn describe(refusal: &DbError) -> String {
-    let (message, code) = (refusal.message(), refusal.code().code());
-    match hint_at_comparison(refusal.code(), message).or(refusal.hint()) {
+fn describe(db_error: &DbError) -> String {
+    let (message, code) = (db_error.message(), db_error.code().code());
+    match hint_at_comparison(db_error.code(), message).or(db_error.hint()) {
         Some(hint) => format!("PostgreSQL: {message} ({code}); {hint}"),
         None => format!("PostgreSQL: {message} ({code})"),
     }

@@ -28,16 +28,16 @@ use tokio::time::Instant;
 use self::changes::ChangeSource;
 pub use self::error::OpenError;
 use self::pool::connections::Connection;
-use self::pool::lanes::Seat;
+use self::pool::lanes::LaneSlot;
 use self::pool::reservation::Budget;
 use self::pool::server::{Lane, Login, Server};
-use self::pool::server_limit::crowded;
-use self::query::memory::{Room, Share};
+use self::pool::server_limit::limit_warning;
+use self::query::memory::{GroupBudget, RowBudget};
 use self::query::plan_cache::CachedPlan;
 use self::query::schema::Schema;
 use self::replica::Replicas;
 use self::replica::pause::ReplicaPause;
-use self::url::Wanted;
+use self::url::TargetRole;
 use self::validate::key_check::KeyTypes;
 use super::{BoxFuture, FallbackLoad, Finding, Land, LandMarked, Origin, Timelines};
 use crate::cache::LoadError;
@@ -48,11 +48,11 @@ use crate::ownership::fences::{Need, Position};
 use crate::topology::model::group::Group;
 
 /// The minimum interval between slow statement warnings for one group.
-const SLOW_TOLD_EVERY: Duration = Duration::from_secs(10);
+const SLOW_LOG_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The server that keys are routed to, and the reason. Used as a metric label.
 #[derive(Clone, Copy)]
-enum At {
+enum Route {
     Primary,
     Replica,
     /// The primary, because no replica has reached the keys' fences.
@@ -65,8 +65,8 @@ enum At {
 
 struct Metrics {
     registry: Registry,
-    /// Requested keys, indexed by [`At`].
-    asked: [Counter; 5],
+    /// Requested keys, indexed by [`Route`].
+    requested_keys: [Counter; 5],
     statements: Counter,
     seconds: Histogram,
     waits: Histogram,
@@ -74,18 +74,18 @@ struct Metrics {
 
 /// An origin backed by a PostgreSQL primary and its read replicas.
 pub(super) struct Postgres {
-    shared: Arc<Shared>,
+    shared: Arc<OriginState>,
 }
 
-struct Shared {
+struct OriginState {
     primary: Server,
     replicas: Replicas,
     /// Whether a probe of the primary is running on behalf of a waiting load.
     is_probing: AtomicBool,
-    room: Room,
+    row_budget: RowBudget,
     /// The largest value that the node can send to a frontend.
     transport_bytes: u64,
-    plans: Mutex<HashMap<GroupId, Arc<PlanOf>>>,
+    plans: Mutex<HashMap<GroupId, Arc<GroupState>>>,
     /// Serializes inspections.
     inspecting: tokio::sync::Mutex<()>,
     /// The number of connections per server that this process requests.
@@ -96,7 +96,7 @@ struct Shared {
     changes: config::Changes,
     application_name: String,
     /// The cluster-wide connection limit; 0 if none is set.
-    all: AtomicU32,
+    cluster_limit: AtomicU32,
     /// Whether connections go through a pooler.
     is_pooled: bool,
     /// The time limit of a load.
@@ -110,21 +110,21 @@ struct Shared {
 
 /// Per-group state: the plan, which the first load builds, and row size statistics.
 #[derive(Default)]
-struct PlanOf {
-    share: Share,
+struct GroupState {
+    share: GroupBudget,
     /// Locked during planning.
-    made: tokio::sync::Mutex<Option<CachedPlan>>,
-    /// The latest plan's schema. Separate from `made`, which stays locked while planning waits for a table lock.
+    cached_plan: tokio::sync::Mutex<Option<CachedPlan>>,
+    /// The latest plan's schema. Separate from `cached_plan`, which stays locked while planning waits for a table lock.
     schema: Mutex<Arc<Schema>>,
     /// Set when a replica rejects the statement, as for an unlogged table. The next successful check clears it.
     is_for_primary: AtomicBool,
     replica_pause: Mutex<ReplicaPause>,
-    /// Separate from `made`, so that an invalidation does not wait while the plan is rebuilt.
+    /// Separate from `cached_plan`, so that an invalidation does not wait while the plan is rebuilt.
     key_types: Mutex<KeyTypes>,
-    /// The latest plan's warnings. Separate from `made`, so that the readiness probe does not wait.
+    /// The latest plan's warnings. Separate from `cached_plan`, so that the readiness probe does not wait.
     warnings: Mutex<Vec<String>>,
     /// When a slow statement was last logged.
-    told_slow: Mutex<Option<Instant>>,
+    slow_logged_at: Mutex<Option<Instant>>,
 }
 
 impl std::fmt::Debug for Postgres {
@@ -144,14 +144,14 @@ impl Postgres {
         name: &str,
         transport_bytes: u64,
     ) -> Result<Self, OpenError> {
-        let login = Login::called(name);
-        let primary = Server::open(url, section, &login, Wanted::Primary)?;
+        let login = Login::named(name);
+        let primary = Server::open(url, section, &login, TargetRole::Primary)?;
         Ok(Self {
-            shared: Arc::new(Shared {
+            shared: Arc::new(OriginState {
                 replicas: Replicas::open(section, name, &primary)?,
                 primary,
                 is_probing: AtomicBool::new(false),
-                room: Room::new(section.max_loading.0),
+                row_budget: RowBudget::new(section.max_loading.0),
                 transport_bytes,
                 plans: Mutex::default(),
                 inspecting: tokio::sync::Mutex::default(),
@@ -160,7 +160,7 @@ impl Postgres {
                 section: section.clone(),
                 changes: url.changes().clone(),
                 application_name: name.to_owned(),
-                all: AtomicU32::new(0),
+                cluster_limit: AtomicU32::new(0),
                 is_pooled: section.pooler != Pooler::None,
                 timeout: section.timeout,
                 slow: section.slow_statement,
@@ -171,7 +171,7 @@ impl Postgres {
     }
 }
 
-impl Shared {
+impl OriginState {
     /// The primary and all replicas.
     fn servers(&self) -> impl Iterator<Item = &Server> {
         std::iter::once(&self.primary).chain(self.replicas.servers())
@@ -182,44 +182,44 @@ impl Shared {
         let mut budget = self.budget.lock();
         update(&mut budget);
         let limits = budget.limits(self.wanted as usize);
-        self.primary.allow(limits.pool);
-        self.primary.connections.places.allow(limits.total);
+        self.primary.set_limit(limits.pool);
+        self.primary.connections.permits.set_limit(limits.total);
     }
 
     /// Acquires a slot for one statement in `lane`, and records the wait.
-    async fn seat_on(
+    async fn acquire_slot(
         &self,
         server: &Server,
         lane: impl Into<Lane>,
-    ) -> Result<Seat<Connection, GroupId>, LoadError> {
+    ) -> Result<LaneSlot<Connection, GroupId>, LoadError> {
         let began = Instant::now();
-        let seat = server.seat(lane).await;
+        let slot = server.acquire(lane).await;
         if let Some(metrics) = self.metrics.get() {
             metrics.waits.record(began.elapsed());
         }
-        seat.map_err(|refusal| refusal.error)
+        slot.map_err(|refusal| refusal.error)
     }
 
     /// Checks that each server allows the cluster-wide connection limit. Runs once per value of that limit.
-    async fn look_for_crowds(&self) {
-        let all = self.all.load(Ordering::Relaxed);
+    async fn check_server_limits(&self) {
+        let cluster_limit = self.cluster_limit.load(Ordering::Relaxed);
         for server in self.servers() {
-            if self.is_pooled || server.crowd.lock().0 == all {
+            if self.is_pooled || server.limit_check.lock().0 == cluster_limit {
                 continue;
             }
             // A failed check is repeated on the next call.
-            if let Ok(found) = crowded(server, all).await {
+            if let Ok(found) = limit_warning(server, cluster_limit).await {
                 if let Some(why) = &found {
                     tracing::warn!(%why, "configured connection limit exceeds what the database server allows");
                 }
-                *server.crowd.lock() = (all, found);
+                *server.limit_check.lock() = (cluster_limit, found);
             }
         }
     }
 
-    fn count_asked(&self, at: At, keys: usize) {
+    fn count_requested(&self, at: Route, keys: usize) {
         if let Some(metrics) = self.metrics.get() {
-            metrics.asked[at as usize].increment(keys as u64);
+            metrics.requested_keys[at as usize].increment(keys as u64);
         }
     }
 
@@ -240,10 +240,10 @@ impl Shared {
                 .counter("gcache_origin_slow_statements_total", &labels);
             slow.increment(1);
         }
-        let slot = self.plan_of(group.id);
-        let mut told = slot.told_slow.lock();
-        if told.is_none_or(|at: Instant| at.elapsed() >= SLOW_TOLD_EVERY) {
-            *told = Some(Instant::now());
+        let state = self.group_state(group.id);
+        let mut logged_at = state.slow_logged_at.lock();
+        if logged_at.is_none_or(|at: Instant| at.elapsed() >= SLOW_LOG_INTERVAL) {
+            *logged_at = Some(Instant::now());
             let name = &group.name;
             tracing::warn!(group = %name, keys, rows, longest, ?took, "slow statement");
         }
@@ -257,29 +257,29 @@ impl Shared {
     }
 }
 
-/// Runs `work` on the connection of `seat`, and discards the connection if the future is dropped early. The next
+/// Runs `work` on the connection of `slot`, and discards the connection if the future is dropped early. The next
 /// statement would otherwise queue behind one that may never complete.
-async fn to_the_end<T>(
-    seat: &Seat<Connection, GroupId>,
+async fn discard_on_cancel<T>(
+    slot: &LaneSlot<Connection, GroupId>,
     work: impl Future<Output = Result<T, LoadError>>,
 ) -> Result<T, LoadError> {
-    let mut left = Left(Some(seat));
+    let mut guard = DiscardGuard(Some(slot));
     let done = work.await;
-    left.0 = None;
-    if seat.give_up_if_over() {
-        seat.condemn();
+    guard.0 = None;
+    if slot.discard_if_expired() {
+        slot.retire();
     }
     done
 }
 
 /// Discards the connection when dropped.
-struct Left<'a>(Option<&'a Seat<Connection, GroupId>>);
+struct DiscardGuard<'a>(Option<&'a LaneSlot<Connection, GroupId>>);
 
-impl Drop for Left<'_> {
+impl Drop for DiscardGuard<'_> {
     fn drop(&mut self) {
-        if let Some(seat) = self.0 {
-            seat.give_up();
-            seat.condemn();
+        if let Some(slot) = self.0 {
+            slot.discard();
+            slot.retire();
         }
     }
 }
@@ -289,9 +289,9 @@ impl Origin for Postgres {
         &'a self,
         group: &'a Group,
         keys: &'a [Bytes],
-        land: &'a mut Land<'_>,
+        on_row: &'a mut Land<'_>,
     ) -> BoxFuture<'a, Result<(), LoadError>> {
-        Box::pin(self.shared.load(group, (keys, &[]), land))
+        Box::pin(self.shared.load(group, (keys, &[]), on_row))
     }
 
     fn load_where<'a>(
@@ -299,17 +299,17 @@ impl Origin for Postgres {
         group: &'a Group,
         keys: &'a [Bytes],
         needs: &'a [Need],
-        land: &'a mut Land<'_>,
+        on_row: &'a mut Land<'_>,
     ) -> BoxFuture<'a, Result<(), LoadError>> {
-        Box::pin(self.shared.load(group, (keys, needs), land))
+        Box::pin(self.shared.load(group, (keys, needs), on_row))
     }
 
     fn load_with_fallback<'a>(
         &'a self,
         load: FallbackLoad<'a>,
-        land: &'a mut LandMarked<'_>,
+        on_row: &'a mut LandMarked<'_>,
     ) -> BoxFuture<'a, Result<(), LoadError>> {
-        Box::pin(self.shared.load_with_fallback(load, land))
+        Box::pin(self.shared.load_with_fallback(load, on_row))
     }
 
     fn replicas(&self) -> Vec<(String, Result<(), String>)> {
@@ -318,12 +318,12 @@ impl Origin for Postgres {
 
     fn is_away(&self) -> bool {
         let mut replicas = self.shared.replicas.states().into_iter();
-        self.shared.primary.is_away() && replicas.all(|(_, state)| state.is_err())
+        self.shared.primary.is_unavailable() && replicas.all(|(_, state)| state.is_err())
     }
 
     fn probe(&self, limit: Duration) -> BoxFuture<'_, bool> {
         let primary = &self.shared.primary;
-        Box::pin(async move { !primary.is_away() && primary.connections.probe(limit).await })
+        Box::pin(async move { !primary.is_unavailable() && primary.connections.probe(limit).await })
     }
 
     fn network_restored(&self) {
@@ -334,11 +334,11 @@ impl Origin for Postgres {
 
     fn warnings(&self) -> Vec<String> {
         let primary = &self.shared.primary;
-        let trouble = primary.connections.trouble();
-        let trouble = trouble.map(|why| format!("{}: {why}", primary.name));
+        let last_error = primary.connections.last_error();
+        let last_error = last_error.map(|why| format!("{}: {why}", primary.name));
         let servers = self.shared.servers();
-        let crowded = servers.filter_map(|server| server.crowd.lock().1.clone());
-        trouble.into_iter().chain(crowded).collect()
+        let limit_warning = servers.filter_map(|server| server.limit_check.lock().1.clone());
+        last_error.into_iter().chain(limit_warning).collect()
     }
 
     fn blocked(&self, group: &Group) -> Option<LoadError> {
@@ -347,11 +347,11 @@ impl Origin for Postgres {
     }
 
     fn group_warnings(&self, group: GroupId) -> Vec<String> {
-        self.shared.plan_of(group).warnings.lock().clone()
+        self.shared.group_state(group).warnings.lock().clone()
     }
 
     fn is_scarce(&self) -> bool {
-        self.shared.primary.lanes.is_ramp()
+        self.shared.primary.lanes.is_slow_start()
     }
 
     fn has_replicas(&self) -> bool {
@@ -362,19 +362,26 @@ impl Origin for Postgres {
         self.shared.wanted
     }
 
-    fn allow(&self, connections: Option<u32>, all: u32) {
-        self.shared.all.store(all, Ordering::Relaxed);
+    fn allow(&self, connections: Option<u32>, cluster_limit: u32) {
+        self.shared
+            .cluster_limit
+            .store(cluster_limit, Ordering::Relaxed);
         let wanted = self.shared.wanted;
-        let most = connections.map_or(wanted, |most| most.min(wanted)) as usize;
+        let limit = connections.map_or(wanted, |limit| limit.min(wanted)) as usize;
         let share = connections.map(|share| share as usize);
         self.shared.update_budget(|budget| budget.share = share);
-        self.shared.replicas.allow(most);
+        self.shared.replicas.set_limit(limit);
     }
 
     fn are_kept(&self) -> BoxFuture<'_, ()> {
         Box::pin(async {
-            self.shared.primary.connections.places.are_kept().await;
-            self.shared.replicas.are_kept().await;
+            self.shared
+                .primary
+                .connections
+                .permits
+                .wait_within_limit()
+                .await;
+            self.shared.replicas.wait_within_limit().await;
         })
     }
 
@@ -432,10 +439,10 @@ impl Origin for Postgres {
 
     fn tend(&self) -> BoxFuture<'_, Result<(), LoadError>> {
         Box::pin(async {
-            let tended = self.shared.primary.tend().await;
-            self.shared.replicas.tend().await;
-            self.shared.look_for_crowds().await;
-            tended
+            let maintained = self.shared.primary.maintain().await;
+            self.shared.replicas.maintain().await;
+            self.shared.check_server_limits().await;
+            maintained
         })
     }
 
@@ -446,21 +453,21 @@ impl Origin for Postgres {
     fn register(&self, registry: &Registry) {
         let metrics = Metrics {
             registry: registry.clone(),
-            asked: ["primary", "replica", "fenced", "fallback", "unfenced"].map(|server| {
-                registry.counter("gcache_origin_asked_keys_total", &[("server", server)])
-            }),
+            requested_keys: ["primary", "replica", "fenced", "fallback", "unfenced"].map(
+                |server| registry.counter("gcache_origin_asked_keys_total", &[("server", server)]),
+            ),
             statements: registry.counter("gcache_origin_statements_total", &[]),
             seconds: registry.histogram("gcache_origin_statement_seconds", &[]),
             waits: registry.histogram("gcache_origin_connection_wait_seconds", &[]),
         };
         self.shared.primary.register(registry);
         self.shared.replicas.register(registry);
-        let shown = Arc::downgrade(&self.shared);
+        let weak = Arc::downgrade(&self.shared);
         registry.on_scrape(move || {
-            let Some(shared) = shown.upgrade() else {
+            let Some(shared) = weak.upgrade() else {
                 return false;
             };
-            shared.servers().for_each(Server::show);
+            shared.servers().for_each(Server::update_gauges);
             true
         });
         // Only the first registration takes effect: an origin belongs to one process.

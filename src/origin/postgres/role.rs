@@ -81,7 +81,7 @@ pub(crate) async fn provision_reader(
     if let Some(password) = &section.password {
         config.password(password.expose());
     }
-    let mut session = connect(&config, &address.places, &tls).await?;
+    let mut session = connect(&config, &address.endpoints, &tls).await?;
     let applied = apply(&mut session.client, reader, schemas);
     let applied = timeout(STATEMENTS_TIMEOUT, applied).await.map_err(|_| {
         format!(
@@ -98,7 +98,7 @@ pub(crate) async fn provision_reader(
     // Only a login covers pg_hba.conf, VALID UNTIL and CONNECTION LIMIT. Nodes may be allowed where this host is not.
     config.user(&reader.name).password(&reader.password);
     config.dbname(&database);
-    match connect(&config, &address.places, &tls).await {
+    match connect(&config, &address.endpoints, &tls).await {
         Ok(session) => session.close().await,
         Err(cause) => {
             let warning = format!("a test login as the role failed: {cause}");

@@ -44,18 +44,18 @@ pub(super) struct Address {
     /// The driver's configuration, without hosts. `connect_timeout` is set only if the URL has one.
     pub(super) config: Config,
     /// The candidate hosts; never empty.
-    pub(super) places: Vec<Place>,
+    pub(super) endpoints: Vec<Endpoint>,
     /// Whether the hosts are tried in random order.
     pub(super) is_shuffled: bool,
     /// The required server role.
-    pub(super) wanted: Wanted,
+    pub(super) wanted: TargetRole,
     /// The TLS options that `config` cannot represent.
     pub(super) tls: Tls,
 }
 
 /// One host of a URL, with its port.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Place {
+pub(super) struct Endpoint {
     /// A name, an address, or the directory of a socket.
     pub(super) host: Host,
     /// The IP address, from `hostaddr` or from name resolution.
@@ -63,7 +63,7 @@ pub(super) struct Place {
     pub(super) port: u16,
 }
 
-impl Place {
+impl Endpoint {
     /// The name to verify in the server's certificate; empty for a Unix socket.
     pub(super) fn name(&self) -> &str {
         match &self.host {
@@ -76,7 +76,7 @@ impl Place {
 /// libpq's `target_session_attrs`. The default is the primary, because only there is a read after an invalidation
 /// guaranteed to see the write that preceded it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) enum Wanted {
+pub(super) enum TargetRole {
     /// A server that is not in recovery.
     #[default]
     Primary,
@@ -146,7 +146,7 @@ pub(super) fn parse(url: &str) -> Result<Address, UrlError> {
             SslMode::Prefer => config::SslMode::Prefer,
             SslMode::Require | SslMode::VerifyCa | SslMode::VerifyFull => config::SslMode::Require,
         });
-    let places = places(&mut parts, &tls)?;
+    let endpoints = endpoints(&mut parts, &tls)?;
     let wanted = wanted(parts.take("target_session_attrs")?.as_deref())?;
     let is_shuffled = match parts.take("load_balance_hosts")?.as_deref() {
         None | Some("disable") => false,
@@ -168,7 +168,7 @@ pub(super) fn parse(url: &str) -> Result<Address, UrlError> {
     }
     Ok(Address {
         config,
-        places,
+        endpoints,
         is_shuffled,
         wanted,
         tls,
@@ -178,12 +178,12 @@ pub(super) fn parse(url: &str) -> Result<Address, UrlError> {
 impl Address {
     /// The first host, its port and the user, as libpq environment variables.
     pub(super) fn variables(&self) -> Vec<(&'static str, String)> {
-        let place = self.places.first();
-        let host = place.map(|place| match &place.host {
+        let endpoint = self.endpoints.first();
+        let host = endpoint.map(|endpoint| match &endpoint.host {
             Host::Tcp(name) => name.clone(),
             Host::Unix(path) => path.display().to_string(),
         });
-        let port = place.map(|place| place.port.to_string());
+        let port = endpoint.map(|endpoint| endpoint.port.to_string());
         let user = self.config.get_user().map(str::to_owned);
         let all = [("PGHOST", host), ("PGPORT", port), ("PGUSER", user)];
         all.into_iter()
@@ -198,7 +198,7 @@ impl Address {
             .remove(b'.')
             .remove(b'_')
             .remove(b'~');
-        let shown = |Place { host, port, .. }: &Place| match host {
+        let shown = |Endpoint { host, port, .. }: &Endpoint| match host {
             Host::Tcp(name) => match name.parse() {
                 Ok(IpAddr::V6(address)) => format!("[{address}]:{port}"),
                 _ => format!("{}:{port}", utf8_percent_encode(name, SHOWN)),
@@ -208,7 +208,12 @@ impl Address {
                 format!("{}:{port}", utf8_percent_encode(&path, SHOWN))
             }
         };
-        let hosts = self.places.iter().map(shown).collect::<Vec<_>>().join(",");
+        let hosts = self
+            .endpoints
+            .iter()
+            .map(shown)
+            .collect::<Vec<_>>()
+            .join(",");
         match self.config.get_dbname() {
             Some(database) => {
                 let database = utf8_percent_encode(database, SHOWN);
@@ -267,12 +272,12 @@ fn tls(mode: Option<&str>, root: Option<String>) -> Result<Tls, UrlError> {
 }
 
 /// Parses `target_session_attrs`.
-fn wanted(attributes: Option<&str>) -> Result<Wanted, UrlError> {
+fn wanted(attributes: Option<&str>) -> Result<TargetRole, UrlError> {
     match attributes {
-        None | Some("primary" | "read-write") => Ok(Wanted::Primary),
-        Some("standby" | "read-only") => Ok(Wanted::Standby),
-        Some("prefer-standby") => Ok(Wanted::PreferStandby),
-        Some("any") => Ok(Wanted::Any),
+        None | Some("primary" | "read-write") => Ok(TargetRole::Primary),
+        Some("standby" | "read-only") => Ok(TargetRole::Standby),
+        Some("prefer-standby") => Ok(TargetRole::PreferStandby),
+        Some("any") => Ok(TargetRole::Any),
         Some(_) => Err(UrlError::Value {
             name: "target_session_attrs",
             expects: "any, read-write, read-only, primary, standby or prefer-standby",
@@ -281,13 +286,13 @@ fn wanted(attributes: Option<&str>) -> Result<Wanted, UrlError> {
 }
 
 /// Returns the hosts with their ports and addresses.
-fn places(parts: &mut Parts, tls: &Tls) -> Result<Vec<Place>, UrlError> {
+fn endpoints(parts: &mut Parts, tls: &Tls) -> Result<Vec<Endpoint>, UrlError> {
     let (hosts, ports) = parts.take_hosts()?;
     let sockets = hosts.iter().any(|host| host.starts_with('/'));
     if sockets && !matches!(tls.mode, SslMode::Disable | SslMode::Prefer) {
         return Err(UrlError::TlsOnSocket);
     }
-    let place = |(host, port): (&String, u16)| Place {
+    let endpoint = |(host, port): (&String, u16)| Endpoint {
         host: match host.starts_with('/') {
             true => Host::Unix(host.into()),
             false => Host::Tcp(host.clone()),
@@ -295,9 +300,9 @@ fn places(parts: &mut Parts, tls: &Tls) -> Result<Vec<Place>, UrlError> {
         address: None,
         port,
     };
-    let mut places: Vec<Place> = hosts.iter().zip(ports).map(place).collect();
+    let mut endpoints: Vec<Endpoint> = hosts.iter().zip(ports).map(endpoint).collect();
     let Some(list) = parts.take("hostaddr")? else {
-        return Ok(places);
+        return Ok(endpoints);
     };
     let wrong = UrlError::Value {
         name: "hostaddr",
@@ -308,17 +313,17 @@ fn places(parts: &mut Parts, tls: &Tls) -> Result<Vec<Place>, UrlError> {
     }
     let addresses: Result<Vec<IpAddr>, _> = list.split(',').map(str::parse).collect();
     let addresses = addresses.map_err(|_| wrong)?;
-    if addresses.len() != places.len() {
+    if addresses.len() != endpoints.len() {
         return Err(UrlError::Count {
             name: "hostaddr",
             given: addresses.len(),
-            hosts: places.len(),
+            hosts: endpoints.len(),
         });
     }
-    for (place, address) in places.iter_mut().zip(addresses) {
-        place.address = Some(address);
+    for (endpoint, address) in endpoints.iter_mut().zip(addresses) {
+        endpoint.address = Some(address);
     }
-    Ok(places)
+    Ok(endpoints)
 }
 
 /// Applies a parameter that does not depend on any other.

@@ -5,7 +5,7 @@ use std::time::Duration;
 use tokio::time::timeout;
 
 use crate::changes::pgoutput::DecodeError;
-use crate::origin::postgres::error::{Refusal, of_statement};
+use crate::origin::postgres::error::{ConnectError, of_statement};
 
 /// A failure with a message for the operator.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -42,7 +42,7 @@ impl ChangeErrorKind {
 }
 
 impl ChangeError {
-    pub(super) fn of_login(refusal: &Refusal) -> Self {
+    pub(super) fn of_login(refusal: &ConnectError) -> Self {
         let message = &refusal.error.message;
         if refusal.is_pooled() {
             return Self::pooled();

@@ -15,7 +15,7 @@ use crate::origin::postgres::pool::dial::Dialer;
 use crate::origin::postgres::pool::dial::dedicated::{Purpose, STATEMENT_TIMEOUT};
 use crate::origin::postgres::pool::dial::replication::Handover;
 use crate::origin::postgres::pool::server::Login;
-use crate::origin::postgres::{Shared, url};
+use crate::origin::postgres::{OriginState, url};
 
 const NO_HISTORY: &str = "follow needs the database's system identifier and timeline; GRANT the role EXECUTE on \
     pg_control_system(), pg_current_wal_insert_lsn() and pg_walfile_name(pg_lsn)";
@@ -38,14 +38,14 @@ struct Identity {
 /// The primary of a PostgreSQL origin, as a source of changes. It holds no connection itself.
 #[derive(Clone)]
 pub struct ChangeSource {
-    origin: Arc<Shared>,
+    origin: Arc<OriginState>,
     /// The dialer for `changes.url`, if that is set.
     own_dialer: Option<Dialer>,
 }
 
 /// Connections that loads may not use until this is dropped.
 pub(crate) struct Reservation {
-    origin: Arc<Shared>,
+    origin: Arc<OriginState>,
     connections: usize,
 }
 
@@ -60,7 +60,7 @@ impl Drop for Reservation {
 impl ChangeSource {
     /// A source at `url`, or else at `origin.url`. Reads the files that the URL names.
     pub(in crate::origin::postgres) fn new(
-        origin: Arc<Shared>,
+        origin: Arc<OriginState>,
         url: Option<&config::PostgresUrl>,
     ) -> Result<Self, OpenError> {
         let own_dialer = url.map(|url| dialer(&origin, url)).transpose();
@@ -106,7 +106,7 @@ impl ChangeSource {
             None if self.origin.is_pooled => return Err(ChangeError::pooled()),
             None => pool.dialer(),
         };
-        let opened = dialer.open_dedicated(purpose, &pool.places).await;
+        let opened = dialer.open_dedicated(purpose, &pool.permits).await;
         let mut opened = opened.map_err(|refusal| ChangeError::of_login(&refusal))?;
         let Some(history) = opened.history else {
             opened.close().await;
@@ -125,7 +125,7 @@ impl ChangeSource {
     /// current.
     async fn check_same_database(&self, connection: &Dedicated) -> Result<(), ChangeError> {
         const NAME: &str = "the database identity query";
-        let of_loads = self.origin.primary.ask_aside(async |pooled| {
+        let of_loads = self.origin.primary.query_monitor(async |pooled| {
             let identity = identity(pooled.client()).await;
             identity.map_err(|error| of_statement(&error))
         });
@@ -166,7 +166,7 @@ async fn identity(client: &Client) -> Result<Option<Identity>, tokio_postgres::E
 }
 
 /// A user or password in `changes.url` takes precedence over the origin's settings.
-fn dialer(origin: &Shared, url: &config::PostgresUrl) -> Result<Dialer, String> {
+fn dialer(origin: &OriginState, url: &config::PostgresUrl) -> Result<Dialer, String> {
     let address = url::parse(url.expose()).map_err(|error| error.to_string())?;
     let mut section = origin.section.clone();
     section.pooler = Pooler::None;
@@ -178,7 +178,7 @@ fn dialer(origin: &Shared, url: &config::PostgresUrl) -> Result<Dialer, String> 
     let login = Login {
         user: address.config.get_user().map(str::to_owned),
         role: Some(origin.primary.connections.role().replica()),
-        ..Login::called(&origin.application_name)
+        ..Login::named(&origin.application_name)
     };
     let connections = Connections::new(address, &section, &login, STATEMENT_TIMEOUT);
     Ok(connections.map_err(|error| error.0)?.dialer().clone())

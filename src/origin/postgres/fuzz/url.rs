@@ -116,23 +116,26 @@ fn assert_matches(address: &Address, parameters: &Parameters) {
     assert_eq!(config.get_dbname().unwrap_or_default(), text("dbname"));
     assert_eq!(config.get_options().unwrap_or_default(), text("options"));
 
-    let hosts = address.places.iter().map(|place| match &place.host {
-        Host::Tcp(name) => name.clone(),
-        Host::Unix(path) => path.display().to_string(),
-    });
+    let hosts = address
+        .endpoints
+        .iter()
+        .map(|endpoint| match &endpoint.host {
+            Host::Tcp(name) => name.clone(),
+            Host::Unix(path) => path.display().to_string(),
+        });
     // Compared as one list, because libpq also splits a host at an escaped comma.
     assert_eq!(hosts.collect::<Vec<_>>().join(","), text("host"));
     let ports = text("port")
         .split(',')
         .map(|port| port.parse::<u16>().unwrap_or(5432));
-    for (place, port) in address.places.iter().zip(ports.cycle()) {
-        assert_eq!(place.port, port);
+    for (endpoint, port) in address.endpoints.iter().zip(ports.cycle()) {
+        assert_eq!(endpoint.port, port);
     }
     let addresses = text("hostaddr")
         .split(',')
         .map(|address| address.parse::<IpAddr>().ok());
-    for (place, expected) in address.places.iter().zip(addresses.cycle()) {
-        assert_eq!(place.address, expected);
+    for (endpoint, expected) in address.endpoints.iter().zip(addresses.cycle()) {
+        assert_eq!(endpoint.address, expected);
     }
     let mode = match address.tls.mode {
         SslMode::Disable => "disable",

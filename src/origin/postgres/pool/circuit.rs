@@ -8,19 +8,19 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use crate::origin::postgres::error::Refusal;
+use crate::origin::postgres::error::ConnectError;
 
 /// The number of consecutive failures that opens the circuit.
-const FAILURES_MAX: u32 = 3;
+const MAX_FAILURES: u32 = 3;
 
 /// The minimum backoff.
-const PAUSE_MIN: Duration = Duration::from_millis(100);
+const MIN_BACKOFF: Duration = Duration::from_millis(100);
 
 /// The upper limit of the first backoff. It doubles with each further failure.
-const PAUSE_FIRST: Duration = Duration::from_millis(500);
+const INITIAL_BACKOFF: Duration = Duration::from_millis(500);
 
 /// The maximum backoff.
-const PAUSE_MAX: Duration = Duration::from_secs(5);
+const MAX_BACKOFF: Duration = Duration::from_secs(5);
 
 /// The circuit breaker of one server.
 #[derive(Debug, Default)]
@@ -28,9 +28,9 @@ pub(super) struct Circuit {
     /// Consecutive failed logins.
     failures: u32,
     /// The last error, and the earliest time of the next attempt.
-    open: Option<(Refusal, Instant)>,
+    open: Option<(ConnectError, Instant)>,
     /// Whether a probe login is in progress (the half-open state).
-    is_tried: bool,
+    is_probing: bool,
     /// Logins that began before this time had no network.
     reset_at: Option<Instant>,
 }
@@ -40,25 +40,25 @@ impl Circuit {
     ///
     /// # Errors
     /// Returns the last login's error while the circuit is open.
-    pub(super) fn enter(&mut self, now: Instant) -> Result<(), Refusal> {
+    pub(super) fn enter(&mut self, now: Instant) -> Result<(), ConnectError> {
         let Some((why, next)) = &self.open else {
             return Ok(());
         };
-        if self.failures < FAILURES_MAX {
+        if self.failures < MAX_FAILURES {
             return Ok(());
         }
-        if self.is_tried || now < *next {
-            return Err(Refusal {
+        if self.is_probing || now < *next {
+            return Err(ConnectError {
                 is_full: true,
                 ..why.clone()
             });
         }
-        self.is_tried = true;
+        self.is_probing = true;
         Ok(())
     }
 
     /// The error of the last login, if it failed.
-    pub(super) fn why(&self) -> Option<&Refusal> {
+    pub(super) fn failure(&self) -> Option<&ConnectError> {
         self.open.as_ref().map(|(why, _)| why)
     }
 
@@ -66,12 +66,12 @@ impl Circuit {
     pub(super) fn succeeded(&mut self) -> bool {
         let before = std::mem::take(self);
         self.reset_at = before.reset_at;
-        before.failures >= FAILURES_MAX
+        before.failures >= MAX_FAILURES
     }
 
     /// A login ended without an outcome. If it was the probe, another login may take its place.
     pub(super) fn cancelled(&mut self) {
-        self.is_tried = false;
+        self.is_probing = false;
     }
 
     /// Ends the current backoff, because the cause of the failures may be gone.
@@ -85,7 +85,7 @@ impl Circuit {
     /// server was not down, so the next login starts no connection ramp. The last failure is reported until then.
     pub(super) fn reset(&mut self, now: Instant) {
         self.failures = 0;
-        self.is_tried = false;
+        self.is_probing = false;
         self.reset_at = Some(now);
     }
 
@@ -94,13 +94,13 @@ impl Circuit {
         self.reset_at <= Some(began)
     }
 
-    /// Records a failed login. `draw` is a random number from 0 to 1.
-    pub(super) fn failed(&mut self, now: Instant, why: Refusal, draw: f64) {
+    /// Records a failed login. `jitter` is a random number from 0 to 1.
+    pub(super) fn failed(&mut self, now: Instant, why: ConnectError, jitter: f64) {
         self.failures = self.failures.saturating_add(1);
-        self.is_tried = false;
-        let doublings = self.failures.saturating_sub(FAILURES_MAX).min(16);
-        let longest = (PAUSE_FIRST * (1 << doublings)).min(PAUSE_MAX);
-        let pause = PAUSE_MIN + (longest - PAUSE_MIN).mul_f64(draw);
+        self.is_probing = false;
+        let doublings = self.failures.saturating_sub(MAX_FAILURES).min(16);
+        let longest = (INITIAL_BACKOFF * (1 << doublings)).min(MAX_BACKOFF);
+        let pause = MIN_BACKOFF + (longest - MIN_BACKOFF).mul_f64(jitter);
         self.open = Some((why, now + pause));
     }
 }
@@ -110,15 +110,15 @@ mod tests {
     use super::*;
     use crate::origin::postgres::error::unavailable;
 
-    fn refusal() -> Refusal {
-        Refusal::from(unavailable("away"))
+    fn refusal() -> ConnectError {
+        ConnectError::from(unavailable("unavailable"))
     }
 
     #[test]
     fn after_three_failures_one_at_a_time_is_tried_and_ever_more_rarely() {
         let (mut circuit, mut now) = (Circuit::default(), Instant::now());
         for _ in 0..8 {
-            assert!(circuit.enter(now).is_ok(), "nothing is known yet");
+            assert!(circuit.enter(now).is_ok(), "the circuit starts closed");
         }
         for _ in 0..8 {
             circuit.failed(now, refusal(), 1.0);
@@ -129,12 +129,12 @@ mod tests {
             while circuit.enter(now).is_err() {
                 now += Duration::from_millis(100);
             }
-            assert!(circuit.enter(now).is_err(), "another one is under way");
+            assert!(circuit.enter(now).is_err(), "a probe is in progress");
             pauses.push((now - began).as_millis());
             circuit.failed(now, refusal(), 0.5);
         }
         assert_eq!(pauses, [5_000, 2_600, 2_600]);
-        now += PAUSE_MAX;
+        now += MAX_BACKOFF;
         assert!(circuit.enter(now).is_ok());
         assert!(circuit.succeeded() && !circuit.succeeded());
         for _ in 0..3 {
@@ -145,10 +145,10 @@ mod tests {
     #[test]
     fn a_cancelled_probe_lets_the_next_one_through() {
         let (mut circuit, now) = (Circuit::default(), Instant::now());
-        for _ in 0..FAILURES_MAX {
+        for _ in 0..MAX_FAILURES {
             circuit.failed(now, refusal(), 0.0);
         }
-        let later = now + PAUSE_MIN;
+        let later = now + MIN_BACKOFF;
         assert!(circuit.enter(later).is_ok());
         assert!(circuit.enter(later).is_err());
         circuit.cancelled();
@@ -161,14 +161,14 @@ mod tests {
         for _ in 0..8 {
             circuit.failed(cut, refusal(), 1.0);
         }
-        let healed = cut + PAUSE_MIN;
+        let healed = cut + MIN_BACKOFF;
         assert!(circuit.enter(healed).is_err() && circuit.counts(cut));
         circuit.reset(healed);
         assert!(circuit.enter(healed).is_ok() && circuit.enter(healed).is_ok());
-        assert!(circuit.why().is_some());
+        assert!(circuit.failure().is_some());
         circuit.succeeded();
         assert!(circuit.counts(healed) && !circuit.counts(cut));
-        for _ in 0..FAILURES_MAX {
+        for _ in 0..MAX_FAILURES {
             circuit.failed(healed, refusal(), 1.0);
         }
         assert!(circuit.enter(healed).is_err());
@@ -183,6 +183,6 @@ mod tests {
         }
         circuit.failed(now, refusal(), 0.0);
         assert!(circuit.enter(now).is_err());
-        assert!(circuit.enter(now + PAUSE_MIN).is_ok());
+        assert!(circuit.enter(now + MIN_BACKOFF).is_ok());
     }
 }

@@ -13,20 +13,20 @@ use parking_lot::{Mutex, ReentrantMutex};
 use tokio::time::{Instant, timeout};
 
 use super::credentials::Credentials;
-use super::dial::{Dialer, Role, SAID, Said};
-use super::permits::{Place, Places};
+use super::dial::{Dialer, LoginOutcome, OUTCOME, Role};
+use super::permits::{Permit, Permits};
 use super::server::Login;
 use super::session::Session;
 use super::tls;
 use crate::config;
 use crate::metrics::Registry;
 use crate::origin::Timelines;
-use crate::origin::postgres::error::{OpenError, Refusal};
+use crate::origin::postgres::error::{ConnectError, OpenError};
 use crate::origin::postgres::url::{self, Address, SslMode};
 use crate::ownership::fences::{Need, Position};
 
 /// The idle timeout for connections beyond `origin.initial_connections`.
-const IDLE_MAX: Duration = Duration::from_mins(5);
+const IDLE_TIMEOUT: Duration = Duration::from_mins(5);
 
 /// The relative jitter of connection lifetimes, so that connections opened together do not expire together.
 const LIFETIME_JITTER: f64 = 0.2;
@@ -35,23 +35,23 @@ const LIFETIME_JITTER: f64 = 0.2;
 pub(in crate::origin::postgres) struct Connections {
     pool: Pool,
     dialer: Dialer,
-    pub(in crate::origin::postgres) places: Places,
+    pub(in crate::origin::postgres) permits: Permits,
     /// One permit per checked-out connection. Callers wait here, because deadpool exceeds its limit after it has been
     /// shrunk and grown again.
-    in_use: Places,
+    in_use: Permits,
     /// Whether one connection is reserved for monitoring queries.
-    is_asked: bool,
+    is_monitored: bool,
     /// The number of connections opened at startup.
     initial: usize,
     lifetime: Duration,
     /// The timeout for acquiring a connection.
-    patience: Duration,
+    acquire_timeout: Duration,
     session: Session,
     /// The reference time for seeding the lifetime jitter.
     epoch: Instant,
     /// Connections opened before this time are retired, because the primary has changed.
     oldest: Arc<Mutex<Instant>>,
-    shown: Arc<Mutex<Shown>>,
+    replay_positions: Arc<Mutex<ReplayPositions>>,
     inferred: Arc<Mutex<Option<Inferred>>>,
 }
 
@@ -64,14 +64,14 @@ struct Inferred {
 
 /// The replay position that a replica last reported on each connection. A connection is identified by the address of
 /// its statement cache, which the `Weak` keeps from being reused.
-type Shown = Vec<(Weak<StatementCache>, Position)>;
+type ReplayPositions = Vec<(Weak<StatementCache>, Position)>;
 
 /// A checked-out connection. Dropping it returns it to the pool, unless it was discarded.
 pub(in crate::origin::postgres) struct Connection {
     object: Option<Object>,
     /// Released after the connection has returned to the pool.
-    _place: Place,
-    given_up: AtomicBool,
+    _permit: Permit,
+    is_discarded: AtomicBool,
     /// Begins a transaction around each statement: behind a pooler, or to wait longer for a lock.
     pub(in crate::origin::postgres) begin: Option<Arc<str>>,
     /// Held while requests are sent, so that those of one transaction are consecutive.
@@ -80,9 +80,9 @@ pub(in crate::origin::postgres) struct Connection {
     /// The number of statements in flight.
     running: AtomicUsize,
     /// The time of the last response, or of the first statement after an idle period, in milliseconds since `opened`.
-    heard: AtomicU64,
+    last_activity_ms: AtomicU64,
     /// The end of the connection's lifetime.
-    until: Instant,
+    expires_at: Instant,
     /// Whether this is the first connection after an outage.
     pub(in crate::origin::postgres) is_first: bool,
     /// When the login began.
@@ -92,7 +92,7 @@ pub(in crate::origin::postgres) struct Connection {
     /// None on a replica.
     timelines: Option<Timelines>,
     oldest: Arc<Mutex<Instant>>,
-    shown: Arc<Mutex<Shown>>,
+    replay_positions: Arc<Mutex<ReplayPositions>>,
     inferred: Arc<Mutex<Option<Inferred>>>,
 }
 
@@ -113,7 +113,7 @@ fn credentials(
     Ok(match (file, &section.password_command) {
         (Some(file), _) => {
             let credentials = Credentials::of_file(file.clone()).map_err(OpenError)?;
-            vec![credentials; address.places.len()]
+            vec![credentials; address.endpoints.len()]
         }
         (None, Some(_)) if address.tls.mode != SslMode::VerifyFull => {
             return Err(OpenError(
@@ -124,12 +124,12 @@ fn credentials(
         }
         (None, Some(command)) => {
             // An IAM token is valid for one host and port.
-            let for_host = |place: &url::Place| {
+            let for_host = |endpoint: &url::Endpoint| {
                 let mut host = address.clone();
-                host.places = vec![place.clone()];
+                host.endpoints = vec![endpoint.clone()];
                 Credentials::of_command(command.clone(), host.variables())
             };
-            address.places.iter().map(for_host).collect()
+            address.endpoints.iter().map(for_host).collect()
         }
         (None, None) => Vec::new(),
     })
@@ -157,11 +157,11 @@ impl Connections {
         let session = Session::new(section.pooler, statement_timeout)
             .with_replicas(!section.replicas.is_empty());
         let config = address.config.clone();
-        let places = Places::new(section.max_connections);
-        let patience = (section.connect_timeout, places.clone());
+        let permits = Permits::new(section.max_connections);
+        let limits = (section.connect_timeout, permits.clone());
         let role = login.role.clone();
         let role = role.unwrap_or_else(|| Role::primary(&address, section));
-        let dialer = Dialer::new(address, tls, credentials, session.clone(), role, patience);
+        let dialer = Dialer::new(address, tls, credentials, session.clone(), role, limits);
         let manager = Manager::from_connect(
             config,
             dialer.clone(),
@@ -185,16 +185,16 @@ impl Connections {
         Ok(Self {
             pool,
             dialer,
-            places,
-            in_use: Places::new(section.max_connections),
-            is_asked: !section.replicas.is_empty(),
+            permits,
+            in_use: Permits::new(section.max_connections),
+            is_monitored: !section.replicas.is_empty(),
             initial: section.initial_connections,
             lifetime: section.max_lifetime,
-            patience: section.connect_timeout,
+            acquire_timeout: section.connect_timeout,
             session,
             epoch: Instant::now(),
             oldest: Arc::new(Mutex::new(Instant::now())),
-            shown: Arc::default(),
+            replay_positions: Arc::default(),
             inferred: Arc::default(),
         })
     }
@@ -228,32 +228,32 @@ impl Connections {
         &self.dialer
     }
 
-    /// The pool's size limit. `places` also counts the connections that follow changes.
-    pub(super) fn most(&self) -> usize {
-        self.in_use.most()
+    /// The pool's size limit. `permits` also counts the connections that follow changes.
+    pub(super) fn limit(&self) -> usize {
+        self.in_use.limit()
     }
 
     /// The number of connections available to loads.
     pub(in crate::origin::postgres) fn for_loads(&self) -> usize {
-        match self.most() {
-            most if self.is_asked && most > 1 => most - 1,
-            most => most,
+        match self.limit() {
+            limit if self.is_monitored && limit > 1 => limit - 1,
+            limit => limit,
         }
     }
 
     /// Sets the size limit. Excess connections are closed at once if idle, and otherwise when they are returned.
-    pub(in crate::origin::postgres) fn allow(&self, most: usize) {
-        self.places.allow(most);
-        self.in_use.allow(most);
-        self.pool.resize(most);
+    pub(in crate::origin::postgres) fn set_limit(&self, limit: usize) {
+        self.permits.set_limit(limit);
+        self.in_use.set_limit(limit);
+        self.pool.resize(limit);
     }
 
     /// Closes idle and expired connections. Returns whether the pool must be refilled to its initial size.
-    pub(in crate::origin::postgres) fn tend(&self) -> bool {
+    pub(in crate::origin::postgres) fn maintain(&self) -> bool {
         let mut left = self.pool.status().size;
         let closed = self.pool.retain(|client, metrics| {
-            let is_needed = metrics.last_used() < IDLE_MAX || left <= self.initial();
-            let stays = is_needed && !client.is_closed() && Instant::now() < self.end_of(&metrics);
+            let is_needed = metrics.last_used() < IDLE_TIMEOUT || left <= self.initial();
+            let stays = is_needed && !client.is_closed() && Instant::now() < self.expiry(&metrics);
             left -= usize::from(!stays);
             stays
         });
@@ -261,66 +261,72 @@ impl Connections {
     }
 
     /// Returns an idle connection, or opens a new one.
-    pub(in crate::origin::postgres) async fn connection(&self) -> Result<Connection, Refusal> {
+    pub(in crate::origin::postgres) async fn connection(&self) -> Result<Connection, ConnectError> {
         loop {
-            let connection = self.any().await?;
-            if !connection.give_up_if_over() {
+            let connection = self.check_out().await?;
+            if !connection.discard_if_expired() {
                 return Ok(connection);
             }
         }
     }
 
-    async fn any(&self) -> Result<Connection, Refusal> {
-        let place = timeout(self.patience, self.in_use.take()).await;
-        let place = place.map_err(|_| Refusal::of_share(self.places.most()))?;
-        let got = SAID.scope(RefCell::new(Said::default()), async {
-            let got = self.pool.get().await;
-            (got, SAID.with(RefCell::take))
+    async fn check_out(&self) -> Result<Connection, ConnectError> {
+        let permit = timeout(self.acquire_timeout, self.in_use.take()).await;
+        let permit = permit.map_err(|_| ConnectError::of_share(self.permits.limit()))?;
+        let result = OUTCOME.scope(RefCell::new(LoginOutcome::default()), async {
+            let result = self.pool.get().await;
+            (result, OUTCOME.with(RefCell::take))
         });
-        let (got, said) = got.await;
-        let refused = |error| said.refusal.unwrap_or_else(|| Refusal::of_pool(&error));
-        let object = got.map_err(refused)?;
-        let until = self.end_of(Object::metrics(&object));
+        let (result, outcome) = result.await;
+        let refused = |error| {
+            outcome
+                .refusal
+                .unwrap_or_else(|| ConnectError::of_pool(&error))
+        };
+        let object = result.map_err(refused)?;
+        let expires_at = self.expiry(Object::metrics(&object));
         let created = Instant::from_std(Object::metrics(&object).created);
         let role = self.role();
         Ok(Connection {
             object: Some(object),
-            _place: place,
-            given_up: AtomicBool::new(false),
+            _permit: permit,
+            is_discarded: AtomicBool::new(false),
             begin: self.session.transaction(),
             sending: ReentrantMutex::new(()),
             opened: Instant::now(),
             running: AtomicUsize::new(0),
-            heard: AtomicU64::new(0),
-            until,
-            shown: Arc::clone(&self.shown),
-            is_first: said.is_back,
-            accepted: said.accepted.unwrap_or(created),
+            last_activity_ms: AtomicU64::new(0),
+            expires_at,
+            replay_positions: Arc::clone(&self.replay_positions),
+            is_first: outcome.has_recovered,
+            accepted: outcome.accepted.unwrap_or(created),
             timelines: role.is_primary.then(|| role.timelines.clone()),
             inferred: Arc::clone(&self.inferred),
-            began: said.began.unwrap_or(created),
+            began: outcome.began.unwrap_or(created),
             oldest: Arc::clone(&self.oldest),
         })
     }
 
-    /// Registers the login counters, with `place` as the server label.
-    pub(in crate::origin::postgres) fn register(&self, registry: &Registry, place: &str) {
-        self.dialer.register(registry, place);
+    /// Registers the login counters, with `endpoint` as the server label.
+    pub(in crate::origin::postgres) fn register(&self, registry: &Registry, endpoint: &str) {
+        self.dialer.register(registry, endpoint);
     }
 
     /// The error of the last login or credential refresh, if it failed.
-    pub(in crate::origin::postgres) fn trouble(&self) -> Option<String> {
-        self.dialer.trouble()
+    pub(in crate::origin::postgres) fn last_error(&self) -> Option<String> {
+        self.dialer.last_error()
     }
 
     /// Attempts a test login outside the pool, and returns its outcome.
-    pub(in crate::origin::postgres) async fn try_again(&self) -> Result<Said, Refusal> {
-        let tried = SAID.scope(RefCell::new(Said::default()), async {
+    pub(in crate::origin::postgres) async fn test_login(
+        &self,
+    ) -> Result<LoginOutcome, ConnectError> {
+        let tried = OUTCOME.scope(RefCell::new(LoginOutcome::default()), async {
             let opened = self.dialer.log_in().await;
-            (opened, SAID.with(RefCell::take))
+            (opened, OUTCOME.with(RefCell::take))
         });
-        let (opened, said) = tried.await;
-        opened.map(|opened| drop(opened.keep())).map(|()| said)
+        let (opened, outcome) = tried.await;
+        opened.map(|opened| drop(opened.keep())).map(|()| outcome)
     }
 
     /// Whether the last login failed for a reason other than a connection limit.
@@ -344,27 +350,27 @@ impl Connections {
     }
 
     /// Whether the host names now resolve to a different server.
-    pub(in crate::origin::postgres) async fn has_moved(&self) -> bool {
-        self.dialer.has_moved().await
+    pub(in crate::origin::postgres) async fn has_dns_changed(&self) -> bool {
+        self.dialer.has_dns_changed().await
     }
 
-    /// Retires all connections opened before `than`.
-    pub(in crate::origin::postgres) fn leave_older(&self, than: Instant) {
+    /// Retires all connections opened before `cutoff`.
+    pub(in crate::origin::postgres) fn retire_older(&self, cutoff: Instant) {
         let mut oldest = self.oldest.lock();
-        *oldest = than.max(*oldest);
+        *oldest = cutoff.max(*oldest);
         drop(oldest);
-        let is_newer = |metrics: Metrics| Instant::from_std(metrics.created) >= than;
+        let is_newer = |metrics: Metrics| Instant::from_std(metrics.created) >= cutoff;
         drop(self.pool.retain(|_, metrics| is_newer(metrics)));
     }
 
     /// Closes idle connections last used before `since`, after another connection has stopped responding.
-    pub(in crate::origin::postgres) fn distrust(&self, since: Instant) {
+    pub(in crate::origin::postgres) fn discard_unresponsive(&self, since: Instant) {
         let ago = since.elapsed();
         drop(self.pool.retain(|_, metrics| metrics.last_used() < ago));
     }
 
     /// A connection's expiry time. The jitter is seeded by its creation time, so the result is stable.
-    fn end_of(&self, metrics: &Metrics) -> Instant {
+    fn expiry(&self, metrics: &Metrics) -> Instant {
         let created = Instant::from_std(metrics.created);
         let seed = created.duration_since(self.epoch).as_nanos() as u64;
         let draw = fastrand::Rng::with_seed(seed).f64();
@@ -382,8 +388,8 @@ impl Connection {
     }
 
     /// Marks the connection to be closed instead of returned to the pool.
-    pub(in crate::origin::postgres) fn give_up(&self) {
-        self.given_up.store(true, Ordering::Relaxed);
+    pub(in crate::origin::postgres) fn discard(&self) {
+        self.is_discarded.store(true, Ordering::Relaxed);
     }
 
     /// Whether another server may have become the primary since this connection was opened.
@@ -400,58 +406,59 @@ impl Connection {
     }
 
     /// Discards the connection if it is closed, expired, retired or superseded. Returns whether it did.
-    pub(in crate::origin::postgres) fn give_up_if_over(&self) -> bool {
-        let is_over = self.client().is_closed()
-            || Instant::now() >= self.until
+    pub(in crate::origin::postgres) fn discard_if_expired(&self) -> bool {
+        let is_expired = self.client().is_closed()
+            || Instant::now() >= self.expires_at
             || self.began < *self.oldest.lock()
             || self.is_superseded();
-        if is_over {
-            self.give_up();
+        if is_expired {
+            self.discard();
         }
-        is_over
+        is_expired
     }
 
     /// Counts a statement as in flight until the guard is dropped.
-    pub(in crate::origin::postgres) fn asked(&self) -> Asked<'_> {
+    pub(in crate::origin::postgres) fn track_statement(&self) -> InFlightGuard<'_> {
         if self.running.fetch_add(1, Ordering::Relaxed) == 0 {
-            self.heard();
+            self.record_activity();
         }
-        Asked(self)
+        InFlightGuard(self)
     }
 
     /// Restarts the timer that detects an unresponsive server.
-    pub(in crate::origin::postgres) fn heard(&self) {
+    pub(in crate::origin::postgres) fn record_activity(&self) {
         let now = u64::try_from(self.opened.elapsed().as_millis()).unwrap_or(u64::MAX);
-        self.heard.store(now, Ordering::Relaxed);
+        self.last_activity_ms.store(now, Ordering::Relaxed);
     }
 
     /// Records the replica's replay position. Later reads on this connection are at least that recent.
-    pub(in crate::origin::postgres) fn shows(&self, replayed: Position) {
+    pub(in crate::origin::postgres) fn record_replayed(&self, replayed: Position) {
         let own = Arc::downgrade(&self.client().statement_cache);
-        let mut shown = self.shown.lock();
-        shown.retain(|(of, _)| of.strong_count() > 0 && !of.ptr_eq(&own));
-        shown.push((own, replayed));
+        let mut replay_positions = self.replay_positions.lock();
+        replay_positions.retain(|(of, _)| of.strong_count() > 0 && !of.ptr_eq(&own));
+        replay_positions.push((own, replayed));
     }
 
     /// Whether the replay position recorded for this connection satisfies all `needs`.
     pub(in crate::origin::postgres) fn meets(&self, needs: &[Need]) -> bool {
         let own = Arc::as_ptr(&self.client().statement_cache);
-        let shown = self.shown.lock();
-        let shown = shown.iter().find(|(of, _)| of.as_ptr() == own);
-        let is_met = |need: &Need| shown.is_some_and(|(_, replayed)| need.is_met(*replayed));
+        let replay_positions = self.replay_positions.lock();
+        let replay_positions = replay_positions.iter().find(|(of, _)| of.as_ptr() == own);
+        let is_met =
+            |need: &Need| replay_positions.is_some_and(|(_, replayed)| need.is_met(*replayed));
         needs.iter().all(is_met)
     }
 
     /// The start of the current period without a response.
     pub(in crate::origin::postgres) fn silent_since(&self) -> Instant {
-        self.opened + Duration::from_millis(self.heard.load(Ordering::Relaxed))
+        self.opened + Duration::from_millis(self.last_activity_ms.load(Ordering::Relaxed))
     }
 }
 
 /// A guard for a statement in flight.
-pub(in crate::origin::postgres) struct Asked<'a>(&'a Connection);
+pub(in crate::origin::postgres) struct InFlightGuard<'a>(&'a Connection);
 
-impl Drop for Asked<'_> {
+impl Drop for InFlightGuard<'_> {
     fn drop(&mut self) {
         self.0.running.fetch_sub(1, Ordering::Relaxed);
     }
@@ -459,7 +466,7 @@ impl Drop for Asked<'_> {
 
 impl Drop for Connection {
     fn drop(&mut self) {
-        if self.given_up.load(Ordering::Relaxed)
+        if self.is_discarded.load(Ordering::Relaxed)
             && let Some(object) = self.object.take()
         {
             drop(Object::take(object));

@@ -1,7 +1,7 @@
 //! Rotating database credentials, from a file, a secret in AWS Secrets Manager or a command.
 //!
 //! Each source provides either a password or Secrets Manager's JSON with `username` and `password`, which supports
-//! alternating-user rotation. A command's output is cached for [`KEPT_FOR`], because an IAM token is valid for 15
+//! alternating-user rotation. A command's output is cached for [`CACHE_TTL`], because an IAM token is valid for 15
 //! minutes.
 
 use std::path::{Path, PathBuf};
@@ -22,10 +22,10 @@ use crate::file;
 const MAX_BYTES: u64 = 16 << 10;
 
 /// The timeout for `origin.password_command`.
-const COMMAND_PATIENCE: Duration = Duration::from_secs(10);
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How long a secret or a command's output is used before it is read again.
-const KEPT_FOR: Duration = Duration::from_mins(10);
+const CACHE_TTL: Duration = Duration::from_mins(10);
 
 /// A password, with an optional user name.
 #[derive(Clone, PartialEq, Eq)]
@@ -43,25 +43,25 @@ enum Source {
 
 /// A provider of rotating credentials. Clones share state.
 #[derive(Clone)]
-pub(in crate::origin::postgres) struct Credentials(Arc<Shared>);
+pub(in crate::origin::postgres) struct Credentials(Arc<CredentialCache>);
 
-struct Shared {
+struct CredentialCache {
     source: Source,
     /// The last credential that was read successfully, and the time of the read.
     last: parking_lot::Mutex<Option<(Credential, Instant)>>,
     /// Held while the source is read. Has the end time and cause of the last failed read.
     reading: Mutex<Option<(Instant, String)>>,
     /// The error of the last refresh, if it failed and the cached credential is in use.
-    trouble: parking_lot::Mutex<Option<String>>,
+    last_error: parking_lot::Mutex<Option<String>>,
 }
 
 impl Credentials {
     fn new(source: Source, first: Option<Credential>) -> Self {
-        Self(Arc::new(Shared {
+        Self(Arc::new(CredentialCache {
             source,
             last: parking_lot::Mutex::new(first.map(|first| (first, Instant::now()))),
             reading: Mutex::default(),
-            trouble: parking_lot::Mutex::default(),
+            last_error: parking_lot::Mutex::default(),
         }))
     }
 
@@ -99,8 +99,8 @@ impl Credentials {
     }
 
     /// The error of the last refresh, if the cached credential is in use.
-    pub(in crate::origin::postgres) fn trouble(&self) -> Option<String> {
-        self.0.trouble.lock().clone()
+    pub(in crate::origin::postgres) fn last_error(&self) -> Option<String> {
+        self.0.last_error.lock().clone()
     }
 
     /// Returns the current credential. A file is read on every call; if that fails, for example while the file is being
@@ -111,7 +111,7 @@ impl Credentials {
     ///
     /// # Errors
     /// The source failed, and no credential is cached.
-    pub(in crate::origin::postgres) async fn now(
+    pub(in crate::origin::postgres) async fn current(
         &self,
         refused: Option<&Credential>,
     ) -> Result<Credential, String> {
@@ -119,18 +119,18 @@ impl Credentials {
         let last = shared.last.lock().clone();
         if let (Source::Secret(_), Some((last, at)), None) = (&shared.source, last, &refused) {
             // Refresh in the background, so that an outage of Secrets Manager delays no login.
-            if at.elapsed() >= KEPT_FOR && self.0.reading.try_lock().is_ok() {
-                tokio::spawn(async move { shared.now(None).await });
+            if at.elapsed() >= CACHE_TTL && self.0.reading.try_lock().is_ok() {
+                tokio::spawn(async move { shared.current(None).await });
             }
             return Ok(last);
         }
-        let got = tokio::spawn(async move { shared.now(refused).await }).await;
-        got.unwrap_or_else(|_| Err("the process is shutting down".into()))
+        let result = tokio::spawn(async move { shared.current(refused).await }).await;
+        result.unwrap_or_else(|_| Err("the process is shutting down".into()))
     }
 }
 
-impl Shared {
-    async fn now(&self, refused: Option<Credential>) -> Result<Credential, String> {
+impl CredentialCache {
+    async fn current(&self, refused: Option<Credential>) -> Result<Credential, String> {
         let arrived = Instant::now();
         let mut failure = self.reading.lock().await;
         let last = self.last.lock().clone();
@@ -138,28 +138,31 @@ impl Shared {
         if let Some((_, why)) = failure.as_ref().filter(|(ended, _)| *ended > arrived) {
             return last.map(|(known, _)| known).ok_or_else(|| why.clone());
         }
-        let got = match (&self.source, &last) {
+        let result = match (&self.source, &last) {
             (Source::File(path), _) => {
                 let path = path.clone();
                 // The file may be on a network file system.
-                let got = tokio::task::spawn_blocking(move || read(&path)).await;
-                got.unwrap_or_else(|_| Err("the process is shutting down".into()))
+                let result = tokio::task::spawn_blocking(move || read(&path)).await;
+                result.unwrap_or_else(|_| Err("the process is shutting down".into()))
             }
-            (_, Some((last, at))) if refused.as_ref() != Some(last) && at.elapsed() < KEPT_FOR => {
+            (_, Some((last, at))) if refused.as_ref() != Some(last) && at.elapsed() < CACHE_TTL => {
                 return Ok(last.clone());
             }
             (Source::Secret(secret), _) => fetch(secret, refused.as_ref()).await,
             (Source::Command(command, variables), _) => run(command, variables).await,
         };
-        *failure = got.as_ref().err().map(|why| (Instant::now(), why.clone()));
-        match (got, last) {
-            (Ok(got), _) => {
-                *self.last.lock() = Some((got.clone(), Instant::now()));
-                *self.trouble.lock() = None;
-                Ok(got)
+        *failure = result
+            .as_ref()
+            .err()
+            .map(|why| (Instant::now(), why.clone()));
+        match (result, last) {
+            (Ok(result), _) => {
+                *self.last.lock() = Some((result.clone(), Instant::now()));
+                *self.last_error.lock() = None;
+                Ok(result)
             }
             (Err(why), Some((known, _))) => {
-                if self.trouble.lock().replace(why.clone()).as_ref() != Some(&why) {
+                if self.last_error.lock().replace(why.clone()).as_ref() != Some(&why) {
                     tracing::warn!(%why, "failed to refresh database credentials, using cached ones");
                 }
                 Ok(known)
@@ -184,7 +187,7 @@ async fn fetch(secret: &Secret, refused: Option<&Credential>) -> Result<Credenti
 
 /// Runs a shell command. Its stderr is discarded, because it may quote the command or the password.
 async fn run(command: &str, variables: &[(&'static str, String)]) -> Result<Credential, String> {
-    let about = |why: String| format!("origin.password_command: {why}");
+    let with_context = |why: String| format!("origin.password_command: {why}");
     let mut child = Command::new("sh")
         .args(["-c", command])
         .envs(variables.iter().map(|(name, value)| (name, value)))
@@ -193,7 +196,7 @@ async fn run(command: &str, variables: &[(&'static str, String)]) -> Result<Cred
         .stderr(Stdio::null())
         .kill_on_drop(true)
         .spawn()
-        .map_err(|error| about(error.to_string()))?;
+        .map_err(|error| with_context(error.to_string()))?;
     let ended = async {
         let mut text = Vec::new();
         if let Some(output) = child.stdout.take() {
@@ -210,16 +213,19 @@ async fn run(command: &str, variables: &[(&'static str, String)]) -> Result<Cred
             )),
         }
     };
-    let late = |_| Err(format!("timed out after {COMMAND_PATIENCE:?}"));
-    let text = timeout(COMMAND_PATIENCE, ended).await.unwrap_or_else(late);
-    credential(text.map_err(about)?).map_err(about)
+    let timed_out = |_| Err(format!("timed out after {COMMAND_TIMEOUT:?}"));
+    let text = timeout(COMMAND_TIMEOUT, ended)
+        .await
+        .unwrap_or_else(timed_out);
+    credential(text.map_err(with_context)?).map_err(with_context)
 }
 
 fn read(path: &Path) -> Result<Credential, String> {
     let shown = crate::config::redact_path(path);
-    let about = |why: String| format!("origin.password_file: {shown}: {why}");
-    let text = file::read_bytes(path, MAX_BYTES).map_err(|error| about(error.to_string()))?;
-    credential(text).map_err(about)
+    let with_context = |why: String| format!("origin.password_file: {shown}: {why}");
+    let text =
+        file::read_bytes(path, MAX_BYTES).map_err(|error| with_context(error.to_string()))?;
+    credential(text).map_err(with_context)
 }
 
 /// Reads a password, or Secrets Manager's JSON. No error shows any of it.
@@ -330,7 +336,7 @@ mod tests {
         let command = format!("echo >> {}; exit 1", runs.display());
         let credentials = Credentials::of_command(command, Vec::new());
         for expected in ["\n", "\n\n"] {
-            let logins = (0..5).map(|_| credentials.now(None));
+            let logins = (0..5).map(|_| credentials.current(None));
             let results = futures_util::future::join_all(logins).await;
             assert!(results.iter().all(Result::is_err));
             assert_eq!(std::fs::read_to_string(&runs).unwrap(), expected);
@@ -343,19 +349,19 @@ mod tests {
         let count = folder.path().join("count");
         let command = format!("echo >> {0}; wc -l < {0}", count.display());
         let credentials = Credentials::of_command(command, Vec::new());
-        let first = credentials.now(None).await.unwrap();
+        let first = credentials.current(None).await.unwrap();
         let mut passwords = Vec::new();
         // The second rejection of `first` arrives after the refresh, so it causes no further run.
         for refused in [None, Some(&first), Some(&first), None] {
-            let now = credentials.now(refused).await.unwrap();
-            passwords.push(String::from_utf8(now.password).unwrap());
+            let current = credentials.current(refused).await.unwrap();
+            passwords.push(String::from_utf8(current.password).unwrap());
         }
         assert_eq!(passwords, ["1", "2", "2", "2"]);
         let variables = vec![("PGHOST", "db.example".to_owned())];
         let host = Credentials::of_command("echo $PGHOST".into(), variables);
-        assert!(host.now(None).await.unwrap().password == b"db.example");
+        assert!(host.current(None).await.unwrap().password == b"db.example");
         let failing = Credentials::of_command("exit 3".into(), Vec::new());
-        let why = failing.now(None).await.err().unwrap();
+        let why = failing.current(None).await.err().unwrap();
         assert!(
             why.contains("origin.password_command") && why.contains('3'),
             "{why}"

@@ -31,34 +31,34 @@ use tokio_postgres_rustls::MakeRustlsConnect;
 use self::dedicated::Purpose;
 pub(in crate::origin::postgres) use self::hosts::Role;
 use self::opened::{Driver, Opened};
-use self::resolve::{describe, resolved, unwanted};
+use self::resolve::{describe, resolved, wrong_role};
 use super::circuit::Circuit;
 use super::credentials::{Credential, Credentials};
 use super::dns_change::Addresses;
-use super::permits::{self, Places};
-use super::session::{Session, Unfit};
+use super::permits::{Permit, Permits};
+use super::session::{Session, SessionError};
 use super::socket::Socket;
 use crate::metrics::Registry;
-use crate::origin::postgres::error::{Refusal, unavailable};
-use crate::origin::postgres::url::{Address, Place, Wanted};
+use crate::origin::postgres::error::{ConnectError, unavailable};
+use crate::origin::postgres::url::{Address, Endpoint, TargetRole};
 
 /// The minimum timeout per address, if that much time remains. A TLS login takes several round trips.
-const PART_MIN: Duration = Duration::from_millis(500);
+const MIN_ADDRESS_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Opens connections to the hosts of one URL. Clones share state.
 #[derive(Clone)]
-pub(in crate::origin::postgres) struct Dialer(Arc<Shared>);
+pub(in crate::origin::postgres) struct Dialer(Arc<DialerState>);
 
-struct Shared {
+struct DialerState {
     address: Address,
     tls: MakeRustlsConnect,
     /// One per host of the URL, or none. The dialer reads them, because they are needed only for new connections.
     credentials: Vec<Credentials>,
     session: Session,
     /// The overall timeout of a login, across all addresses.
-    patience: Duration,
+    timeout: Duration,
     circuit: Mutex<Circuit>,
-    places: Places,
+    permits: Permits,
     role: Role,
     purpose: Purpose,
     /// The index of the host that was last accepted as the primary, and when.
@@ -70,15 +70,15 @@ struct Shared {
     valid_since: Mutex<Instant>,
     addresses: Mutex<Addresses>,
     /// The counters of successful and failed logins.
-    counted: OnceLock<[Counter; 2]>,
+    login_counters: OnceLock<[Counter; 2]>,
 }
 
 /// The outcome of a login. It is passed to the caller in a task-local, because deadpool carries only driver errors.
 #[derive(Default)]
-pub(in crate::origin::postgres) struct Said {
-    pub(in crate::origin::postgres) refusal: Option<Refusal>,
+pub(in crate::origin::postgres) struct LoginOutcome {
+    pub(in crate::origin::postgres) refusal: Option<ConnectError>,
     /// Whether the login ended an outage.
-    pub(in crate::origin::postgres) is_back: bool,
+    pub(in crate::origin::postgres) has_recovered: bool,
     /// When the login began; `None` if an idle connection was reused.
     pub(in crate::origin::postgres) began: Option<Instant>,
     /// When the server was accepted as the primary.
@@ -86,14 +86,14 @@ pub(in crate::origin::postgres) struct Said {
 }
 
 /// Updates the current task's login outcome.
-fn say(change: impl FnOnce(&mut Said)) {
+fn update_outcome(change: impl FnOnce(&mut LoginOutcome)) {
     // The task-local is unset for logins outside the pool.
-    let _told = SAID.try_with(|said| change(&mut said.borrow_mut()));
+    let _recorded = OUTCOME.try_with(|outcome| change(&mut outcome.borrow_mut()));
 }
 
 tokio::task_local! {
     /// The outcome of the login that this task is waiting for.
-    pub(in crate::origin::postgres) static SAID: RefCell<Said>;
+    pub(in crate::origin::postgres) static OUTCOME: RefCell<LoginOutcome>;
 
     /// Set while initial connections are opened. The node cancels these logins for its own reasons, such as a new
     /// connection share, so a cancellation does not indicate a server failure.
@@ -101,35 +101,35 @@ tokio::task_local! {
 }
 
 /// A login in progress. Cancelling it counts as a timeout, except during warm-up.
-struct Trial<'a> {
-    shared: &'a Shared,
+struct LoginAttempt<'a> {
+    shared: &'a DialerState,
     began: Instant,
-    is_over: bool,
+    is_finished: bool,
     is_warm_up: bool,
 }
 
-impl Drop for Trial<'_> {
+impl Drop for LoginAttempt<'_> {
     fn drop(&mut self) {
-        if self.is_over {
+        if self.is_finished {
             return;
         }
         if self.is_warm_up {
             self.shared.circuit.lock().cancelled();
         } else {
-            self.failed(silent(self.shared.patience));
+            self.failed(timeout_error(self.shared.timeout));
         }
     }
 }
 
-impl Trial<'_> {
-    fn failed(&mut self, why: Refusal) {
-        self.is_over = true;
-        self.shared.count(usize::from(!why.is_unwanted));
+impl LoginAttempt<'_> {
+    fn failed(&mut self, why: ConnectError) {
+        self.is_finished = true;
+        self.shared.count(usize::from(!why.is_wrong_role));
         let mut circuit = self.shared.circuit.lock();
         if !circuit.counts(self.began) {
             return;
         }
-        let before = circuit.why().map(|why| &why.error.message);
+        let before = circuit.failure().map(|why| &why.error.message);
         if before != Some(&why.error.message) && login_error::is_logged() {
             let server = self.shared.address.describe();
             tracing::warn!(%server, why = %why.error, "failed to open a database connection");
@@ -138,14 +138,14 @@ impl Trial<'_> {
     }
 
     fn succeeded(&mut self) -> bool {
-        self.is_over = true;
+        self.is_finished = true;
         self.shared.count(0);
         self.shared.circuit.lock().succeeded()
     }
 }
 
-fn silent(patience: Duration) -> Refusal {
-    let message = format!("PostgreSQL login timed out after {patience:?} (origin.connect_timeout)");
+fn timeout_error(limit: Duration) -> ConnectError {
+    let message = format!("PostgreSQL login timed out after {limit:?} (origin.connect_timeout)");
     unavailable(message).into()
 }
 
@@ -157,16 +157,16 @@ impl Dialer {
         credentials: Vec<Credentials>,
         session: Session,
         role: Role,
-        (patience, places): (Duration, Places),
+        (timeout, permits): (Duration, Permits),
     ) -> Self {
-        Self(Arc::new(Shared {
+        Self(Arc::new(DialerState {
             address,
             tls,
             credentials,
             session,
-            patience,
+            timeout,
             circuit: Mutex::default(),
-            places,
+            permits,
             valid_since: Mutex::new(role.timelines.valid_since()),
             role,
             purpose: Purpose::Pool,
@@ -174,7 +174,7 @@ impl Dialer {
             first_check: OnceCell::new(),
             first_check_starts: AtomicU32::new(0),
             addresses: Mutex::default(),
-            counted: OnceLock::new(),
+            login_counters: OnceLock::new(),
         }))
     }
 
@@ -182,35 +182,35 @@ impl Dialer {
         &self.0.role
     }
 
-    /// Registers the login counters, with `place` as the server label.
-    pub(in crate::origin::postgres) fn register(&self, registry: &Registry, place: &str) {
-        let counted = ["ok", "failed"].map(|outcome| {
-            let labels = [("server", place), ("outcome", outcome)];
+    /// Registers the login counters, with `endpoint` as the server label.
+    pub(in crate::origin::postgres) fn register(&self, registry: &Registry, endpoint: &str) {
+        let login_counters = ["ok", "failed"].map(|outcome| {
+            let labels = [("server", endpoint), ("outcome", outcome)];
             registry.counter("gcache_origin_opened_connections_total", &labels)
         });
-        let _registered = self.0.counted.set(counted);
+        let _registered = self.0.login_counters.set(login_counters);
     }
 
     /// The error of the last login or credential refresh, if it failed.
-    pub(in crate::origin::postgres) fn trouble(&self) -> Option<String> {
+    pub(in crate::origin::postgres) fn last_error(&self) -> Option<String> {
         let failed = self
             .0
             .circuit
             .lock()
-            .why()
+            .failure()
             .map(|why| why.error.message.clone());
-        failed.or_else(|| self.0.credentials.iter().find_map(Credentials::trouble))
+        failed.or_else(|| self.0.credentials.iter().find_map(Credentials::last_error))
     }
 
     /// Whether the last login failed for a reason other than a connection limit.
     pub(in crate::origin::postgres) fn is_refused(&self) -> bool {
         let circuit = self.0.circuit.lock();
-        circuit.why().is_some_and(|why| !why.is_full)
+        circuit.failure().is_some_and(|why| !why.is_full)
     }
 
-    /// [`Refusal::is_rejected`] of the last login, if it failed.
+    /// [`ConnectError::is_rejected`] of the last login, if it failed.
     pub(in crate::origin::postgres) fn is_rejected(&self) -> Option<bool> {
-        self.0.circuit.lock().why().map(|why| why.is_rejected)
+        self.0.circuit.lock().failure().map(|why| why.is_rejected)
     }
 
     /// See [`Circuit::reset`].
@@ -219,52 +219,54 @@ impl Dialer {
     }
 
     /// Resolves the host names, and returns whether they now point to a different server.
-    pub(in crate::origin::postgres) async fn has_moved(&self) -> bool {
-        let places = resolved(&self.0.address.places).await.unwrap_or_default();
-        let addresses = places
+    pub(in crate::origin::postgres) async fn has_dns_changed(&self) -> bool {
+        let endpoints = resolved(&self.0.address.endpoints)
+            .await
+            .unwrap_or_default();
+        let addresses = endpoints
             .iter()
-            .filter_map(|(_, place)| place.address)
+            .filter_map(|(_, endpoint)| endpoint.address)
             .collect();
-        self.0.addresses.lock().are(addresses, Instant::now())
+        self.0.addresses.lock().update(addresses, Instant::now())
     }
 
     /// Logs in, unless the circuit breaker is open.
-    pub(in crate::origin::postgres) async fn log_in(&self) -> Result<Opened, Refusal> {
+    pub(in crate::origin::postgres) async fn log_in(&self) -> Result<Opened, ConnectError> {
         self.0.await_timelines().await?;
         // Login attempts count against the connection limit.
-        let place = timeout(self.0.patience, self.0.places.take()).await;
-        let place = Arc::new(place.map_err(|_| Refusal::of_share(self.0.places.most()))?);
+        let permit = timeout(self.0.timeout, self.0.permits.take()).await;
+        let permit = Arc::new(permit.map_err(|_| ConnectError::of_share(self.0.permits.limit()))?);
         self.0.circuit.lock().enter(Instant::now())?;
-        let mut trial = Trial {
+        let mut attempt = LoginAttempt {
             shared: &self.0,
             began: Instant::now(),
-            is_over: false,
+            is_finished: false,
             is_warm_up: WARMING_UP.try_with(|()| ()).is_ok(),
         };
-        let opened = self.0.open(&place).await;
+        let opened = self.0.open(&permit).await;
         match &opened {
-            Ok(_) if trial.succeeded() => say(|said| said.is_back = true),
+            Ok(_) if attempt.succeeded() => update_outcome(|outcome| outcome.has_recovered = true),
             Ok(_) => {}
-            Err(why) => trial.failed(why.clone()),
+            Err(why) => attempt.failed(why.clone()),
         }
         opened
     }
 }
 
-impl Shared {
+impl DialerState {
     fn count(&self, outcome: usize) {
-        if let Some(counted) = self.counted.get() {
-            counted[outcome].increment(1);
+        if let Some(login_counters) = self.login_counters.get() {
+            login_counters[outcome].increment(1);
         }
     }
 
     /// Waits until the node knows the cluster's timelines. If they have changed, a refused server is retried at once.
-    async fn await_timelines(&self) -> Result<(), Refusal> {
+    async fn await_timelines(&self) -> Result<(), ConnectError> {
         if !self.role.is_primary {
             return Ok(());
         }
         let timelines = &self.role.timelines;
-        if timeout(self.patience, timelines.released()).await.is_err() {
+        if timeout(self.timeout, timelines.released()).await.is_err() {
             let message = "this node has not received the cluster state yet, so it cannot identify the current primary";
             return Err(unavailable(message).into());
         }
@@ -282,48 +284,48 @@ impl Shared {
     }
 
     /// The addresses to try, each with the index of its host.
-    async fn candidates(&self) -> Result<Vec<(usize, Place)>, Refusal> {
-        let places = timeout(self.patience, resolved(&self.address.places)).await;
-        let mut places = places.map_err(|_| silent(self.patience))??;
+    async fn candidates(&self) -> Result<Vec<(usize, Endpoint)>, ConnectError> {
+        let endpoints = timeout(self.timeout, resolved(&self.address.endpoints)).await;
+        let mut endpoints = endpoints.map_err(|_| timeout_error(self.timeout))??;
         if self.address.is_shuffled {
-            fastrand::shuffle(&mut places);
-        } else if self.address.wanted == Wanted::Primary {
+            fastrand::shuffle(&mut endpoints);
+        } else if self.address.wanted == TargetRole::Primary {
             // After a failover, logins do not wait for the failed host.
             let in_use = self.host_in_use();
-            places.sort_by_key(|(host, _)| Some(*host) != in_use);
+            endpoints.sort_by_key(|(host, _)| Some(*host) != in_use);
         }
-        Ok(places)
+        Ok(endpoints)
     }
 
     /// Tries the addresses in turn until one has the wanted server.
-    async fn open(&self, held: &Arc<permits::Place>) -> Result<Opened, Refusal> {
+    async fn open(&self, permit: &Arc<Permit>) -> Result<Opened, ConnectError> {
         let began = Instant::now();
-        say(|said| said.began = Some(began));
-        let places = self.candidates().await?;
-        let mut time_left = self.patience.saturating_sub(began.elapsed());
-        let (mut refused, mut former): (Option<Refusal>, Option<Refusal>) = (None, None);
+        update_outcome(|outcome| outcome.began = Some(began));
+        let endpoints = self.candidates().await?;
+        let mut time_left = self.timeout.saturating_sub(began.elapsed());
+        let (mut refused, mut former): (Option<ConnectError>, Option<ConnectError>) = (None, None);
         // A primary to fall back on under `prefer-standby`.
-        let mut spare = None;
+        let mut fallback = None;
         let mut is_rejected = false;
-        for (at, (host, place)) in places.iter().enumerate() {
-            let left = u32::try_from(places.len() - at).unwrap_or(u32::MAX);
-            let part = (time_left / left).max(PART_MIN.min(time_left));
+        for (at, (host, endpoint)) in endpoints.iter().enumerate() {
+            let left = u32::try_from(endpoints.len() - at).unwrap_or(u32::MAX);
+            let part = (time_left / left).max(MIN_ADDRESS_TIMEOUT.min(time_left));
             let started = Instant::now();
-            let tried = self.log_in_at(*host, place, held, part).await;
+            let tried = self.log_in_at(*host, endpoint, permit, part).await;
             time_left = time_left.saturating_sub(started.elapsed().min(part));
             match tried {
                 Ok(opened) if self.is_wanted(opened.is_standby) => {
-                    match self.accept(*host, place, &opened).await {
+                    match self.accept(*host, endpoint, &opened).await {
                         Ok(()) => return Ok(opened),
                         Err(refusal) => former = former.or(Some(refusal)),
                     }
                 }
-                Ok(opened) if self.address.wanted == Wanted::PreferStandby => {
-                    if self.accept(*host, place, &opened).await.is_ok() {
-                        spare = Some(opened);
+                Ok(opened) if self.address.wanted == TargetRole::PreferStandby => {
+                    if self.accept(*host, endpoint, &opened).await.is_ok() {
+                        fallback = Some(opened);
                     }
                 }
-                Ok(opened) => refused = Some(unwanted(place, opened.is_standby)),
+                Ok(opened) => refused = Some(wrong_role(endpoint, opened.is_standby)),
                 // Report the first host's error, but keep the flags of the others, which determine recovery.
                 Err(refusal) => {
                     let first = refused.get_or_insert_with(|| refusal.clone());
@@ -333,20 +335,25 @@ impl Shared {
                 }
             }
         }
-        if let Some(spare) = spare {
-            return Ok(spare);
+        if let Some(fallback) = fallback {
+            return Ok(fallback);
         }
         // A current primary that is only full must not be reported as a refused one.
         let former = former.filter(|_| !refused.as_ref().is_some_and(|other| other.is_full));
         let unresolved = || unavailable("no PostgreSQL host name resolved to an address").into();
-        Err(Refusal {
+        Err(ConnectError {
             is_rejected,
             ..former.or(refused).unwrap_or_else(unresolved)
         })
     }
 
     /// Accepts a server of `origin.url` for loads, unless it is a former primary.
-    async fn accept(&self, host: usize, place: &Place, opened: &Opened) -> Result<(), Refusal> {
+    async fn accept(
+        &self,
+        host: usize,
+        endpoint: &Endpoint,
+        opened: &Opened,
+    ) -> Result<(), ConnectError> {
         if !self.role.is_primary {
             return self.accept_secondary_url(opened.history);
         }
@@ -356,12 +363,12 @@ impl Shared {
             Some(history) if opened.is_standby => timelines.use_standby(history.system_id),
             Some(history) => {
                 self.check_hosts_once(host).await;
-                let used = timelines.use_primary(history, &describe(place));
+                let used = timelines.use_primary(history, &describe(endpoint));
                 used.map_err(unavailable)?
             }
         };
         *self.accepted.lock() = Some((host, accepted));
-        say(|said| said.accepted = Some(accepted));
+        update_outcome(|outcome| outcome.accepted = Some(accepted));
         Ok(())
     }
 
@@ -370,35 +377,35 @@ impl Shared {
         &self,
         host: usize,
         refused: Option<&Credential>,
-    ) -> Result<Option<Credential>, Refusal> {
+    ) -> Result<Option<Credential>, ConnectError> {
         let Some(credentials) = self.credentials.get(host) else {
             return Ok(None);
         };
-        let now = credentials.now(refused).await;
-        Ok(Some(now.map_err(Refusal::misconfigured)?))
+        let current = credentials.current(refused).await;
+        Ok(Some(current.map_err(ConnectError::misconfigured)?))
     }
 
     /// Logs in at one address within `limit`, and once more if the credential has changed. Records the server's timeline.
     async fn log_in_at(
         &self,
         host: usize,
-        place: &Place,
-        held: &Arc<permits::Place>,
+        endpoint: &Endpoint,
+        permit: &Arc<Permit>,
         limit: Duration,
-    ) -> Result<Opened, Refusal> {
+    ) -> Result<Opened, ConnectError> {
         let credential = self.credential(host, None).await?;
-        let mut tried = timeout(limit, self.try_one(credential.as_ref(), place, held)).await;
+        let mut tried = timeout(limit, self.try_one(credential.as_ref(), endpoint, permit)).await;
         if credential.is_some() && matches!(&tried, Ok(Err(refusal)) if refusal.is_denied) {
             // The password may have been rotated since it was read, or the token may have expired.
             let newer = self.credential(host, credential.as_ref()).await?;
             if newer != credential {
-                tried = timeout(limit, self.try_one(newer.as_ref(), place, held)).await;
+                tried = timeout(limit, self.try_one(newer.as_ref(), endpoint, permit)).await;
             }
         }
-        let opened = tried.map_err(|_| silent(limit))??;
+        let opened = tried.map_err(|_| timeout_error(limit))??;
         if let Some(history) = opened.history {
-            let (timelines, server) = (&self.role.timelines, describe(place));
-            if !opened.is_standby && self.role.may_be_primary(&self.address.places[host]) {
+            let (timelines, server) = (&self.role.timelines, describe(endpoint));
+            if !opened.is_standby && self.role.may_be_primary(&self.address.endpoints[host]) {
                 timelines.observe_primary(history, &server);
             } else {
                 timelines.observe_replica(history, &server);
@@ -411,9 +418,9 @@ impl Shared {
     async fn try_one(
         &self,
         credential: Option<&Credential>,
-        place: &Place,
-        held: &Arc<permits::Place>,
-    ) -> Result<Opened, Refusal> {
+        endpoint: &Endpoint,
+        permit: &Arc<Permit>,
+    ) -> Result<Opened, ConnectError> {
         let mark = fastrand::u64(..);
         let mut config = self.address.config.clone();
         if let Some(credential) = credential {
@@ -427,11 +434,12 @@ impl Shared {
         if !options.is_empty() {
             config.options(options);
         }
-        let socket = Socket::connect(place, &config, Arc::clone(held)).await;
+        let socket = Socket::connect(endpoint, &config, Arc::clone(permit)).await;
         let cannot =
             |why: &dyn Display| unavailable(format!("cannot connect to PostgreSQL: {why}"));
         let socket = socket.map_err(|error| cannot(&error))?;
-        let tls = MakeTlsConnect::<Socket>::make_tls_connect(&mut self.tls.clone(), place.name());
+        let tls =
+            MakeTlsConnect::<Socket>::make_tls_connect(&mut self.tls.clone(), endpoint.name());
         let tls = tls.map_err(|error| cannot(&error))?;
         let (client, driver, handover) = if self.purpose == Purpose::Replication {
             Box::pin(replication::connect(config, socket, tls)).await?
@@ -446,8 +454,8 @@ impl Shared {
         );
         let is_standby = match begun {
             Ok(is_standby) => is_standby,
-            Err(Unfit::Failed(error)) => return Err(Refusal::of(&error)),
-            Err(Unfit::Shared) => return Err(Refusal::pooled()),
+            Err(SessionError::Failed(error)) => return Err(ConnectError::of(&error)),
+            Err(SessionError::Pooled) => return Err(ConnectError::pooled()),
         };
         // The replica monitor reads the timelines of replicas.
         if is_standby && self.role.is_primary {
@@ -464,9 +472,9 @@ impl Shared {
 
     fn is_wanted(&self, is_standby: bool) -> bool {
         match self.address.wanted {
-            Wanted::Any => true,
-            Wanted::Primary => !is_standby,
-            Wanted::Standby | Wanted::PreferStandby => is_standby,
+            TargetRole::Any => true,
+            TargetRole::Primary => !is_standby,
+            TargetRole::Standby | TargetRole::PreferStandby => is_standby,
         }
     }
 }
@@ -475,7 +483,8 @@ impl Connect for Dialer {
     fn connect(&self, _: &Config) -> BoxFuture<'_, Result<(Client, JoinHandle<()>), Error>> {
         Box::pin(async {
             self.log_in().await.map(Opened::keep).map_err(|refusal| {
-                let _outside = SAID.try_with(|said| said.borrow_mut().refusal = Some(refusal));
+                let _outside =
+                    OUTCOME.try_with(|outcome| outcome.borrow_mut().refusal = Some(refusal));
                 placeholder()
             })
         })

@@ -10,43 +10,45 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 /// How long an address is remembered, and how long a name is treated as round-robin.
-const MEMORY: Duration = Duration::from_mins(10);
+const HISTORY_WINDOW: Duration = Duration::from_mins(10);
 
 /// The resolution history of a URL's hosts.
 #[derive(Debug, Default)]
 pub(super) struct Addresses {
     /// The addresses that existing connections may use.
-    home: Vec<IpAddr>,
+    in_use: Vec<IpAddr>,
     last: Vec<IpAddr>,
     /// When each address was last resolved.
     seen: HashMap<IpAddr, Instant>,
     /// When an earlier address last reappeared.
-    returned: Option<Instant>,
+    reappeared_at: Option<Instant>,
 }
 
 impl Addresses {
     /// Records the current addresses. Returns whether they indicate a failover.
-    pub(super) fn are(&mut self, addresses: Vec<IpAddr>, now: Instant) -> bool {
+    pub(super) fn update(&mut self, addresses: Vec<IpAddr>, now: Instant) -> bool {
         if addresses.is_empty() {
             return false;
         }
-        let is_recent = |at: &Instant| now.saturating_duration_since(*at) < MEMORY;
+        let is_recent = |at: &Instant| now.saturating_duration_since(*at) < HISTORY_WINDOW;
         self.seen.retain(|_, last| is_recent(last));
-        let is_back =
+        let has_reappeared =
             |address: &IpAddr| !self.last.contains(address) && self.seen.contains_key(address);
-        if addresses.iter().any(is_back) {
-            self.returned = Some(now);
+        if addresses.iter().any(has_reappeared) {
+            self.reappeared_at = Some(now);
         }
-        let by_turns = self.returned.as_ref().is_some_and(is_recent);
-        let is_elsewhere = !addresses.iter().any(|address| self.home.contains(address));
-        let has_moved = is_elsewhere && !by_turns && !self.home.is_empty();
-        if is_elsewhere {
-            self.home.clone_from(&addresses);
+        let is_round_robin = self.reappeared_at.as_ref().is_some_and(is_recent);
+        let is_disjoint = !addresses
+            .iter()
+            .any(|address| self.in_use.contains(address));
+        let has_dns_changed = is_disjoint && !is_round_robin && !self.in_use.is_empty();
+        if is_disjoint {
+            self.in_use.clone_from(&addresses);
         }
         self.seen
             .extend(addresses.iter().map(|address| (*address, now)));
         self.last = addresses;
-        has_moved
+        has_dns_changed
     }
 }
 
@@ -57,18 +59,18 @@ mod tests {
     #[test]
     fn a_name_has_moved_if_it_leads_elsewhere_and_not_by_turns() {
         let (mut addresses, began) = (Addresses::default(), Instant::now());
-        let mut are = |last: &[u8], second: u64| {
+        let mut update = |last: &[u8], second: u64| {
             let all = last.iter().map(|last| IpAddr::from([10, 0, 0, *last]));
-            addresses.are(all.collect(), began + Duration::from_secs(second))
+            addresses.update(all.collect(), began + Duration::from_secs(second))
         };
-        assert!(!are(&[1], 0));
-        assert!(!are(&[1, 2], 3), "one more");
-        assert!(are(&[2], 6), "by way of both");
-        assert!(!are(&[], 9), "the resolver is away");
-        assert!(!are(&[2], 12));
-        assert!(are(&[3], 15));
-        assert!(!are(&[2], 18), "one that came back");
-        assert!(!are(&[3], 21), "by turns");
-        assert!(are(&[1], 900), "after a while");
+        assert!(!update(&[1], 0));
+        assert!(!update(&[1, 2], 3), "an address was added");
+        assert!(update(&[2], 6), "the original address is gone");
+        assert!(!update(&[], 9), "resolution failed");
+        assert!(!update(&[2], 12));
+        assert!(update(&[3], 15));
+        assert!(!update(&[2], 18), "an address reappeared");
+        assert!(!update(&[3], 21), "round-robin");
+        assert!(update(&[1], 900), "the history has expired");
     }
 }

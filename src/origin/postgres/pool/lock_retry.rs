@@ -94,7 +94,9 @@ impl Server {
         let mut result = attempt(Lane::Group(group)).await;
         let mut backoff = BACKOFF_MIN;
         // An attempt that is still running when the caller times out costs its connection.
-        let deadline = deadline.checked_sub(self.patience / 20).unwrap_or(deadline);
+        let deadline = deadline
+            .checked_sub(self.load_timeout / 20)
+            .unwrap_or(deadline);
         while is_blocked(&result) {
             self.mark_blocked(group);
             // Boxed to keep the future of every load small.

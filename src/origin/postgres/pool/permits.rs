@@ -9,26 +9,26 @@ use tokio::sync::watch;
 
 /// The connection permits for one server. Clones share state.
 #[derive(Clone)]
-pub(in crate::origin::postgres) struct Places(Arc<watch::Sender<Known>>);
+pub(in crate::origin::postgres) struct Permits(Arc<watch::Sender<Usage>>);
 
 #[derive(Clone, Copy)]
-struct Known {
-    most: usize,
+struct Usage {
+    limit: usize,
     taken: usize,
 }
 
-impl Places {
-    pub(in crate::origin::postgres) fn new(most: usize) -> Self {
-        Self(Arc::new(watch::Sender::new(Known { most, taken: 0 })))
+impl Permits {
+    pub(in crate::origin::postgres) fn new(limit: usize) -> Self {
+        Self(Arc::new(watch::Sender::new(Usage { limit, taken: 0 })))
     }
 
     /// Sets the limit. If it is already exceeded, no permit is issued until enough are released.
-    pub(in crate::origin::postgres) fn allow(&self, most: usize) {
-        self.0.send_modify(|known| known.most = most);
+    pub(in crate::origin::postgres) fn set_limit(&self, limit: usize) {
+        self.0.send_modify(|usage| usage.limit = limit);
     }
 
-    pub(in crate::origin::postgres) fn most(&self) -> usize {
-        self.0.borrow().most
+    pub(in crate::origin::postgres) fn limit(&self) -> usize {
+        self.0.borrow().limit
     }
 
     /// The number of permits in use.
@@ -37,35 +37,35 @@ impl Places {
     }
 
     /// Waits for a permit. Cancel-safe.
-    pub(in crate::origin::postgres) async fn take(&self) -> Place {
-        let mut known = self.0.subscribe();
+    pub(in crate::origin::postgres) async fn take(&self) -> Permit {
+        let mut usage = self.0.subscribe();
         loop {
-            let has_taken = self.0.send_if_modified(|known| {
-                let is_free = known.taken < known.most;
-                known.taken += usize::from(is_free);
+            let has_taken = self.0.send_if_modified(|usage| {
+                let is_free = usage.taken < usage.limit;
+                usage.taken += usize::from(is_free);
                 is_free
             });
             if has_taken {
-                return Place(Arc::clone(&self.0));
+                return Permit(Arc::clone(&self.0));
             }
             // Cannot fail: the sender lives as long as `self`.
-            let _free = known.wait_for(|known| known.taken < known.most).await;
+            let _free = usage.wait_for(|usage| usage.taken < usage.limit).await;
         }
     }
 
     /// Waits until the permits in use are within the limit. Cancel-safe.
-    pub(in crate::origin::postgres) async fn are_kept(&self) {
-        let mut known = self.0.subscribe();
-        let _kept = known.wait_for(|known| known.taken <= known.most).await;
+    pub(in crate::origin::postgres) async fn wait_within_limit(&self) {
+        let mut usage = self.0.subscribe();
+        let _within_limit = usage.wait_for(|usage| usage.taken <= usage.limit).await;
     }
 }
 
 /// A connection permit, released when dropped.
-pub(in crate::origin::postgres) struct Place(Arc<watch::Sender<Known>>);
+pub(in crate::origin::postgres) struct Permit(Arc<watch::Sender<Usage>>);
 
-impl Drop for Place {
+impl Drop for Permit {
     fn drop(&mut self) {
-        self.0.send_modify(|known| known.taken -= 1);
+        self.0.send_modify(|usage| usage.taken -= 1);
     }
 }
 
@@ -77,15 +77,15 @@ mod tests {
 
     #[test]
     fn a_place_is_free_again_when_its_connection_is_closed_and_fewer_may_be_allowed_meanwhile() {
-        let places = Places::new(2);
-        let mut held: Vec<Place> = std::iter::from_fn(|| places.take().now_or_never()).collect();
-        assert_eq!((held.len(), places.taken()), (2, 2));
-        places.allow(1);
-        assert!(places.are_kept().now_or_never().is_none());
+        let permits = Permits::new(2);
+        let mut held: Vec<Permit> = std::iter::from_fn(|| permits.take().now_or_never()).collect();
+        assert_eq!((held.len(), permits.taken()), (2, 2));
+        permits.set_limit(1);
+        assert!(permits.wait_within_limit().now_or_never().is_none());
         held.pop();
-        assert!(places.are_kept().now_or_never().is_some());
-        assert!(places.take().now_or_never().is_none());
+        assert!(permits.wait_within_limit().now_or_never().is_some());
+        assert!(permits.take().now_or_never().is_none());
         held.pop();
-        assert!(places.take().now_or_never().is_some());
+        assert!(permits.take().now_or_never().is_some());
     }
 }

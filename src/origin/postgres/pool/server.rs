@@ -13,7 +13,7 @@ use tokio::time::{Instant, timeout, timeout_at};
 
 use super::connections::{Connection, Connections};
 use super::dial::{Role, WARMING_UP, history};
-use super::lanes::{Lanes, Limits, Seat};
+use super::lanes::{LaneSlot, Lanes, Limits};
 use super::lock_retry::LockRetries;
 use super::session::with_lock_timeout;
 use crate::cache::LoadError;
@@ -21,9 +21,9 @@ use crate::config::{self, Pooler};
 use crate::ids::GroupId;
 use crate::metrics::Registry;
 use crate::origin::Timelines;
-use crate::origin::postgres::error::{OpenError, Refusal, unavailable};
-use crate::origin::postgres::to_the_end;
-use crate::origin::postgres::url::{self, Wanted};
+use crate::origin::postgres::discard_on_cancel;
+use crate::origin::postgres::error::{ConnectError, OpenError, unavailable};
+use crate::origin::postgres::url::{self, TargetRole};
 use crate::topology::model::databases::History;
 
 /// `statement_timeout` is this much shorter than the caller's timeout (at most 10%), so that the server cancels the
@@ -31,8 +31,8 @@ use crate::topology::model::databases::History;
 const STATEMENT_MARGIN: Duration = Duration::from_millis(100);
 
 /// The number and interval of retries while the server is at its connection limit and other logins are in progress.
-const TRIES_MAX: u32 = 10;
-const TRY_EVERY: Duration = Duration::from_millis(50);
+const MAX_RETRIES: u32 = 10;
+const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
 /// How long the server behind a pooler may take to report its timeline.
 const POOLER_CHECK_TIMEOUT: Duration = Duration::from_secs(2);
@@ -44,9 +44,9 @@ pub(in crate::origin::postgres) struct Server {
     pub(in crate::origin::postgres) connections: Connections,
     pub(in crate::origin::postgres) lanes: Lanes<Connection, GroupId>,
     /// The timeout for a statement, including the wait behind others on its connection.
-    pub(super) patience: Duration,
+    pub(super) load_timeout: Duration,
     /// Whether the server's WAL position is monitored, which is the case if the origin has replicas.
-    is_asked: bool,
+    is_monitored: bool,
     pub(super) is_pooled: bool,
     pub(super) locks: LockRetries,
     /// When a connection was last in use; none unless the server has refused us further ones.
@@ -54,15 +54,15 @@ pub(in crate::origin::postgres) struct Server {
     /// The timelines' `valid_since` when superseded connections were last closed.
     valid_since: Mutex<Instant>,
     /// The monitoring connection, which never waits behind a load. Unused if only one connection is allowed.
-    aside: tokio::sync::Mutex<Option<Connection>>,
+    monitor: tokio::sync::Mutex<Option<Connection>>,
     /// The cluster-wide connection limit that was last checked against the server's limits, and the resulting warning.
-    pub(in crate::origin::postgres) crowd: Mutex<(u32, Option<String>)>,
+    pub(in crate::origin::postgres) limit_check: Mutex<(u32, Option<String>)>,
     /// The gauges for open, busy and allowed connections.
     gauges: OnceLock<[Gauge; 3]>,
 }
 
 /// The reserved group ID for monitoring queries.
-const ITSELF: GroupId = GroupId(0);
+const MONITORING: GroupId = GroupId(0);
 
 /// The holder of [`Lane::LockQueue`]: no group has this id.
 const LOCK_QUEUE: GroupId = GroupId(u32::MAX - 2);
@@ -98,7 +98,7 @@ pub(in crate::origin::postgres) struct Login {
 
 impl Login {
     /// A login with the application name `name` and no overrides.
-    pub(in crate::origin::postgres) fn called(name: &str) -> Self {
+    pub(in crate::origin::postgres) fn named(name: &str) -> Self {
         Self {
             name: name.to_owned(),
             user: None,
@@ -117,11 +117,11 @@ impl Server {
         url: &config::PostgresUrl,
         section: &config::Origin,
         login: &Login,
-        wanted: Wanted,
+        wanted: TargetRole,
     ) -> Result<Self, OpenError> {
         let refuse = |error: url::UrlError| OpenError(error.to_string());
         let mut address = url::parse(url.expose()).map_err(refuse)?;
-        if address.wanted == Wanted::default() {
+        if address.wanted == TargetRole::default() {
             address.wanted = wanted;
         }
         let name = address.describe();
@@ -143,33 +143,33 @@ impl Server {
             lanes: Lanes::new(limits),
             locks: LockRetries::default(),
             used_at_limit: Mutex::default(),
-            patience: section.timeout,
-            is_asked: !section.replicas.is_empty(),
-            aside: tokio::sync::Mutex::default(),
-            crowd: Mutex::default(),
+            load_timeout: section.timeout,
+            is_monitored: !section.replicas.is_empty(),
+            monitor: tokio::sync::Mutex::default(),
+            limit_check: Mutex::default(),
             gauges: OnceLock::new(),
         })
     }
 
     /// Sets the connection limit. Excess connections are closed when they become idle.
-    pub(in crate::origin::postgres) fn allow(&self, most: usize) {
-        self.connections.allow(most);
-        self.lanes.allow(self.connections.for_loads().max(1));
-        self.give_up_aside();
+    pub(in crate::origin::postgres) fn set_limit(&self, limit: usize) {
+        self.connections.set_limit(limit);
+        self.lanes.set_limit(self.connections.for_loads().max(1));
+        self.close_excess_monitor();
     }
 
     /// Closes the monitoring connection if the limit no longer allows one. A running query closes it on completion.
-    fn give_up_aside(&self) {
-        if self.connections.most() <= 1
-            && let Ok(mut aside) = self.aside.try_lock()
+    fn close_excess_monitor(&self) {
+        if self.connections.limit() <= 1
+            && let Ok(mut monitor) = self.monitor.try_lock()
         {
-            *aside = None;
+            *monitor = None;
         }
     }
 
     /// Registers the connection metrics.
     pub(in crate::origin::postgres) fn register(&self, registry: &Registry) {
-        let labels = [("server", self.place())];
+        let labels = [("server", self.endpoint())];
         let names = [
             "gcache_origin_open_connections",
             "gcache_origin_busy_connections",
@@ -177,7 +177,7 @@ impl Server {
         ];
         let gauges = names.map(|name| registry.gauge(name, &labels));
         let _registered = self.gauges.set(gauges);
-        self.connections.register(registry, self.place());
+        self.connections.register(registry, self.endpoint());
         if self.connections.role().is_primary {
             self.timelines().register(registry);
         }
@@ -189,40 +189,40 @@ impl Server {
     }
 
     /// Updates the connection gauges.
-    pub(in crate::origin::postgres) fn show(&self) {
+    pub(in crate::origin::postgres) fn update_gauges(&self) {
         let Some([open, busy, max]) = self.gauges.get() else {
             return;
         };
-        let (places, counts) = (&self.connections.places, self.lanes.counts());
-        open.set(places.taken() as f64);
+        let (permits, counts) = (&self.connections.permits, self.lanes.counts());
+        open.set(permits.taken() as f64);
         busy.set((counts.open + counts.opening) as f64);
-        max.set(self.lanes.allowed().min(places.most()) as f64);
+        max.set(self.lanes.allowed().min(permits.limit()) as f64);
     }
 
     /// The server's host and port.
-    pub(in crate::origin::postgres) fn place(&self) -> &str {
-        let place = self.name.trim_start_matches("postgres://");
-        place.split('/').next().unwrap_or(place)
+    pub(in crate::origin::postgres) fn endpoint(&self) -> &str {
+        let endpoint = self.name.trim_start_matches("postgres://");
+        endpoint.split('/').next().unwrap_or(endpoint)
     }
 
     /// Returns an idle or new connection, and begins slow start if it is the first after an outage.
-    async fn connection(&self) -> Result<Connection, Refusal> {
+    async fn connection(&self) -> Result<Connection, ConnectError> {
         let connection = self.connections.connection().await?;
-        self.take_in(connection.is_first);
+        self.handle_recovery(connection.is_first);
         Ok(connection)
     }
 
     /// Handles the outcome of a login that may show that the server has recovered.
-    fn take_in(&self, is_back: bool) {
+    fn handle_recovery(&self, has_recovered: bool) {
         let server = &self.name;
-        if is_back {
+        if has_recovered {
             tracing::info!(%server, "database server is reachable again");
-            self.lanes.begin_anew();
+            self.lanes.begin_slow_start();
         }
     }
 
     /// Whether logins are failing and no statement is running on an earlier connection.
-    pub(in crate::origin::postgres) fn is_away(&self) -> bool {
+    pub(in crate::origin::postgres) fn is_unavailable(&self) -> bool {
         self.connections.is_refused() && self.lanes.counts().open == 0
     }
 
@@ -244,14 +244,14 @@ impl Server {
 
     /// When a load that starts now must give up to report its own error, before its caller times out.
     pub(in crate::origin::postgres) fn deadline(&self) -> Instant {
-        Instant::now() + statement_timeout(self.patience)
+        Instant::now() + statement_timeout(self.load_timeout)
     }
 
     /// Acquires a slot for one statement in `lane`, and opens a connection if necessary.
-    pub(in crate::origin::postgres) async fn seat(
+    pub(in crate::origin::postgres) async fn acquire(
         &self,
         lane: impl Into<Lane>,
-    ) -> Result<Seat<Connection, GroupId>, Refusal> {
+    ) -> Result<LaneSlot<Connection, GroupId>, ConnectError> {
         let (group, lock_wait) = match lane.into() {
             Lane::Group(group) => (group, None),
             Lane::LockQueue(wait) => (LOCK_QUEUE, Some(wait)),
@@ -264,11 +264,11 @@ impl Server {
                     let begin = with_lock_timeout(connection.begin.as_deref(), Some(wait));
                     connection.begin = Some(begin.into());
                 }
-                Ok::<_, Refusal>(connection)
+                Ok::<_, ConnectError>(connection)
             };
-            match self.lanes.seat(group, open).await {
+            match self.lanes.acquire(group, open).await {
                 // A connection limit was reached, so wait for a slot on the open connections.
-                Err(refusal) if refusal.is_full && self.lanes.refused(self.connections.idle()) => {
+                Err(refusal) if refusal.is_full && self.lanes.shrink(self.connections.idle()) => {
                     if refusal.is_server_limit() {
                         *self.used_at_limit.lock() = Some(Instant::now());
                     }
@@ -279,27 +279,29 @@ impl Server {
                 Err(refusal)
                     if refusal.is_full
                         && self.had_last_slots()
-                        && began.elapsed() < self.patience / 2 =>
+                        && began.elapsed() < self.load_timeout / 2 =>
                 {
-                    tokio::time::sleep(TRY_EVERY).await;
+                    tokio::time::sleep(RETRY_INTERVAL).await;
                     self.connections.reset_circuit();
                 }
                 // Another login in progress may still succeed.
                 Err(refusal)
-                    if refusal.is_full && self.lanes.counts().opening > 0 && tries < TRIES_MAX =>
+                    if refusal.is_full
+                        && self.lanes.counts().opening > 0
+                        && tries < MAX_RETRIES =>
                 {
                     tries += 1;
-                    tokio::time::sleep(TRY_EVERY).await;
+                    tokio::time::sleep(RETRY_INTERVAL).await;
                 }
-                Ok(seat) if seat.is_superseded() => {
-                    seat.give_up();
-                    seat.condemn();
+                Ok(slot) if slot.is_superseded() => {
+                    slot.discard();
+                    slot.retire();
                 }
-                Ok(seat) => {
+                Ok(slot) => {
                     if let Some(used) = &mut *self.used_at_limit.lock() {
                         *used = Instant::now();
                     }
-                    return Ok(seat);
+                    return Ok(slot);
                 }
                 Err(refusal) => return Err(refusal),
             }
@@ -309,7 +311,7 @@ impl Server {
     /// Whether this node has just been using the last connection slots that the server had.
     fn had_last_slots(&self) -> bool {
         let used = *self.used_at_limit.lock();
-        used.is_some_and(|used| used.elapsed() < self.patience)
+        used.is_some_and(|used| used.elapsed() < self.load_timeout)
     }
 
     /// Runs a monitoring query, on the monitoring connection if there is one. Dropping the future closes the
@@ -317,44 +319,46 @@ impl Server {
     ///
     /// # Errors
     /// The query failed, or no connection is available.
-    pub(in crate::origin::postgres) async fn ask_aside<T>(
+    pub(in crate::origin::postgres) async fn query_monitor<T>(
         &self,
-        ask: impl AsyncFnOnce(&Connection) -> Result<T, LoadError>,
+        query: impl AsyncFnOnce(&Connection) -> Result<T, LoadError>,
     ) -> Result<T, LoadError> {
         if self.shares_connection() {
-            self.give_up_aside();
-            let seat = self.seat(ITSELF).await;
-            let seat = seat.map_err(|refusal| refusal.error)?;
-            return to_the_end(&seat, ask(&seat)).await;
+            self.close_excess_monitor();
+            let slot = self.acquire(MONITORING).await;
+            let slot = slot.map_err(|refusal| refusal.error)?;
+            return discard_on_cancel(&slot, query(&slot)).await;
         }
-        let mut aside = self.aside.lock().await;
-        let kept = aside.take().filter(|kept| !kept.give_up_if_over());
-        let connection = match kept {
-            Some(kept) => kept,
+        let mut monitor = self.monitor.lock().await;
+        let existing = monitor
+            .take()
+            .filter(|existing| !existing.discard_if_expired());
+        let connection = match existing {
+            Some(existing) => existing,
             None => {
                 let opened = self.connection().await;
                 opened.map_err(|refusal| refusal.error)?
             }
         };
         // Keep the connection out of the pool, since cancellation would leave a query in flight.
-        connection.give_up();
-        let answer = ask(&connection).await;
+        connection.discard();
+        let result = query(&connection).await;
         // Keep it after a query error too, because a new login would not help.
-        let may_stay = self.connections.most() > 1;
-        *aside = Some(connection).filter(|kept| may_stay && !kept.client().is_closed());
-        answer
+        let may_stay = self.connections.limit() > 1;
+        *monitor = Some(connection).filter(|existing| may_stay && !existing.client().is_closed());
+        result
     }
 
     /// Whether monitoring queries share connections with loads.
     pub(in crate::origin::postgres) fn shares_connection(&self) -> bool {
-        !self.is_asked || self.connections.most() <= 1
+        !self.is_monitored || self.connections.limit() <= 1
     }
 
     /// The timeout for a monitoring query that should complete within `limit`. On a shared connection it also covers
     /// the wait behind this node's own statements, which end within `origin.timeout`.
-    pub(in crate::origin::postgres) fn answer_timeout(&self, limit: Duration) -> Duration {
+    pub(in crate::origin::postgres) fn response_timeout(&self, limit: Duration) -> Duration {
         if self.shares_connection() && self.lanes.counts().in_flight > 0 {
-            limit + self.patience
+            limit + self.load_timeout
         } else {
             limit
         }
@@ -365,9 +369,9 @@ impl Server {
     /// # Errors
     /// The connection leads to a former primary. All connections are closed then.
     pub(in crate::origin::postgres) fn verify(&self, history: History) -> Result<(), LoadError> {
-        let used = self.timelines().use_primary(history, self.place());
+        let used = self.timelines().use_primary(history, self.endpoint());
         used.map(drop).map_err(|message| {
-            self.leave_older(Instant::now());
+            self.retire_older(Instant::now());
             unavailable(message)
         })
     }
@@ -376,37 +380,37 @@ impl Server {
     ///
     /// No response for longer than the statement timeout indicates a server or network failure. All connections that
     /// have been inactive for as long are then discarded too, because each would make another batch time out.
-    pub(in crate::origin::postgres) async fn outlive(
+    pub(in crate::origin::postgres) async fn await_abandoned(
         &self,
         connection: &Connection,
         running: impl Future,
     ) {
         let mut running = pin!(running);
-        let until = Instant::now() + self.patience;
+        let until = Instant::now() + self.load_timeout;
         loop {
             let since = connection.silent_since();
             // `statement_timeout` expires before this deadline.
-            let next = (since + self.patience).min(until);
+            let next = (since + self.load_timeout).min(until);
             if timeout_at(next, &mut running).await.is_ok() || Instant::now() >= until {
                 return;
             }
             if connection.silent_since() == since {
-                return self.distrust(since);
+                return self.discard_unresponsive(since);
             }
         }
     }
 
     /// Discards all connections that have had no response after `since`.
-    pub(in crate::origin::postgres) fn distrust(&self, since: Instant) {
+    pub(in crate::origin::postgres) fn discard_unresponsive(&self, since: Instant) {
         let server = &self.name;
         tracing::warn!(%server, "database server is not responding, closing the unresponsive connections");
-        self.connections.distrust(since);
-        self.lanes.condemn_all(|other| {
-            let is_meant = other.silent_since() <= since;
-            if is_meant {
-                other.give_up();
+        self.connections.discard_unresponsive(since);
+        self.lanes.retire_matching(|other| {
+            let is_match = other.silent_since() <= since;
+            if is_match {
+                other.discard();
             }
-            is_meant
+            is_match
         });
     }
 
@@ -415,26 +419,26 @@ impl Server {
     ///
     /// # Errors
     /// A required connection could not be opened.
-    pub(in crate::origin::postgres) async fn tend(&self) -> Result<(), LoadError> {
+    pub(in crate::origin::postgres) async fn maintain(&self) -> Result<(), LoadError> {
         if !self.connections.role().is_primary {
-            return self.tend_pool().await;
+            return self.maintain_pool().await;
         }
         let checks = async {
             tokio::join!(self.connections.check_other_hosts(), self.check_pooler());
             self.close_superseded().await;
         };
-        let (tended, ()) = tokio::join!(Box::pin(self.tend_pool()), Box::pin(checks));
-        tended
+        let (maintained, ()) = tokio::join!(Box::pin(self.maintain_pool()), Box::pin(checks));
+        maintained
     }
 
     /// A pooler keeps client connections open when its server changes, so the check at login is not enough.
     async fn check_pooler(&self) {
         // If the login could not read the timeline, each check would only add an error to the database's log.
         let is_checkable = self.is_pooled && self.timelines().is_identified();
-        if !is_checkable || self.connections.places.taken() == 0 {
+        if !is_checkable || self.connections.permits.taken() == 0 {
             return;
         }
-        let check = self.ask_aside(async |connection| {
+        let check = self.query_monitor(async |connection| {
             let history = history::of_primary(connection.client()).await;
             Ok(history.filter(|_| !connection.is_superseded()))
         });
@@ -448,32 +452,32 @@ impl Server {
     async fn close_superseded(&self) {
         let valid_since = self.timelines().valid_since();
         if std::mem::replace(&mut *self.valid_since.lock(), valid_since) != valid_since {
-            self.leave_older(valid_since);
+            self.retire_older(valid_since);
             let _reported = self.connection().await;
         }
     }
 
-    async fn tend_pool(&self) -> Result<(), LoadError> {
-        if self.connections.has_moved().await {
+    async fn maintain_pool(&self) -> Result<(), LoadError> {
+        if self.connections.has_dns_changed().await {
             let server = &self.name;
             tracing::warn!(%server, "database host name resolves to a new address, closing connections to the old one");
-            self.leave_older(Instant::now());
+            self.retire_older(Instant::now());
         }
         if self.connections.is_refused() {
             // Only a login can detect recovery, and there may be no load to trigger one.
-            let said = self.connections.try_again().await;
-            let said = said.map_err(|refusal| refusal.error)?;
-            self.take_in(said.is_back);
+            let outcome = self.connections.test_login().await;
+            let outcome = outcome.map_err(|refusal| refusal.error)?;
+            self.handle_recovery(outcome.has_recovered);
         }
-        match self.connections.tend() {
+        match self.connections.maintain() {
             true => self.prepare().await,
             false => Ok(()),
         }
     }
 
-    /// Retires all connections opened before `than`. Their running statements complete first.
-    pub(in crate::origin::postgres) fn leave_older(&self, than: Instant) {
-        self.connections.leave_older(than);
-        self.lanes.condemn_all(Connection::give_up_if_over);
+    /// Retires all connections opened before `cutoff`. Their running statements complete first.
+    pub(in crate::origin::postgres) fn retire_older(&self, cutoff: Instant) {
+        self.connections.retire_older(cutoff);
+        self.lanes.retire_matching(Connection::discard_if_expired);
     }
 }

@@ -9,7 +9,7 @@ use crate::origin::postgres::error::of_statement;
 use crate::topology::model::connections::NAME;
 
 /// The lowest of `max_connections` minus the reserved slots, the role's limit and the database's limit.
-const ROOM: &str = "SELECT least( \
+const LIMIT_QUERY: &str = "SELECT least( \
        pg_catalog.current_setting('max_connections')::int8 \
          - pg_catalog.current_setting('superuser_reserved_connections')::int8 \
          - coalesce(pg_catalog.current_setting('reserved_connections', true)::int8, 0), \
@@ -17,24 +17,24 @@ const ROOM: &str = "SELECT least( \
        (SELECT nullif(datconnlimit, -1) FROM pg_catalog.pg_database WHERE datname = pg_catalog.current_database()) \
      )::int8";
 
-/// Returns a warning if the server allows fewer than `all` connections.
+/// Returns a warning if the server allows fewer than `cluster_limit` connections.
 ///
 /// # Errors
 /// The query failed.
-pub(in crate::origin::postgres) async fn crowded(
+pub(in crate::origin::postgres) async fn limit_warning(
     server: &Server,
-    all: u32,
+    cluster_limit: u32,
 ) -> Result<Option<String>, LoadError> {
-    let room = server.ask_aside(async |aside: &Connection| {
-        let rows = aside.rows(ROOM, &[]).await;
+    let server_limit = server.query_monitor(async |connection: &Connection| {
+        let rows = connection.rows(LIMIT_QUERY, &[]).await;
         rows.map_err(|error| of_statement(&error))
     });
-    let room: Option<i64> = room.await?.first().and_then(|row: &Row| row.get(0));
-    let lacks = room.filter(|room| *room < i64::from(all));
-    Ok(lacks.map(|room| {
+    let server_limit: Option<i64> = server_limit.await?.first().and_then(|row: &Row| row.get(0));
+    let too_low = server_limit.filter(|server_limit| *server_limit < i64::from(cluster_limit));
+    Ok(too_low.map(|server_limit| {
         let name = &server.name;
         format!(
-            "{name} allows {room} connections, but {NAME} is {all}: lower the setting, or raise the \
+            "{name} allows {server_limit} connections, but {NAME} is {cluster_limit}: lower the setting, or raise the \
              connection limits of the server, role and database"
         )
     }))

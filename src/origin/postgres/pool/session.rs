@@ -13,7 +13,7 @@ use tokio_postgres::{Client, Error, SimpleQueryMessage};
 use crate::config::Pooler;
 
 /// The settings that determine the text output of values.
-const PRINTED: [(&str, &str); 7] = [
+const OUTPUT_SETTINGS: [(&str, &str); 7] = [
     ("TimeZone", "UTC"),
     ("DateStyle", "ISO"),
     ("IntervalStyle", "postgres"),
@@ -76,11 +76,11 @@ pub(in crate::origin::postgres) struct Session {
 
 /// A failure to initialize a session.
 #[derive(Debug)]
-pub(in crate::origin::postgres) enum Unfit {
+pub(in crate::origin::postgres) enum SessionError {
     /// A server or network error.
     Failed(Error),
     /// The session lacks the startup marker, so it is shared through a pooler.
-    Shared,
+    Pooled,
 }
 
 impl Session {
@@ -116,7 +116,7 @@ impl Session {
             options += &format!(" -c {name}={value}");
         }
         options += &format!(" {given} -c default_transaction_read_only=on -c {MARK}={mark}");
-        for (name, value) in PRINTED {
+        for (name, value) in OUTPUT_SETTINGS {
             options += &format!(" -c {name}={value}");
         }
         options.trim_start().to_owned()
@@ -133,7 +133,7 @@ impl Session {
             return;
         }
         let mut begin = "BEGIN READ ONLY".to_owned();
-        for (name, value) in PRINTED {
+        for (name, value) in OUTPUT_SETTINGS {
             begin += &format!("; SET LOCAL {name} = '{value}'");
         }
         for name in LOCALES {
@@ -148,21 +148,21 @@ impl Session {
     /// Initializes a new session in one round trip. Returns whether the server is a standby.
     ///
     /// # Errors
-    /// [`Unfit`].
+    /// [`SessionError`].
     pub(in crate::origin::postgres) async fn begin(
         &self,
         client: &Client,
         mark: u64,
-    ) -> Result<bool, Unfit> {
-        let is_ours = format!("coalesce(current_setting('{MARK}', true), '') = '{mark}'");
+    ) -> Result<bool, SessionError> {
+        let has_mark = format!("coalesce(current_setting('{MARK}', true), '') = '{mark}'");
         // Nothing is set unless the session has the mark.
         let (columns, locale) = match self.pooler {
             Pooler::None => (
                 format!(
-                    "{is_ours}, CASE WHEN {is_ours} THEN {} END",
+                    "{has_mark}, CASE WHEN {has_mark} THEN {} END",
                     self.timeouts(false)
                 ),
-                format!("CASE WHEN {is_ours} THEN set_config(name, value, false) END"),
+                format!("CASE WHEN {has_mark} THEN set_config(name, value, false) END"),
             ),
             Pooler::Transaction => ("true".to_owned(), "quote_literal(value)".to_owned()),
         };
@@ -172,21 +172,21 @@ impl Session {
         let text = format!(
             "SELECT name, {locale} FROM {ROLE_OVERRIDES} WHERE name IN ('{names}'); {check}"
         );
-        let said = match client.simple_query(&text).await {
+        let response = match client.simple_query(&text).await {
             // A hardened database may hide the roles' settings.
             Err(error) if error.code() == Some(&SqlState::INSUFFICIENT_PRIVILEGE) => {
                 client.simple_query(&check).await
             }
-            said => said,
+            response => response,
         };
-        let said = said.map_err(Unfit::Failed)?;
-        let rows = said.iter().filter_map(|message| match message {
+        let response = response.map_err(SessionError::Failed)?;
+        let rows = response.iter().filter_map(|message| match message {
             SimpleQueryMessage::Row(row) => Some((row.get(0)?, row.get(1)?)),
             _ => None,
         });
         let rows: Vec<(&str, &str)> = rows.collect();
         let Some(((is_standby, "t"), locales)) = rows.split_last() else {
-            return Err(Unfit::Shared);
+            return Err(SessionError::Pooled);
         };
         self.set_transaction(locales);
         Ok(*is_standby == "t")

@@ -15,14 +15,14 @@ use tokio::time::timeout;
 use tokio_postgres::Config;
 use tokio_postgres::config::Host;
 
-use super::permits::Place;
+use super::permits::Permit;
 use crate::origin::postgres::url;
 
 /// The time to wait for the server to close its end, after which the permit is released anyway.
-const CLOSED_WITHIN: Duration = Duration::from_secs(1);
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The maximum data drained during a close. A server that sends more gets a connection reset.
-const REST_MAX: u64 = 64 << 10;
+const MAX_DRAIN_BYTES: u64 = 64 << 10;
 
 trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
 
@@ -32,26 +32,26 @@ impl<S: AsyncRead + AsyncWrite + Send + Unpin> Stream for S {}
 pub(super) struct Socket {
     /// `None` only during drop.
     stream: Option<Box<dyn Stream>>,
-    place: Arc<Place>,
+    permit: Arc<Permit>,
 }
 
 impl Socket {
     /// Connects to `to` with the timeout and TCP options in `config`.
     pub(super) async fn connect(
-        to: &url::Place,
+        to: &url::Endpoint,
         config: &Config,
-        place: Arc<Place>,
+        permit: Arc<Permit>,
     ) -> io::Result<Self> {
         let connecting = async {
             let stream: Box<dyn Stream> = match (&to.host, to.address) {
                 (_, Some(address)) => {
                     let stream = TcpStream::connect((address, to.port)).await?;
-                    set(&stream, config)?;
+                    set_tcp_options(&stream, config)?;
                     Box::new(stream)
                 }
                 (Host::Tcp(name), None) => {
                     let stream = TcpStream::connect((name.as_str(), to.port)).await?;
-                    set(&stream, config)?;
+                    set_tcp_options(&stream, config)?;
                     Box::new(stream)
                 }
                 (Host::Unix(folder), None) => Box::new(unix(folder, to.port).await?),
@@ -59,18 +59,18 @@ impl Socket {
             io::Result::Ok(stream)
         };
         let connected = match config.get_connect_timeout() {
-            Some(patience) => timeout(*patience, connecting).await?,
+            Some(limit) => timeout(*limit, connecting).await?,
             None => connecting.await,
         };
         Ok(Self {
             stream: Some(connected?),
-            place,
+            permit,
         })
     }
 
     fn stream(&mut self) -> Pin<&mut dyn Stream> {
         let stream = self.stream.as_mut();
-        Pin::new(&mut **stream.expect("there until it is dropped"))
+        Pin::new(&mut **stream.expect("the stream is taken only on drop"))
     }
 }
 
@@ -79,7 +79,7 @@ async fn unix(folder: &Path, port: u16) -> io::Result<UnixStream> {
 }
 
 /// Sets `TCP_NODELAY`, and the keepalives and user timeout that detect a dead server.
-fn set(stream: &TcpStream, config: &Config) -> io::Result<()> {
+fn set_tcp_options(stream: &TcpStream, config: &Config) -> io::Result<()> {
     stream.set_nodelay(true)?;
     let socket = SockRef::from(stream);
     socket.set_tcp_user_timeout(config.get_tcp_user_timeout().copied())?;
@@ -101,14 +101,14 @@ impl Drop for Socket {
         let (Some(mut stream), Ok(runtime)) = (self.stream.take(), Handle::try_current()) else {
             return;
         };
-        let place = Arc::clone(&self.place);
+        let permit = Arc::clone(&self.permit);
         runtime.spawn(async move {
             let closing = async {
                 stream.shutdown().await?;
-                tokio::io::copy(&mut stream.take(REST_MAX), &mut tokio::io::sink()).await
+                tokio::io::copy(&mut stream.take(MAX_DRAIN_BYTES), &mut tokio::io::sink()).await
             };
-            let _closed_or_gone = timeout(CLOSED_WITHIN, closing).await;
-            drop(place);
+            let _closed_or_gone = timeout(CLOSE_TIMEOUT, closing).await;
+            drop(permit);
         });
     }
 }

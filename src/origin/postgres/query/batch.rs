@@ -13,78 +13,75 @@ use crate::ownership::fences::Need;
 use crate::topology::model::keys::{KeyFormat, check_formats};
 
 /// Delivers at most one row per key to the load's callback. Statements on different servers share it.
-pub(in crate::origin::postgres) struct Landing<'a, 'b> {
+pub(in crate::origin::postgres) struct RowSink<'a, 'b> {
     keys: &'a [Bytes],
     has_row: Vec<AtomicBool>,
-    land: Mutex<&'a mut Land<'b>>,
+    on_row: Mutex<&'a mut Land<'b>>,
 }
 
-impl<'a, 'b> Landing<'a, 'b> {
+impl<'a, 'b> RowSink<'a, 'b> {
     /// A load whose keys have no rows yet.
-    pub(in crate::origin::postgres) fn new(keys: &'a [Bytes], land: &'a mut Land<'b>) -> Self {
+    pub(in crate::origin::postgres) fn new(keys: &'a [Bytes], on_row: &'a mut Land<'b>) -> Self {
         Self {
             keys,
             has_row: keys.iter().map(|_| AtomicBool::new(false)).collect(),
-            land: Mutex::new(land),
+            on_row: Mutex::new(on_row),
         }
     }
 
     /// Fails each key that has no row yet.
     pub(in crate::origin::postgres) fn fail_rest(&self, error: &LoadError) {
-        for place in 0..self.keys.len() {
-            self.land(place, Err(error.clone()));
+        for index in 0..self.keys.len() {
+            self.deliver(index, Err(error.clone()));
         }
     }
 
-    fn has_row(&self, place: usize) -> bool {
-        self.has_row[place].load(Ordering::Relaxed)
+    fn has_row(&self, index: usize) -> bool {
+        self.has_row[index].load(Ordering::Relaxed)
     }
 
-    /// Delivers the row of the key at `place`, unless one was already delivered.
-    fn land(&self, place: usize, row: Row) {
-        if !self.has_row[place].swap(true, Ordering::Relaxed) {
-            (self.land.lock())(place, row);
+    /// Delivers the row of the key at `index`, unless one was already delivered.
+    fn deliver(&self, index: usize, row: Row) {
+        if !self.has_row[index].swap(true, Ordering::Relaxed) {
+            (self.on_row.lock())(index, row);
         }
     }
 }
 
 /// The valid, distinct keys of a load. A key's *number* is its position in this set.
-pub(in crate::origin::postgres) struct Asked {
+pub(in crate::origin::postgres) struct KeySet {
     keys: Vec<Bytes>,
     /// Each key's first index in the load.
-    places: Vec<usize>,
+    indexes: Vec<usize>,
     /// The key number and load index of each duplicate.
-    twins: Vec<(usize, usize)>,
+    duplicates: Vec<(usize, usize)>,
 }
 
-impl Asked {
+impl KeySet {
     /// Collects the distinct keys that have no row yet. Keys that are invalid for `key_types` fail immediately.
-    pub(in crate::origin::postgres) fn of(
-        key_types: &[KeyFormat],
-        landing: &Landing<'_, '_>,
-    ) -> Self {
-        let mut known = HashMap::with_capacity(landing.keys.len());
-        let mut asked = Self {
-            keys: Vec::with_capacity(landing.keys.len()),
-            places: Vec::with_capacity(landing.keys.len()),
-            twins: Vec::new(),
+    pub(in crate::origin::postgres) fn of(key_types: &[KeyFormat], sink: &RowSink<'_, '_>) -> Self {
+        let mut known = HashMap::with_capacity(sink.keys.len());
+        let mut key_set = Self {
+            keys: Vec::with_capacity(sink.keys.len()),
+            indexes: Vec::with_capacity(sink.keys.len()),
+            duplicates: Vec::new(),
         };
-        for place in 0..landing.keys.len() {
-            if landing.has_row(place) {
+        for index in 0..sink.keys.len() {
+            if sink.has_row(index) {
                 continue;
             }
-            let key = &landing.keys[place];
+            let key = &sink.keys[index];
             if let Err(error) = check_formats(key_types, key) {
-                landing.land(place, Err(bad_key(error)));
+                sink.deliver(index, Err(bad_key(error)));
             } else if let Some(first) = known.get(key) {
-                asked.twins.push((*first, place));
+                key_set.duplicates.push((*first, index));
             } else {
-                known.insert(key.clone(), asked.keys.len());
-                asked.keys.push(key.clone());
-                asked.places.push(place);
+                known.insert(key.clone(), key_set.keys.len());
+                key_set.keys.push(key.clone());
+                key_set.indexes.push(index);
             }
         }
-        asked
+        key_set
     }
 
     /// Returns the numbers of all keys.
@@ -97,15 +94,15 @@ impl Asked {
     /// One row serves every flight of the key, and flights can differ in generation, tenure and role, so the strictest
     /// requirement applies.
     pub(in crate::origin::postgres) fn need(&self, number: usize, needs: &[Need]) -> Need {
-        let at = |place: usize| needs.get(place).copied().unwrap_or(Need::Primary);
-        let first = at(self.places[number]);
-        self.twins_of(number).map(at).fold(first, strictest)
+        let at = |index: usize| needs.get(index).copied().unwrap_or(Need::Primary);
+        let first = at(self.indexes[number]);
+        self.duplicates_of(number).map(at).fold(first, strictest)
     }
 
     /// The load indexes of the duplicates of the key with this number.
-    fn twins_of(&self, number: usize) -> impl Iterator<Item = usize> {
-        let twins = self.twins.iter();
-        twins.filter_map(move |(first, place)| (*first == number).then_some(*place))
+    fn duplicates_of(&self, number: usize) -> impl Iterator<Item = usize> {
+        let duplicates = self.duplicates.iter();
+        duplicates.filter_map(move |(first, index)| (*first == number).then_some(*index))
     }
 
     /// Returns the keys with these numbers.
@@ -119,24 +116,24 @@ impl Asked {
     /// Returns those of these keys that have no row yet.
     pub(in crate::origin::postgres) fn left(
         &self,
-        landing: &Landing<'_, '_>,
+        sink: &RowSink<'_, '_>,
         numbers: &[usize],
     ) -> Vec<usize> {
-        let is_left = |number: &usize| !landing.has_row(self.places[*number]);
+        let is_left = |number: &usize| !sink.has_row(self.indexes[*number]);
         numbers.iter().copied().filter(is_left).collect()
     }
 
     /// Delivers the row to the key and its duplicates.
-    pub(in crate::origin::postgres) fn land(
+    pub(in crate::origin::postgres) fn deliver(
         &self,
-        landing: &Landing<'_, '_>,
+        sink: &RowSink<'_, '_>,
         number: usize,
         row: Row,
     ) {
-        for place in self.twins_of(number) {
-            landing.land(place, row.clone());
+        for index in self.duplicates_of(number) {
+            sink.deliver(index, row.clone());
         }
-        landing.land(self.places[number], row);
+        sink.deliver(self.indexes[number], row);
     }
 }
 
@@ -165,8 +162,8 @@ mod tests {
     fn a_merged_key_takes_the_strictest_need_of_its_flights() {
         let at = |timeline, lsn| Need::Replayed(Position { timeline, lsn });
         let keys = keys(&["7", "8", "7", "7"]);
-        let mut land = |_: usize, _: Row| {};
-        let asked = Asked::of(&[KeyType::Bigint.into()], &Landing::new(&keys, &mut land));
+        let mut on_row = |_: usize, _: Row| {};
+        let key_set = KeySet::of(&[KeyType::Bigint.into()], &RowSink::new(&keys, &mut on_row));
         for ([first, second, third], expected) in [
             ([at(1, 5), at(1, 9), at(1, 7)], at(1, 9)),
             ([at(1, 9), at(1, 5), at(1, 5)], at(1, 9)),
@@ -175,29 +172,29 @@ mod tests {
             ([at(1, 9), at(2, 5), at(2, 5)], Need::Primary),
         ] {
             let needs = [first, at(1, 1), second, third];
-            assert_eq!(asked.need(0, &needs), expected, "{needs:?}");
-            assert_eq!(asked.need(1, &needs), at(1, 1));
+            assert_eq!(key_set.need(0, &needs), expected, "{needs:?}");
+            assert_eq!(key_set.need(1, &needs), at(1, 1));
         }
-        assert_eq!(asked.need(0, &[]), Need::Primary);
+        assert_eq!(key_set.need(0, &[]), Need::Primary);
     }
 
     #[test]
     fn a_key_that_stands_twice_is_asked_for_once_and_answered_twice() {
         let keys = keys(&["7", "x", "8", "7"]);
         let mut rows: Vec<Option<Row>> = vec![None; keys.len()];
-        let mut land = |place: usize, row| assert!(rows[place].replace(row).is_none());
-        let landing = Landing::new(&keys, &mut land);
-        let asked = Asked::of(&[KeyType::Bigint.into()], &landing);
-        assert_eq!(asked.keys(&asked.all()), ["7", "8"]);
+        let mut on_row = |index: usize, row| assert!(rows[index].replace(row).is_none());
+        let sink = RowSink::new(&keys, &mut on_row);
+        let key_set = KeySet::of(&[KeyType::Bigint.into()], &sink);
+        assert_eq!(key_set.keys(&key_set.all()), ["7", "8"]);
         let seven = Bytes::from("seven");
-        asked.land(&landing, 0, Ok(Some(seven.clone())));
-        assert_eq!(asked.left(&landing, &asked.all()), [1]);
+        key_set.deliver(&sink, 0, Ok(Some(seven.clone())));
+        assert_eq!(key_set.left(&sink, &key_set.all()), [1]);
         // A second row for a key is ignored.
-        asked.land(&landing, 0, Ok(None));
+        key_set.deliver(&sink, 0, Ok(None));
         // A new plan queries only the remaining keys.
-        let asked = Asked::of(&[KeyType::Text.into()], &landing);
-        assert_eq!(asked.keys(&asked.all()), ["8"]);
-        asked.land(&landing, 0, Ok(None));
+        let key_set = KeySet::of(&[KeyType::Text.into()], &sink);
+        assert_eq!(key_set.keys(&key_set.all()), ["8"]);
+        key_set.deliver(&sink, 0, Ok(None));
         let kind = |row: &Option<Row>| match row.as_ref().unwrap() {
             Ok(value) => Ok(value.clone()),
             Err(error) => Err(error.kind),

@@ -1,7 +1,7 @@
 //! Decides which keys of a load go in the next statement, so that a bad key or row fails alone.
 
-use super::batch::{Asked, Landing};
-use super::send::Answered;
+use super::batch::{KeySet, RowSink};
+use super::send::StatementSummary;
 use super::uncastable::{FailedKey, is_conversion_error};
 use crate::cache::{LoadError, LoadErrorKind};
 use crate::origin::ValueLimit;
@@ -19,15 +19,15 @@ pub(super) struct Batch {
 
 /// The remaining work of a load on one server.
 pub(super) struct Work<'a> {
-    pub(super) asked: &'a Asked,
+    pub(super) key_set: &'a KeySet,
     pub(super) batches: Vec<Batch>,
     pub(super) max_value: ValueLimit,
     /// The statement has just been validated, so its failures are attributed to rows.
-    pub(super) is_right: bool,
+    pub(super) is_validated: bool,
     /// The keys were split across several statements, so the deadline may expire before the last ones run.
     pub(super) is_split: bool,
     /// Keys that failed alone with an error that may come from a cast of the key.
-    pub(super) suspects: Vec<FailedKey>,
+    pub(super) cast_failures: Vec<FailedKey>,
 }
 
 impl Work<'_> {
@@ -55,26 +55,26 @@ impl Work<'_> {
     }
 
     /// Handles a successful statement. Keys without a row are absent; oversize rows fail or are queued again.
-    pub(super) fn answered(
+    pub(super) fn succeeded(
         &mut self,
-        answered: Answered,
+        summary: StatementSummary,
         left: &[usize],
-        landing: &Landing<'_, '_>,
+        sink: &RowSink<'_, '_>,
     ) {
         let mut longer = Vec::new();
-        for (key, bytes) in answered.too_long {
+        for (key, bytes) in summary.too_long {
             if let Err(error) = self.max_value.check(bytes) {
-                self.asked.land(landing, key, Err(error));
+                self.key_set.deliver(sink, key, Err(error));
             } else {
                 longer.push(key);
             }
         }
         let without = left.iter().filter(|key| !longer.contains(key));
         let without: Vec<usize> = without.copied().collect();
-        for key in self.asked.left(landing, &without) {
-            self.asked.land(landing, key, Ok(None));
+        for key in self.key_set.left(sink, &without) {
+            self.key_set.deliver(sink, key, Ok(None));
         }
-        let (_, longest) = answered.lengths.too_long;
+        let (_, longest) = summary.lengths.too_long;
         self.batches.push(Batch {
             keys: longer,
             max_row: longest.min(self.max_value.bytes),
@@ -91,7 +91,7 @@ impl Work<'_> {
         failure: Failure,
         sent: usize,
         left: Batch,
-        landing: &Landing<'_, '_>,
+        sink: &RowSink<'_, '_>,
     ) -> Result<(), LoadError> {
         let Failure {
             error,
@@ -103,31 +103,31 @@ impl Work<'_> {
         if is_slow && self.is_split {
             // The keys of the other statements were not tried.
             for key in left.keys {
-                self.asked.land(landing, key, Err(error.clone()));
+                self.key_set.deliver(sink, key, Err(error.clone()));
             }
             return Ok(());
         }
-        if scope == Scope::Server || (scope == Scope::Statement && !self.is_right) {
+        if scope == Scope::Server || (scope == Scope::Statement && !self.is_validated) {
             return Err(error);
         }
         match left.keys[..] {
             // The key that caused the failure has its error already.
-            _ if scope == Scope::Told && left.keys.len() < sent => self.batches.push(left),
+            _ if scope == Scope::FailedKey && left.keys.len() < sent => self.batches.push(left),
             [number] if sent == 1 => {
                 if error.kind == LoadErrorKind::BadKey {
                     // A key that PostgreSQL cannot parse matches no row.
-                    self.asked.land(landing, number, Ok(None));
+                    self.key_set.deliver(sink, number, Ok(None));
                 } else if let Some(reported) = reported.filter(|it| is_conversion_error(it.code()))
                 {
-                    let key = self.asked.keys(&[number]).remove(0);
-                    self.suspects.push(FailedKey {
+                    let key = self.key_set.keys(&[number]).remove(0);
+                    self.cast_failures.push(FailedKey {
                         number,
                         key,
                         reported,
                         error,
                     });
                 } else {
-                    self.asked.land(landing, number, Err(error));
+                    self.key_set.deliver(sink, number, Err(error));
                 }
             }
             _ => self.bisect(&left),

@@ -12,17 +12,17 @@ use bytes::Bytes;
 use futures_util::future::join_all;
 use tokio::time::{Instant, timeout, timeout_at};
 
-use super::batch::{Asked, Landing};
+use super::batch::{KeySet, RowSink};
 use super::bisect::{Batch, Work};
 use super::key_casts::key_casts;
 use super::keys::array_types;
 use super::plan::Plan;
-use super::send::{On, Request};
+use super::send::{Request, Target};
 use super::uncastable::{FailedKey, uncastable};
 use crate::cache::{LoadError, LoadErrorKind};
 use crate::origin::postgres::error::{Failure, Scope, blocked, is_lock_timeout};
 use crate::origin::postgres::replica::Replica;
-use crate::origin::postgres::{At, PlanOf, Shared, to_the_end};
+use crate::origin::postgres::{GroupState, OriginState, Route, discard_on_cancel};
 use crate::origin::{Land, ValueLimit};
 use crate::ownership::fences::Need;
 use crate::topology::model::group::{Group, Source};
@@ -38,17 +38,17 @@ pub(in crate::origin::postgres) struct Routing<'a> {
 
 /// The state shared by the statements of one load.
 struct Load<'a, 'keys, 'land> {
-    shared: &'a Arc<Shared>,
+    shared: &'a Arc<OriginState>,
     group: &'a Group,
     plan: &'a Arc<Plan>,
-    slot: Arc<PlanOf>,
-    landing: &'a Landing<'keys, 'land>,
-    asked: Asked,
+    state: Arc<GroupState>,
+    sink: &'a RowSink<'keys, 'land>,
+    key_set: KeySet,
     /// The row length limit of the first statement on each server.
     max_row: u64,
     max_value: ValueLimit,
     /// The statement has just been validated, so its failures are attributed to rows.
-    is_right: bool,
+    is_validated: bool,
     /// When the load stops retrying.
     deadline: Instant,
 }
@@ -60,19 +60,19 @@ fn out_of_time() -> LoadError {
     LoadError::new(LoadErrorKind::Overloaded, message)
 }
 
-impl Shared {
+impl OriginState {
     /// Loads `keys`, each from a server that meets its need.
     pub(in crate::origin::postgres) async fn load(
         self: &Arc<Self>,
         group: &Group,
         (keys, needs): (&[Bytes], &[Need]),
-        land: &mut Land<'_>,
+        on_row: &mut Land<'_>,
     ) -> Result<(), LoadError> {
         let routing = Routing {
             needs,
             max_silence: None,
         };
-        self.load_into(group, &Landing::new(keys, land), routing)
+        self.load_into(group, &RowSink::new(keys, on_row), routing)
             .await
     }
 
@@ -80,7 +80,7 @@ impl Shared {
     pub(in crate::origin::postgres) async fn load_into(
         self: &Arc<Self>,
         group: &Group,
-        landing: &Landing<'_, '_>,
+        sink: &RowSink<'_, '_>,
         routing: Routing<'_>,
     ) -> Result<(), LoadError> {
         let deadline = self.primary.deadline();
@@ -96,72 +96,72 @@ impl Shared {
             }
         };
         let plan = self.plan(group, make).await.map_err(name_group)?;
-        let load = Load::new(self, group, &plan, landing, deadline);
-        match load.all(routing).await {
+        let load = Load::new(self, group, &plan, sink, deadline);
+        match load.run_all(routing).await {
             Err(error) if error.kind == LoadErrorKind::BadStatement => {}
             first => return first.map_err(name_group),
         }
-        self.forget(group.id).await;
+        self.invalidate_plan(group.id).await;
         let newer = self.plan(group, make).await.map_err(name_group)?;
-        let mut load = Load::new(self, group, &newer, landing, deadline);
+        let mut load = Load::new(self, group, &newer, sink, deadline);
         // The statement has just been planned, so another failure must be caused by a row.
-        load.is_right = true;
+        load.is_validated = true;
         let routing = Routing {
             needs: &[],
             ..routing
         };
-        load.all(routing).await.map_err(name_group)
+        load.run_all(routing).await.map_err(name_group)
     }
 
     /// Loads the keys that have no row yet from `replica`, regardless of their fences.
     pub(in crate::origin::postgres) async fn load_unfenced(
         self: &Arc<Self>,
         group: &Group,
-        landing: &Landing<'_, '_>,
+        sink: &RowSink<'_, '_>,
         replica: Arc<Replica>,
     ) -> Result<(), LoadError> {
         let deadline = replica.server.deadline();
         let plan = self
             .plan(group, || self.make(&replica.server, group, deadline))
             .await?;
-        let load = Load::new(self, group, &plan, landing, deadline);
-        let keys = load.asked.all();
-        self.count_asked(At::Unfenced, keys.len());
-        load.run(&keys, &On::Unfenced(replica)).await
+        let load = Load::new(self, group, &plan, sink, deadline);
+        let keys = load.key_set.all();
+        self.count_requested(Route::Unfenced, keys.len());
+        load.run(&keys, &Target::Unfenced(replica)).await
     }
 }
 
 impl<'a, 'keys, 'land> Load<'a, 'keys, 'land> {
     fn new(
-        shared: &'a Arc<Shared>,
+        shared: &'a Arc<OriginState>,
         group: &'a Group,
         plan: &'a Arc<Plan>,
-        landing: &'a Landing<'keys, 'land>,
+        sink: &'a RowSink<'keys, 'land>,
         deadline: Instant,
     ) -> Self {
         let max_value = ValueLimit::of(&group.spec, shared.transport_bytes);
-        let slot = shared.plan_of(group.id);
+        let state = shared.group_state(group.id);
         // An oversize row is loaded again and again. Only its own second statement reserves memory for it.
         let max_cached = group.spec.max_cached_bytes().min(max_value.bytes);
         Self {
             shared,
             group,
             plan,
-            landing,
-            asked: Asked::of(&plan.key_types, landing),
-            max_row: slot.share.expected().min(max_cached),
+            sink,
+            key_set: KeySet::of(&plan.key_types, sink),
+            max_row: state.share.expected().min(max_cached),
             max_value,
-            is_right: false,
+            is_validated: false,
             deadline,
-            slot,
+            state,
         }
     }
 
     /// Runs until every key has a row or its server has failed.
-    async fn all(&self, routing: Routing<'_>) -> Result<(), LoadError> {
+    async fn run_all(&self, routing: Routing<'_>) -> Result<(), LoadError> {
         // The parts run concurrently to completion, so that a server delays and fails only its own keys.
-        let parts = self.spread(routing.needs).into_iter();
-        let parts = parts.map(|(keys, on)| self.part(keys, on, routing.max_silence));
+        let parts = self.route(routing.needs).into_iter();
+        let parts = parts.map(|(keys, target)| self.part(keys, target, routing.max_silence));
         // A rejected statement comes first: it is retried with a new plan.
         let errors = join_all(parts).await.into_iter().filter_map(Result::err);
         let error = errors.min_by_key(|error| error.kind != LoadErrorKind::BadStatement);
@@ -169,19 +169,19 @@ impl<'a, 'keys, 'land> Load<'a, 'keys, 'land> {
     }
 
     /// Assigns each key to a replica that meets its need, or else to the primary.
-    fn spread(&self, needs: &[Need]) -> Vec<(Vec<usize>, On)> {
-        let (shared, mut rest) = (self.shared, self.asked.all());
-        if needs.is_empty() || self.slot.is_for_primary.load(Ordering::Relaxed) {
-            shared.count_asked(At::Primary, rest.len());
-            return vec![(rest, On::Primary)];
+    fn route(&self, needs: &[Need]) -> Vec<(Vec<usize>, Target)> {
+        let (shared, mut rest) = (self.shared, self.key_set.all());
+        if needs.is_empty() || self.state.is_for_primary.load(Ordering::Relaxed) {
+            shared.count_requested(Route::Primary, rest.len());
+            return vec![(rest, Target::Primary)];
         }
-        let need = |key: &usize| self.asked.need(*key, needs);
+        let need = |key: &usize| self.key_set.need(*key, needs);
         let needs_of = |keys: &[usize]| keys.iter().map(need).collect::<Vec<Need>>();
         let mut parts = Vec::new();
         while let Some(replica) = shared.replicas.choose(&needs_of(&rest)) {
             if parts.is_empty() && !self.may_use_replicas() {
-                shared.count_asked(At::Fallback, rest.len());
-                return vec![(rest, On::Primary)];
+                shared.count_requested(Route::Fallback, rest.len());
+                return vec![(rest, Target::Primary)];
             }
             let replayed = replica.replayed();
             let is_met = |key: &mut usize| need(key).is_met(replayed);
@@ -189,19 +189,19 @@ impl<'a, 'keys, 'land> Load<'a, 'keys, 'land> {
             if met.is_empty() {
                 break;
             }
-            shared.count_asked(At::Replica, met.len());
-            let on = On::Replica(replica, needs_of(&met).into());
-            parts.push((met, on));
+            shared.count_requested(Route::Replica, met.len());
+            let target = Target::Replica(replica, needs_of(&met).into());
+            parts.push((met, target));
         }
-        shared.count_asked(At::Fenced, rest.len());
-        shared.replicas.wait_for(rest.iter().map(need));
-        parts.push((rest, On::Primary));
+        shared.count_requested(Route::Fenced, rest.len());
+        shared.replicas.request_poll_for(rest.iter().map(need));
+        parts.push((rest, Target::Primary));
         parts
     }
 
     fn may_use_replicas(&self) -> bool {
-        let is_admitted = self.slot.replica_pause.lock().admit(Instant::now());
-        is_admitted || self.shared.primary.is_away()
+        let is_admitted = self.state.replica_pause.lock().admit(Instant::now());
+        is_admitted || self.shared.primary.is_unavailable()
     }
 
     /// Loads the keys that were assigned to one server.
@@ -211,17 +211,17 @@ impl<'a, 'keys, 'land> Load<'a, 'keys, 'land> {
     async fn part(
         &self,
         keys: Vec<usize>,
-        on: On,
+        target: Target,
         max_silence: Option<Duration>,
     ) -> Result<(), LoadError> {
-        if matches!(on, On::Primary) {
+        if matches!(target, Target::Primary) {
             return self.on_primary(&keys, max_silence).await;
         }
         // Boxed to keep the future of every load small.
-        let mut on_replica = Box::pin(self.run(&keys, &on));
+        let mut on_replica = Box::pin(self.run(&keys, &target));
         let mut on_primary = Box::pin(async {
-            let left = self.asked.left(self.landing, &keys);
-            self.shared.count_asked(At::Fallback, left.len());
+            let left = self.key_set.left(self.sink, &keys);
+            self.shared.count_requested(Route::Fallback, left.len());
             self.on_primary(&left, max_silence).await
         });
         let on_replica = match timeout(self.shared.timeout / 2, &mut on_replica).await {
@@ -230,7 +230,7 @@ impl<'a, 'keys, 'land> Load<'a, 'keys, 'land> {
                 result = &mut on_replica => result,
                 result = &mut on_primary => {
                     let Err(error) = result else {
-                        self.slot.replica_pause.lock().start(Instant::now());
+                        self.state.replica_pause.lock().start(Instant::now());
                         return Ok(());
                     };
                     return on_replica.await.map_err(|_| error);
@@ -240,7 +240,7 @@ impl<'a, 'keys, 'land> Load<'a, 'keys, 'land> {
         if on_replica.is_err() {
             return on_primary.await;
         }
-        self.slot.replica_pause.lock().end();
+        self.state.replica_pause.lock().end();
         Ok(())
     }
 
@@ -252,7 +252,7 @@ impl<'a, 'keys, 'land> Load<'a, 'keys, 'land> {
         if keys.is_empty() {
             return Ok(());
         }
-        let run = pin!(self.run(keys, &On::Primary));
+        let run = pin!(self.run(keys, &Target::Primary));
         self.shared.unless_primary_down(max_silence, run).await
     }
 
@@ -260,14 +260,14 @@ impl<'a, 'keys, 'land> Load<'a, 'keys, 'land> {
     ///
     /// If one row makes the primary's query fail, the batch is bisected so that the other keys are served. This takes
     /// at most twice as many statements as keys. A replica's first failure is final, unless it stands in for the primary.
-    async fn run(&self, keys: &[usize], on: &On) -> Result<(), LoadError> {
+    async fn run(&self, keys: &[usize], target: &Target) -> Result<(), LoadError> {
         let mut work = Work {
-            asked: &self.asked,
+            key_set: &self.key_set,
             batches: Vec::new(),
             max_value: self.max_value,
-            is_right: self.is_right,
+            is_validated: self.is_validated,
             is_split: false,
-            suspects: Vec::new(),
+            cast_failures: Vec::new(),
         };
         let all = Batch {
             keys: keys.to_vec(),
@@ -275,63 +275,63 @@ impl<'a, 'keys, 'land> Load<'a, 'keys, 'land> {
         };
         if self.plan.is_batch_dependent {
             work.split(&all, 1);
-        } else if self.is_right {
+        } else if self.is_validated {
             // The whole batch has failed under the previous plan.
             work.bisect(&all);
         } else {
             work.batches.push(all);
         }
-        let sent = self.send_all(&mut work, on).await;
-        if !work.suspects.is_empty() {
+        let sent = self.send_all(&mut work, target).await;
+        if !work.cast_failures.is_empty() {
             // Boxed to keep the future of every load small.
-            Box::pin(self.land_suspects(work.suspects, on)).await;
+            Box::pin(self.resolve_cast_failures(work.cast_failures, target)).await;
         }
         sent
     }
 
     /// Sends the batches of `work`, and those that their results add.
-    async fn send_all(&self, work: &mut Work<'_>, on: &On) -> Result<(), LoadError> {
+    async fn send_all(&self, work: &mut Work<'_>, target: &Target) -> Result<(), LoadError> {
         let mut is_first = true;
         while let Some(Batch { keys, max_row }) = work.batches.pop() {
             // During a hedged load, the other server may have delivered rows.
-            let keys = self.asked.left(self.landing, &keys);
+            let keys = self.key_set.left(self.sink, &keys);
             if keys.is_empty() {
                 continue;
             }
             let request = Request {
                 group: self.group,
                 plan: self.plan,
-                asked: &self.asked,
-                landing: self.landing,
+                key_set: &self.key_set,
+                sink: self.sink,
                 keys: &keys,
                 max_row,
-                on,
+                target,
                 deadline: self.deadline,
             };
-            let ask = pin!(self.shared.ask(&request));
+            let execute = pin!(self.shared.execute(&request));
             // The caller's timeout would be cached for keys that were never tried.
-            let answered = if std::mem::take(&mut is_first) || !work.is_split {
-                ask.await
+            let summary = if std::mem::take(&mut is_first) || !work.is_split {
+                execute.await
             } else if Instant::now() < self.deadline {
-                timeout_at(self.deadline, ask)
+                timeout_at(self.deadline, execute)
                     .await
                     .map_err(|_| out_of_time())?
             } else {
                 return Err(out_of_time());
             };
             let left = Batch {
-                keys: self.asked.left(self.landing, &keys),
+                keys: self.key_set.left(self.sink, &keys),
                 max_row,
             };
-            match (answered, on) {
-                (Ok(answered), _) => {
-                    self.slot.share.learn(answered.lengths);
-                    work.answered(answered, &left.keys, self.landing);
+            match (summary, target) {
+                (Ok(summary), _) => {
+                    self.state.share.learn(summary.lengths);
+                    work.succeeded(summary, &left.keys, self.sink);
                 }
-                (Err(failure), On::Primary | On::Unfenced(_)) => {
-                    work.failed(failure, keys.len(), left, self.landing)?;
+                (Err(failure), Target::Primary | Target::Unfenced(_)) => {
+                    work.failed(failure, keys.len(), left, self.sink)?;
                 }
-                (Err(failure), On::Replica(replica, _)) => {
+                (Err(failure), Target::Replica(replica, _)) => {
                     self.replica_failed(replica, &failure);
                     return Err(failure.error);
                 }
@@ -341,7 +341,7 @@ impl<'a, 'keys, 'land> Load<'a, 'keys, 'land> {
     }
 
     /// Reports keys that the query cannot cast as absent, and fails the others.
-    async fn land_suspects(&self, suspects: Vec<FailedKey>, on: &On) {
+    async fn resolve_cast_failures(&self, cast_failures: Vec<FailedKey>, target: &Target) {
         let casts = match &self.group.spec.source {
             Source::Query { statement, .. } => key_casts(statement),
             Source::Table { .. } => Vec::new(),
@@ -350,13 +350,14 @@ impl<'a, 'keys, 'land> Load<'a, 'keys, 'land> {
             if casts.is_empty() {
                 return Ok(Vec::new());
             }
-            let seat = self
+            let slot = self
                 .shared
-                .seat_on(on.server(self.shared), self.group.id)
+                .acquire_slot(target.server(self.shared), self.group.id)
                 .await?;
             let array = array_types(&self.plan.key_types).remove(0);
             let began = Instant::now();
-            let found = to_the_end(&seat, uncastable(&seat, &casts, &array, &suspects)).await;
+            let found =
+                discard_on_cancel(&slot, uncastable(&slot, &casts, &array, &cast_failures)).await;
             self.shared.count_statement(began.elapsed());
             found
         };
@@ -366,13 +367,13 @@ impl<'a, 'keys, 'land> Load<'a, 'keys, 'land> {
             tracing::debug!(%error, "failed to check whether keys can be cast");
             Vec::new()
         });
-        for (index, suspect) in suspects.into_iter().enumerate() {
+        for (index, failed_key) in cast_failures.into_iter().enumerate() {
             let row = if absent.contains(&index) {
                 Ok(None)
             } else {
-                Err(suspect.error)
+                Err(failed_key.error)
             };
-            self.asked.land(self.landing, suspect.number, row);
+            self.key_set.deliver(self.sink, failed_key.number, row);
         }
     }
 
@@ -382,10 +383,10 @@ impl<'a, 'keys, 'land> Load<'a, 'keys, 'land> {
         match failure.scope {
             Scope::Server if failure.is_lost => replica.failed(),
             Scope::Server if failure.error.kind == LoadErrorKind::Timeout => {
-                self.slot.replica_pause.lock().start(Instant::now());
+                self.state.replica_pause.lock().start(Instant::now());
             }
-            Scope::Statement => self.slot.is_for_primary.store(true, Ordering::Relaxed),
-            Scope::Server | Scope::Row | Scope::Told => {}
+            Scope::Statement => self.state.is_for_primary.store(true, Ordering::Relaxed),
+            Scope::Server | Scope::Row | Scope::FailedKey => {}
         }
     }
 }

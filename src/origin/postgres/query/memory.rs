@@ -20,12 +20,12 @@ const COPIES: u64 = 8;
 const UNIT: u64 = 4 << 10;
 
 /// The row memory budget of one origin.
-pub(in crate::origin::postgres) struct Room {
+pub(in crate::origin::postgres) struct RowBudget {
     all: Arc<Semaphore>,
     units: u32,
 }
 
-impl Room {
+impl RowBudget {
     pub(in crate::origin::postgres) fn new(bytes: u64) -> Self {
         let units = u32::try_from(bytes / UNIT).unwrap_or(u32::MAX).max(1);
         Self {
@@ -36,9 +36,13 @@ impl Room {
 
     /// Reserves memory for one statement with rows of up to `row_bytes`. `share` limits a group to half of the budget,
     /// so that it cannot starve other groups. Cancel-safe.
-    pub(in crate::origin::postgres) async fn take(&self, row_bytes: u64, share: &Share) -> Taken {
+    pub(in crate::origin::postgres) async fn take(
+        &self,
+        row_bytes: u64,
+        share: &GroupBudget,
+    ) -> MemoryPermit {
         if row_bytes <= SMALL_ROW {
-            return Taken(None);
+            return MemoryPermit(None);
         }
         let units = (row_bytes * COPIES).div_ceil(UNIT);
         let half = (self.units / 2).max(1);
@@ -50,19 +54,19 @@ impl Room {
         let own = Arc::clone(free).acquire_many_owned(units.min(half)).await;
         let of_all = Arc::clone(&self.all).acquire_many_owned(units).await;
         // The semaphores are never closed, so both acquisitions succeed.
-        Taken(own.ok().zip(of_all.ok()))
+        MemoryPermit(own.ok().zip(of_all.ok()))
     }
 }
 
 /// A memory reservation, released when dropped.
-pub(in crate::origin::postgres) struct Taken(
-    #[expect(dead_code, reason = "it is held, and nothing is asked of it")]
+pub(in crate::origin::postgres) struct MemoryPermit(
+    #[expect(dead_code, reason = "the permits are held until drop")]
     Option<(OwnedSemaphorePermit, OwnedSemaphorePermit)>,
 );
 
 /// A group's share of the budget, and its expected row size.
 #[derive(Default)]
-pub(in crate::origin::postgres) struct Share {
+pub(in crate::origin::postgres) struct GroupBudget {
     free: std::sync::OnceLock<Arc<Semaphore>>,
     /// Bytes; 0 until the first long row.
     expected: AtomicU64,
@@ -77,7 +81,7 @@ pub(in crate::origin::postgres) struct Lengths {
     pub(in crate::origin::postgres) too_long: (usize, u64),
 }
 
-impl Share {
+impl GroupBudget {
     /// The row size limit for the next statement.
     pub(in crate::origin::postgres) fn expected(&self) -> u64 {
         self.expected.load(Ordering::Relaxed).max(SMALL_ROW)
@@ -109,32 +113,35 @@ mod tests {
 
     #[test]
     fn small_rows_never_wait_and_a_group_of_long_ones_leaves_room_for_others() {
-        let room = Room::new(64 * MIB);
-        let [long, other] = [Share::default(), Share::default()];
-        let take = |share, bytes| room.take(bytes, share).now_or_never();
+        let row_budget = RowBudget::new(64 * MIB);
+        let [long, other] = [GroupBudget::default(), GroupBudget::default()];
+        let take = |share, bytes| row_budget.take(bytes, share).now_or_never();
         let first = take(&long, 4 * MIB);
         assert!(first.is_some() && take(&long, MIB).is_none());
         let second = take(&other, 4 * MIB);
         assert!(second.is_some());
-        let third = Share::default();
+        let third = GroupBudget::default();
         assert!(take(&third, MIB).is_none() && take(&third, SMALL_ROW).is_some());
         drop(first);
         assert!(take(&third, MIB).is_some());
         assert!(take(&third, 1 << 40).is_none());
         drop(second);
-        assert!(take(&third, 1 << 40).is_some(), "alone, any row is read");
+        assert!(
+            take(&third, 1 << 40).is_some(),
+            "an oversize statement runs alone"
+        );
     }
 
     #[test]
     fn the_next_statement_has_room_for_what_most_rows_are() {
-        let share = Share::default();
+        let share = GroupBudget::default();
         let learn = |read, too_long| {
             share.learn(Lengths { read, too_long });
             share.expected()
         };
         assert_eq!(learn((0, 0), (7, MIB)), MIB);
         assert_eq!(learn((7, MIB), (0, 0)), MIB);
-        assert_eq!(learn((7, MIB), (1, 9 * MIB)), MIB, "one of many");
+        assert_eq!(learn((7, MIB), (1, 9 * MIB)), MIB, "an outlier is ignored");
         assert_eq!(learn((7, 100), (0, 0)), MIB / 2);
         for _ in 0..9 {
             learn((7, 100), (0, 0));

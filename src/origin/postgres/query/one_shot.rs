@@ -33,11 +33,11 @@ impl<'a> FromSql<'a> for Raw<'a> {
 
 /// The pending `COMMIT` of a statement's transaction, if it has one. Await it after the rows, and before sending
 /// anything else.
-pub(in crate::origin::postgres) type End<'a> =
+pub(in crate::origin::postgres) type PendingCommit<'a> =
     Option<Pin<Box<dyn Future<Output = ()> + Send + 'a>>>;
 
 /// Waits for the end of a statement's transaction.
-pub(in crate::origin::postgres) async fn over(end: End<'_>) {
+pub(in crate::origin::postgres) async fn finish(end: PendingCommit<'_>) {
     if let Some(end) = end {
         end.await;
     }
@@ -57,51 +57,51 @@ impl Connection {
     ///
     /// # Errors
     /// Returns the driver's error. The row stream can also fail later.
-    pub(in crate::origin::postgres) async fn ask<'a>(
+    pub(in crate::origin::postgres) async fn execute<'a>(
         &'a self,
         text: &'a str,
         parameters: &'a [Parameter<'a>],
-    ) -> Result<(RowStream, End<'a>), Error> {
+    ) -> Result<(RowStream, PendingCommit<'a>), Error> {
         let Some(begin) = &self.begin else {
-            let asked = self
+            let query = self
                 .client()
                 .query_typed_raw(text, parameters.iter().cloned());
-            let asked = pin!(asked);
-            let asked = self.between_transactions(asked).await;
-            return asked.map(|rows| (rows, None));
+            let query = pin!(query);
+            let query = self.between_transactions(query).await;
+            return query.map(|rows| (rows, None));
         };
-        self.ask_after(begin, text, parameters).await
+        self.execute_after(begin, text, parameters).await
     }
 
     /// Runs a statement in a transaction that begins with `begin`.
     ///
     /// # Errors
-    /// See [`Self::ask`].
-    pub(super) async fn ask_after<'a>(
+    /// See [`Self::execute`].
+    pub(super) async fn execute_after<'a>(
         &'a self,
         begin: &str,
         text: &'a str,
         parameters: &'a [Parameter<'a>],
-    ) -> Result<(RowStream, End<'a>), Error> {
+    ) -> Result<(RowStream, PendingCommit<'a>), Error> {
         let client = self.client();
         let mut begun = pin!(maybe_done(client.batch_execute(begin)));
         let parameters = parameters.iter().cloned();
-        let mut asked = pin!(maybe_done(client.query_typed_raw(text, parameters)));
+        let mut query = pin!(maybe_done(client.query_typed_raw(text, parameters)));
         let mut end = Box::pin(maybe_done(client.batch_execute("COMMIT")));
         // A request is sent on its first poll, so poll all three before awaiting any.
         poll_fn(|context| {
             let _sending = self.sending.lock();
             let _sent = begun.as_mut().poll(context);
-            let _sent = asked.as_mut().poll(context);
+            let _sent = query.as_mut().poll(context);
             let _sent = end.as_mut().poll(context);
             Poll::Ready(())
         })
         .await;
         begun.as_mut().await;
-        asked.as_mut().await;
-        let begun = begun.take_output().expect("it is over and taken once");
-        let asked = asked.take_output().expect("it is over and taken once");
-        match begun.and(asked) {
+        query.as_mut().await;
+        let begun = begun.take_output().expect("the future has completed");
+        let query = query.take_output().expect("the future has completed");
+        match begun.and(query) {
             Ok(rows) => Ok((rows, Some(end))),
             Err(error) => {
                 end.await;
@@ -113,32 +113,32 @@ impl Connection {
     /// Runs a statement and collects its rows. Intended for small results.
     ///
     /// # Errors
-    /// See [`Self::ask`].
+    /// See [`Self::execute`].
     pub(in crate::origin::postgres) async fn rows(
         &self,
         text: &str,
         parameters: &[Parameter<'_>],
     ) -> Result<Vec<Row>, Error> {
-        collected(self.ask(text, parameters).await?).await
+        collect_rows(self.execute(text, parameters).await?).await
     }
 
     /// Like [`Self::rows`], in a transaction that begins with `begin`.
     ///
     /// # Errors
-    /// See [`Self::ask`].
+    /// See [`Self::execute`].
     pub(in crate::origin::postgres) async fn rows_after(
         &self,
         begin: &str,
         text: &str,
         parameters: &[Parameter<'_>],
     ) -> Result<Vec<Row>, Error> {
-        collected(self.ask_after(begin, text, parameters).await?).await
+        collect_rows(self.execute_after(begin, text, parameters).await?).await
     }
 }
 
 /// Collects a statement's rows, and waits for the end of its transaction.
-async fn collected((rows, end): (RowStream, End<'_>)) -> Result<Vec<Row>, Error> {
+async fn collect_rows((rows, end): (RowStream, PendingCommit<'_>)) -> Result<Vec<Row>, Error> {
     let rows = rows.try_collect().await;
-    over(end).await;
+    finish(end).await;
     rows
 }

@@ -7,7 +7,7 @@ use postgres_types::{ToSql, Type};
 
 use super::keys::{Value, array_types};
 use super::one_shot::Parameter;
-use super::table::{Facts, Table};
+use super::table::{Table, TableProperties};
 use crate::cache::{LoadError, LoadErrorKind};
 use crate::origin::postgres::error::bad_statement;
 use crate::origin::postgres::pool::connections::Connection;
@@ -37,7 +37,7 @@ pub(in crate::origin::postgres) struct Plan {
     /// for a query.
     pub(in crate::origin::postgres) is_exact: bool,
     /// The statement needs a custom plan for each load, so that PostgreSQL can prune partitions by the keys.
-    pub(in crate::origin::postgres) is_planned_anew: bool,
+    pub(in crate::origin::postgres) needs_custom_plan: bool,
     /// A key's result can depend on the other keys, so each statement must have one key.
     pub(in crate::origin::postgres) is_batch_dependent: bool,
     /// A function could turn a lock timeout into a value, so the statement must run without one.
@@ -55,7 +55,7 @@ impl Plan {
         connection: &Connection,
         spec: &GroupSpec,
     ) -> Result<Self, LoadError> {
-        let made = match &spec.source {
+        let base = match &spec.source {
             Source::Table {
                 table,
                 key_columns,
@@ -76,49 +76,52 @@ impl Plan {
                 key_type,
             } => Self::of_query(connection, statement, *key_type).await?,
         };
-        let cast = made.value.value_cast()?;
+        let cast = base.value.value_cast()?;
         // Sort bytewise, so that distinct keys never compare as equal.
-        let order = match made.facts.is_unique {
+        let order = match base.properties.is_unique {
             true => "",
             false => " ORDER BY q.k COLLATE \"C\"",
         };
         // The newline ends a trailing comment in the query. OFFSET 0 makes PostgreSQL convert each value to text once,
         // instead of once per outer reference.
-        let bytes = array_types(&made.key_types).len() + 1;
+        let bytes = array_types(&base.key_types).len() + 1;
         let text = format!(
             "SELECT q.k, CASE WHEN octet_length(q.t) <= ${bytes} THEN q.t END, q.y, octet_length(q.t) \
              FROM (SELECT q.k::text AS k, q.v{cast} AS t, pg_catalog.pg_typeof(q.v)::oid AS y \
              FROM (\n{}\n) AS q (k, v) OFFSET 0) AS q{order}",
-            made.statement
+            base.statement
         );
-        let is_batch_dependent = made.batch_warning.is_some();
-        let mut warnings = hidden_rows::warnings(connection, &made.statement).await?;
-        let lock_warning = lock_handlers::warning(connection, &made.statement).await?;
+        let is_batch_dependent = base.batch_warning.is_some();
+        let mut warnings = hidden_rows::warnings(connection, &base.statement).await?;
+        let lock_warning = lock_handlers::warning(connection, &base.statement).await?;
         let catches_lock_timeouts = lock_warning.is_some();
         warnings.extend(lock_warning);
-        warnings.extend(made.batch_warning);
+        warnings.extend(base.batch_warning);
         Ok(Self {
             text,
-            key_types: made.key_types,
-            value_type: made.value.oid,
-            lacks_index: made.facts.lacks_index,
-            is_unique: made.facts.is_unique,
-            is_exact: made.facts.is_exact,
-            is_planned_anew: made.is_planned_anew,
+            key_types: base.key_types,
+            value_type: base.value.oid,
+            lacks_index: base.properties.lacks_index,
+            is_unique: base.properties.is_unique,
+            is_exact: base.properties.is_exact,
+            needs_custom_plan: base.needs_custom_plan,
             is_batch_dependent,
             catches_lock_timeouts,
             warnings,
         })
     }
 
-    async fn of_table(connection: &Connection, table: &Table<'_>) -> Result<Made, LoadError> {
+    async fn of_table(
+        connection: &Connection,
+        table: &Table<'_>,
+    ) -> Result<BaseStatement, LoadError> {
         let statement = table.statement(connection).await?;
-        Ok(Made {
+        Ok(BaseStatement {
             statement: statement.text,
             key_types: statement.key_formats,
             value: statement.value,
-            facts: statement.facts,
-            is_planned_anew: false,
+            properties: statement.properties,
+            needs_custom_plan: false,
             batch_warning: None,
         })
     }
@@ -127,22 +130,22 @@ impl Plan {
         connection: &Connection,
         statement: &str,
         key_type: KeyType,
-    ) -> Result<Made, LoadError> {
+    ) -> Result<BaseStatement, LoadError> {
         let key_types = vec![KeyFormat::Plain(key_type)];
         let checked = check_query(connection, statement, &array_types(&key_types)[0]).await?;
         let columns = columns(connection, &checked.plannable, &[], 2).await;
-        let columns: Result<[Column; 2], _> = columns.map_err(whole)?.try_into();
-        let [key, value] = columns.expect("two were asked for");
+        let columns: Result<[Column; 2], _> = columns.map_err(subquery_error)?.try_into();
+        let [key, value] = columns.expect("two columns were requested");
         check_key(&key, key_type)?;
-        Ok(Made {
+        Ok(BaseStatement {
             statement: statement.to_owned(),
             key_types,
             value,
-            facts: Facts {
+            properties: TableProperties {
                 is_exact: true,
-                ..Facts::default()
+                ..TableProperties::default()
             },
-            is_planned_anew: checked.reads_partitions,
+            needs_custom_plan: checked.reads_partitions,
             batch_warning: checked.batch_warning,
         })
     }
@@ -160,12 +163,12 @@ impl Plan {
 }
 
 /// A source's statement and its properties, before it is wrapped.
-struct Made {
+struct BaseStatement {
     statement: String,
     key_types: Vec<KeyFormat>,
     value: Column,
-    facts: Facts,
-    is_planned_anew: bool,
+    properties: TableProperties,
+    needs_custom_plan: bool,
     batch_warning: Option<String>,
 }
 
@@ -176,7 +179,7 @@ fn with_types<'a>(arrays: &'a [Value], key_types: &[KeyFormat]) -> Vec<Parameter
 }
 
 /// Adds context to the error of a query that is valid by itself but not as a subquery.
-fn whole(error: LoadError) -> LoadError {
+fn subquery_error(error: LoadError) -> LoadError {
     match error.kind {
         LoadErrorKind::BadStatement if error.message.starts_with("PostgreSQL") => {
             bad_statement(format!(

@@ -10,7 +10,7 @@ use super::schema::{self, Schema};
 use crate::cache::{LoadError, LoadErrorKind};
 use crate::ids::{Generation, GroupId};
 use crate::origin::postgres::pool::server::Server;
-use crate::origin::postgres::{PlanOf, Shared, to_the_end};
+use crate::origin::postgres::{GroupState, OriginState, discard_on_cancel};
 use crate::topology::model::group::{Group, Source};
 
 /// The lane of the schema watch, which waits behind no group's statements. No group has this id.
@@ -31,8 +31,8 @@ impl CachedPlan {
     }
 }
 
-impl Shared {
-    pub(in crate::origin::postgres) fn plan_of(&self, group: GroupId) -> Arc<PlanOf> {
+impl OriginState {
+    pub(in crate::origin::postgres) fn group_state(&self, group: GroupId) -> Arc<GroupState> {
         Arc::clone(self.plans.lock().entry(group).or_default())
     }
 
@@ -45,18 +45,18 @@ impl Shared {
     where
         F: Future<Output = Result<CachedPlan, LoadError>>,
     {
-        let slot = self.plan_of(group.id);
-        let mut made = slot.made.lock().await;
+        let state = self.group_state(group.id);
+        let mut cached_plan = state.cached_plan.lock().await;
         // Without a primary, an outdated plan is better than none: replicas can still serve loads with it.
-        if let Some(cached) = &*made
+        if let Some(cached) = &*cached_plan
             && cached.source == group.spec.source
-            && (!cached.is_outdated(group) || self.primary.is_away())
+            && (!cached.is_outdated(group) || self.primary.is_unavailable())
         {
             return Ok(Arc::clone(&cached.plan));
         }
         let cached = make().await?;
         let plan = Arc::clone(&cached.plan);
-        keep(&slot, &mut made, group, cached);
+        store_plan(&state, &mut cached_plan, group, cached);
         Ok(plan)
     }
 
@@ -68,18 +68,18 @@ impl Shared {
         deadline: Instant,
     ) -> Result<CachedPlan, LoadError> {
         let attempt = |lane| async move {
-            let seat = self.seat_on(server, lane).await?;
+            let slot = self.acquire_slot(server, lane).await?;
             let make = async {
                 // Read first, so that a change during planning is detected later.
-                let schema = Schema::read(&seat, &group.spec.source).await?;
+                let schema = Schema::read(&slot, &group.spec.source).await?;
                 Ok(CachedPlan {
-                    plan: Arc::new(Plan::of_spec(&seat, &group.spec).await?),
+                    plan: Arc::new(Plan::of_spec(&slot, &group.spec).await?),
                     source: group.spec.source.clone(),
                     generation: group.generation,
                     schema: Arc::new(schema),
                 })
             };
-            to_the_end(&seat, make).await
+            discard_on_cancel(&slot, make).await
         };
         server.retry_locked(group.id, deadline, attempt).await
     }
@@ -91,25 +91,25 @@ impl Shared {
     ) -> Result<Vec<GroupId>, LoadError> {
         let mut watched = Vec::new();
         for &group in groups {
-            let schema = Arc::clone(&self.plan_of(group).schema.lock());
+            let schema = Arc::clone(&self.group_state(group).schema.lock());
             if schema.is_watched() {
                 watched.push((group, schema));
             }
         }
-        if watched.is_empty() || self.primary.is_away() {
+        if watched.is_empty() || self.primary.is_unavailable() {
             return Ok(Vec::new());
         }
-        let seat = self.primary.seat(SCHEMA_WATCH).await;
-        let seat = seat.map_err(|refusal| refusal.error)?;
+        let slot = self.primary.acquire(SCHEMA_WATCH).await;
+        let slot = slot.map_err(|refusal| refusal.error)?;
         let schemas: Vec<&Schema> = watched.iter().map(|(_, schema)| &**schema).collect();
-        to_the_end(&seat, schema::compare(&seat, &schemas)).await?;
+        discard_on_cancel(&slot, schema::compare(&slot, &schemas)).await?;
         watched.retain(|(_, schema)| schema.has_changed());
         Ok(watched.into_iter().map(|(group, _)| group).collect())
     }
 
     /// Invalidates a plan that the database no longer accepts, because a table was changed or replaced.
-    pub(in crate::origin::postgres) async fn forget(&self, group: GroupId) {
-        *self.plan_of(group).made.lock().await = None;
+    pub(in crate::origin::postgres) async fn invalidate_plan(&self, group: GroupId) {
+        *self.group_state(group).cached_plan.lock().await = None;
     }
 
     /// Rebuilds the plan, which also checks the role's privileges.
@@ -117,37 +117,44 @@ impl Shared {
         let plan = self
             .make(&self.primary, group, self.primary.deadline())
             .await;
-        let slot = self.plan_of(group.id);
+        let state = self.group_state(group.id);
         let plan = match plan {
             Ok(plan) => plan,
             Err(error) => {
                 // An outage does not invalidate the plan.
                 if error.kind == LoadErrorKind::BadStatement {
-                    *slot.made.lock().await = None;
-                    slot.warnings.lock().clear();
+                    *state.cached_plan.lock().await = None;
+                    state.warnings.lock().clear();
                 }
                 return Err(error);
             }
         };
-        slot.is_for_primary.store(false, Ordering::Relaxed);
-        keep(&slot, &mut *slot.made.lock().await, group, plan);
+        state.is_for_primary.store(false, Ordering::Relaxed);
+        store_plan(&state, &mut *state.cached_plan.lock().await, group, plan);
         Ok(())
     }
 }
 
 /// Stores a new plan, and logs each of its warnings once.
-fn keep(slot: &PlanOf, made: &mut Option<CachedPlan>, group: &Group, cached: CachedPlan) {
+fn store_plan(
+    state: &GroupState,
+    cached_plan: &mut Option<CachedPlan>,
+    group: &Group,
+    cached: CachedPlan,
+) {
     let plan = &cached.plan;
-    slot.key_types.lock().learn(&group.spec.source, plan);
-    *slot.schema.lock() = Arc::clone(&cached.schema);
-    let is_known = made.as_ref().is_some_and(|known| known.plan == *plan);
+    state.key_types.lock().learn(&group.spec.source, plan);
+    *state.schema.lock() = Arc::clone(&cached.schema);
+    let is_known = cached_plan
+        .as_ref()
+        .is_some_and(|known| known.plan == *plan);
     if plan.lacks_index && !is_known {
         tracing::warn!(group = %group.name, "no index starts with the key column, every load scans the whole table");
     }
-    let mut warnings = slot.warnings.lock();
+    let mut warnings = state.warnings.lock();
     for warning in plan.warnings.iter().filter(|it| !warnings.contains(it)) {
         tracing::warn!(group = %group.name, %warning, "group check found a problem");
     }
     warnings.clone_from(&plan.warnings);
-    *made = Some(cached);
+    *cached_plan = Some(cached);
 }

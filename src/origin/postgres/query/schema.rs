@@ -100,8 +100,8 @@ impl Schema {
 pub(super) async fn compare(connection: &Connection, schemas: &[&Schema]) -> Result<(), LoadError> {
     let names: Vec<_> = schemas.iter().map(|schema| &schema.names).collect();
     let found = fingerprints(connection, &names).await?;
-    for (place, schema) in (0..).zip(schemas) {
-        if found.get(&place).map(|found| &found.hash) != Some(&schema.fingerprint) {
+    for (position, schema) in (0..).zip(schemas) {
+        if found.get(&position).map(|found| &found.hash) != Some(&schema.fingerprint) {
             schema.has_changed.store(true, Ordering::Relaxed);
         }
     }
@@ -120,9 +120,11 @@ async fn fingerprints(
     groups: &[&BTreeSet<String>],
 ) -> Result<HashMap<i32, Fingerprint>, LoadError> {
     let numbered = (0_i32..).zip(groups);
-    let pairs = numbered.flat_map(|(place, names)| names.iter().map(move |name| (place, &**name)));
-    let (places, names): (Vec<i32>, Vec<&str>) = pairs.unzip();
-    let parameters: [Parameter<'_>; 2] = [(&places, Type::INT4_ARRAY), (&names, Type::TEXT_ARRAY)];
+    let pairs =
+        numbered.flat_map(|(position, names)| names.iter().map(move |name| (position, &**name)));
+    let (positions, names): (Vec<i32>, Vec<&str>) = pairs.unzip();
+    let parameters: [Parameter<'_>; 2] =
+        [(&positions, Type::INT4_ARRAY), (&names, Type::TEXT_ARRAY)];
     // The planner overestimates the recursion, and compiling the statement would take far longer than running it.
     let begin = connection.begin.as_deref().unwrap_or("BEGIN READ ONLY");
     let begin = format!("{begin}; SET LOCAL jit = off");

@@ -11,7 +11,7 @@ use tokio::sync::mpsc;
 use tokio_postgres::{Row as Tuple, RowStream};
 
 use super::keys::arrays;
-use super::one_shot::{End, Parameter, Raw, over};
+use super::one_shot::{Parameter, PendingCommit, Raw, finish};
 use super::plan::Plan;
 use crate::cache::{LoadError, LoadErrorKind};
 use crate::origin::Row;
@@ -23,17 +23,17 @@ use crate::ownership::fences::Need;
 
 /// The maximum number of duplicate or unrequested rows. Beyond it, the statement is abandoned and its connection
 /// closed, because there may be millions more.
-const SURPLUS_MAX: usize = 1_000;
+const MAX_SURPLUS_ROWS: usize = 1_000;
 
 /// A statement's result for one key.
 #[derive(Debug)]
-pub(in crate::origin::postgres) enum Told {
+pub(in crate::origin::postgres) enum KeyOutcome {
     Row(Row),
     /// The size of a value that exceeds the statement's limit.
     TooLong(u64),
 }
 
-impl Told {
+impl KeyOutcome {
     /// The number of value bytes received.
     fn bytes(&self) -> u64 {
         match self {
@@ -54,12 +54,12 @@ pub(in crate::origin::postgres) async fn run(
     plan: &Plan,
     (keys, needs): (&[Bytes], &[Need]),
     max_bytes: u64,
-    rows: &mpsc::Sender<(usize, Told)>,
+    rows: &mpsc::Sender<(usize, KeyOutcome)>,
 ) -> Result<u64, Failure> {
     let arrays = arrays(&plan.key_types, keys);
     let max_bytes = i64::try_from(max_bytes).unwrap_or(i64::MAX);
     let parameters = plan.parameters(&arrays, &max_bytes);
-    let _asked = connection.asked();
+    let _in_flight = connection.track_statement();
     // One round trip, with the position query sent first. Both must be polled throughout: the driver stops reading
     // the socket while a response is not consumed.
     let fence = check_fence(connection, needs);
@@ -69,14 +69,14 @@ pub(in crate::origin::postgres) async fn run(
         .as_ref()
         .map_or_else(|error| error.as_db_error().is_some(), |_| true)
     {
-        connection.heard();
+        connection.record_activity();
     }
     let (tuples, end) = begun.map_err(|error| Failure::of(&error, keys))?;
     fence?;
-    let mut reading = Reading::new(plan, keys);
-    let read = reading.all(connection, tuples, rows).await;
+    let mut reader = RowReader::new(plan, keys);
+    let read = reader.read_all(connection, tuples, rows).await;
     if !matches!(&read, Err(failure) if failure.is_lost) {
-        over(end).await;
+        finish(end).await;
     }
     read
 }
@@ -102,48 +102,48 @@ async fn begin<'a>(
     connection: &'a Connection,
     plan: &'a Plan,
     parameters: &'a [Parameter<'a>],
-) -> Result<(RowStream, End<'a>), tokio_postgres::Error> {
+) -> Result<(RowStream, PendingCommit<'a>), tokio_postgres::Error> {
     if plan.catches_lock_timeouts {
         let begin = with_lock_timeout(connection.begin.as_deref(), None);
         // Boxed to keep the future of every statement small.
-        return Box::pin(connection.ask_after(&begin, &plan.text, parameters)).await;
+        return Box::pin(connection.execute_after(&begin, &plan.text, parameters)).await;
     }
-    if plan.is_planned_anew || connection.begin.is_some() {
-        return connection.ask(&plan.text, parameters).await;
+    if plan.needs_custom_plan || connection.begin.is_some() {
+        return connection.execute(&plan.text, parameters).await;
     }
     let client = connection.client();
     let types: Vec<_> = parameters.iter().map(|(_, of)| of.clone()).collect();
-    for is_again in [false, true] {
+    for is_retry in [false, true] {
         let statement = client.prepare_typed_cached(&plan.text, &types).await?;
         let values = parameters.iter().map(|(value, _)| *value as &dyn ToSql);
         match client.query_raw(&statement, values).await {
-            Err(error) if is_outdated(&error) && !is_again => client.statement_cache.clear(),
-            asked => return asked.map(|tuples| (tuples, None)),
+            Err(error) if is_outdated(&error) && !is_retry => client.statement_cache.clear(),
+            result => return result.map(|tuples| (tuples, None)),
         }
     }
     unreachable!("the second round returns")
 }
 
 /// Matches the rows of one statement to its keys.
-struct Reading<'a> {
+struct RowReader<'a> {
     plan: &'a Plan,
     keys: &'a [Bytes],
-    places: HashMap<&'a [u8], usize>,
+    indexes: HashMap<&'a [u8], usize>,
     /// The keys that have a row.
     has_row: Vec<bool>,
     /// The key index of the previous row, and its result if that has not been sent yet.
-    last: Option<(usize, Option<Told>)>,
+    last: Option<(usize, Option<KeyOutcome>)>,
     surplus: usize,
     longest: u64,
 }
 
-impl<'a> Reading<'a> {
+impl<'a> RowReader<'a> {
     fn new(plan: &'a Plan, keys: &'a [Bytes]) -> Self {
-        let places = keys.iter().enumerate();
+        let indexes = keys.iter().enumerate();
         Self {
             plan,
             keys,
-            places: places.map(|(place, key)| (&key[..], place)).collect(),
+            indexes: indexes.map(|(index, key)| (&key[..], index)).collect(),
             has_row: vec![false; keys.len()],
             last: None,
             surplus: 0,
@@ -155,55 +155,60 @@ impl<'a> Reading<'a> {
     /// the next one arrives.
     ///
     /// Reads to the end unless there are too many surplus rows, because unread rows block the next statement.
-    async fn all(
+    async fn read_all(
         &mut self,
         connection: &Connection,
         tuples: RowStream,
-        rows: &mpsc::Sender<(usize, Told)>,
+        rows: &mpsc::Sender<(usize, KeyOutcome)>,
     ) -> Result<u64, Failure> {
         let mut tuples = pin!(tuples);
-        let mut wrong = None;
+        let mut pending_failure = None;
         while let Some(tuple) = tuples.next().await {
             let tuple = match tuple {
                 Ok(tuple) => tuple,
-                Err(error) => return Err(wrong.unwrap_or_else(|| Failure::of(&error, self.keys))),
+                Err(error) => {
+                    return Err(pending_failure.unwrap_or_else(|| Failure::of(&error, self.keys)));
+                }
             };
-            connection.heard();
+            connection.record_activity();
             match self.take(&tuple) {
                 // The receiver may have been dropped.
-                Ok(Some(told)) => drop(rows.send(told).await),
+                Ok(Some(outcome)) => drop(rows.send(outcome).await),
                 Ok(None) => {}
                 // A statement failure takes precedence over a row failure.
-                Err(failure) if failure.scope == Scope::Statement => wrong = Some(failure),
-                Err(failure) => wrong = wrong.or(Some(failure)),
+                Err(failure) if failure.scope == Scope::Statement => {
+                    pending_failure = Some(failure)
+                }
+                Err(failure) => pending_failure = pending_failure.or(Some(failure)),
             }
-            if self.surplus > SURPLUS_MAX {
-                let failure = wrong.unwrap_or_else(|| Failure::of_told(several()));
+            if self.surplus > MAX_SURPLUS_ROWS {
+                let failure =
+                    pending_failure.unwrap_or_else(|| Failure::of_failed_key(duplicate_rows()));
                 return Err(failure.lost());
             }
         }
-        if let Some((place, Some(told))) = self.last.take() {
-            drop(rows.send((place, told)).await);
+        if let Some((index, Some(outcome))) = self.last.take() {
+            drop(rows.send((index, outcome)).await);
         }
-        wrong.map_or(Ok(self.longest), Err)
+        pending_failure.map_or(Ok(self.longest), Err)
     }
 
     /// Processes one row, and returns any result that is now final.
-    fn take(&mut self, tuple: &Tuple) -> Result<Option<(usize, Told)>, Failure> {
+    fn take(&mut self, tuple: &Tuple) -> Result<Option<(usize, KeyOutcome)>, Failure> {
         if cell::<u32>(tuple, 2)? != Some(self.plan.value_type) {
             let message = "the type of the value column has changed";
             return Err(Failure::of_statement(bad_statement(message)));
         }
         let key = cell::<&str>(tuple, 0)?;
-        let place = key.and_then(|key| self.places.get(key.as_bytes()).copied());
-        let Some(place) = place else {
+        let index = key.and_then(|key| self.indexes.get(key.as_bytes()).copied());
+        let Some(index) = index else {
             self.surplus += 1;
             return Err(Failure::of_row(bad_statement(
                 "the statement returned a row for a key that was not requested: gcache compares keys byte by \
                  byte, but PostgreSQL may treat different keys as equal",
             )));
         };
-        let is_first = !std::mem::replace(&mut self.has_row[place], true);
+        let is_first = !std::mem::replace(&mut self.has_row[index], true);
         if !is_first {
             self.surplus += 1;
             // A duplicate of a unique key means that the table has changed since planning.
@@ -211,34 +216,34 @@ impl<'a> Reading<'a> {
                 let message = "the table returned two rows for one key";
                 return Err(Failure::of_statement(bad_statement(message)));
             }
-            let untold = match &mut self.last {
-                Some((at, first)) if *at == place => first.take(),
+            let unsent = match &mut self.last {
+                Some((at, first)) if *at == index => first.take(),
                 _ => None,
             };
-            return Ok(untold.map(|_| (place, Told::Row(Err(several())))));
+            return Ok(unsent.map(|_| (index, KeyOutcome::Row(Err(duplicate_rows())))));
         }
-        let told = told_of(tuple)?;
-        self.longest = told.bytes().max(self.longest);
+        let outcome = decode_row(tuple)?;
+        self.longest = outcome.bytes().max(self.longest);
         if self.plan.is_unique {
-            return Ok(Some((place, told)));
+            return Ok(Some((index, outcome)));
         }
-        let before = self.last.replace((place, Some(told)));
-        Ok(before.and_then(|(place, told)| Some((place, told?))))
+        let before = self.last.replace((index, Some(outcome)));
+        Ok(before.and_then(|(index, outcome)| Some((index, outcome?))))
     }
 }
 
-fn several() -> LoadError {
+fn duplicate_rows() -> LoadError {
     let message = "the statement returned more than one row for this key";
     LoadError::new(LoadErrorKind::BadValue, message)
 }
 
 /// Decodes a row. The length column distinguishes a NULL value from one that exceeds the limit.
-fn told_of(tuple: &Tuple) -> Result<Told, Failure> {
+fn decode_row(tuple: &Tuple) -> Result<KeyOutcome, Failure> {
     let value = cell::<Raw<'_>>(tuple, 1)?.map(|Raw(bytes)| Bytes::copy_from_slice(bytes));
     let bytes = cell::<i32>(tuple, 3)?;
     Ok(match (value, bytes) {
-        (None, Some(bytes)) => Told::TooLong(bytes.unsigned_abs().into()),
-        (value, _) => Told::Row(Ok(value)),
+        (None, Some(bytes)) => KeyOutcome::TooLong(bytes.unsigned_abs().into()),
+        (value, _) => KeyOutcome::Row(Ok(value)),
     })
 }
 

@@ -27,12 +27,12 @@ pub(super) struct TableStatement {
     pub(super) text: String,
     pub(super) key_formats: Vec<KeyFormat>,
     pub(super) value: Column,
-    pub(super) facts: Facts,
+    pub(super) properties: TableProperties,
 }
 
 /// Catalog properties of a group's table and its key columns.
 #[derive(Clone, Copy, Default)]
-pub(super) struct Facts {
+pub(super) struct TableProperties {
     /// No index starts with a key column, so each load would read the whole table.
     pub(super) lacks_index: bool,
     /// There is at most one row for each key.
@@ -52,7 +52,7 @@ impl Table<'_> {
         &self,
         connection: &Connection,
     ) -> Result<TableStatement, LoadError> {
-        let mut facts = self.facts(connection).await?;
+        let mut properties = self.properties(connection).await?;
         let table = format!("{} AS t", self.name.sql());
         let keys: Vec<_> = self.key_columns.iter().map(|key| qualified(key)).collect();
         let (value, lateral) = value_sql(&self.value);
@@ -68,7 +68,7 @@ impl Table<'_> {
         // form is about 10% faster.
         let text = match (&keys[..], &key_columns[..]) {
             ([key], [KeyColumn::BuiltIn(KeyFormat::Plain(_) | KeyFormat::Date)])
-                if !facts.is_partitioned && facts.is_exact =>
+                if !properties.is_partitioned && properties.is_exact =>
             {
                 format!("{all} WHERE {key} = ANY($1)")
             }
@@ -79,7 +79,7 @@ impl Table<'_> {
                         table: &table,
                         column: &keys[index],
                         key: &format!("a.k{}", index + 1),
-                        is_deterministic: facts.is_exact,
+                        is_deterministic: properties.is_exact,
                     })
                 };
                 let on: Vec<_> = key_columns.iter().enumerate().map(condition).collect();
@@ -88,12 +88,12 @@ impl Table<'_> {
             }
         };
         let is_citext = |column: &KeyColumn| matches!(column, KeyColumn::Citext { .. });
-        facts.is_exact &= !key_columns.iter().any(is_citext);
+        properties.is_exact &= !key_columns.iter().any(is_citext);
         Ok(TableStatement {
             text,
             key_formats: key_columns.iter().map(KeyColumn::format).collect(),
             value: value_type,
-            facts,
+            properties,
         })
     }
 
@@ -174,7 +174,7 @@ impl Table<'_> {
     }
 
     /// Reads the table's indexes and collations, and checks that the names in a column list exist.
-    async fn facts(&self, connection: &Connection) -> Result<Facts, LoadError> {
+    async fn properties(&self, connection: &Connection) -> Result<TableProperties, LoadError> {
         // Views and foreign tables have no indexes, and a table's indexes do not cover its inheritance children.
         // Servers before version 12 have no collisdeterministic.
         const TEXT: &str = "SELECT c.relkind IN ('r', 'p', 'm') \
@@ -206,7 +206,7 @@ impl Table<'_> {
         let rows = rows.map_err(|error| of_statement(&error))?;
         // The next statement reports a missing table.
         let Some(row) = rows.first() else {
-            return Ok(Facts::default());
+            return Ok(TableProperties::default());
         };
         // PostgreSQL would take `t.to_json` for a function call on the whole row.
         if let Some(unknown) = row.get::<_, Option<&str>>(4) {
@@ -215,7 +215,7 @@ impl Table<'_> {
                 self.name
             )));
         }
-        Ok(Facts {
+        Ok(TableProperties {
             lacks_index: row.get(0),
             is_unique: row.get(1),
             is_partitioned: row.get(2),

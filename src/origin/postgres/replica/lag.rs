@@ -8,41 +8,41 @@ use tokio::time::Instant;
 use crate::ownership::fences::Position;
 
 /// The maximum number of samples, which covers at least an hour.
-const SAMPLES_MAX: usize = 3_600;
+const MAX_SAMPLES: usize = 3_600;
 
 /// The minimum interval between stored samples.
-const SAMPLED_EVERY: Duration = Duration::from_secs(1);
+const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The primary's flush positions, and when they were read.
 #[derive(Debug, Default)]
-pub(super) struct Ends {
-    ends: VecDeque<(Instant, u64)>,
+pub(super) struct FlushHistory {
+    flushes: VecDeque<(Instant, u64)>,
     timeline: u32,
 }
 
-impl Ends {
+impl FlushHistory {
     /// Records the flush position `end`, read just after `at`. A timeline change clears the history, because the new
     /// timeline can start at a lower LSN.
-    pub(super) fn seen(&mut self, at: Instant, end: Position) {
+    pub(super) fn record(&mut self, at: Instant, end: Position) {
         if std::mem::replace(&mut self.timeline, end.timeline) != end.timeline {
-            self.ends.clear();
+            self.flushes.clear();
         }
         let lsn = end.lsn;
         // If the position has not advanced, keep its earliest sample.
         let is_new =
-            |(last_at, last): &(Instant, u64)| *last < lsn && at - *last_at >= SAMPLED_EVERY;
-        if self.ends.back().is_none_or(is_new) {
-            self.ends.push_back((at, lsn));
+            |(last_at, last): &(Instant, u64)| *last < lsn && at - *last_at >= SAMPLE_INTERVAL;
+        if self.flushes.back().is_none_or(is_new) {
+            self.flushes.push_back((at, lsn));
         }
-        if self.ends.len() > SAMPLES_MAX {
-            self.ends.pop_front();
+        if self.flushes.len() > MAX_SAMPLES {
+            self.flushes.pop_front();
         }
     }
 
     /// Returns the time since the primary's WAL first exceeded `replayed`, or zero if it has not.
     pub(super) fn lag(&self, replayed: u64, now: Instant) -> Duration {
-        let first_missed = self.ends.partition_point(|(_, lsn)| *lsn <= replayed);
-        let missed = self.ends.get(first_missed);
+        let first_missed = self.flushes.partition_point(|(_, lsn)| *lsn <= replayed);
+        let missed = self.flushes.get(first_missed);
         missed.map_or(Duration::ZERO, |(at, _)| now.saturating_duration_since(*at))
     }
 }
@@ -53,14 +53,14 @@ mod tests {
 
     #[test]
     fn a_replica_lags_as_long_as_it_misses_something() {
-        let (mut ends, began) = (Ends::default(), Instant::now());
+        let (mut flushes, began) = (FlushHistory::default(), Instant::now());
         let at = |second| began + Duration::from_secs(second);
         for (second, lsn) in [(0, 100), (1, 200), (2, 200), (3, 200), (9, 300)] {
-            ends.seen(at(second), Position { timeline: 1, lsn });
+            flushes.record(at(second), Position { timeline: 1, lsn });
         }
         for (replayed, lag) in [(300, 0), (999, 0), (299, 1), (200, 1), (199, 9), (0, 10)] {
             assert_eq!(
-                ends.lag(replayed, at(10)),
+                flushes.lag(replayed, at(10)),
                 Duration::from_secs(lag),
                 "{replayed}"
             );

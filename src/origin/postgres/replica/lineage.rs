@@ -164,7 +164,7 @@ impl Lineage {
     }
 
     /// Why the replica must not be read, apart from lag. `highest` is the highest known timeline of its database.
-    pub(super) fn objection(
+    pub(super) fn exclusion_reason(
         &self,
         replica: &ReplicaWal,
         primary: Option<&PrimaryWal>,
@@ -244,7 +244,9 @@ mod tests {
     fn is_usable(lineage: &mut Lineage, replica: &ReplicaWal, primary_lsn: u64) -> bool {
         let primary = primary(1, primary_lsn);
         lineage.compare(replica, &primary, None);
-        lineage.objection(replica, Some(&primary), 1).is_none()
+        lineage
+            .exclusion_reason(replica, Some(&primary), 1)
+            .is_none()
     }
 
     #[test]
@@ -279,7 +281,11 @@ mod tests {
             let lineage = &mut Lineage::default();
             let (lagging, before, restored) = (replica(1, 200), primary(1, 700), primary(1, 300));
             lineage.compare(&lagging, &restored, Some(&before));
-            assert!(lineage.objection(&lagging, Some(&restored), 1).is_some());
+            assert!(
+                lineage
+                    .exclusion_reason(&lagging, Some(&restored), 1)
+                    .is_some()
+            );
             assert_eq!(is_usable(lineage, &replica(1, end), 900), has_primarys_data);
         }
     }
@@ -323,9 +329,11 @@ mod tests {
         let (lineage, primary) = (Lineage::default(), primary(1, 100));
         let mut staging = replica(1, 100);
         staging.identity.database = "staging".into();
-        let why = lineage.objection(&staging, Some(&primary), 1).unwrap();
+        let why = lineage
+            .exclusion_reason(&staging, Some(&primary), 1)
+            .unwrap();
         assert!(why.contains("\"staging\""), "{why}");
-        let why = lineage.objection(&replica(1, 100), Some(&primary), 2);
+        let why = lineage.exclusion_reason(&replica(1, 100), Some(&primary), 2);
         assert!(why.unwrap().contains("has not followed a promotion"));
     }
 

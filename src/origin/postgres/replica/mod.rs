@@ -22,13 +22,13 @@ use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep, timeout};
 
 use self::fallback::Eligibility;
-use self::lag::Ends;
+use self::lag::FlushHistory;
 use self::lineage::{Identity, Lineage, PrimaryWal, ReplicaWal};
 use self::reachability::Reachability;
 use super::error::OpenError;
 use super::pool::connections::Connection;
 use super::pool::server::{Login, Server};
-use super::url::Wanted;
+use super::url::TargetRole;
 use crate::cache::{LoadError, LoadErrorKind};
 use crate::config;
 use crate::metrics::Registry;
@@ -36,24 +36,24 @@ use crate::ownership::fences::{Need, Position};
 use crate::topology::model::databases::History;
 
 /// The timeout for a replica's WAL position query.
-const PATIENCE: Duration = Duration::from_millis(500);
+const SAMPLE_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The timeout for the primary's query, and for a replica's if it may need a login.
-const LOGIN_PATIENCE: Duration = Duration::from_secs(2);
+const LOGIN_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The maximum and minimum poll intervals. The minimum applies while a replica is behind the fences of requested keys.
-const LOOK_EVERY: Duration = Duration::from_secs(1);
-const LOOK_AGAIN: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+const MIN_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The number of connection failures after which a replica is excluded until the next poll.
-const FAILURES_MAX: u32 = 3;
+const MAX_FAILURES: u32 = 3;
 
 /// A read replica and its monitored state.
 pub(super) struct Replica {
     pub(super) server: Server,
-    seen: Mutex<Seen>,
+    status: Mutex<ReplicaStatus>,
     /// Whether the replica may be read. In-flight statements are abandoned when this becomes false.
-    is_in: watch::Sender<bool>,
+    is_readable: watch::Sender<bool>,
     /// The same for unfenced reads while the primary is unreachable.
     is_fallback: watch::Sender<bool>,
     /// The gauges for readability and lag.
@@ -61,7 +61,7 @@ pub(super) struct Replica {
 }
 
 #[derive(Default)]
-struct Seen {
+struct ReplicaStatus {
     /// The last sample, and when it was taken.
     sample: Option<(ReplicaWal, Instant)>,
     lineage: Lineage,
@@ -78,9 +78,9 @@ struct Seen {
 pub(super) struct Replicas {
     all: Vec<Arc<Replica>>,
     max_lag: Duration,
-    ends: Mutex<Ends>,
+    flushes: Mutex<FlushHistory>,
     /// Triggers an early poll when a key goes to the primary because the replicas are behind its fence.
-    behind: Notify,
+    poll_requested: Notify,
     /// The last sample of the primary.
     primary: Mutex<Option<PrimaryWal>>,
     reachability: Mutex<Reachability>,
@@ -101,15 +101,15 @@ impl Replicas {
                 user: replica.user.clone(),
                 password_file: replica.password_file.clone(),
                 role: Some(primary.connections.role().replica()),
-                ..Login::called(name)
+                ..Login::named(name)
             };
-            let server = Server::open(&replica.url, section, &login, Wanted::Standby);
-            let about =
+            let server = Server::open(&replica.url, section, &login, TargetRole::Standby);
+            let with_context =
                 |OpenError(why)| OpenError(format!("origin.replicas: {}: {why}", replica.url));
             Ok(Arc::new(Replica {
-                server: server.map_err(about)?,
-                seen: Mutex::default(),
-                is_in: watch::Sender::new(false),
+                server: server.map_err(with_context)?,
+                status: Mutex::default(),
+                is_readable: watch::Sender::new(false),
                 is_fallback: watch::Sender::new(false),
                 gauges: OnceLock::new(),
             }))
@@ -121,8 +121,8 @@ impl Replicas {
                 .map(replica)
                 .collect::<Result<_, _>>()?,
             max_lag: section.max_replica_lag,
-            ends: Mutex::default(),
-            behind: Notify::new(),
+            flushes: Mutex::default(),
+            poll_requested: Notify::new(),
             primary: Mutex::default(),
             reachability: Mutex::default(),
         })
@@ -140,12 +140,12 @@ impl Replicas {
     pub(super) fn register(&self, registry: &Registry) {
         for replica in &self.all {
             replica.server.register(registry);
-            let labels = [("server", replica.server.place())];
+            let labels = [("server", replica.server.endpoint())];
             let names = [
                 "gcache_origin_readable_replicas",
                 "gcache_origin_replica_lag_seconds",
             ];
-            let _shown = replica
+            let _registered = replica
                 .gauges
                 .set(names.map(|name| registry.gauge(name, &labels)));
         }
@@ -154,9 +154,10 @@ impl Replicas {
     /// Returns each replica's name, with the reason if it is excluded.
     pub(super) fn states(&self) -> Vec<(String, Result<(), String>)> {
         let state = |replica: &Arc<Replica>| {
-            let why = replica.seen.lock().why.clone();
-            let is_in = *replica.is_in.borrow();
-            let why = why.or((!is_in).then(|| "the replica has not been checked yet".to_owned()));
+            let why = replica.status.lock().why.clone();
+            let is_readable = *replica.is_readable.borrow();
+            let why =
+                why.or((!is_readable).then(|| "the replica has not been checked yet".to_owned()));
             (replica.server.name.clone(), why.map_or(Ok(()), Err))
         };
         self.all.iter().map(state).collect()
@@ -165,61 +166,61 @@ impl Replicas {
     /// Chooses a replica that satisfies at least one of `needs`: the less loaded of two random candidates ("The Power
     /// of Two Choices in Randomized Load Balancing", Mitzenmacher, 2001).
     pub(super) fn choose(&self, needs: &[Need]) -> Option<Arc<Replica>> {
-        let is_meant = |replica: &&Arc<Replica>| {
+        let is_candidate = |replica: &&Arc<Replica>| {
             let replayed = replica.replayed();
-            *replica.is_in.borrow() && needs.iter().any(|need| need.is_met(replayed))
+            *replica.is_readable.borrow() && needs.iter().any(|need| need.is_met(replayed))
         };
-        let mut able: Vec<&Arc<Replica>> = self.all.iter().filter(is_meant).collect();
-        fastrand::shuffle(&mut able);
-        let chosen = able.into_iter().take(2);
+        let mut candidates: Vec<&Arc<Replica>> = self.all.iter().filter(is_candidate).collect();
+        fastrand::shuffle(&mut candidates);
+        let chosen = candidates.into_iter().take(2);
         let chosen = chosen.min_by_key(|replica| replica.server.lanes.counts().in_flight);
         chosen.cloned()
     }
 
     /// Sets the connection limit of each replica.
-    pub(super) fn allow(&self, most: usize) {
+    pub(super) fn set_limit(&self, limit: usize) {
         for replica in &self.all {
-            replica.server.allow(most);
+            replica.server.set_limit(limit);
         }
     }
 
     /// Waits until every replica's connections are within the limit. Cancel-safe.
-    pub(super) async fn are_kept(&self) {
+    pub(super) async fn wait_within_limit(&self) {
         for replica in &self.all {
-            replica.server.connections.places.are_kept().await;
+            replica.server.connections.permits.wait_within_limit().await;
         }
     }
 
     /// Performs pool maintenance for each replica.
-    pub(super) async fn tend(&self) {
+    pub(super) async fn maintain(&self) {
         for replica in &self.all {
             // The next poll reports an unavailable replica.
-            let _tended = replica.server.tend().await;
+            let _maintained = replica.server.maintain().await;
         }
     }
 
     /// Triggers an early poll if a replica could satisfy any of `needs` by replaying more WAL.
-    pub(super) fn wait_for(&self, mut needs: impl Iterator<Item = Need>) {
+    pub(super) fn request_poll_for(&self, mut needs: impl Iterator<Item = Need>) {
         if needs.any(|need| need != Need::Primary) {
-            self.look_soon();
+            self.request_poll();
         }
     }
 
     /// Shortens the delay before the next poll.
-    pub(super) fn look_soon(&self) {
-        self.behind.notify_one();
+    pub(super) fn request_poll(&self) {
+        self.poll_requested.notify_one();
     }
 
     /// Polls the primary and all replicas, each with a timeout, and then waits until the next poll is due.
     pub(super) async fn watch(&self, primary: &Server) {
-        self.look(primary).await;
-        sleep(LOOK_AGAIN).await;
-        let _asked_or_not = timeout(LOOK_EVERY, self.behind.notified()).await;
+        self.poll(primary).await;
+        sleep(MIN_POLL_INTERVAL).await;
+        let _notified = timeout(POLL_INTERVAL, self.poll_requested.notified()).await;
     }
 
     /// Samples the replicas and then the primary: only a later position of the primary shows that a replica is ahead.
-    async fn look(&self, primary: &Server) {
-        let found = join_all(self.all.iter().map(|replica| replica.look())).await;
+    async fn poll(&self, primary: &Server) {
+        let found = join_all(self.all.iter().map(|replica| replica.poll())).await;
         let responding = || {
             let responding = self
                 .all
@@ -233,26 +234,26 @@ impl Replicas {
                 )
             })
         };
-        let judge_fallbacks = || {
+        let update_fallbacks = || {
             for (replica, why) in responding() {
-                let mut seen = replica.seen.lock();
-                let is_fallback = why.is_none() && self.may_fall_back(replica, &mut seen);
-                replica.set_fallback(&mut seen, is_fallback);
+                let mut status = replica.status.lock();
+                let is_fallback = why.is_none() && self.may_fall_back(replica, &mut status);
+                replica.set_fallback(&mut status, is_fallback);
             }
         };
         if self.reachability().is_silent() {
             // Loads may be waiting for a replica that has recovered, and the next sample will probably time out.
-            judge_fallbacks();
+            update_fallbacks();
         }
         // An unreachable primary is no reason to exclude its replicas.
         let _sampled = self.position(primary).await;
-        judge_fallbacks();
+        update_fallbacks();
         for (replica, why) in responding() {
-            let mut seen = replica.seen.lock();
+            let mut status = replica.status.lock();
             let why = why
                 .map(str::to_owned)
-                .or_else(|| self.objection(replica, &seen));
-            replica.note(&mut seen, why);
+                .or_else(|| self.exclusion_reason(replica, &status));
+            replica.set_exclusion(&mut status, why);
         }
     }
 
@@ -264,7 +265,7 @@ impl Replicas {
     pub(super) async fn position(&self, primary: &Server) -> Result<(i64, Position), LoadError> {
         let at = Instant::now();
         let previous = self.primary.lock().clone();
-        let sample_of = |replica: &Arc<Replica>| replica.seen.lock().sample.clone();
+        let sample_of = |replica: &Arc<Replica>| replica.status.lock().sample.clone();
         let earlier: Vec<_> = self.all.iter().map(sample_of).collect();
         let wal = self.sample_primary(primary).await?;
         if let Some(previous) = previous
@@ -272,7 +273,7 @@ impl Replicas {
             .filter(|previous| !wal.continues(previous))
         {
             primary.timelines().discard_positions();
-            *self.ends.lock() = Ends::default();
+            *self.flushes.lock() = FlushHistory::default();
             if wal.has_lost_wal(previous) {
                 tracing::warn!(
                     server = %primary.name,
@@ -280,40 +281,42 @@ impl Replicas {
                 );
             }
         }
-        self.ends.lock().seen(at, wal.flush_position());
+        self.flushes.lock().record(at, wal.flush_position());
         *self.primary.lock() = Some(wal.clone());
         for (replica, earlier) in self.all.iter().zip(earlier) {
-            let mut seen = replica.seen.lock();
+            let mut status = replica.status.lock();
             if let Some((earlier, _)) = earlier {
-                seen.lineage.compare(&earlier, &wal, previous.as_ref());
-                if let Some(timeline) = seen.lineage.infer_timeline(&earlier, &wal) {
+                status.lineage.compare(&earlier, &wal, previous.as_ref());
+                if let Some(timeline) = status.lineage.infer_timeline(&earlier, &wal) {
                     let connections = &replica.server.connections;
                     connections.infer_timeline(&earlier.identity.started, timeline);
                 }
             }
             let is_fallback = *replica.is_fallback.borrow();
-            if is_fallback && !self.may_fall_back(replica, &mut seen) {
-                replica.set_fallback(&mut seen, false);
+            if is_fallback && !self.may_fall_back(replica, &mut status) {
+                replica.set_fallback(&mut status, false);
             }
-            let is_in = *replica.is_in.borrow();
-            if is_in && let Some(why) = self.objection(replica, &seen) {
-                replica.note(&mut seen, Some(why));
+            let is_readable = *replica.is_readable.borrow();
+            if is_readable && let Some(why) = self.exclusion_reason(replica, &status) {
+                replica.set_exclusion(&mut status, Some(why));
             }
         }
         Ok((wal.identity.system_id, wal.inserted))
     }
 
     /// Why a replica must not be read, by its last sample. Updates its lag metric.
-    fn objection(&self, replica: &Replica, seen: &Seen) -> Option<String> {
-        let (wal, at) = seen.sample.as_ref()?;
-        let lag = self.ends.lock().lag(wal.replayed.lsn, *at);
-        if let Some([_, shown]) = replica.gauges.get() {
-            shown.set(lag.as_secs_f64());
+    fn exclusion_reason(&self, replica: &Replica, status: &ReplicaStatus) -> Option<String> {
+        let (wal, at) = status.sample.as_ref()?;
+        let lag = self.flushes.lock().lag(wal.replayed.lsn, *at);
+        if let Some([_, gauge]) = replica.gauges.get() {
+            gauge.set(lag.as_secs_f64());
         }
         let highest = replica.server.timelines().highest(wal.identity.system_id);
         let primary = self.primary.lock();
-        let objection = seen.lineage.objection(wal, primary.as_ref(), highest);
-        objection.or_else(|| {
+        let exclusion_reason = status
+            .lineage
+            .exclusion_reason(wal, primary.as_ref(), highest);
+        exclusion_reason.or_else(|| {
             let limit = self.max_lag;
             (lag > limit)
                 .then(|| format!("replication lag exceeds {limit:?} (origin.max_replica_lag)"))
@@ -330,36 +333,38 @@ fn history(identity: &Identity, position: Position) -> History {
 
 /// Why a replica's URL must not be used. `is_duplicate`: an earlier URL leads to the same server.
 fn misconfiguration(replica: &Replica, is_duplicate: bool) -> Option<&'static str> {
-    if leads_anywhere(replica.server.place()) {
-        return Some(ANYWHERE);
+    if is_reader_endpoint(replica.server.endpoint()) {
+        return Some(READER_ENDPOINT);
     }
     is_duplicate.then_some("another replica URL points to the same server")
 }
 
 /// The reason for excluding a load-balanced address.
-const ANYWHERE: &str = "the address is a reader endpoint, so each connection may reach a different replica: \
+const READER_ENDPOINT: &str = "the address is a reader endpoint, so each connection may reach a different replica: \
     list each replica by its own address";
 
 /// Whether the host name has the form of an AWS cluster's reader endpoint.
-fn leads_anywhere(place: &str) -> bool {
-    place.contains(".cluster-ro-")
+fn is_reader_endpoint(endpoint: &str) -> bool {
+    endpoint.contains(".cluster-ro-")
 }
 
 impl Replica {
     /// Takes a sample and returns the server's identity. Excludes the replica if that fails.
-    async fn look(&self) -> Option<Identity> {
+    async fn poll(&self) -> Option<Identity> {
         match self.sample().await {
             Ok(wal) => {
                 let (server, identity) = (&self.server, wal.identity.clone());
                 let history = history(&identity, wal.replayed);
-                server.timelines().observe_replica(history, server.place());
-                self.seen.lock().sample = Some((wal, Instant::now()));
+                server
+                    .timelines()
+                    .observe_replica(history, server.endpoint());
+                self.status.lock().sample = Some((wal, Instant::now()));
                 Some(identity)
             }
             Err(error) => {
-                let mut seen = self.seen.lock();
-                self.set_fallback(&mut seen, false);
-                self.note(&mut seen, Some(error.message));
+                let mut status = self.status.lock();
+                self.set_fallback(&mut status, false);
+                self.set_exclusion(&mut status, Some(error.message));
                 None
             }
         }
@@ -367,21 +372,21 @@ impl Replica {
 
     async fn sample(&self) -> Result<ReplicaWal, LoadError> {
         let began = Instant::now();
-        let has_connection = *self.is_in.borrow() && !self.server.shares_connection();
+        let has_connection = *self.is_readable.borrow() && !self.server.shares_connection();
         let limit = if has_connection {
-            PATIENCE
+            SAMPLE_TIMEOUT
         } else {
-            self.server.answer_timeout(LOGIN_PATIENCE)
+            self.server.response_timeout(LOGIN_TIMEOUT)
         };
         let sample = async |connection: &Connection| wal::replica(connection).await;
-        let sampled = timeout(limit, self.server.ask_aside(sample)).await;
+        let sampled = timeout(limit, self.server.query_monitor(sample)).await;
         if let Ok(Err(_)) = sampled {
             // It may have been promoted. The next login reads its timeline.
-            self.server.leave_older(Instant::now());
+            self.server.retire_older(Instant::now());
         }
         sampled.unwrap_or_else(|_| {
             if has_connection {
-                self.server.distrust(began);
+                self.server.discard_unresponsive(began);
             }
             let message = format!("the replica did not respond within {limit:?}");
             Err(LoadError::new(LoadErrorKind::Timeout, message))
@@ -389,48 +394,48 @@ impl Replica {
     }
 
     /// Excludes the replica for the reason `why`, or enables it if there is none.
-    fn note(&self, seen: &mut Seen, why: Option<String>) {
+    fn set_exclusion(&self, status: &mut ReplicaStatus, why: Option<String>) {
         let server = &self.server.name;
-        seen.failures = 0;
+        status.failures = 0;
         match &why {
-            None if !*self.is_in.borrow() => tracing::info!(%server, "read replica in use"),
-            Some(why) if seen.why.as_ref() != Some(why) => {
+            None if !*self.is_readable.borrow() => tracing::info!(%server, "read replica in use"),
+            Some(why) if status.why.as_ref() != Some(why) => {
                 tracing::warn!(%server, %why, "read replica not in use");
             }
             _ => {}
         }
-        self.set_in(why.is_none());
-        seen.why = why;
+        self.set_readable(why.is_none());
+        status.why = why;
     }
 
-    fn set_in(&self, is_in: bool) {
-        if let Some([shown, _]) = self.gauges.get() {
-            shown.set(f64::from(u8::from(is_in)));
+    fn set_readable(&self, is_readable: bool) {
+        if let Some([gauge, _]) = self.gauges.get() {
+            gauge.set(f64::from(u8::from(is_readable)));
         }
-        self.is_in
-            .send_if_modified(|known| std::mem::replace(known, is_in) != is_in);
+        self.is_readable
+            .send_if_modified(|known| std::mem::replace(known, is_readable) != is_readable);
     }
 
     /// Records a lost or refused connection. Repeated failures exclude the replica until the next poll.
     pub(super) fn failed(&self) {
-        let mut seen = self.seen.lock();
-        seen.failures += 1;
-        if seen.failures >= FAILURES_MAX {
-            self.set_in(false);
+        let mut status = self.status.lock();
+        status.failures += 1;
+        if status.failures >= MAX_FAILURES {
+            self.set_readable(false);
         }
     }
 
     /// Waits until the replica is excluded.
-    pub(super) async fn is_out(&self) {
-        let mut is_in = self.is_in.subscribe();
+    pub(super) async fn excluded(&self) {
+        let mut is_readable = self.is_readable.subscribe();
         // Cannot fail: the sender lives as long as `self`.
-        let _out = is_in.wait_for(|is_in| !*is_in).await;
+        let _excluded = is_readable.wait_for(|is_readable| !*is_readable).await;
     }
 
     /// The replay position at the last poll.
     pub(super) fn replayed(&self) -> Position {
-        let seen = self.seen.lock();
-        let sample = seen.sample.as_ref();
+        let status = self.status.lock();
+        let sample = status.sample.as_ref();
         sample.map_or_else(Position::default, |(wal, _)| wal.replayed)
     }
 }

@@ -8,7 +8,7 @@ use tokio::time::{Instant, timeout};
 use super::fallback::Comparison;
 use super::lineage::PrimaryWal;
 // A cycle with the parent module: this file holds more methods of its types.
-use super::{LOGIN_PATIENCE, Replica, Replicas, Seen, history, wal};
+use super::{LOGIN_TIMEOUT, Replica, ReplicaStatus, Replicas, history, wal};
 use crate::cache::{LoadError, LoadErrorKind};
 use crate::origin::postgres::error::unavailable;
 use crate::origin::postgres::pool::server::Server;
@@ -20,15 +20,16 @@ impl Replicas {
     /// # Errors
     /// The primary does not respond, or is a former primary.
     pub(super) async fn sample_primary(&self, primary: &Server) -> Result<PrimaryWal, LoadError> {
-        let (started, limit) = (Instant::now(), primary.answer_timeout(LOGIN_PATIENCE));
+        let (started, limit) = (Instant::now(), primary.response_timeout(LOGIN_TIMEOUT));
         // A starting node delays its own logins, and a shared connection delays the query behind loads.
-        let may_log_in = primary.timelines().is_released() && primary.connections.places.most() > 0;
-        if may_log_in && limit == LOGIN_PATIENCE {
+        let may_log_in =
+            primary.timelines().is_released() && primary.connections.permits.limit() > 0;
+        if may_log_in && limit == LOGIN_TIMEOUT {
             self.reachability.lock().begin(started);
         }
         let sampled = timeout(limit, query(primary)).await;
         let contact = match (&sampled, primary.connections.is_rejected()) {
-            (Ok(Ok(_)), _) | (Ok(Err(_)), Some(true)) => Contact::Answered,
+            (Ok(Ok(_)), _) | (Ok(Err(_)), Some(true)) => Contact::Responded,
             (Err(_), _) | (Ok(Err(_)), Some(false)) if may_log_in => Contact::Unreachable,
             _ => Contact::Inconclusive,
         };
@@ -70,22 +71,25 @@ impl Replicas {
         let times = self
             .all
             .iter()
-            .filter_map(|replica| replica.seen.lock().fallback_at);
+            .filter_map(|replica| replica.status.lock().fallback_at);
         times
             .max()
             .is_some_and(|at| now.saturating_duration_since(at) < window)
     }
 
     /// Whether a replica is fit for unfenced reads, by its last sample and the primary's.
-    pub(super) fn may_fall_back(&self, replica: &Replica, seen: &mut Seen) -> bool {
+    pub(super) fn may_fall_back(&self, replica: &Replica, status: &mut ReplicaStatus) -> bool {
         let primary = self.primary.lock().clone();
-        let (Some((wal, at)), Some(primary)) = (&seen.sample, primary) else {
+        let (Some((wal, at)), Some(primary)) = (&status.sample, primary) else {
             return false;
         };
         let (timelines, sampled_at) = (replica.server.timelines(), wal::sampled_at(&primary));
-        let lag = self.ends.lock().lag(wal.replayed.lsn, sampled_at.min(*at));
+        let lag = self
+            .flushes
+            .lock()
+            .lag(wal.replayed.lsn, sampled_at.min(*at));
         let comparison = Comparison {
-            is_sound: seen.lineage.is_sound(wal, &primary),
+            is_sound: status.lineage.is_sound(wal, &primary),
             timeline: wal.replayed.timeline,
             primary_timeline: primary.inserted.timeline,
             highest_timeline: timelines.highest(wal.identity.system_id),
@@ -94,21 +98,22 @@ impl Replicas {
             replayed_lsn: wal.replayed.lsn,
             primary_flushed_lsn: primary.flushed,
         };
-        seen.eligibility
+        status
+            .eligibility
             .update(comparison, self.max_lag, Instant::now())
     }
 }
 
 impl Replica {
-    pub(super) fn set_fallback(&self, seen: &mut Seen, is_fallback: bool) {
+    pub(super) fn set_fallback(&self, status: &mut ReplicaStatus, is_fallback: bool) {
         let was_fallback = self.is_fallback.send_replace(is_fallback);
         if is_fallback || was_fallback {
-            seen.fallback_at = Some(Instant::now());
+            status.fallback_at = Some(Instant::now());
         }
     }
 
     /// Waits until it is no longer fit for unfenced reads.
-    pub(in crate::origin::postgres) async fn is_no_fallback(&self) {
+    pub(in crate::origin::postgres) async fn excluded_as_fallback(&self) {
         let mut is_fallback = self.is_fallback.subscribe();
         // The sender lives as long as `self`.
         let _unfit = is_fallback.wait_for(|is_fallback| !*is_fallback).await;
@@ -116,7 +121,7 @@ impl Replica {
 }
 
 async fn query(primary: &Server) -> Result<PrimaryWal, LoadError> {
-    let sample = primary.ask_aside(async |connection| {
+    let sample = primary.query_monitor(async |connection| {
         let wal = wal::primary(connection).await?;
         if connection.is_superseded() {
             return Err(unavailable("the database primary has changed"));

@@ -10,9 +10,9 @@ use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
 
 use crate::cache::{Fallback, LoadError, LoadErrorKind};
-use crate::origin::postgres::Shared;
+use crate::origin::postgres::OriginState;
 use crate::origin::postgres::error::unavailable;
-use crate::origin::postgres::query::batch::Landing;
+use crate::origin::postgres::query::batch::RowSink;
 use crate::origin::postgres::query::load::Routing;
 use crate::origin::{FallbackLoad, LandMarked, Row};
 use crate::topology::model::group::Group;
@@ -40,12 +40,12 @@ fn may_be_outage(error: &LoadError) -> bool {
     )
 }
 
-impl Shared {
+impl OriginState {
     /// Implements [`Origin::load_with_fallback`](crate::origin::Origin::load_with_fallback).
     pub(in crate::origin::postgres) async fn load_with_fallback(
         self: &Arc<Self>,
         load: FallbackLoad<'_>,
-        land: &mut LandMarked<'_>,
+        on_row: &mut LandMarked<'_>,
     ) -> Result<(), LoadError> {
         let routing = Routing {
             needs: load.needs,
@@ -53,12 +53,12 @@ impl Shared {
         };
         // Attempts do not overlap, so a row belongs to the current one.
         let mark = Mutex::new(Fallback::None);
-        let mut land = |place: usize, row: Row| land(place, row, *mark.lock());
-        let landing = Landing::new(load.keys, &mut land);
+        let mut on_row = |index: usize, row: Row| on_row(index, row, *mark.lock());
+        let sink = RowSink::new(load.keys, &mut on_row);
         let mut retry_until = None;
         loop {
             *mark.lock() = Fallback::None;
-            let error = match self.load_into(load.group, &landing, routing).await {
+            let error = match self.load_into(load.group, &sink, routing).await {
                 Err(error) if may_be_outage(&error) => error,
                 result => return result,
             };
@@ -67,15 +67,15 @@ impl Shared {
             }
             if let Some(since) = self.outage(CLOSE_AFTER_SILENCE) {
                 // The primary may return at another address, and each old connection would then hang one load.
-                self.primary.leave_older(since);
+                self.primary.retire_older(since);
             }
             if !self.replicas.has_seen_primary() {
                 *mark.lock() = Fallback::Unverified;
-                landing.fail_rest(&error);
+                sink.fail_rest(&error);
                 return Ok(());
             }
             *mark.lock() = Fallback::Replica;
-            match self.load_from_replicas(load.group, &landing).await {
+            match self.load_from_replicas(load.group, &sink).await {
                 Ok(()) => return Ok(()),
                 Err(cause) if !may_be_outage(&cause) => return Err(error),
                 Err(_) => {}
@@ -85,7 +85,7 @@ impl Shared {
             if is_late || !self.replicas.had_fallback(now, RETRY_WINDOW) {
                 return Err(error);
             }
-            self.replicas.look_soon();
+            self.replicas.request_poll();
             sleep(RETRY_INTERVAL).await;
         }
     }
@@ -94,11 +94,11 @@ impl Shared {
     async fn load_from_replicas(
         self: &Arc<Self>,
         group: &Group,
-        landing: &Landing<'_, '_>,
+        sink: &RowSink<'_, '_>,
     ) -> Result<(), LoadError> {
         let mut error = unavailable("no read replica is usable");
         for replica in self.replicas.fallbacks() {
-            match self.load_unfenced(group, landing, replica).await {
+            match self.load_unfenced(group, sink, replica).await {
                 Ok(()) => return Ok(()),
                 Err(failure) => error = failure,
             }
@@ -126,7 +126,7 @@ impl Shared {
             // A login that is started and dropped would use up the circuit breaker's attempt.
             biased;
             () = outage => {
-                let cause = self.primary.connections.trouble();
+                let cause = self.primary.connections.last_error();
                 Err(unavailable(cause.unwrap_or_else(|| "the database primary is not responding".to_owned())))
             }
             result = work => result,
@@ -140,7 +140,7 @@ impl Shared {
             let (primary, now) = (self.replicas.reachability(), Instant::now());
             let outage = primary.outage(now, max_silence);
             let is_late = now - failed_at > max_silence + PROBE_INTERVAL;
-            if outage.is_some() || primary.has_answered(failed_at) || is_late {
+            if outage.is_some() || primary.has_responded(failed_at) || is_late {
                 return outage;
             }
             self.probe_primary();

@@ -10,7 +10,7 @@ use tokio::time::Instant;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::origin::postgres) enum Contact {
     /// The primary responded, if only by rejecting the login.
-    Answered,
+    Responded,
     /// The query timed out, or no current primary could be connected to.
     Unreachable,
     /// The query failed for another reason, such as a closed connection.
@@ -24,7 +24,7 @@ pub(in crate::origin::postgres) struct Reachability {
     silent_since: Option<Instant>,
     is_unreachable: bool,
     /// The start of the latest query that received a response.
-    answered: Option<Instant>,
+    responded: Option<Instant>,
 }
 
 impl Reachability {
@@ -41,8 +41,8 @@ impl Reachability {
         } else {
             self.silent_since = None;
         }
-        if contact == Contact::Answered {
-            self.answered = self.answered.max(Some(started));
+        if contact == Contact::Responded {
+            self.responded = self.responded.max(Some(started));
         }
     }
 
@@ -58,8 +58,8 @@ impl Reachability {
     }
 
     /// Whether a query that began at or after `since` received a response.
-    pub(in crate::origin::postgres) fn has_answered(&self, since: Instant) -> bool {
-        self.answered >= Some(since)
+    pub(in crate::origin::postgres) fn has_responded(&self, since: Instant) -> bool {
+        self.responded >= Some(since)
     }
 
     /// Whether another query would add nothing, because one is running or has failed.
@@ -82,9 +82,9 @@ mod tests {
         primary.begin(start + LIMIT / 2);
         assert_eq!(primary.outage(start + LIMIT / 2, LIMIT), None);
         assert_eq!(primary.outage(start + LIMIT, LIMIT), Some(start));
-        primary.end(start, Contact::Answered);
+        primary.end(start, Contact::Responded);
         assert_eq!(primary.outage(start + 9 * LIMIT, LIMIT), None);
-        assert!(primary.has_answered(start) && !primary.has_answered(start + LIMIT));
+        assert!(primary.has_responded(start) && !primary.has_responded(start + LIMIT));
     }
 
     #[test]
@@ -102,6 +102,6 @@ mod tests {
         primary.begin(start);
         primary.end(start, Contact::Inconclusive);
         assert_eq!(primary.outage(start + LIMIT, LIMIT), None);
-        assert!(!primary.has_answered(start) && !primary.is_silent());
+        assert!(!primary.has_responded(start) && !primary.is_silent());
     }
 }

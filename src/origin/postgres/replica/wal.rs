@@ -78,7 +78,7 @@ pub(super) async fn replica(connection: &Connection) -> Result<ReplicaWal, LoadE
     let mut replayed = columns.position;
     let inferred = connection.inferred_timeline(&columns.identity.started);
     replayed.timeline = replayed.timeline.max(inferred);
-    connection.shows(replayed);
+    connection.record_replayed(replayed);
     Ok(ReplicaWal {
         identity: columns.identity,
         replayed,

@@ -9,7 +9,7 @@ use tokio_postgres_rustls::MakeRustlsConnect;
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::origin::postgres::pool::dial::login_error::password_advice;
-use crate::origin::postgres::url::Place;
+use crate::origin::postgres::url::Endpoint;
 
 /// The login timeout per host.
 const LOGIN_TIMEOUT: Duration = Duration::from_secs(10);
@@ -28,20 +28,20 @@ impl Session {
     }
 }
 
-/// Connects to the first of `places` that is not a standby.
+/// Connects to the first of `endpoints` that is not a standby.
 ///
 /// # Errors
 /// The address and the cause for each of them.
 pub(super) async fn connect(
     config: &Config,
-    places: &[Place],
+    endpoints: &[Endpoint],
     tls: &MakeRustlsConnect,
 ) -> Result<Session, String> {
     let mut failures = Vec::new();
-    for place in places {
+    for endpoint in endpoints {
         let mut config = config.clone();
-        config.port(place.port);
-        let mut host = match &place.host {
+        config.port(endpoint.port);
+        let mut host = match &endpoint.host {
             Host::Tcp(name) => {
                 config.host(name);
                 name.clone()
@@ -51,7 +51,7 @@ pub(super) async fn connect(
                 path.display().to_string()
             }
         };
-        if let Some(address) = place.address {
+        if let Some(address) = endpoint.address {
             config.hostaddr(address);
             host = address.to_string();
         }
@@ -61,7 +61,7 @@ pub(super) async fn connect(
             Ok(Err(error)) => describe(&error),
             Err(_) => format!("no response within {LOGIN_TIMEOUT:?}"),
         };
-        failures.push(format!("{host} port {}: {cause}", place.port));
+        failures.push(format!("{host} port {}: {cause}", endpoint.port));
     }
     Err(format!("cannot connect to {}", failures.join("; ")))
 }
@@ -87,9 +87,9 @@ pub(super) fn describe(error: &Error) -> String {
         return advice.to_owned();
     }
     let (message, detail) = match error.as_db_error() {
-        Some(refusal) => (
-            refusal.message().to_owned(),
-            refusal.detail().map(str::to_owned),
+        Some(db_error) => (
+            db_error.message().to_owned(),
+            db_error.detail().map(str::to_owned),
         ),
         None => (
             error.to_string(),

@@ -15,11 +15,11 @@ fn bad(url: &str) -> UrlError {
 
 /// The hosts and ports of an address.
 fn hosts(address: &Address) -> Vec<(String, u16)> {
-    let shown = |place: &Place| match &place.host {
-        Host::Tcp(name) => (name.clone(), place.port),
-        Host::Unix(path) => (path.display().to_string(), place.port),
+    let shown = |endpoint: &Endpoint| match &endpoint.host {
+        Host::Tcp(name) => (name.clone(), endpoint.port),
+        Host::Unix(path) => (path.display().to_string(), endpoint.port),
     };
-    address.places.iter().map(shown).collect()
+    address.endpoints.iter().map(shown).collect()
 }
 
 fn value(name: &'static str) -> impl Fn(&UrlError) -> bool {
@@ -39,8 +39,8 @@ fn every_part_of_a_url_arrives_decoded() {
         hosts(&address),
         expected.map(|(host, port)| (host.to_owned(), port))
     );
-    assert!(matches!(address.places[2].host, Host::Unix(_)));
-    assert_eq!(address.wanted, Wanted::Standby);
+    assert!(matches!(address.endpoints[2].host, Host::Unix(_)));
+    assert_eq!(address.wanted, TargetRole::Standby);
     assert!(address.is_shuffled);
     let config = address.config;
     assert_eq!(config.get_user(), Some("us@er"));
@@ -68,7 +68,7 @@ fn a_silent_url_gets_our_defaults() {
     assert_eq!(hosts(&address), [("h".to_owned(), 5432)]);
     assert_eq!(
         (address.wanted, address.is_shuffled),
-        (Wanted::Primary, false)
+        (TargetRole::Primary, false)
     );
     let Address { config, tls, .. } = address;
     assert_eq!(config.get_application_name(), Some("gcache"));
@@ -95,13 +95,13 @@ fn parameters_may_stand_for_any_part() {
     let mut expected = good("postgres://u@a:1,%2Frun:5432/d");
     expected.config.password(b"\xFFp");
     assert_eq!(
-        (given.config, given.places),
-        (expected.config, expected.places)
+        (given.config, given.endpoints),
+        (expected.config, expected.endpoints)
     );
     let ports: Vec<_> = hosts(&good("postgres://a,b?port=7"));
     assert_eq!(ports, [("a".to_owned(), 7), ("b".to_owned(), 7)]);
-    let given = good("postgres://a,b?hostaddr=10.0.0.1,::1").places;
-    let addresses: Vec<_> = given.iter().map(|place| place.address).collect();
+    let given = good("postgres://a,b?hostaddr=10.0.0.1,::1").endpoints;
+    let addresses: Vec<_> = given.iter().map(|endpoint| endpoint.address).collect();
     assert_eq!(
         addresses,
         [
@@ -165,12 +165,12 @@ fn each_sslmode_and_root_means_what_libpq_means() {
 #[test]
 fn the_server_that_is_wanted_has_libpqs_names() {
     for (name, wanted) in [
-        ("read-write", Wanted::Primary),
-        ("primary", Wanted::Primary),
-        ("read-only", Wanted::Standby),
-        ("standby", Wanted::Standby),
-        ("prefer-standby", Wanted::PreferStandby),
-        ("any", Wanted::Any),
+        ("read-write", TargetRole::Primary),
+        ("primary", TargetRole::Primary),
+        ("read-only", TargetRole::Standby),
+        ("standby", TargetRole::Standby),
+        ("prefer-standby", TargetRole::PreferStandby),
+        ("any", TargetRole::Any),
     ] {
         let address = good(&format!("postgres://h/d?target_session_attrs={name}"));
         assert_eq!(address.wanted, wanted, "{name}");

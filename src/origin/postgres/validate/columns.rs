@@ -18,12 +18,12 @@ pub(in crate::origin::postgres) struct Column {
     /// The type name for messages. For a domain, the name of its base type.
     pub(in crate::origin::postgres) name: String,
     /// The base type, if it is built in.
-    own: Option<Type>,
+    builtin: Option<Type>,
     is_enum: bool,
 }
 
 /// Resolves user-defined types: the base type of a domain, and the element type of an array.
-const MADE: &str = "WITH RECURSIVE up (place, oid, depth) AS ( \
+const USER_TYPES: &str = "WITH RECURSIVE up (place, oid, depth) AS ( \
        SELECT t.place, t.oid, 0 FROM unnest($1) WITH ORDINALITY AS t (oid, place) \
        UNION ALL SELECT up.place, t.typbasetype, up.depth + 1 \
          FROM up JOIN pg_catalog.pg_type t ON t.oid = up.oid WHERE t.typtype = 'd') \
@@ -66,46 +66,50 @@ pub(in crate::origin::postgres) async fn columns(
         )));
     }
     let oids: Vec<u32> = row.get(0);
-    let own: Option<Vec<Type>> = oids.iter().copied().map(Type::from_oid).collect();
-    if let Some(own) = own {
-        return Ok(own.into_iter().map(Column::own).collect());
+    let builtin: Option<Vec<Type>> = oids.iter().copied().map(Type::from_oid).collect();
+    if let Some(builtin) = builtin {
+        return Ok(builtin.into_iter().map(Column::builtin).collect());
     }
-    let made = connection.rows(MADE, &[(&oids, Type::OID_ARRAY)]).await;
-    let made = made.map_err(|error| of_statement(&error))?;
-    if made.len() != oids.len() {
+    let user_defined = connection
+        .rows(USER_TYPES, &[(&oids, Type::OID_ARRAY)])
+        .await;
+    let user_defined = user_defined.map_err(|error| of_statement(&error))?;
+    if user_defined.len() != oids.len() {
         // Dropped between the two statements.
         let message = "a column type changed while the statement was being checked";
         return Err(LoadError::new(LoadErrorKind::Unavailable, message));
     }
-    let columns = oids.iter().zip(&made);
-    Ok(columns.map(|(oid, row)| Column::made(*oid, row)).collect())
+    let columns = oids.iter().zip(&user_defined);
+    Ok(columns
+        .map(|(oid, row)| Column::user_defined(*oid, row))
+        .collect())
 }
 
 impl Column {
-    fn own(own: Type) -> Self {
+    fn builtin(builtin: Type) -> Self {
         Self {
-            oid: own.oid(),
-            name: match own.kind() {
+            oid: builtin.oid(),
+            name: match builtin.kind() {
                 Kind::Array(element) => format!("{}[]", element.name()),
-                _ => own.name().to_owned(),
+                _ => builtin.name().to_owned(),
             },
-            own: Some(own),
+            builtin: Some(builtin),
             is_enum: false,
         }
     }
 
-    fn made(oid: u32, row: &Row) -> Self {
+    fn user_defined(oid: u32, row: &Row) -> Self {
         Self {
             oid,
             name: row.get(2),
-            own: Type::from_oid(row.get(0)),
+            builtin: Type::from_oid(row.get(0)),
             is_enum: row.get(1),
         }
     }
 
     /// Returns the type that a group can declare for keys in this column, if there is one.
     pub(in crate::origin::postgres) fn key_type(&self) -> Option<KeyType> {
-        key_column::key_type(self.own.as_ref()?)
+        key_column::key_type(self.builtin.as_ref()?)
     }
 
     /// Returns the SQL cast that converts this type to a cached value; empty for `bytea`.
@@ -137,9 +141,9 @@ impl Column {
             Type::INTERVAL,
             Type::XML,
         ];
-        match &self.own {
-            Some(own) if *own == Type::BYTEA => Ok(""),
-            Some(own) if TEXT_FORM.contains(own) => Ok("::text"),
+        match &self.builtin {
+            Some(builtin) if *builtin == Type::BYTEA => Ok(""),
+            Some(builtin) if TEXT_FORM.contains(builtin) => Ok("::text"),
             _ if self.is_enum => Ok("::text"),
             _ => Err(bad_statement(format!(
                 "the value column has unsupported type {}; use a query that converts it to text or json",
@@ -155,7 +159,7 @@ mod tests {
 
     #[test]
     fn a_value_has_a_text_form_or_is_refused_by_name() {
-        let cast = |own| Column::own(own).value_cast();
+        let cast = |builtin| Column::builtin(builtin).value_cast();
         assert_eq!(cast(Type::BYTEA), Ok(""));
         assert_eq!(cast(Type::TIMESTAMPTZ), Ok("::text"));
         let refused = cast(Type::INT4_ARRAY).unwrap_err();

@@ -16,7 +16,7 @@ use crate::origin::postgres::error::{bad_statement, of_catalog};
 use crate::origin::postgres::pool::connections::Connection;
 use crate::origin::postgres::query::keys::array_types;
 use crate::origin::postgres::query::plan::Plan;
-use crate::origin::postgres::{Shared, to_the_end};
+use crate::origin::postgres::{OriginState, discard_on_cancel};
 use crate::topology::model::follow::FollowAction;
 use crate::topology::model::group::{Group, GroupSpec, Source};
 use crate::topology::model::names::TableName;
@@ -24,16 +24,16 @@ use crate::topology::model::names::TableName;
 /// The reserved group ID for the lane of inspections, so that no load waits behind them.
 pub(in crate::origin::postgres) const INSPECTIONS: GroupId = GroupId(0);
 
-impl Shared {
+impl OriginState {
     /// Returns the findings for `group`. Inspections run one at a time, so that together they hold one connection.
     pub(in crate::origin::postgres) async fn inspect(
         &self,
         group: &Group,
     ) -> Result<Vec<Finding>, LoadError> {
-        let _alone = self.inspecting.lock().await;
+        let _guard = self.inspecting.lock().await;
         let attempt = |lane| async move {
-            let seat = self.seat_on(&self.primary, lane).await?;
-            to_the_end(&seat, warnings(&seat, &group.spec, self.is_read_only)).await
+            let slot = self.acquire_slot(&self.primary, lane).await?;
+            discard_on_cancel(&slot, warnings(&slot, &group.spec, self.is_read_only)).await
         };
         let deadline = self.primary.deadline();
         let inspected = self.primary.retry_locked(INSPECTIONS, deadline, attempt);
@@ -126,19 +126,19 @@ fn not_unique(key_columns: &[String]) -> String {
 
 async fn may_write(connection: &Connection, tables: &[Table]) -> Result<Option<String>, LoadError> {
     const TEXT: &str = "SELECT rolsuper FROM pg_catalog.pg_roles WHERE rolname = current_user";
-    const RIGHT: &str = "gcache only reads, but a read-only role limits the damage from misuse: grant only \
+    const REMEDY: &str = "gcache only reads, but a read-only role limits the damage from misuse: grant only \
         SELECT, or set origin.read_only = true to suppress this warning";
     let found = connection.rows(TEXT, &[]).await;
     let found = found.map_err(|error| of_catalog(&error))?;
     if found.first().is_some_and(|row| row.get(0)) {
-        let text = format!("the database role is a superuser and can write to any table; {RIGHT}");
+        let text = format!("the database role is a superuser and can write to any table; {REMEDY}");
         return Ok(Some(text));
     }
     let writable = tables.iter().filter(|table| table.is_writable);
     let writable: Vec<String> = writable.map(|table| table.name.clone()).collect();
     Ok((!writable.is_empty()).then(|| {
         format!(
-            "the database role has write privileges on {}; {RIGHT}",
+            "the database role has write privileges on {}; {REMEDY}",
             listed(writable)
         )
     }))

@@ -12,7 +12,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::cache::LoadError;
 use crate::origin::keys::{bad_key, check_declared, declared_type, part_count};
-use crate::origin::postgres::Shared;
+use crate::origin::postgres::OriginState;
 use crate::origin::postgres::error::unavailable;
 use crate::origin::postgres::query::plan::Plan;
 use crate::topology::model::group::{Group, Source};
@@ -68,7 +68,7 @@ impl KeyTypes {
     }
 }
 
-impl Shared {
+impl OriginState {
     /// Implements [`Origin::check_key`](crate::origin::Origin::check_key).
     pub(in crate::origin::postgres) async fn check_key(
         self: &Arc<Self>,
@@ -79,10 +79,10 @@ impl Shared {
         if declared_type(source).is_some() {
             return check_declared(source, key);
         }
-        let slot = self.plan_of(group.id);
-        let is_current = !slot.schema.lock().has_changed();
+        let state = self.group_state(group.id);
+        let is_current = !state.schema.lock().has_changed();
         let (lookup, is_known) = {
-            let mut types = slot.key_types.lock();
+            let mut types = state.key_types.lock();
             let is_known = match types.check(source, key) {
                 Some(Ok(())) if is_current => return Ok(()),
                 checked => checked.is_some(),
@@ -99,7 +99,7 @@ impl Shared {
             LOOKUP_WAIT
         };
         let _finished = timeout_at(lookup.started + wait, lookup.finished.cancelled()).await;
-        if let Some(checked) = slot.key_types.lock().check(source, key) {
+        if let Some(checked) = state.key_types.lock().check(source, key) {
             return checked;
         }
         check_declared(source, key)?;

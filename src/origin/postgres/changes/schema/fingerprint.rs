@@ -28,9 +28,9 @@ pub(super) async fn read(
     groups: &[&BTreeSet<Watched>],
     publication: &str,
 ) -> Result<Vec<u64>, LoadError> {
-    let (mut places, mut kinds, mut oids) = (Vec::new(), Vec::new(), Vec::new());
+    let (mut positions, mut kinds, mut oids) = (Vec::new(), Vec::new(), Vec::new());
     let (mut schemas, mut names) = (Vec::new(), Vec::new());
-    for (place, objects) in (0_i32..).zip(groups) {
+    for (position, objects) in (0_i32..).zip(groups) {
         for object in *objects {
             let (kind, oid, name) = match object {
                 Watched::Publication => ("publication", 0, None),
@@ -39,7 +39,7 @@ pub(super) async fn read(
                 Watched::Enum(oid) => ("enum", *oid, None),
                 Watched::Function(oid) => ("function", *oid, None),
             };
-            places.push(place);
+            positions.push(position);
             kinds.push(kind);
             oids.push(oid);
             schemas.push(name.map(|it| it.schema.as_str()));
@@ -47,7 +47,7 @@ pub(super) async fn read(
         }
     }
     let parameters: [Parameter<'_>; 6] = [
-        (&places, Type::INT4_ARRAY),
+        (&positions, Type::INT4_ARRAY),
         (&kinds, Type::TEXT_ARRAY),
         (&oids, Type::OID_ARRAY),
         (&schemas, Type::TEXT_ARRAY),

@@ -12,11 +12,11 @@ use crate::origin::Finding;
 use crate::origin::postgres::changes::{ChangeError, ChangeErrorKind, ChangeSource};
 use crate::origin::postgres::error::unavailable;
 use crate::origin::postgres::validate::inspect::INSPECTIONS;
-use crate::origin::postgres::{Shared, to_the_end};
+use crate::origin::postgres::{OriginState, discard_on_cancel};
 use crate::topology::model::group::GroupSpec;
 use crate::topology::model::names::spelling;
 
-impl Shared {
+impl OriginState {
     /// Checks a followed group as the role that the reader will use.
     ///
     /// # Errors
@@ -25,7 +25,7 @@ impl Shared {
         self: &Arc<Self>,
         spec: &GroupSpec,
     ) -> Result<Vec<Finding>, LoadError> {
-        let _alone = self.inspecting.lock().await;
+        let _guard = self.inspecting.lock().await;
         let publication = &self.changes.publication;
         let is_like_loads = self.changes.url.is_none()
             && !self.is_pooled
@@ -34,8 +34,8 @@ impl Shared {
             return Box::pin(self.inspect_as_reader(spec)).await;
         }
         let attempt = |lane| async move {
-            let seat = self.seat_on(&self.primary, lane).await?;
-            to_the_end(&seat, findings(Session::Load(&seat), spec, publication)).await
+            let slot = self.acquire_slot(&self.primary, lane).await?;
+            discard_on_cancel(&slot, findings(Session::Load(&slot), spec, publication)).await
         };
         let deadline = self.primary.deadline();
         Box::pin(self.primary.retry_locked(INSPECTIONS, deadline, attempt)).await

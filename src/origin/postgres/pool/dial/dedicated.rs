@@ -9,12 +9,12 @@ use tokio::sync::OnceCell;
 
 use super::opened::Opened;
 // A cycle with the parent module: this file holds more methods of its types.
-use super::{Dialer, Shared, login_error};
+use super::{Dialer, DialerState, login_error};
 use crate::config::Pooler;
-use crate::origin::postgres::error::{Refusal, unavailable};
-use crate::origin::postgres::pool::permits::Places;
+use crate::origin::postgres::error::{ConnectError, unavailable};
+use crate::origin::postgres::pool::permits::Permits;
 use crate::origin::postgres::pool::session::Session;
-use crate::origin::postgres::url::Wanted;
+use crate::origin::postgres::url::TargetRole;
 use crate::topology::model::databases::History;
 
 /// The `statement_timeout` of a dedicated connection.
@@ -34,27 +34,27 @@ pub(in crate::origin::postgres) enum Purpose {
 impl Dialer {
     /// Whether the URL accepts only a primary.
     pub(in crate::origin::postgres) fn wants_primary(&self) -> bool {
-        self.0.address.wanted == Wanted::Primary
+        self.0.address.wanted == TargetRole::Primary
     }
 
-    /// Logs in to the primary with one of `places`, without a pooler. A failure is not logged, and does not count
+    /// Logs in to the primary with one of `permits`, without a pooler. A failure is not logged, and does not count
     /// against the logins for loads: a role may read tables and lack `REPLICATION`.
     pub(in crate::origin::postgres) async fn open_dedicated(
         &self,
         purpose: Purpose,
-        places: &Places,
-    ) -> Result<Opened, Refusal> {
+        permits: &Permits,
+    ) -> Result<Opened, ConnectError> {
         let pool = &self.0;
         let mut address = pool.address.clone();
-        address.wanted = Wanted::Primary;
-        let dialer = Self(Arc::new(Shared {
+        address.wanted = TargetRole::Primary;
+        let dialer = Self(Arc::new(DialerState {
             address,
             tls: pool.tls.clone(),
             credentials: pool.credentials.clone(),
             session: Session::new(Pooler::None, STATEMENT_TIMEOUT),
-            patience: pool.patience,
+            timeout: pool.timeout,
             circuit: Mutex::default(),
-            places: places.clone(),
+            permits: permits.clone(),
             role: pool.role.clone(),
             purpose,
             accepted: Mutex::new(*pool.accepted.lock()),
@@ -63,16 +63,19 @@ impl Dialer {
             first_check_starts: AtomicU32::new(0),
             valid_since: Mutex::new(pool.role.timelines.valid_since()),
             addresses: Mutex::default(),
-            counted: OnceLock::new(),
+            login_counters: OnceLock::new(),
         }));
         login_error::unlogged(Box::pin(dialer.log_in())).await
     }
 }
 
-impl Shared {
+impl DialerState {
     /// Refuses a former primary in `changes.url`, so that the next host is tried. Unlike a host of `origin.url`, such a
     /// server never decides which database the node serves.
-    pub(super) fn accept_secondary_url(&self, history: Option<History>) -> Result<(), Refusal> {
+    pub(super) fn accept_secondary_url(
+        &self,
+        history: Option<History>,
+    ) -> Result<(), ConnectError> {
         let Some(history) = history.filter(|_| self.purpose != Purpose::Pool) else {
             return Ok(());
         };

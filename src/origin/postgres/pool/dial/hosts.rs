@@ -9,11 +9,11 @@ use tokio::time::timeout;
 
 use super::resolve::resolved;
 // A cycle with the parent module: this file holds more methods of its types.
-use super::{Dialer, Shared};
+use super::{Dialer, DialerState};
 use crate::config;
 use crate::origin::Timelines;
-use crate::origin::postgres::pool::permits::Places;
-use crate::origin::postgres::url::{self, Address, Place};
+use crate::origin::postgres::pool::permits::Permits;
+use crate::origin::postgres::url::{self, Address, Endpoint};
 
 /// How long the first login of a process waits for the other hosts. Later logins do not wait.
 const FIRST_CHECK_TIMEOUT: Duration = Duration::from_secs(1);
@@ -28,7 +28,7 @@ pub(in crate::origin::postgres) struct Role {
     /// Whether the URL is `origin.url`, and not one of `origin.replicas`.
     pub(in crate::origin::postgres) is_primary: bool,
     /// The hosts of `origin.url` that the replica monitor connects to anyway.
-    monitored: Arc<[Place]>,
+    monitored: Arc<[Endpoint]>,
 }
 
 impl Role {
@@ -40,9 +40,9 @@ impl Role {
         let replicas = section.replicas.iter();
         let replicas = replicas.filter_map(|replica| url::parse(replica.url.expose()).ok());
         let monitored = replicas
-            .filter(|replica| replica.places.len() == 1)
-            .flat_map(|replica| replica.places)
-            .filter(|place| address.places.contains(place));
+            .filter(|replica| replica.endpoints.len() == 1)
+            .flat_map(|replica| replica.endpoints)
+            .filter(|endpoint| address.endpoints.contains(endpoint));
         Self {
             timelines: Timelines::new(),
             is_primary: true,
@@ -59,7 +59,7 @@ impl Role {
     }
 
     /// Whether `host`, a host of this role's URL, is in `origin.url`.
-    pub(super) fn may_be_primary(&self, host: &Place) -> bool {
+    pub(super) fn may_be_primary(&self, host: &Endpoint) -> bool {
         self.is_primary || self.monitored.contains(host)
     }
 }
@@ -68,10 +68,10 @@ impl Dialer {
     /// Reads the timeline of each host other than the primary in use, over a short-lived connection.
     pub(in crate::origin::postgres) async fn check_other_hosts(&self) {
         let shared = &self.0;
-        let Some(in_use) = shared.host_in_use().filter(|_| shared.places.most() > 0) else {
+        let Some(in_use) = shared.host_in_use().filter(|_| shared.permits.limit() > 0) else {
             return;
         };
-        let hosts = &shared.address.places;
+        let hosts = &shared.address.endpoints;
         // A second connection to a monitored host would exceed the node's share of that server.
         let is_skipped =
             |host: usize| host == in_use || shared.role.monitored.contains(&hosts[host]);
@@ -79,7 +79,7 @@ impl Dialer {
     }
 }
 
-impl Shared {
+impl DialerState {
     /// Reads the timelines of the hosts other than `connected`, once per process.
     pub(super) async fn check_hosts_once(&self, connected: usize) {
         let check = || {
@@ -92,7 +92,7 @@ impl Shared {
     }
 
     async fn check_hosts(&self, is_skipped: impl Fn(usize) -> bool, limit: Duration) {
-        let hosts = (0..self.address.places.len()).filter(|host| !is_skipped(*host));
+        let hosts = (0..self.address.endpoints.len()).filter(|host| !is_skipped(*host));
         let checks: Vec<_> = hosts
             .map(|host| timeout(limit, self.check_host(host, limit)))
             .collect();
@@ -101,11 +101,11 @@ impl Shared {
 
     /// Logs in, which records the timeline, and disconnects. Failures are ignored.
     async fn check_host(&self, host: usize, limit: Duration) {
-        let places = resolved(&self.address.places[host..=host]).await;
+        let endpoints = resolved(&self.address.endpoints[host..=host]).await;
         // The node's share applies per server, so this connection uses none of the primary's permits.
-        let held = Arc::new(Places::new(1).take().await);
-        for (_, place) in places.unwrap_or_default() {
-            match self.log_in_at(host, &place, &held, limit).await {
+        let permit = Arc::new(Permits::new(1).take().await);
+        for (_, endpoint) in endpoints.unwrap_or_default() {
+            match self.log_in_at(host, &endpoint, &permit, limit).await {
                 Ok(opened) => return opened.close().await,
                 Err(refusal) => tracing::debug!(error = %refusal.error, "timeline check failed"),
             }

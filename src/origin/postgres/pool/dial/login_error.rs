@@ -4,7 +4,7 @@ use std::error::Error as _;
 
 use tokio_postgres::Error;
 
-use crate::origin::postgres::error::Refusal;
+use crate::origin::postgres::error::ConnectError;
 
 const NO_PASSWORD: &str = "password missing; set GCACHE__ORIGIN__PASSWORD, \
     or put it in the URL as postgres://USER:PASSWORD@HOST/DATABASE";
@@ -32,9 +32,11 @@ pub(in crate::origin::postgres) fn password_advice(error: &Error) -> Option<&'st
 }
 
 /// Classifies an error of the startup handshake.
-pub(super) fn refusal(error: &Error) -> Refusal {
+pub(super) fn refusal(error: &Error) -> ConnectError {
     match password_advice(error) {
-        Some(advice) => Refusal::misconfigured(format!("cannot connect to PostgreSQL: {advice}")),
-        None => Refusal::of(error),
+        Some(advice) => {
+            ConnectError::misconfigured(format!("cannot connect to PostgreSQL: {advice}"))
+        }
+        None => ConnectError::of(error),
     }
 }

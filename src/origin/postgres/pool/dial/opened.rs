@@ -59,7 +59,7 @@ impl Driver {
     }
 
     fn keep(mut self) -> JoinHandle<()> {
-        self.0.take().expect("it is kept once")
+        self.0.take().expect("the task is taken only once")
     }
 }
 

@@ -10,16 +10,18 @@ use tokio_postgres::config::Host;
 
 use super::Dialer;
 use super::resolve::resolved;
-use crate::origin::postgres::url::Place;
+use crate::origin::postgres::url::Endpoint;
 
 impl Dialer {
     /// Whether any host accepts a TCP connection within `limit`. PostgreSQL does not log a connection that sends nothing.
     pub(in crate::origin::postgres) async fn probe(&self, limit: Duration) -> bool {
         let any_accepts = async {
-            let places = resolved(&self.0.address.places).await.unwrap_or_default();
-            let attempts: FuturesUnordered<_> = places
+            let endpoints = resolved(&self.0.address.endpoints)
+                .await
+                .unwrap_or_default();
+            let attempts: FuturesUnordered<_> = endpoints
                 .into_iter()
-                .map(|(_, place)| accepts(place))
+                .map(|(_, endpoint)| accepts(endpoint))
                 .collect();
             attempts.any(std::future::ready).await
         };
@@ -27,9 +29,9 @@ impl Dialer {
     }
 }
 
-async fn accepts(place: Place) -> bool {
-    match (place.address, place.host) {
-        (Some(address), _) => TcpStream::connect((address, place.port)).await.is_ok(),
+async fn accepts(endpoint: Endpoint) -> bool {
+    match (endpoint.address, endpoint.host) {
+        (Some(address), _) => TcpStream::connect((address, endpoint.port)).await.is_ok(),
         (None, host) => matches!(host, Host::Unix(_)),
     }
 }

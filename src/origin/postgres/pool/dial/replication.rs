@@ -22,7 +22,7 @@ use tokio_postgres::{Client, Config, Error};
 
 use super::login_error;
 use super::opened::Driver;
-use crate::origin::postgres::error::{Refusal, unavailable};
+use crate::origin::postgres::error::{ConnectError, unavailable};
 use crate::origin::postgres::pool::socket::Socket;
 
 /// The startup parameter of a logical WAL sender, and the terminator of all parameters.
@@ -69,7 +69,7 @@ pub(super) async fn connect(
     mut config: Config,
     socket: Socket,
     tls: impl TlsConnect<Socket, Stream: Send + 'static>,
-) -> Result<(Client, Driver, Option<Handover>), Refusal> {
+) -> Result<(Client, Driver, Option<Handover>), ConnectError> {
     let transport = negotiate(config.get_ssl_mode(), socket, tls).await?;
     let handover = Handover(Arc::new(Mutex::new(Some(transport))));
     let shim = Shim {
@@ -89,7 +89,7 @@ async fn negotiate(
     mode: SslMode,
     mut socket: Socket,
     tls: impl TlsConnect<Socket, Stream: Send + 'static>,
-) -> Result<Transport, Refusal> {
+) -> Result<Transport, ConnectError> {
     let cannot = |why: &dyn std::fmt::Display| format!("cannot connect to PostgreSQL: {why}");
     if mode == SslMode::Disable {
         return Ok(Box::new(socket));
@@ -106,22 +106,22 @@ async fn negotiate(
             Err(error) => Err(unavailable(cannot(&error.into())).into()),
         },
         Ok(_) if mode == SslMode::Prefer => Ok(Box::new(socket)),
-        Ok(_) => Err(Refusal::misconfigured(cannot(
+        Ok(_) => Err(ConnectError::misconfigured(cannot(
             &"server does not support TLS",
         ))),
         Err(error) => Err(unavailable(cannot(&error)).into()),
     }
 }
 
-fn refusal(error: &Error) -> Refusal {
+fn refusal(error: &Error) -> ConnectError {
     let message = error.as_db_error().map_or("", |error| error.message());
     match error.code() {
         // The same code reports a missing CONNECT privilege, with a quoted database name.
         Some(&SqlState::INSUFFICIENT_PRIVILEGE) if !message.contains('"') => {
-            Refusal::misconfigured(NOT_PERMITTED)
+            ConnectError::misconfigured(NOT_PERMITTED)
         }
         Some(&SqlState::TOO_MANY_CONNECTIONS) if message.contains("max_wal_senders") => {
-            Refusal::misconfigured(NO_WAL_SENDER)
+            ConnectError::misconfigured(NO_WAL_SENDER)
         }
         _ => login_error::refusal(error),
     }

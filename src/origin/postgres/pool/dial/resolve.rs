@@ -4,26 +4,28 @@ use std::net::IpAddr;
 
 use tokio_postgres::config::Host;
 
-use crate::origin::postgres::error::{Refusal, unavailable};
-use crate::origin::postgres::url::Place;
+use crate::origin::postgres::error::{ConnectError, unavailable};
+use crate::origin::postgres::url::Endpoint;
 
-/// Resolves `places` to one entry per IP address, each with the index of its host.
-pub(super) async fn resolved(places: &[Place]) -> Result<Vec<(usize, Place)>, Refusal> {
-    let mut found = Vec::with_capacity(places.len());
+/// Resolves `endpoints` to one entry per IP address, each with the index of its host.
+pub(super) async fn resolved(
+    endpoints: &[Endpoint],
+) -> Result<Vec<(usize, Endpoint)>, ConnectError> {
+    let mut found = Vec::with_capacity(endpoints.len());
     let mut unknown = None;
-    for (host, place) in places.iter().enumerate() {
-        let (Host::Tcp(name), None) = (&place.host, place.address) else {
-            found.push((host, place.clone()));
+    for (host, endpoint) in endpoints.iter().enumerate() {
+        let (Host::Tcp(name), None) = (&endpoint.host, endpoint.address) else {
+            found.push((host, endpoint.clone()));
             continue;
         };
-        match tokio::net::lookup_host((name.as_str(), place.port)).await {
+        match tokio::net::lookup_host((name.as_str(), endpoint.port)).await {
             Ok(addresses) => {
                 let mut addresses: Vec<IpAddr> = addresses.map(|address| address.ip()).collect();
                 addresses.dedup();
                 found.extend(addresses.into_iter().map(|address| {
-                    let mut place = place.clone();
-                    place.address = Some(address);
-                    (host, place)
+                    let mut endpoint = endpoint.clone();
+                    endpoint.address = Some(address);
+                    (host, endpoint)
                 }));
             }
             Err(error) => {
@@ -38,19 +40,19 @@ pub(super) async fn resolved(places: &[Place]) -> Result<Vec<(usize, Place)>, Re
     }
 }
 
-/// The address and port of `place`, for messages.
-pub(super) fn describe(place: &Place) -> String {
-    let host = match (&place.host, place.address) {
+/// The address and port of `endpoint`, for messages.
+pub(super) fn describe(endpoint: &Endpoint) -> String {
+    let host = match (&endpoint.host, endpoint.address) {
         (_, Some(address)) => address.to_string(),
         (Host::Tcp(name), None) => name.clone(),
         (Host::Unix(path), None) => path.display().to_string(),
     };
-    format!("{host} port {}", place.port)
+    format!("{host} port {}", endpoint.port)
 }
 
 /// The error for a server that does not match `target_session_attrs`.
-pub(super) fn unwanted(place: &Place, is_standby: bool) -> Refusal {
-    let server = describe(place);
+pub(super) fn wrong_role(endpoint: &Endpoint, is_standby: bool) -> ConnectError {
+    let server = describe(endpoint);
     let message = if is_standby {
         format!(
             "{server} is a standby, which can return stale rows after an invalidation; point \
@@ -59,8 +61,8 @@ pub(super) fn unwanted(place: &Place, is_standby: bool) -> Refusal {
     } else {
         format!("{server} is not a standby, but target_session_attrs requires one")
     };
-    Refusal {
-        is_unwanted: true,
+    ConnectError {
+        is_wrong_role: true,
         ..unavailable(message).into()
     }
 }

@@ -8,43 +8,43 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 /// The interval at which the limit grows by one after the server has refused a connection.
-const MORE_EVERY: Duration = Duration::from_secs(2);
+const INCREASE_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The interval at which the limit doubles during slow start.
-const DOUBLED_EVERY: Duration = Duration::from_millis(500);
+const DOUBLING_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Doubling pauses while the mean latency exceeds this multiple of its baseline.
-const SLOWER_MAX: u32 = 2;
+const MAX_SLOWDOWN: u32 = 2;
 
 /// The maximum duration of slow start. It ends despite high latency, which the low limit itself may cause.
-const RAMP_MAX: Duration = Duration::from_secs(10);
+const MAX_SLOW_START: Duration = Duration::from_secs(10);
 
 /// The inverse weight of a new sample in the exponential moving average of latency.
-const MEMORY: u32 = 16;
+const SMOOTHING: u32 = 16;
 
 /// The limit on the total number of lanes.
 #[derive(Debug)]
-pub(super) struct Bound {
+pub(super) struct LaneLimit {
     configured: usize,
     allowed: usize,
     /// The time of the next increase.
-    more_at: Option<Instant>,
+    next_increase: Option<Instant>,
     /// The end of slow start.
-    ramp: Option<Instant>,
+    slow_start_until: Option<Instant>,
     /// The mean statement latency in normal operation, and during slow start.
-    usual: Duration,
-    lately: Duration,
+    baseline_latency: Duration,
+    recent_latency: Duration,
 }
 
-impl Bound {
+impl LaneLimit {
     pub(super) fn new(configured: usize) -> Self {
         Self {
             configured,
             allowed: configured,
-            more_at: None,
-            ramp: None,
-            usual: Duration::ZERO,
-            lately: Duration::ZERO,
+            next_increase: None,
+            slow_start_until: None,
+            baseline_latency: Duration::ZERO,
+            recent_latency: Duration::ZERO,
         }
     }
 
@@ -54,17 +54,17 @@ impl Bound {
     }
 
     /// Sets the configured limit. A lower limit imposed by the server stays in effect.
-    pub(super) fn configure(&mut self, most: usize, now: Instant) {
+    pub(super) fn configure(&mut self, limit: usize, now: Instant) {
         let is_limited = self.is_limited();
-        self.configured = most.max(1);
+        self.configured = limit.max(1);
         self.allowed = match is_limited {
             true => self.allowed.min(self.configured),
             false => self.configured,
         };
         if self.allowed == self.configured {
-            (self.more_at, self.ramp) = (None, None);
+            (self.next_increase, self.slow_start_until) = (None, None);
         } else {
-            self.more_at = self.more_at.or(Some(now + MORE_EVERY));
+            self.next_increase = self.next_increase.or(Some(now + INCREASE_INTERVAL));
         }
     }
 
@@ -84,58 +84,62 @@ impl Bound {
     }
 
     /// Lowers the limit to `used` after the server refused a connection. Returns whether `used` is nonzero.
-    pub(super) fn refused(&mut self, used: usize, now: Instant) -> bool {
+    pub(super) fn shrink(&mut self, used: usize, now: Instant) -> bool {
         if used > 0 {
             self.allowed = self.allowed.min(used);
-            self.more_at = (self.allowed < self.configured).then_some(now + MORE_EVERY);
-            self.ramp = None;
+            self.next_increase =
+                (self.allowed < self.configured).then_some(now + INCREASE_INTERVAL);
+            self.slow_start_until = None;
         }
         used > 0
     }
 
     /// Begins slow start, with `used` lanes in use.
-    pub(super) fn begin_anew(&mut self, used: usize, now: Instant) {
+    pub(super) fn begin_slow_start(&mut self, used: usize, now: Instant) {
         self.allowed = used.clamp(1, self.configured);
-        self.more_at = (self.allowed < self.configured).then_some(now + DOUBLED_EVERY);
-        self.ramp = self.more_at.map(|_| now + RAMP_MAX);
-        self.lately = Duration::ZERO;
+        self.next_increase = (self.allowed < self.configured).then_some(now + DOUBLING_INTERVAL);
+        self.slow_start_until = self.next_increase.map(|_| now + MAX_SLOW_START);
+        self.recent_latency = Duration::ZERO;
     }
 
     /// Whether slow start is in progress.
-    pub(super) fn is_ramp(&self, now: Instant) -> bool {
-        self.ramp.is_some_and(|until| now < until)
+    pub(super) fn is_slow_start(&self, now: Instant) -> bool {
+        self.slow_start_until.is_some_and(|until| now < until)
     }
 
     /// Records a statement's latency.
-    pub(super) fn took(&mut self, took: Duration) {
-        let mean = match self.ramp {
-            Some(_) => &mut self.lately,
-            None => &mut self.usual,
+    pub(super) fn record_latency(&mut self, latency: Duration) {
+        let mean = match self.slow_start_until {
+            Some(_) => &mut self.recent_latency,
+            None => &mut self.baseline_latency,
         };
         *mean = match mean.is_zero() {
-            true => took,
-            false => *mean - *mean / MEMORY + took / MEMORY,
+            true => latency,
+            false => *mean - *mean / SMOOTHING + latency / SMOOTHING,
         };
     }
 
     /// Raises the limit if an increase is due. Returns whether it did.
-    pub(super) fn grows(&mut self, now: Instant) -> bool {
-        if self.more_at.is_none_or(|at| now < at) {
+    pub(super) fn try_grow(&mut self, now: Instant) -> bool {
+        if self.next_increase.is_none_or(|at| now < at) {
             return false;
         }
-        let is_slow = !self.usual.is_zero() && self.lately > self.usual * SLOWER_MAX;
-        if self.is_ramp(now) && is_slow {
-            self.more_at = Some(now + DOUBLED_EVERY);
+        let is_slow = !self.baseline_latency.is_zero()
+            && self.recent_latency > self.baseline_latency * MAX_SLOWDOWN;
+        if self.is_slow_start(now) && is_slow {
+            self.next_increase = Some(now + DOUBLING_INTERVAL);
             return false;
         }
-        let (more, pause) = match self.ramp {
-            Some(until) if now >= until => (self.configured, DOUBLED_EVERY),
-            Some(_) => (self.allowed, DOUBLED_EVERY),
-            None => (1, MORE_EVERY),
+        let (more, pause) = match self.slow_start_until {
+            Some(until) if now >= until => (self.configured, DOUBLING_INTERVAL),
+            Some(_) => (self.allowed, DOUBLING_INTERVAL),
+            None => (1, INCREASE_INTERVAL),
         };
         self.allowed = (self.allowed + more).min(self.configured);
-        self.more_at = (self.allowed < self.configured).then_some(now + pause);
-        self.ramp = self.ramp.filter(|_| self.more_at.is_some());
+        self.next_increase = (self.allowed < self.configured).then_some(now + pause);
+        self.slow_start_until = self
+            .slow_start_until
+            .filter(|_| self.next_increase.is_some());
         true
     }
 }
@@ -146,52 +150,55 @@ mod tests {
 
     #[test]
     fn what_the_server_refuses_is_tried_again_one_by_one() {
-        let (mut bound, now) = (Bound::new(8), Instant::now());
-        assert!(!bound.grows(now + MORE_EVERY));
-        assert!(!bound.refused(0, now), "it has none for us");
+        let (mut bound, now) = (LaneLimit::new(8), Instant::now());
+        assert!(!bound.try_grow(now + INCREASE_INTERVAL));
+        assert!(!bound.shrink(0, now), "no connection is open");
         assert_eq!((bound.get(), bound.share()), (8, 6));
-        assert!(bound.refused(6, now) && bound.refused(7, now));
+        assert!(bound.shrink(6, now) && bound.shrink(7, now));
         assert_eq!((bound.get(), bound.share()), (6, 4));
-        assert!(!bound.grows(now));
+        assert!(!bound.try_grow(now));
         let mut later = now;
         for allowed in [7, 8] {
-            later += MORE_EVERY;
-            assert!(bound.grows(later) && !bound.grows(later));
+            later += INCREASE_INTERVAL;
+            assert!(bound.try_grow(later) && !bound.try_grow(later));
             assert_eq!(bound.get(), allowed);
         }
-        assert!(!bound.grows(later + MORE_EVERY), "all there may be");
+        assert!(
+            !bound.try_grow(later + INCREASE_INTERVAL),
+            "at the configured limit"
+        );
     }
 
     #[test]
     fn another_bound_counts_at_once_and_what_the_server_allows_still_counts() {
-        let (mut bound, now) = (Bound::new(8), Instant::now());
-        for (most, allowed) in [(3, 3), (6, 6), (0, 1), (8, 8)] {
-            bound.configure(most, now);
+        let (mut bound, now) = (LaneLimit::new(8), Instant::now());
+        for (limit, allowed) in [(3, 3), (6, 6), (0, 1), (8, 8)] {
+            bound.configure(limit, now);
             assert_eq!(bound.get(), allowed);
         }
-        bound.refused(5, now);
-        for (most, allowed) in [(6, 5), (4, 4), (7, 7)] {
-            bound.configure(most, now);
-            assert_eq!(bound.get(), allowed, "{most}");
+        bound.shrink(5, now);
+        for (limit, allowed) in [(6, 5), (4, 4), (7, 7)] {
+            bound.configure(limit, now);
+            assert_eq!(bound.get(), allowed, "{limit}");
         }
-        bound.refused(2, now);
+        bound.shrink(2, now);
         bound.configure(3, now);
-        assert!(bound.get() == 2 && bound.grows(now + MORE_EVERY) && bound.get() == 3);
+        assert!(bound.get() == 2 && bound.try_grow(now + INCREASE_INTERVAL) && bound.get() == 3);
     }
 
     #[test]
     fn a_server_that_has_come_back_gets_twice_as_many_lanes_each_time_unless_it_is_slow() {
-        let (mut bound, mut now) = (Bound::new(12), Instant::now());
-        bound.took(Duration::from_millis(2));
-        bound.begin_anew(0, now);
+        let (mut bound, mut now) = (LaneLimit::new(12), Instant::now());
+        bound.record_latency(Duration::from_millis(2));
+        bound.begin_slow_start(0, now);
         let mut grown = Vec::new();
-        for took_ms in [2, 3, 90, 90, 1, 1, 1] {
+        for latency_ms in [2, 3, 90, 90, 1, 1, 1] {
             for _ in 0..99 {
-                bound.took(Duration::from_millis(took_ms));
+                bound.record_latency(Duration::from_millis(latency_ms));
             }
-            now += DOUBLED_EVERY;
-            bound.grows(now);
-            grown.push((bound.get(), bound.is_ramp(now)));
+            now += DOUBLING_INTERVAL;
+            bound.try_grow(now);
+            grown.push((bound.get(), bound.is_slow_start(now)));
         }
         let expected = [
             (2, true),
@@ -204,15 +211,15 @@ mod tests {
         ];
         assert_eq!(grown, expected);
 
-        bound.begin_anew(0, now);
+        bound.begin_slow_start(0, now);
         for _ in 0..99 {
-            bound.took(Duration::from_secs(1));
+            bound.record_latency(Duration::from_secs(1));
         }
-        assert!(!bound.grows(now + DOUBLED_EVERY));
-        assert!(!bound.is_ramp(now + RAMP_MAX));
+        assert!(!bound.try_grow(now + DOUBLING_INTERVAL));
+        assert!(!bound.is_slow_start(now + MAX_SLOW_START));
         assert!(
-            bound.grows(now + RAMP_MAX) && bound.get() == 12,
-            "slow for good"
+            bound.try_grow(now + MAX_SLOW_START) && bound.get() == 12,
+            "slow start ends despite high latency"
         );
     }
 }

@@ -29,7 +29,7 @@ use self::table::{Grant, Served, Table};
 
 /// The lanes of one server, for groups identified by `K`. Clones share state.
 pub(in crate::origin::postgres) struct Lanes<C, K: Copy + Eq + Hash> {
-    shared: Arc<Shared<C, K>>,
+    shared: Arc<LanesState<C, K>>,
 }
 
 impl<C, K: Copy + Eq + Hash> Clone for Lanes<C, K> {
@@ -49,7 +49,7 @@ impl<C, K: Copy + Eq + Hash> fmt::Debug for Lanes<C, K> {
 impl<C, K: Copy + Eq + Hash> Lanes<C, K> {
     /// Panics if a limit is zero, which configuration validation prevents.
     pub(in crate::origin::postgres) fn new(limits: Limits) -> Self {
-        let shared = Shared {
+        let shared = LanesState {
             table: Mutex::new(Table::new(limits)),
         };
         Self {
@@ -68,72 +68,72 @@ impl<C, K: Copy + Eq + Hash> Lanes<C, K> {
     ///
     /// # Errors
     /// Returns the error of `open`. It affects only this call; the next waiter makes its own attempt.
-    pub(in crate::origin::postgres) async fn seat<F, Fut, E>(
+    pub(in crate::origin::postgres) async fn acquire<F, Fut, E>(
         &self,
         group: K,
         open: F,
-    ) -> Result<Seat<C, K>, E>
+    ) -> Result<LaneSlot<C, K>, E>
     where
         F: FnOnce() -> Fut,
         Fut: Future<Output = Result<C, E>>,
     {
-        self.shared.try_more(group);
+        self.shared.grow_if_due(group);
         let grant = match self.shared.enter(group) {
             Ok(grant) => grant,
             Err(ticket) => ticket.wait().await,
         };
         match grant {
-            Grant::Join { lane, connection } => Ok(Seat {
+            Grant::Join { lane, connection } => Ok(LaneSlot {
                 shared: Arc::clone(&self.shared),
                 group,
                 lane,
                 connection: Some(connection),
             }),
             Grant::Open => {
-                let place = Place {
+                let reservation = LaneReservation {
                     shared: Arc::clone(&self.shared),
                     group,
                     taken: true,
                 };
                 let connection = open().await?;
-                Ok(place.fill(connection))
+                Ok(reservation.fill(connection))
             }
         }
     }
 
     /// Lowers the limit to the open lanes plus `idle` after the server refused a connection. The limit then grows by
     /// one every few seconds. Returns whether any connection is open.
-    pub(in crate::origin::postgres) fn refused(&self, idle: usize) -> bool {
-        self.shared.table.lock().refused(idle, Instant::now())
+    pub(in crate::origin::postgres) fn shrink(&self, idle: usize) -> bool {
+        self.shared.table.lock().shrink(idle, Instant::now())
     }
 
     /// Begins slow start after the server has recovered.
-    pub(in crate::origin::postgres) fn begin_anew(&self) {
-        self.shared.table.lock().begin_anew(Instant::now());
+    pub(in crate::origin::postgres) fn begin_slow_start(&self) {
+        self.shared.table.lock().begin_slow_start(Instant::now());
     }
 
     /// Sets the lane limit, with a minimum of one.
-    pub(in crate::origin::postgres) fn allow(&self, most: usize) {
+    pub(in crate::origin::postgres) fn set_limit(&self, limit: usize) {
         let mut table = self.shared.table.lock();
-        table.configure(most, Instant::now());
-        let served = table.settle_all();
+        table.configure(limit, Instant::now());
+        let served = table.dispatch_all();
         drop(table);
         self.shared.deliver(served);
     }
 
     /// Whether slow start is in progress.
-    pub(in crate::origin::postgres) fn is_ramp(&self) -> bool {
-        self.shared.table.lock().is_ramp(Instant::now())
+    pub(in crate::origin::postgres) fn is_slow_start(&self) -> bool {
+        self.shared.table.lock().is_slow_start(Instant::now())
     }
 
     /// Records a statement's latency.
-    pub(in crate::origin::postgres) fn took(&self, took: Duration) {
-        self.shared.table.lock().took(took);
+    pub(in crate::origin::postgres) fn record_latency(&self, latency: Duration) {
+        self.shared.table.lock().record_latency(latency);
     }
 
     /// Drains every lane whose connection matches. Each is released when its last statement completes.
-    pub(in crate::origin::postgres) fn condemn_all(&self, is_meant: impl Fn(&C) -> bool) {
-        self.shared.table.lock().condemn_all(is_meant);
+    pub(in crate::origin::postgres) fn retire_matching(&self, is_match: impl Fn(&C) -> bool) {
+        self.shared.table.lock().retire_matching(is_match);
     }
 
     /// The current lane limit.
@@ -149,64 +149,64 @@ impl<C, K: Copy + Eq + Hash> Lanes<C, K> {
 
 /// One statement's pipeline slot, which dereferences to the connection. Dropping it releases the slot, so it must be
 /// held until the statement completes.
-pub(in crate::origin::postgres) struct Seat<C, K: Copy + Eq + Hash> {
-    shared: Arc<Shared<C, K>>,
+pub(in crate::origin::postgres) struct LaneSlot<C, K: Copy + Eq + Hash> {
+    shared: Arc<LanesState<C, K>>,
     group: K,
     lane: u64,
     /// `None` only during drop.
     connection: Option<Arc<C>>,
 }
 
-impl<C, K: Copy + Eq + Hash> Seat<C, K> {
+impl<C, K: Copy + Eq + Hash> LaneSlot<C, K> {
     /// Stops assigning statements to this lane. The connection is released when its last statement completes.
-    pub(in crate::origin::postgres) fn condemn(&self) {
+    pub(in crate::origin::postgres) fn retire(&self) {
         let served = {
             let mut table = self.shared.table.lock();
-            table.condemn(self.group, self.lane);
-            table.settle(self.group)
+            table.retire(self.group, self.lane);
+            table.dispatch(self.group)
         };
         self.shared.deliver(served);
     }
 }
 
-impl<C, K: Copy + Eq + Hash> Deref for Seat<C, K> {
+impl<C, K: Copy + Eq + Hash> Deref for LaneSlot<C, K> {
     type Target = C;
 
     fn deref(&self) -> &C {
         self.connection
             .as_ref()
-            .expect("a seat has its connection until it is dropped")
+            .expect("a slot has its connection until it is dropped")
     }
 }
 
-impl<C, K: Copy + Eq + Hash> fmt::Debug for Seat<C, K> {
+impl<C, K: Copy + Eq + Hash> fmt::Debug for LaneSlot<C, K> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Seat")
+        f.debug_struct("LaneSlot")
             .field("lane", &self.lane)
             .finish_non_exhaustive()
     }
 }
 
-impl<C, K: Copy + Eq + Hash> Drop for Seat<C, K> {
+impl<C, K: Copy + Eq + Hash> Drop for LaneSlot<C, K> {
     fn drop(&mut self) {
         if let Some(connection) = self.connection.take() {
             let lane = self.lane;
             self.shared
-                .give_back(self.group, Grant::Join { lane, connection });
+                .release(self.group, Grant::Join { lane, connection });
         }
     }
 }
 
-struct Shared<C, K> {
+struct LanesState<C, K> {
     table: Mutex<Table<C, K>>,
 }
 
-impl<C, K: Copy + Eq + Hash> Shared<C, K> {
+impl<C, K: Copy + Eq + Hash> LanesState<C, K> {
     /// Raises a reduced limit if an increase is due, and serves waiters.
-    fn try_more(&self, group: K) {
+    fn grow_if_due(&self, group: K) {
         let mut table = self.table.lock();
-        if table.grows(Instant::now()) {
-            let served = table.settle(group);
+        if table.try_grow(Instant::now()) {
+            let served = table.dispatch(group);
             drop(table);
             self.deliver(served);
         }
@@ -217,39 +217,39 @@ impl<C, K: Copy + Eq + Hash> Shared<C, K> {
         if let Some(grant) = table.admit(group) {
             return Ok(grant);
         }
-        let (waiter, answer) = oneshot::channel();
+        let (waiter, receiver) = oneshot::channel();
         let id = table.wait(group, waiter);
         Err(Ticket {
             shared: Arc::clone(self),
             group,
             id,
-            answer,
+            receiver,
             served: false,
         })
     }
 
     /// Releases a grant and serves the next waiters.
-    fn give_back(&self, group: K, grant: Grant<C>) {
-        let served = self.take_back(group, grant);
+    fn release(&self, group: K, grant: Grant<C>) {
+        let served = self.reclaim(group, grant);
         self.deliver(served);
     }
 
     /// Releases a grant, and returns the waiters that can now be served.
-    fn take_back(&self, group: K, grant: Grant<C>) -> Vec<Served<C, K>> {
+    fn reclaim(&self, group: K, grant: Grant<C>) -> Vec<Served<C, K>> {
         if let Grant::Join { lane, connection } = grant {
             // Each slot drops its reference before it leaves the lane, so the last one is the sole owner and drops the
             // connection outside the lock.
             drop(connection);
             let mut table = self.table.lock();
             let Some(last) = table.leave(group, lane) else {
-                return table.settle(group);
+                return table.dispatch(group);
             };
             drop(table);
             drop(last);
         }
         let mut table = self.table.lock();
-        table.give_up(group);
-        table.settle(group)
+        table.release_reservation(group);
+        table.dispatch(group)
     }
 
     /// Sends grants outside the lock, because sending wakes the receivers. A cancelled waiter's grant passes to the
@@ -258,7 +258,7 @@ impl<C, K: Copy + Eq + Hash> Shared<C, K> {
         let mut served = VecDeque::from(served);
         while let Some(next) = served.pop_front() {
             if let Err(grant) = next.waiter.send(next.grant) {
-                served.extend(self.take_back(next.group, grant));
+                served.extend(self.reclaim(next.group, grant));
             }
         }
     }
@@ -266,16 +266,16 @@ impl<C, K: Copy + Eq + Hash> Shared<C, K> {
 
 /// An entry in the wait queue, removed when dropped.
 struct Ticket<C, K: Copy + Eq + Hash> {
-    shared: Arc<Shared<C, K>>,
+    shared: Arc<LanesState<C, K>>,
     group: K,
     id: u64,
-    answer: oneshot::Receiver<Grant<C>>,
+    receiver: oneshot::Receiver<Grant<C>>,
     served: bool,
 }
 
 impl<C, K: Copy + Eq + Hash> Ticket<C, K> {
     async fn wait(mut self) -> Grant<C> {
-        let grant = (&mut self.answer)
+        let grant = (&mut self.receiver)
             .await
             .expect("a waiter that is taken off the queue is sent its grant");
         self.served = true;
@@ -285,49 +285,49 @@ impl<C, K: Copy + Eq + Hash> Ticket<C, K> {
 
 impl<C, K: Copy + Eq + Hash> Drop for Ticket<C, K> {
     fn drop(&mut self) {
-        if self.served || self.shared.table.lock().forget(self.group, self.id) {
+        if self.served || self.shared.table.lock().cancel(self.group, self.id) {
             return;
         }
         // The waiter was already dequeued. Either the grant has arrived, or closing the channel makes the sender
         // release it.
-        self.answer.close();
-        if let Ok(grant) = self.answer.try_recv() {
-            self.shared.give_back(self.group, grant);
+        self.receiver.close();
+        if let Ok(grant) = self.receiver.try_recv() {
+            self.shared.release(self.group, grant);
         }
     }
 }
 
 /// A reservation for a lane that is being opened, released when dropped.
-struct Place<C, K: Copy + Eq + Hash> {
-    shared: Arc<Shared<C, K>>,
+struct LaneReservation<C, K: Copy + Eq + Hash> {
+    shared: Arc<LanesState<C, K>>,
     group: K,
     taken: bool,
 }
 
-impl<C, K: Copy + Eq + Hash> Place<C, K> {
-    fn fill(mut self, connection: C) -> Seat<C, K> {
+impl<C, K: Copy + Eq + Hash> LaneReservation<C, K> {
+    fn fill(mut self, connection: C) -> LaneSlot<C, K> {
         let connection = Arc::new(connection);
         self.taken = false;
         let (lane, served) = {
             let mut table = self.shared.table.lock();
             let lane = table.opened(self.group, Arc::clone(&connection));
-            (lane, table.settle(self.group))
+            (lane, table.dispatch(self.group))
         };
-        let seat = Seat {
+        let slot = LaneSlot {
             shared: Arc::clone(&self.shared),
             group: self.group,
             lane,
             connection: Some(connection),
         };
         self.shared.deliver(served);
-        seat
+        slot
     }
 }
 
-impl<C, K: Copy + Eq + Hash> Drop for Place<C, K> {
+impl<C, K: Copy + Eq + Hash> Drop for LaneReservation<C, K> {
     fn drop(&mut self) {
         if self.taken {
-            self.shared.give_back(self.group, Grant::Open);
+            self.shared.release(self.group, Grant::Open);
         }
     }
 }

@@ -1,7 +1,7 @@
 //! The scheduling state of [`Lanes`](super::Lanes): each group's lanes (connections in use) and wait queue.
 //!
 //! The table never waits, and never opens or drops a connection: `lanes` does that outside the lock. The caller runs
-//! [`Table::settle`] after every change, so no statement waits while there is capacity for it.
+//! [`Table::dispatch`] after every change, so no statement waits while there is capacity for it.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, HashMap};
@@ -12,7 +12,7 @@ use std::time::Duration;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
-use super::bound::Bound;
+use super::bound::LaneLimit;
 
 /// The concurrency limits.
 #[derive(Clone, Copy, Debug)]
@@ -57,7 +57,7 @@ struct OpenLane<C> {
     connection: Arc<C>,
     in_flight: usize,
     /// Accepts no more statements: the connection is being discarded, or reassigned to another group.
-    leaving: bool,
+    draining: bool,
 }
 
 struct Group<C> {
@@ -87,29 +87,29 @@ impl<C> Group<C> {
     }
 
     /// The number of the group's lanes, excluding draining ones.
-    fn staying(&self) -> usize {
-        self.lanes.iter().filter(|lane| !lane.leaving).count() + self.opening
+    fn active(&self) -> usize {
+        self.lanes.iter().filter(|lane| !lane.draining).count() + self.opening
     }
 
     fn lane(&mut self, id: u64) -> &mut OpenLane<C> {
         self.lanes
             .iter_mut()
             .find(|lane| lane.id == id)
-            .expect("a lane stays in the table while it has seats")
+            .expect("a lane stays in the table while its slots are held")
     }
 
     /// The least loaded lane that can accept another statement.
     fn joinable(&mut self, depth: usize) -> Option<&mut OpenLane<C>> {
         self.lanes
             .iter_mut()
-            .filter(|lane| !lane.leaving && lane.in_flight < depth)
+            .filter(|lane| !lane.draining && lane.in_flight < depth)
             .min_by_key(|lane| lane.in_flight)
     }
 }
 
 /// The table of lanes and waiters.
 pub(super) struct Table<C, K> {
-    bound: Bound,
+    bound: LaneLimit,
     /// Statements in flight on one lane.
     depth: usize,
     groups: HashMap<K, Group<C>>,
@@ -122,10 +122,10 @@ impl<C, K: Copy + Eq + Hash> Table<C, K> {
     pub(super) fn new(limits: Limits) -> Self {
         assert!(
             limits.connections > 0 && limits.depth > 0,
-            "nothing could ever be seated"
+            "lane limits must be positive"
         );
         Self {
-            bound: Bound::new(limits.connections),
+            bound: LaneLimit::new(limits.connections),
             depth: limits.depth,
             groups: HashMap::new(),
             counts: Counts::default(),
@@ -141,9 +141,9 @@ impl<C, K: Copy + Eq + Hash> Table<C, K> {
     ///
     /// A new statement cannot overtake its group's waiters, because they wait only while there is no capacity.
     pub(super) fn admit(&mut self, group: K) -> Option<Grant<C>> {
-        let room = self.has_room();
+        let can_open = self.has_capacity();
         let state = self.groups.entry(group).or_default();
-        if room && state.held() < self.bound.share() {
+        if can_open && state.held() < self.bound.share() {
             self.clock += 1;
             state.last_turn = self.clock;
             state.opening += 1;
@@ -167,12 +167,12 @@ impl<C, K: Copy + Eq + Hash> Table<C, K> {
         self.counts.waiting += 1;
         // A new waiter frees no capacity, but may require draining another group's lane.
         let ticket = self.clock;
-        self.retire_for_starving();
+        self.drain_for_starved();
         ticket
     }
 
     /// Removes a waiter from the queue. Returns false if it was already served.
-    pub(super) fn forget(&mut self, group: K, ticket: u64) -> bool {
+    pub(super) fn cancel(&mut self, group: K, ticket: u64) -> bool {
         let Some(state) = self.groups.get_mut(&group) else {
             return false;
         };
@@ -194,7 +194,7 @@ impl<C, K: Copy + Eq + Hash> Table<C, K> {
             id,
             connection,
             in_flight: 1,
-            leaving: false,
+            draining: false,
         });
         self.counts.opening -= 1;
         self.counts.open += 1;
@@ -203,14 +203,14 @@ impl<C, K: Copy + Eq + Hash> Table<C, K> {
     }
 
     /// Releases a reservation of `group` whose lane was never opened or has been closed.
-    pub(super) fn give_up(&mut self, group: K) {
+    pub(super) fn release_reservation(&mut self, group: K) {
         self.state(group).opening -= 1;
         self.counts.opening -= 1;
         self.remove_if_idle(group);
     }
 
     /// Releases a slot. If it was the lane's last, returns the connection. The lane stays reserved until the caller has
-    /// dropped the connection and called [`Table::give_up`], so the limit is never exceeded.
+    /// dropped the connection and called [`Table::release_reservation`], so the limit is never exceeded.
     #[must_use]
     pub(super) fn leave(&mut self, group: K, lane: u64) -> Option<Arc<C>> {
         self.counts.in_flight -= 1;
@@ -229,57 +229,57 @@ impl<C, K: Copy + Eq + Hash> Table<C, K> {
     }
 
     /// Stops assigning statements to a lane.
-    pub(super) fn condemn(&mut self, group: K, lane: u64) {
-        self.state(group).lane(lane).leaving = true;
+    pub(super) fn retire(&mut self, group: K, lane: u64) {
+        self.state(group).lane(lane).draining = true;
     }
 
     /// Stops assigning statements to every lane whose connection matches.
-    pub(super) fn condemn_all(&mut self, is_meant: impl Fn(&C) -> bool) {
+    pub(super) fn retire_matching(&mut self, is_match: impl Fn(&C) -> bool) {
         let lanes = self.groups.values_mut().flat_map(|state| &mut state.lanes);
-        for lane in lanes.filter(|lane| is_meant(&lane.connection)) {
-            lane.leaving = true;
+        for lane in lanes.filter(|lane| is_match(&lane.connection)) {
+            lane.draining = true;
         }
     }
 
     /// Lowers the limit to the open lanes plus `idle`. Returns whether any connection is open.
-    pub(super) fn refused(&mut self, idle: usize, now: Instant) -> bool {
+    pub(super) fn shrink(&mut self, idle: usize, now: Instant) -> bool {
         // Lanes that are being opened do not count, because the server may refuse them too.
-        self.bound.refused(self.counts.open + idle, now)
+        self.bound.shrink(self.counts.open + idle, now)
     }
 
     /// Begins slow start after the server has recovered.
-    pub(super) fn begin_anew(&mut self, now: Instant) {
+    pub(super) fn begin_slow_start(&mut self, now: Instant) {
         let used = self.counts.open + self.counts.opening;
-        self.bound.begin_anew(used, now);
+        self.bound.begin_slow_start(used, now);
     }
 
     /// Sets the lane limit, and drains excess lanes, starting with the largest group.
-    pub(super) fn configure(&mut self, most: usize, now: Instant) {
-        self.bound.configure(most, now);
+    pub(super) fn configure(&mut self, limit: usize, now: Instant) {
+        self.bound.configure(limit, now);
         let lanes = self.groups.values().flat_map(|state| &state.lanes);
-        let leaving = lanes.filter(|lane| lane.leaving).count();
-        let mut staying = self.counts.open + self.counts.opening - leaving;
-        while staying > self.bound.get()
-            && let Some((_, (group, lane))) = self.richest()
+        let draining = lanes.filter(|lane| lane.draining).count();
+        let mut active = self.counts.open + self.counts.opening - draining;
+        while active > self.bound.get()
+            && let Some((_, (group, lane))) = self.drain_candidate()
         {
-            self.condemn(group, lane);
-            staying -= 1;
+            self.retire(group, lane);
+            active -= 1;
         }
     }
 
     /// Whether slow start is in progress.
-    pub(super) fn is_ramp(&self, now: Instant) -> bool {
-        self.bound.is_ramp(now)
+    pub(super) fn is_slow_start(&self, now: Instant) -> bool {
+        self.bound.is_slow_start(now)
     }
 
     /// Records a statement's latency.
-    pub(super) fn took(&mut self, took: Duration) {
-        self.bound.took(took);
+    pub(super) fn record_latency(&mut self, latency: Duration) {
+        self.bound.record_latency(latency);
     }
 
     /// Raises a reduced limit if an increase is due. Returns whether it did.
-    pub(super) fn grows(&mut self, now: Instant) -> bool {
-        self.bound.grows(now)
+    pub(super) fn try_grow(&mut self, now: Instant) -> bool {
+        self.bound.try_grow(now)
     }
 
     /// The current lane limit.
@@ -288,28 +288,30 @@ impl<C, K: Copy + Eq + Hash> Table<C, K> {
     }
 
     /// Serves the waiters that can proceed after a change in `group`.
-    pub(super) fn settle(&mut self, group: K) -> Vec<Served<C, K>> {
+    pub(super) fn dispatch(&mut self, group: K) -> Vec<Served<C, K>> {
         let mut served = Vec::new();
         if self.counts.waiting == 0 {
             return served;
         }
         // Any group can use a new lane, but only `group` can use a free slot on its own lanes.
-        while self.has_room()
-            && let Some(one) = self.neediest().and_then(|neediest| self.serve(neediest))
+        while self.has_capacity()
+            && let Some(one) = self
+                .next_group()
+                .and_then(|next_group| self.serve(next_group))
         {
             served.push(one);
         }
         while let Some(one) = self.serve(group) {
             served.push(one);
         }
-        self.retire_for_starving();
+        self.drain_for_starved();
         served
     }
 
     /// Serves the waiters that can proceed after a change of the limit.
-    pub(super) fn settle_all(&mut self) -> Vec<Served<C, K>> {
+    pub(super) fn dispatch_all(&mut self) -> Vec<Served<C, K>> {
         let any = self.groups.keys().next().copied();
-        any.map_or_else(Vec::new, |any| self.settle(any))
+        any.map_or_else(Vec::new, |any| self.dispatch(any))
     }
 
     fn serve(&mut self, group: K) -> Option<Served<C, K>> {
@@ -326,7 +328,7 @@ impl<C, K: Copy + Eq + Hash> Table<C, K> {
 
     /// Chooses the group that gets the next lane: the one with the fewest lanes, then the least recently served.
     /// Choosing the oldest waiter would put a slow group's entire backlog ahead of every later group.
-    fn neediest(&self) -> Option<K> {
+    fn next_group(&self) -> Option<K> {
         self.groups
             .iter()
             .filter(|(_, state)| state.held() < self.bound.share())
@@ -340,44 +342,44 @@ impl<C, K: Copy + Eq + Hash> Table<C, K> {
 
     /// Drains one lane for each starved group: one that has waiters and either no lanes or at least two fewer than the
     /// largest group. Draining lanes still count for their group, which would otherwise be starved in turn.
-    fn retire_for_starving(&mut self) {
-        let mut leaving = self
+    fn drain_for_starved(&mut self) {
+        let mut draining = self
             .groups
             .values()
             .flat_map(|state| &state.lanes)
-            .filter(|lane| lane.leaving)
+            .filter(|lane| lane.draining)
             .count();
-        while let Some((most, lane)) = self.richest() {
+        while let Some((largest, lane)) = self.drain_candidate() {
             let starving = self
                 .groups
                 .values()
                 .filter(|state| !state.waiting.is_empty())
-                .filter(|state| state.held() == 0 || state.held() + 2 <= most)
+                .filter(|state| state.held() == 0 || state.held() + 2 <= largest)
                 .count();
-            if leaving >= starving {
+            if draining >= starving {
                 return;
             }
-            self.condemn(lane.0, lane.1);
-            leaving += 1;
+            self.retire(lane.0, lane.1);
+            draining += 1;
         }
     }
 
     /// Returns the largest group's lane count and its least loaded lane. Ties go to the group with the oldest lane,
     /// which rotates the lanes when there are more groups than connections.
-    fn richest(&self) -> Option<(usize, (K, u64))> {
+    fn drain_candidate(&self) -> Option<(usize, (K, u64))> {
         let (group, state, _) = self
             .groups
             .iter()
             .filter_map(|(group, state)| {
-                let oldest = staying(state).map(|lane| lane.id).min()?;
-                Some((group, state, (state.staying(), Reverse(oldest))))
+                let oldest = active(state).map(|lane| lane.id).min()?;
+                Some((group, state, (state.active(), Reverse(oldest))))
             })
-            .max_by_key(|(_, _, wealth)| *wealth)?;
-        let lane = staying(state).min_by_key(|lane| (lane.in_flight, lane.id))?;
-        Some((state.staying(), (*group, lane.id)))
+            .max_by_key(|(_, _, rank)| *rank)?;
+        let lane = active(state).min_by_key(|lane| (lane.in_flight, lane.id))?;
+        Some((state.active(), (*group, lane.id)))
     }
 
-    fn has_room(&self) -> bool {
+    fn has_capacity(&self) -> bool {
         self.counts.open + self.counts.opening < self.bound.get()
     }
 
@@ -396,8 +398,8 @@ impl<C, K: Copy + Eq + Hash> Table<C, K> {
     }
 }
 
-fn staying<C>(state: &Group<C>) -> impl Iterator<Item = &OpenLane<C>> {
-    state.lanes.iter().filter(|lane| !lane.leaving)
+fn active<C>(state: &Group<C>) -> impl Iterator<Item = &OpenLane<C>> {
+    state.lanes.iter().filter(|lane| !lane.draining)
 }
 
 #[cfg(test)]
@@ -407,12 +409,12 @@ impl<C, K: Copy + Eq + Hash> Table<C, K> {
     }
 
     /// The number of lanes of `group` that are not draining.
-    pub(super) fn staying(&self, group: K) -> usize {
-        self.groups.get(&group).map_or(0, Group::staying)
+    pub(super) fn active(&self, group: K) -> usize {
+        self.groups.get(&group).map_or(0, Group::active)
     }
 
     /// Asserts the table's invariants.
-    pub(super) fn audit(&self) {
+    pub(super) fn check_invariants(&self) {
         let mut found = Counts::default();
         for state in self.groups.values() {
             assert!(
@@ -428,12 +430,12 @@ impl<C, K: Copy + Eq + Hash> Table<C, K> {
             found.waiting += state.waiting.len();
             if !state.waiting.is_empty() {
                 assert!(
-                    !(self.has_room() && state.held() < self.bound.share()),
-                    "one waits who could open"
+                    !(self.has_capacity() && state.held() < self.bound.share()),
+                    "a waiter could open a lane"
                 );
                 assert!(
-                    staying(state).all(|lane| lane.in_flight == self.depth),
-                    "one waits who could join"
+                    active(state).all(|lane| lane.in_flight == self.depth),
+                    "a waiter could use an open lane"
                 );
             }
         }

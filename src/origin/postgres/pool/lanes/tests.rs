@@ -20,7 +20,7 @@ use super::*;
 struct Fake {
     id: usize,
     live: Rc<Cell<usize>>,
-    lanes: Weak<Shared<Fake, u8>>,
+    lanes: Weak<LanesState<Fake, u8>>,
 }
 
 impl Drop for Fake {
@@ -30,7 +30,7 @@ impl Drop for Fake {
             let Counts { open, opening, .. } = lanes.table.lock().counts();
             assert!(
                 open + opening >= self.live.get(),
-                "its place was given away before it was gone"
+                "the lane was released too early"
             );
         }
         self.live.set(self.live.get() - 1);
@@ -46,22 +46,22 @@ impl Wake for Woken {
     }
 }
 
-type FakeSeat = Seat<Fake, u8>;
-type Seated = Result<FakeSeat, &'static str>;
+type FakeSlot = LaneSlot<Fake, u8>;
+type SlotResult = Result<FakeSlot, &'static str>;
 
-/// A pending `seat` call, with the channel that completes its `open`.
+/// A pending `acquire` call, with the channel that completes its `open`.
 struct Call {
     group: u8,
-    future: Pin<Box<dyn Future<Output = Seated>>>,
+    future: Pin<Box<dyn Future<Output = SlotResult>>>,
     woken: Arc<Woken>,
     /// Whether the call has invoked `open`.
     opens: Rc<Cell<bool>>,
-    answer: Option<oneshot::Sender<Result<Fake, &'static str>>>,
+    finish: Option<oneshot::Sender<Result<Fake, &'static str>>>,
 }
 
 impl Call {
     /// Polls the call if it was woken, and returns its result if it is ready.
-    fn poll(&mut self) -> Option<Seated> {
+    fn poll(&mut self) -> Option<SlotResult> {
         if !self.woken.0.swap(false, Ordering::Relaxed) {
             return None;
         }
@@ -74,13 +74,13 @@ impl Call {
 }
 
 /// A test fixture: lanes with fake connections.
-struct Bench {
+struct TestPool {
     lanes: Lanes<Fake, u8>,
     live: Rc<Cell<usize>>,
     opened: usize,
 }
 
-impl Bench {
+impl TestPool {
     fn new(connections: usize, depth: usize) -> Self {
         Self {
             lanes: Lanes::new(Limits { connections, depth }),
@@ -89,37 +89,37 @@ impl Bench {
         }
     }
 
-    fn audit(&self) {
-        self.lanes.shared.table.lock().audit();
+    fn check_invariants(&self) {
+        self.lanes.shared.table.lock().check_invariants();
     }
 
     /// Starts a call, not yet polled.
     fn call(&self, group: u8) -> Call {
-        let (answer, answered) = oneshot::channel();
+        let (finish, open_result) = oneshot::channel();
         let opens = Rc::<Cell<bool>>::default();
         let (lanes, opened) = (self.lanes.clone(), Rc::clone(&opens));
         let open = move || {
             opened.set(true);
-            async move { answered.await.expect("the bench answers every opener") }
+            async move { open_result.await.expect("open completes") }
         };
         Call {
             group,
-            future: Box::pin(async move { lanes.seat(group, open).await }),
+            future: Box::pin(async move { lanes.acquire(group, open).await }),
             woken: Arc::new(Woken(AtomicBool::new(true))),
             opens,
-            answer: Some(answer),
+            finish: Some(finish),
         }
     }
 
     /// Starts a call that cannot be served yet, or has to open.
     fn pending(&self, group: u8) -> Call {
         let mut call = self.call(group);
-        assert!(call.poll().is_none(), "it was seated at once");
-        self.audit();
+        assert!(call.poll().is_none(), "the call did not wait");
+        self.check_invariants();
         call
     }
 
-    fn answer(&mut self, call: &mut Call) {
+    fn finish(&mut self, call: &mut Call) {
         self.opened += 1;
         self.live.set(self.live.get() + 1);
         let fake = Fake {
@@ -127,34 +127,34 @@ impl Bench {
             live: Rc::clone(&self.live),
             lanes: Arc::downgrade(&self.lanes.shared),
         };
-        assert!(call.opens.get(), "it is not to open");
-        let answer = call.answer.take().expect("answered once");
-        assert!(answer.send(Ok(fake)).is_ok());
+        assert!(call.opens.get(), "the call has not invoked open");
+        let finish = call.finish.take().expect("open completes once");
+        assert!(finish.send(Ok(fake)).is_ok());
     }
 
     /// Completes the call's `open` successfully.
-    fn open(&mut self, mut call: Call) -> FakeSeat {
+    fn open(&mut self, mut call: Call) -> FakeSlot {
         let _ = call.poll();
-        self.answer(&mut call);
-        let seat = call.poll().expect("woken").expect("opened");
-        self.audit();
-        seat
+        self.finish(&mut call);
+        let slot = call.poll().expect("woken").expect("opened");
+        self.check_invariants();
+        slot
     }
 
     /// Acquires a slot that is available without queueing, on a new or shared lane.
-    fn seat(&mut self, group: u8) -> FakeSeat {
+    fn acquire(&mut self, group: u8) -> FakeSlot {
         let mut call = self.call(group);
-        let seat = match call.poll() {
+        let slot = match call.poll() {
             Some(outcome) => outcome.expect("nothing was opened"),
             None => self.open(call),
         };
-        self.audit();
-        seat
+        self.check_invariants();
+        slot
     }
 
-    fn drop_seat(&self, seat: FakeSeat) {
-        drop(seat);
-        self.audit();
+    fn drop_seat(&self, slot: FakeSlot) {
+        drop(slot);
+        self.check_invariants();
     }
 
     fn assert_unused(&self) {
@@ -164,36 +164,36 @@ impl Bench {
     }
 }
 
-fn seated(call: &mut Call) -> FakeSeat {
+fn expect_slot(call: &mut Call) -> FakeSlot {
     call.poll().expect("not woken").expect("nothing was opened")
 }
 
-fn ids(seats: &[FakeSeat]) -> HashSet<usize> {
-    seats.iter().map(|seat| seat.id).collect()
+fn ids(slots: &[FakeSlot]) -> HashSet<usize> {
+    slots.iter().map(|slot| slot.id).collect()
 }
 
 #[test]
 fn a_group_holds_at_most_three_quarters_of_the_lanes() {
     for (connections, share) in [(1, 1), (2, 1), (3, 2), (4, 3), (8, 6), (10, 7), (20, 15)] {
-        let mut bench = Bench::new(connections, 64);
-        let seats: Vec<_> = (0..3 * connections).map(|_| bench.seat(0)).collect();
-        assert_eq!(bench.lanes.counts().open, share, "{connections}");
-        assert_eq!(ids(&seats).len(), share);
-        drop(seats);
-        bench.assert_unused();
+        let mut pool = TestPool::new(connections, 64);
+        let slots: Vec<_> = (0..3 * connections).map(|_| pool.acquire(0)).collect();
+        assert_eq!(pool.lanes.counts().open, share, "{connections}");
+        assert_eq!(ids(&slots).len(), share);
+        drop(slots);
+        pool.assert_unused();
     }
 }
 
 #[test]
 fn a_lane_carries_depth_statements_and_the_emptiest_is_taken_first() {
-    let mut bench = Bench::new(3, 3);
-    let mut seats: Vec<_> = (0..6).map(|_| bench.seat(0)).collect();
-    for pair in seats.chunks(2) {
+    let mut pool = TestPool::new(3, 3);
+    let mut slots: Vec<_> = (0..6).map(|_| pool.acquire(0)).collect();
+    for pair in slots.chunks(2) {
         assert_eq!(ids(pair).len(), 2, "lanes fill evenly");
     }
-    let mut waiting = bench.pending(0);
+    let mut waiting = pool.pending(0);
     assert_eq!(
-        bench.lanes.counts(),
+        pool.lanes.counts(),
         Counts {
             open: 2,
             opening: 0,
@@ -201,33 +201,33 @@ fn a_lane_carries_depth_statements_and_the_emptiest_is_taken_first() {
             waiting: 1
         }
     );
-    bench.drop_seat(seats.swap_remove(0));
-    let served = seated(&mut waiting);
-    drop((seats, served, waiting));
-    bench.assert_unused();
+    pool.drop_seat(slots.swap_remove(0));
+    let served = expect_slot(&mut waiting);
+    drop((slots, served, waiting));
+    pool.assert_unused();
 }
 
 #[test]
 fn who_comes_first_is_served_first() {
-    let mut bench = Bench::new(1, 1);
-    let mut seat = bench.seat(0);
-    let mut calls: VecDeque<_> = (0..3).map(|_| bench.pending(0)).collect();
+    let mut pool = TestPool::new(1, 1);
+    let mut slot = pool.acquire(0);
+    let mut calls: VecDeque<_> = (0..3).map(|_| pool.pending(0)).collect();
     while let Some(call) = calls.pop_front() {
-        bench.drop_seat(seat);
+        pool.drop_seat(slot);
         assert!(calls.iter_mut().all(|later| later.poll().is_none()));
-        seat = bench.open(call);
+        slot = pool.open(call);
     }
-    drop(seat);
-    bench.assert_unused();
+    drop(slot);
+    pool.assert_unused();
 }
 
 #[test]
 fn nobody_is_woken_for_whom_there_is_no_place() {
-    let mut bench = Bench::new(1, 2);
-    let first = bench.seat(0);
-    let second = bench.seat(0);
-    let calls: Vec<_> = (0..1000).map(|_| bench.pending(0)).collect();
-    bench.drop_seat(first);
+    let mut pool = TestPool::new(1, 2);
+    let first = pool.acquire(0);
+    let second = pool.acquire(0);
+    let calls: Vec<_> = (0..1000).map(|_| pool.pending(0)).collect();
+    pool.drop_seat(first);
     let woken = |calls: &[Call]| {
         let woken = calls
             .iter()
@@ -235,78 +235,78 @@ fn nobody_is_woken_for_whom_there_is_no_place() {
         woken.count()
     };
     assert_eq!(woken(&calls), 1);
-    bench.drop_seat(second);
+    pool.drop_seat(second);
     assert_eq!(woken(&calls), 2);
     drop(calls);
-    bench.assert_unused();
+    pool.assert_unused();
 }
 
 #[test]
 fn a_waiting_group_gets_a_lane_of_a_busy_one_which_never_pauses() {
-    let mut bench = Bench::new(4, 2);
-    let mut busy: VecDeque<_> = (0..6).map(|_| bench.seat(0)).collect();
-    let small = bench.seat(1);
-    let mut starving = bench.pending(2);
-    let mut backlog: VecDeque<_> = (0..20).map(|_| bench.pending(0)).collect();
+    let mut pool = TestPool::new(4, 2);
+    let mut busy: VecDeque<_> = (0..6).map(|_| pool.acquire(0)).collect();
+    let small = pool.acquire(1);
+    let mut starving = pool.pending(2);
+    let mut backlog: VecDeque<_> = (0..20).map(|_| pool.pending(0)).collect();
     let mut served = 0;
     while !starving.opens.get() {
-        bench.drop_seat(busy.pop_front().expect("the busy group has statements"));
-        assert!(bench.lanes.shared.table.lock().staying(0) >= 2);
+        pool.drop_seat(busy.pop_front().expect("the busy group has statements"));
+        assert!(pool.lanes.shared.table.lock().active(0) >= 2);
         let _ = starving.poll();
-        while let Some(Ok(seat)) = backlog.front_mut().and_then(Call::poll) {
+        while let Some(Ok(slot)) = backlog.front_mut().and_then(Call::poll) {
             backlog.pop_front();
-            busy.push_back(seat);
+            busy.push_back(slot);
             served += 1;
         }
     }
     assert!(served > 0, "the busy group waited for the starving one");
     assert!(
-        busy.iter().all(|seat| seat.id != small.id),
+        busy.iter().all(|slot| slot.id != small.id),
         "a lane has one group"
     );
-    let seat = bench.open(starving);
-    drop((busy, backlog, small, seat));
-    bench.assert_unused();
+    let slot = pool.open(starving);
+    drop((busy, backlog, small, slot));
+    pool.assert_unused();
 }
 
 #[test]
 fn busy_groups_end_up_with_equal_parts() {
-    let mut bench = Bench::new(8, 2);
-    let mut seats: Vec<VecDeque<FakeSeat>> = vec![VecDeque::new(), VecDeque::new()];
+    let mut pool = TestPool::new(8, 2);
+    let mut slots: Vec<VecDeque<FakeSlot>> = vec![VecDeque::new(), VecDeque::new()];
     let mut calls: Vec<VecDeque<Call>> = vec![VecDeque::new(), VecDeque::new()];
     for _ in 0..200 {
         for group in [0, 1] {
             while calls[group].len() < 3 {
-                calls[group].push_back(bench.call(group as u8));
+                calls[group].push_back(pool.call(group as u8));
             }
             for mut call in std::mem::take(&mut calls[group]) {
                 match call.poll() {
-                    Some(outcome) => seats[group].push_back(outcome.expect("opened")),
-                    None if call.opens.get() => seats[group].push_back(bench.open(call)),
+                    Some(outcome) => slots[group].push_back(outcome.expect("opened")),
+                    None if call.opens.get() => slots[group].push_back(pool.open(call)),
                     None => calls[group].push_back(call),
                 }
             }
             // Release a slot only after the group has taken all that it can.
-            drop(seats[group].pop_front());
-            bench.audit();
+            drop(slots[group].pop_front());
+            pool.check_invariants();
         }
     }
-    let table = bench.lanes.shared.table.lock();
-    assert_eq!((table.staying(0), table.staying(1)), (4, 4));
+    let table = pool.lanes.shared.table.lock();
+    assert_eq!((table.active(0), table.active(1)), (4, 4));
 }
 
 #[test]
 fn lanes_go_round_among_more_groups_than_lanes() {
-    let mut bench = Bench::new(2, 2);
+    let mut pool = TestPool::new(2, 2);
     let mut turns = [0; 5];
     let mut calls: Vec<Call> = Vec::new();
-    let mut seats: VecDeque<FakeSeat> = VecDeque::new();
+    let mut slots: VecDeque<FakeSlot> = VecDeque::new();
     for _ in 0..1000 {
         // Every group always has a backlog.
         for group in 0..turns.len() {
             let waiting = calls.iter().filter(|call| usize::from(call.group) == group);
             for _ in waiting.count()..5 {
-                calls.push(bench.call(group as u8));
+                calls.push(pool.call(group as u8));
             }
         }
         for mut call in std::mem::take(&mut calls) {
@@ -314,17 +314,17 @@ fn lanes_go_round_among_more_groups_than_lanes() {
             match outcome {
                 Some(outcome) => {
                     turns[usize::from(call.group)] += 1;
-                    seats.push_back(outcome.expect("opened"));
+                    slots.push_back(outcome.expect("opened"));
                 }
                 None if call.opens.get() => {
                     turns[usize::from(call.group)] += 1;
-                    seats.push_back(bench.open(call));
+                    slots.push_back(pool.open(call));
                 }
                 None => calls.push(call),
             }
         }
-        drop(seats.pop_front());
-        bench.audit();
+        drop(slots.pop_front());
+        pool.check_invariants();
     }
     let (least, most) = (turns.iter().min().unwrap(), turns.iter().max().unwrap());
     assert!(*least > 100 && most - least < 20, "{turns:?}");
@@ -332,164 +332,164 @@ fn lanes_go_round_among_more_groups_than_lanes() {
 
 #[test]
 fn a_lane_promised_to_a_starving_group_takes_nobody_more() {
-    let mut bench = Bench::new(1, 4);
-    let seat = bench.seat(0);
-    let starving = bench.pending(1);
-    let late = bench.pending(0);
+    let mut pool = TestPool::new(1, 4);
+    let slot = pool.acquire(0);
+    let starving = pool.pending(1);
+    let late = pool.pending(0);
     assert!(!late.opens.get(), "there is one connection only");
-    bench.drop_seat(seat);
-    let seat = bench.open(starving);
-    drop((late, seat));
-    bench.assert_unused();
+    pool.drop_seat(slot);
+    let slot = pool.open(starving);
+    drop((late, slot));
+    pool.assert_unused();
 }
 
 #[test]
 fn a_lane_that_is_opened_while_another_group_starves_serves_its_waiters_and_ends() {
-    let mut bench = Bench::new(1, 3);
-    let opener = bench.pending(0);
-    let (mut second, starving) = (bench.pending(0), bench.pending(1));
-    let first = bench.open(opener);
-    let second = seated(&mut second);
+    let mut pool = TestPool::new(1, 3);
+    let opener = pool.pending(0);
+    let (mut second, starving) = (pool.pending(0), pool.pending(1));
+    let first = pool.open(opener);
+    let second = expect_slot(&mut second);
     assert_eq!(first.id, second.id);
-    let late = bench.pending(0);
+    let late = pool.pending(0);
     drop((first, second));
-    let seat = bench.open(starving);
-    drop((late, seat));
-    bench.assert_unused();
+    let slot = pool.open(starving);
+    drop((late, slot));
+    pool.assert_unused();
 }
 
 #[test]
 fn a_backlog_does_not_go_before_a_group_that_comes_later() {
-    let mut bench = Bench::new(1, 1);
-    let seat = bench.seat(0);
-    let backlog = [bench.pending(0), bench.pending(0)];
-    let other = bench.pending(1);
-    bench.drop_seat(seat);
-    let seat = bench.open(other);
-    let again = bench.pending(1);
-    bench.drop_seat(seat);
+    let mut pool = TestPool::new(1, 1);
+    let slot = pool.acquire(0);
+    let backlog = [pool.pending(0), pool.pending(0)];
+    let other = pool.pending(1);
+    pool.drop_seat(slot);
+    let slot = pool.open(other);
+    let again = pool.pending(1);
+    pool.drop_seat(slot);
     let [first, second] = backlog;
     assert!(!again.woken.0.load(Ordering::Relaxed), "it had its turn");
-    let seat = bench.open(first);
-    drop((seat, second, again));
-    bench.assert_unused();
+    let slot = pool.open(first);
+    drop((slot, second, again));
+    pool.assert_unused();
 }
 
 #[test]
 fn one_starving_group_costs_one_lane_the_oldest() {
-    let mut bench = Bench::new(2, 2);
-    let (older, newer) = (bench.seat(0), bench.seat(1));
-    let starving = bench.pending(2);
-    let robbed = bench.pending(0);
-    let joined = bench.seat(1);
+    let mut pool = TestPool::new(2, 2);
+    let (older, newer) = (pool.acquire(0), pool.acquire(1));
+    let starving = pool.pending(2);
+    let preempted = pool.pending(0);
+    let joined = pool.acquire(1);
     assert_eq!(joined.id, newer.id, "the newer lane stays");
-    bench.drop_seat(older);
-    let seat = bench.open(starving);
-    drop((robbed, joined, newer, seat));
-    bench.assert_unused();
+    pool.drop_seat(older);
+    let slot = pool.open(starving);
+    drop((preempted, joined, newer, slot));
+    pool.assert_unused();
 }
 
 #[test]
 fn the_lane_that_is_free_first_is_the_one_to_go() {
-    let mut bench = Bench::new(3, 3);
-    let other = bench.seat(9);
-    let mut seats: Vec<_> = (0..4).map(|_| bench.seat(0)).collect();
-    let (long, short) = (seats[0].id, seats[1].id);
-    let at = seats.iter().position(|seat| seat.id == short);
-    bench.drop_seat(seats.swap_remove(at.expect("two are on it")));
-    let starving = bench.pending(1);
-    let joined = bench.seat(0);
+    let mut pool = TestPool::new(3, 3);
+    let other = pool.acquire(9);
+    let mut slots: Vec<_> = (0..4).map(|_| pool.acquire(0)).collect();
+    let (long, short) = (slots[0].id, slots[1].id);
+    let at = slots.iter().position(|slot| slot.id == short);
+    pool.drop_seat(slots.swap_remove(at.expect("the lane has two statements")));
+    let starving = pool.pending(1);
+    let joined = pool.acquire(0);
     assert_eq!(joined.id, long);
-    let at = seats.iter().position(|seat| seat.id == short);
-    bench.drop_seat(seats.swap_remove(at.expect("one is on it")));
-    let seat = bench.open(starving);
-    drop((seats, joined, seat, other));
-    bench.assert_unused();
+    let at = slots.iter().position(|slot| slot.id == short);
+    pool.drop_seat(slots.swap_remove(at.expect("the lane has one statement")));
+    let slot = pool.open(starving);
+    drop((slots, joined, slot, other));
+    pool.assert_unused();
 }
 
 #[test]
 fn a_grant_whose_waiter_leaves_before_it_is_sent_goes_to_the_next() {
-    let mut bench = Bench::new(1, 2);
-    let mut seats = [bench.seat(0), bench.seat(0)];
-    let (gone, mut next) = (bench.pending(0), bench.pending(0));
-    let connection = seats[0].connection.take().expect("not dropped yet");
-    let lane = seats[0].lane;
-    let shared = Arc::clone(&bench.lanes.shared);
-    let served = shared.take_back(0, Grant::Join { lane, connection });
+    let mut pool = TestPool::new(1, 2);
+    let mut slots = [pool.acquire(0), pool.acquire(0)];
+    let (gone, mut next) = (pool.pending(0), pool.pending(0));
+    let connection = slots[0].connection.take().expect("not dropped yet");
+    let lane = slots[0].lane;
+    let shared = Arc::clone(&pool.lanes.shared);
+    let served = shared.reclaim(0, Grant::Join { lane, connection });
     drop(gone);
     shared.deliver(served);
-    bench.audit();
-    let seat = seated(&mut next);
-    drop((seats, seat, next));
-    bench.assert_unused();
+    pool.check_invariants();
+    let slot = expect_slot(&mut next);
+    drop((slots, slot, next));
+    pool.assert_unused();
 }
 
 #[test]
 fn a_failed_open_fails_its_caller_and_lets_the_next_one_try() {
-    let mut bench = Bench::new(1, 4);
-    let mut first = bench.pending(0);
-    let mut second = bench.pending(1);
-    assert!(first.answer.take().unwrap().send(Err("refused")).is_ok());
+    let mut pool = TestPool::new(1, 4);
+    let mut first = pool.pending(0);
+    let mut second = pool.pending(1);
+    assert!(first.finish.take().unwrap().send(Err("refused")).is_ok());
     assert_eq!(first.poll().unwrap().unwrap_err(), "refused");
-    bench.audit();
+    pool.check_invariants();
     assert!(second.poll().is_none() && second.opens.get());
-    let seat = bench.open(second);
-    drop(seat);
-    bench.assert_unused();
+    let slot = pool.open(second);
+    drop(slot);
+    pool.assert_unused();
 }
 
 #[test]
 fn a_call_that_is_dropped_passes_its_place_on_wherever_it_was() {
-    let mut bench = Bench::new(1, 2);
+    let mut pool = TestPool::new(1, 2);
     // Cancel before the first poll, during `open`, and between the grant of a new lane and the next poll.
-    drop(bench.call(0));
-    let opener = bench.pending(0);
-    let next_opener = bench.pending(0);
-    let waiter = bench.pending(0);
-    let mut last = bench.pending(0);
+    drop(pool.call(0));
+    let opener = pool.pending(0);
+    let next_opener = pool.pending(0);
+    let waiter = pool.pending(0);
+    let mut last = pool.pending(0);
     drop(opener);
-    bench.audit();
+    pool.check_invariants();
     assert!(next_opener.woken.0.load(Ordering::Relaxed));
     drop(waiter);
     drop(next_opener);
-    bench.audit();
+    pool.check_invariants();
     assert!(last.poll().is_none() && last.opens.get());
     // Cancel between the grant of a slot and the next poll.
-    let (one, two) = (bench.open(last), bench.seat(0));
-    let (given, mut next) = (bench.pending(0), bench.pending(0));
-    bench.drop_seat(two);
+    let (one, two) = (pool.open(last), pool.acquire(0));
+    let (given, mut next) = (pool.pending(0), pool.pending(0));
+    pool.drop_seat(two);
     assert!(given.woken.0.load(Ordering::Relaxed));
     drop(given);
-    bench.audit();
-    let seat = seated(&mut next);
+    pool.check_invariants();
+    let slot = expect_slot(&mut next);
     // Cancel between the completion of `open` and the next poll.
-    drop((one, seat));
-    let mut opened = bench.pending(0);
-    bench.answer(&mut opened);
+    drop((one, slot));
+    let mut opened = pool.pending(0);
+    pool.finish(&mut opened);
     drop((opened, next));
-    bench.assert_unused();
+    pool.assert_unused();
 }
 
 #[test]
 fn a_condemned_lane_takes_nobody_and_goes_with_its_last_statement() {
-    let mut bench = Bench::new(1, 4);
-    let (one, two) = (bench.seat(0), bench.seat(0));
+    let mut pool = TestPool::new(1, 4);
+    let (one, two) = (pool.acquire(0), pool.acquire(0));
     assert_eq!(one.id, two.id);
-    two.condemn();
-    two.condemn();
-    let mut next = bench.pending(0);
-    bench.drop_seat(two);
+    two.retire();
+    two.retire();
+    let mut next = pool.pending(0);
+    pool.drop_seat(two);
     assert!(next.poll().is_none() && !next.opens.get());
-    assert_eq!(bench.live.get(), 1, "a statement is still on it");
-    let condemned = one.id;
-    bench.drop_seat(one);
+    assert_eq!(pool.live.get(), 1, "a statement is still on it");
+    let retired = one.id;
+    pool.drop_seat(one);
     assert_eq!(
-        bench.live.get(),
+        pool.live.get(),
         0,
         "the connection was kept while another is opened"
     );
-    let seat = bench.open(next);
-    assert_ne!(seat.id, condemned);
-    drop(seat);
-    bench.assert_unused();
+    let slot = pool.open(next);
+    assert_ne!(slot.id, retired);
+    drop(slot);
+    pool.assert_unused();
 }

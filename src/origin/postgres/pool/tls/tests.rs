@@ -15,7 +15,7 @@ use tempfile::NamedTempFile;
 
 use tokio_postgres::tls::MakeTlsConnect;
 
-use super::super::permits::Places;
+use super::super::permits::Permits;
 use super::super::socket::Socket;
 use super::*;
 use crate::origin::postgres::url;
@@ -24,12 +24,12 @@ use crate::origin::postgres::url;
 const SSL_REQUEST: [u8; 4] = 80_877_103_u32.to_be_bytes();
 
 /// The `AuthenticationOk` and `ReadyForQuery` messages.
-const WELCOME: &[u8] = b"R\0\0\0\x08\0\0\0\0Z\0\0\0\x05I";
+const LOGIN_OK: &[u8] = b"R\0\0\0\x08\0\0\0\0Z\0\0\0\x05I";
 
 /// A query string without TLS parameters.
-const SILENT: &str = "connect_timeout=10";
+const NO_TLS_PARAMETERS: &str = "connect_timeout=10";
 
-struct Authority {
+struct TestCa {
     certificate: rcgen::Certificate,
     issuer: Issuer<'static, KeyPair>,
 }
@@ -43,7 +43,7 @@ fn authority_params(name: &str) -> CertificateParams {
     params
 }
 
-impl Authority {
+impl TestCa {
     fn new(name: &str) -> Self {
         let (params, key) = (authority_params(name), KeyPair::generate().unwrap());
         Self {
@@ -53,7 +53,7 @@ impl Authority {
     }
 
     /// Creates an intermediate CA signed by this one.
-    fn below(&self, name: &str) -> Self {
+    fn intermediate(&self, name: &str) -> Self {
         let (params, key) = (authority_params(name), KeyPair::generate().unwrap());
         Self {
             certificate: params.signed_by(&key, &self.issuer).unwrap(),
@@ -95,9 +95,9 @@ struct Identity {
 
 /// Presents a certificate without rustls's check that the key matches it.
 #[derive(Debug)]
-struct Show(Arc<CertifiedKey>);
+struct FixedCertificate(Arc<CertifiedKey>);
 
-impl ResolvesServerCert for Show {
+impl ResolvesServerCert for FixedCertificate {
     fn resolve(&self, _hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
         Some(Arc::clone(&self.0))
     }
@@ -110,12 +110,12 @@ impl Identity {
             .key_provider
             .load_private_key(self.key.clone_key())
             .unwrap();
-        let shown = Show(Arc::new(CertifiedKey::new(self.chain.clone(), key)));
+        let resolver = FixedCertificate(Arc::new(CertifiedKey::new(self.chain.clone(), key)));
         let config = ServerConfig::builder_with_provider(provider.into())
             .with_protocol_versions(versions)
             .unwrap()
             .with_no_client_auth()
-            .with_cert_resolver(Arc::new(shown));
+            .with_cert_resolver(Arc::new(resolver));
         Arc::new(config)
     }
 }
@@ -126,22 +126,22 @@ fn serve(listener: &TcpListener, tls: Option<Arc<ServerConfig>>) -> io::Result<(
     stream.set_read_timeout(Some(Duration::from_secs(10)))?;
     let first = read_packet(&mut stream)?;
     if first != SSL_REQUEST {
-        return stream.write_all(WELCOME);
+        return stream.write_all(LOGIN_OK);
     }
     let Some(config) = tls else {
         stream.write_all(b"N")?;
         read_packet(&mut stream)?;
-        return stream.write_all(WELCOME);
+        return stream.write_all(LOGIN_OK);
     };
     stream.write_all(b"S")?;
-    welcome_encrypted(&mut stream, config)
+    serve_encrypted(&mut stream, config)
 }
 
-fn welcome_encrypted(stream: &mut TcpStream, config: Arc<ServerConfig>) -> io::Result<()> {
+fn serve_encrypted(stream: &mut TcpStream, config: Arc<ServerConfig>) -> io::Result<()> {
     let mut session = ServerConnection::new(config).map_err(io::Error::other)?;
     let mut encrypted = rustls::Stream::new(&mut session, stream);
     read_packet(&mut encrypted)?;
-    encrypted.write_all(WELCOME)?;
+    encrypted.write_all(LOGIN_OK)?;
     encrypted.flush()
 }
 
@@ -160,11 +160,13 @@ async fn connect(tls: Option<Arc<ServerConfig>>, host: &str, query: &str) -> Res
     let server = thread::spawn(move || serve(&listener, tls));
     let url = format!("postgres://u@{host}:{port}/d?hostaddr=127.0.0.1&{query}");
     let address = url::parse(&url).unwrap();
-    let place = &address.places[0];
-    let held = Arc::new(Places::new(1).take().await);
-    let socket = Socket::connect(place, &address.config, held).await.unwrap();
+    let endpoint = &address.endpoints[0];
+    let permit = Arc::new(Permits::new(1).take().await);
+    let socket = Socket::connect(endpoint, &address.config, permit)
+        .await
+        .unwrap();
     let mut connector = connector(&address.tls).unwrap();
-    let tls = MakeTlsConnect::<Socket>::make_tls_connect(&mut connector, place.name()).unwrap();
+    let tls = MakeTlsConnect::<Socket>::make_tls_connect(&mut connector, endpoint.name()).unwrap();
     let outcome = match address.config.connect_raw(socket, tls).await {
         Ok(_) => Ok(()),
         Err(error) => {
@@ -180,12 +182,14 @@ async fn connect(tls: Option<Arc<ServerConfig>>, host: &str, query: &str) -> Res
 
 #[tokio::test]
 async fn each_mode_accepts_and_refuses_the_servers_that_it_should() {
-    let (ours, theirs) = (Authority::new("ours"), Authority::new("theirs"));
+    let (ours, theirs) = (TestCa::new("ours"), TestCa::new("theirs"));
     let root = ours.file();
     let root = format!("sslrootcert={}", root.path().display());
-    let between = ours.below("between");
-    let mut chained = between.certify(&["db.test"], false);
-    chained.chain.push(between.certificate.der().clone());
+    let intermediate_ca = ours.intermediate("between");
+    let mut chained = intermediate_ca.certify(&["db.test"], false);
+    chained
+        .chain
+        .push(intermediate_ca.certificate.der().clone());
     let servers = [
         ("good", ours.certify(&["db.test", "127.0.0.1"], false)),
         ("chained", chained),
@@ -193,13 +197,13 @@ async fn each_mode_accepts_and_refuses_the_servers_that_it_should() {
         ("foreign", theirs.certify(&["db.test", "127.0.0.1"], false)),
         ("expired", ours.certify(&["db.test", "127.0.0.1"], true)),
     ];
-    let everybody = "good chained misnamed foreign expired";
+    let all_servers = "good chained misnamed foreign expired";
     let chain = "good chained misnamed";
     for (host, query, accepted) in [
-        ("db.test", "sslmode=disable".to_owned(), everybody),
-        ("db.test", SILENT.to_owned(), everybody),
-        ("db.test", "sslmode=prefer".to_owned(), everybody),
-        ("db.test", "sslmode=require".to_owned(), everybody),
+        ("db.test", "sslmode=disable".to_owned(), all_servers),
+        ("db.test", NO_TLS_PARAMETERS.to_owned(), all_servers),
+        ("db.test", "sslmode=prefer".to_owned(), all_servers),
+        ("db.test", "sslmode=require".to_owned(), all_servers),
         ("db.test", format!("sslmode=require&{root}"), chain),
         ("db.test", format!("sslmode=verify-ca&{root}"), chain),
         (
@@ -230,7 +234,7 @@ async fn each_mode_accepts_and_refuses_the_servers_that_it_should() {
 
 #[tokio::test]
 async fn the_systems_authorities_do_not_vouch_for_ours() {
-    let server = Authority::new("ours").certify(&["db.test"], false);
+    let server = TestCa::new("ours").certify(&["db.test"], false);
     let query = "sslmode=verify-full";
     let tls = url::parse(&format!("postgres://h?{query}")).unwrap().tls;
     if let Err(error) = connector(&tls) {
@@ -244,9 +248,9 @@ async fn the_systems_authorities_do_not_vouch_for_ours() {
 
 #[tokio::test]
 async fn only_prefer_goes_on_with_a_server_that_has_no_tls() {
-    let root = Authority::new("ours").file();
+    let root = TestCa::new("ours").file();
     let root = root.path().display();
-    for query in ["sslmode=disable", "sslmode=prefer", SILENT] {
+    for query in ["sslmode=disable", "sslmode=prefer", NO_TLS_PARAMETERS] {
         connect(None, "db.test", query).await.unwrap();
     }
     for mode in ["require", "verify-ca", "verify-full"] {
@@ -258,12 +262,12 @@ async fn only_prefer_goes_on_with_a_server_that_has_no_tls() {
 
 #[tokio::test]
 async fn a_certificate_without_its_key_is_refused_even_where_any_certificate_will_do() {
-    let authority = Authority::new("ours");
-    let mut thief = authority.certify(&["db.test"], false);
-    thief.key = authority.certify(&["db.test"], false).key;
+    let authority = TestCa::new("ours");
+    let mut mismatched = authority.certify(&["db.test"], false);
+    mismatched.key = authority.certify(&["db.test"], false).key;
     for version in [&rustls::version::TLS12, &rustls::version::TLS13] {
         for mode in ["prefer", "require"] {
-            let config = Some(thief.config(&[version]));
+            let config = Some(mismatched.config(&[version]));
             let error = connect(config, "db.test", &format!("sslmode={mode}"))
                 .await
                 .unwrap_err();
@@ -278,7 +282,7 @@ async fn a_certificate_without_its_key_is_refused_even_where_any_certificate_wil
 #[tokio::test]
 async fn any_authority_of_a_bundle_vouches() {
     let authorities: Vec<_> = (0..120)
-        .map(|number| Authority::new(&number.to_string()))
+        .map(|number| TestCa::new(&number.to_string()))
         .collect();
     let mut bundle = "text that openssl puts in front\n".to_owned();
     for authority in &authorities {
@@ -308,7 +312,7 @@ fn failure(path: &Path) -> TlsError {
 
 #[test]
 fn a_root_that_is_no_root_is_named() {
-    let good = Authority::new("ours").certificate.pem();
+    let good = TestCa::new("ours").certificate.pem();
     let folder = tempfile::tempdir().unwrap();
     for path in [folder.path(), &folder.path().join("absent.pem")] {
         assert!(matches!(failure(path), TlsError::Unreadable { .. }));
@@ -340,7 +344,7 @@ fn a_machine_without_authorities_is_an_error() {
     let mut found = CertificateResult::default();
     found.certs = vec![
         CertificateDer::from(vec![0]),
-        Authority::new("ours").certificate.der().clone(),
+        TestCa::new("ours").certificate.der().clone(),
     ];
     assert_eq!(system_roots(found).unwrap().len(), 1);
 }

@@ -6,64 +6,64 @@ use super::*;
 fn run_schedule(seed: u64) {
     let mut random = fastrand::Rng::with_seed(seed);
     let connections = random.usize(1..8);
-    let mut bench = Bench::new(connections, random.usize(1..4));
+    let mut pool = TestPool::new(connections, random.usize(1..4));
     let groups = random.u8(1..6);
-    let (mut calls, mut seats): (Vec<Call>, Vec<FakeSeat>) = (Vec::new(), Vec::new());
+    let (mut calls, mut slots): (Vec<Call>, Vec<FakeSlot>) = (Vec::new(), Vec::new());
     for step in 0..600 {
         // The last steps start no new calls.
         let action = random.u8(if step < 400 { 0..10 } else { 4..10 });
         let call = (!calls.is_empty()).then(|| random.usize(..calls.len()));
-        let seat = (!seats.is_empty()).then(|| random.usize(..seats.len()));
-        match (action, call, seat) {
-            (0..4, _, _) => calls.push(bench.call(random.u8(..groups))),
+        let slot = (!slots.is_empty()).then(|| random.usize(..slots.len()));
+        match (action, call, slot) {
+            (0..4, _, _) => calls.push(pool.call(random.u8(..groups))),
             (4, Some(call), _) => drop(calls.swap_remove(call)),
             (5, Some(call), _) if calls[call].opens.get() => {
-                if let Some(answer) = calls[call].answer.take() {
-                    let _left = answer.send(Err("refused"));
+                if let Some(finish) = calls[call].finish.take() {
+                    let _left = finish.send(Err("refused"));
                 }
             }
-            (6, _, Some(seat)) if random.u8(..8) == 0 => seats[seat].condemn(),
-            (6 | 7, _, Some(seat)) => drop(seats.swap_remove(seat)),
-            (8, Some(call), _) if calls[call].opens.get() && calls[call].answer.is_some() => {
-                bench.answer(&mut calls[call]);
+            (6, _, Some(slot)) if random.u8(..8) == 0 => slots[slot].retire(),
+            (6 | 7, _, Some(slot)) => drop(slots.swap_remove(slot)),
+            (8, Some(call), _) if calls[call].opens.get() && calls[call].finish.is_some() => {
+                pool.finish(&mut calls[call]);
             }
             // Poll one call, if it was woken.
             (_, Some(call), _) => {
                 if let Some(outcome) = calls[call].poll() {
                     calls.swap_remove(call);
-                    seats.extend(outcome);
+                    slots.extend(outcome);
                 }
             }
             _ => {}
         }
-        bench.audit();
-        assert!(bench.live.get() <= connections, "too many connections");
+        pool.check_invariants();
+        assert!(pool.live.get() <= connections, "too many connections");
     }
-    drain(&mut bench, calls, seats);
+    drain(&mut pool, calls, slots);
 }
 
 /// Completes all remaining calls. Polling only woken futures must be sufficient.
-fn drain(bench: &mut Bench, mut calls: Vec<Call>, mut seats: Vec<FakeSeat>) {
+fn drain(pool: &mut TestPool, mut calls: Vec<Call>, mut slots: Vec<FakeSlot>) {
     while !calls.is_empty() {
-        let before = (calls.len(), seats.len(), bench.opened);
+        let before = (calls.len(), slots.len(), pool.opened);
         for mut call in std::mem::take(&mut calls) {
             let mut outcome = call.poll();
-            if outcome.is_none() && call.opens.get() && call.answer.is_some() {
-                bench.answer(&mut call);
+            if outcome.is_none() && call.opens.get() && call.finish.is_some() {
+                pool.finish(&mut call);
                 outcome = call.poll();
             }
             match outcome {
-                Some(outcome) => seats.extend(outcome),
+                Some(outcome) => slots.extend(outcome),
                 None => calls.push(call),
             }
         }
-        seats.pop();
-        bench.audit();
-        let after = (calls.len(), seats.len(), bench.opened);
-        assert_ne!(before, after, "somebody waits for nothing");
+        slots.pop();
+        pool.check_invariants();
+        let after = (calls.len(), slots.len(), pool.opened);
+        assert_ne!(before, after, "a waiter is stuck");
     }
-    drop(seats);
-    bench.assert_unused();
+    drop(slots);
+    pool.assert_unused();
 }
 
 #[test]
@@ -100,13 +100,13 @@ async fn threads_that_come_and_leave_at_will_leave_nothing_behind() {
                         Ok::<_, ()>(Live(Arc::clone(&live)))
                     };
                     // Calls time out immediately, quickly, or effectively never.
-                    let patience = [0, 100, 10_000_000, 10_000_000][random.usize(..4)];
-                    let call = lanes.seat(random.u64(..5), open);
-                    let seat = timeout(Duration::from_micros(patience), call).await;
+                    let timeout_us = [0, 100, 10_000_000, 10_000_000][random.usize(..4)];
+                    let call = lanes.acquire(random.u64(..5), open);
+                    let slot = timeout(Duration::from_micros(timeout_us), call).await;
                     if random.bool() {
                         tokio::task::yield_now().await;
                     }
-                    drop(seat);
+                    drop(slot);
                 }
             })
         })
