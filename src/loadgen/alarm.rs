@@ -17,17 +17,17 @@ use crate::shutdown::Shutdown;
 const TIMER_SLACK: Duration = Duration::from_micros(50);
 
 /// The maximum interval between shutdown checks.
-const LONGEST_PARK: Duration = Duration::from_millis(100);
+const MAX_PARK: Duration = Duration::from_millis(100);
 
 /// Shorter waits yield instead of parking.
-const SHORTEST_PARK: Duration = Duration::from_micros(5);
+const MIN_PARK: Duration = Duration::from_micros(5);
 
-/// Notifies `bell` whenever one or more of `times`, relative to `start`, become due. Blocks until the last is due or
+/// Notifies `wakeup` whenever one or more of `times`, relative to `start`, become due. Blocks until the last is due or
 /// shutdown begins.
-pub(super) fn ring(
+pub(super) fn notify_when_due(
     times: impl Iterator<Item = Due>,
     start: Instant,
-    bell: &Arc<Notify>,
+    wakeup: &Arc<Notify>,
     shutdown: &Shutdown,
 ) {
     let mut times = times.peekable();
@@ -36,9 +36,9 @@ pub(super) fn ring(
             return;
         }
         let left = (start + due.at).saturating_duration_since(Instant::now());
-        if left > SHORTEST_PARK {
-            let park = left.saturating_sub(TIMER_SLACK).max(SHORTEST_PARK);
-            std::thread::park_timeout(park.min(LONGEST_PARK));
+        if left > MIN_PARK {
+            let park = left.saturating_sub(TIMER_SLACK).max(MIN_PARK);
+            std::thread::park_timeout(park.min(MAX_PARK));
             continue;
         }
         if !left.is_zero() {
@@ -47,7 +47,7 @@ pub(super) fn ring(
         }
         let now = start.elapsed();
         while times.next_if(|due| due.at <= now).is_some() {}
-        bell.notify_one();
+        wakeup.notify_one();
     }
 }
 
@@ -60,16 +60,17 @@ mod tests {
     #[tokio::test]
     async fn every_due_time_is_rung_for_and_none_early() {
         let pace = Pace::new(1000.0, Arrivals::Even, Duration::from_millis(50), 1);
-        let (bell, start) = (Arc::new(Notify::new()), Instant::now());
-        let rung = Arc::clone(&bell);
+        let (wakeup, start) = (Arc::new(Notify::new()), Instant::now());
+        let notifier = Arc::clone(&wakeup);
         let times = pace.clone();
-        let ringing =
-            tokio::task::spawn_blocking(move || ring(times, start, &rung, &Shutdown::new()));
+        let timer = tokio::task::spawn_blocking(move || {
+            notify_when_due(times, start, &notifier, &Shutdown::new())
+        });
         let last = pace.last().unwrap();
         while start.elapsed() < last.at {
-            bell.notified().await;
+            wakeup.notified().await;
         }
-        ringing.await.unwrap();
+        timer.await.unwrap();
         assert!(start.elapsed() >= last.at);
     }
 
@@ -78,6 +79,6 @@ mod tests {
         let pace = Pace::new(0.001, Arrivals::Poisson, Duration::from_hours(1), 1);
         let shutdown = Shutdown::new();
         shutdown.begin();
-        ring(pace, Instant::now(), &Arc::new(Notify::new()), &shutdown);
+        notify_when_due(pace, Instant::now(), &Arc::new(Notify::new()), &shutdown);
     }
 }

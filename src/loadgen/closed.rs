@@ -9,21 +9,21 @@ use tokio::task::JoinSet;
 use tokio::time::sleep;
 
 use super::connection::{Cause, Connection};
-use super::share::Share;
+use super::share::WorkerState;
 
 /// The delay after a failed connection attempt, which prevents a busy loop while the server is down.
 pub(super) const RECONNECT_PAUSE: Duration = Duration::from_millis(10);
 
 /// Runs this worker's share of `connections` until the end of the plan or an interrupt.
-pub(super) async fn run(share: &Rc<Share>, connections: usize) {
+pub(super) async fn run(share: &Rc<WorkerState>, connections: usize) {
     let mut tasks = JoinSet::new();
     for number in (share.work.number..connections).step_by(share.work.workers) {
-        tasks.spawn_local(converse(Rc::clone(share), number));
+        tasks.spawn_local(run_connection(Rc::clone(share), number));
     }
     share.finish(tasks).await;
 }
 
-async fn converse(share: Rc<Share>, number: usize) {
+async fn run_connection(share: Rc<WorkerState>, number: usize) {
     let work = &share.work;
     let route = work.routes[number % work.routes.len()].clone();
     let mut connection = Connection::new(route);
@@ -43,9 +43,9 @@ async fn converse(share: Rc<Share>, number: usize) {
         }
         let mut is_unreachable = false;
         connection
-            .pipeline(&work.keys, &requests, |request, asked| {
-                is_unreachable = matches!(asked.result, Err(Cause::Connect));
-                share.ended(&asked, request, at, false);
+            .pipeline(&work.keys, &requests, |request, outcome| {
+                is_unreachable = matches!(outcome.result, Err(Cause::Connect));
+                share.ended(&outcome, request, at, false);
             })
             .await;
         let connects = std::mem::take(&mut connection.connects);

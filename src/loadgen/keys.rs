@@ -31,7 +31,10 @@ pub(super) struct Keys {
 
 #[derive(Debug)]
 enum Sample {
-    Zipf { ranks: Zipf<f64>, scatter: Scatter },
+    Zipf {
+        ranks: Zipf<f64>,
+        permutation: Permutation,
+    },
     Even(Uniform<u64>),
 }
 
@@ -48,7 +51,7 @@ impl Keys {
                 Distribution::Zipf(exponent) => Sample::Zipf {
                     ranks: Zipf::new(plan.keys as f64, exponent)
                         .expect("a plan's exponent and keys were checked"),
-                    scatter: Scatter::new(plan.keys, plan.seed),
+                    permutation: Permutation::new(plan.keys, plan.seed),
                 },
                 Distribution::Uniform => even(plan.keys),
                 Distribution::Hot(keys) => even(keys),
@@ -65,10 +68,10 @@ impl Keys {
         let seed = mix(mix(self.seed ^ mix(stream)).wrapping_add(request));
         let mut random = SmallRng::seed_from_u64(seed);
         match &self.sample {
-            Sample::Zipf { ranks, scatter } => {
+            Sample::Zipf { ranks, permutation } => {
                 // Ranks are integers from 1 to the number of keys.
                 let rank = ranks.sample(&mut random) as u64;
-                scatter.place(rank - 1) + 1
+                permutation.position(rank - 1) + 1
             }
             Sample::Even(range) => range.sample(&mut random),
         }
@@ -111,12 +114,12 @@ impl Paths {
     pub(super) fn path(&mut self, keys: &Keys, index: u64) -> Bytes {
         /// The digits of the largest 64-bit number.
         const DIGITS: usize = 20;
-        let room = self.start.len() + DIGITS + keys.path_end.len();
-        if self.chunk.capacity() < room {
-            self.chunk = BytesMut::with_capacity(PATHS_CHUNK_BYTES.max(room));
+        let max_len = self.start.len() + DIGITS + keys.path_end.len();
+        if self.chunk.capacity() < max_len {
+            self.chunk = BytesMut::with_capacity(PATHS_CHUNK_BYTES.max(max_len));
         }
         self.chunk.extend_from_slice(self.start.as_bytes());
-        write!(self.chunk, "{index}").expect("there is room");
+        write!(self.chunk, "{index}").expect("capacity was reserved");
         self.chunk.extend_from_slice(keys.path_end.as_bytes());
         self.chunk.split().freeze()
     }
@@ -128,7 +131,7 @@ impl Paths {
 /// Each round is invertible modulo the next power of two: add, multiply by an odd number, and xorshift. A result
 /// outside the key space is permuted again (cycle walking), on average less than once.
 #[derive(Debug)]
-struct Scatter {
+struct Permutation {
     keys: u64,
     mask: u64,
     fold: u32,
@@ -137,7 +140,7 @@ struct Scatter {
 
 const ROUNDS: usize = 3;
 
-impl Scatter {
+impl Permutation {
     fn new(keys: u64, seed: u64) -> Self {
         let bits = keys.next_power_of_two().trailing_zeros();
         let round = |round: usize| {
@@ -153,15 +156,15 @@ impl Scatter {
     }
 
     /// Maps a 0-based rank to its position.
-    fn place(&self, rank: u64) -> u64 {
-        let mut place = rank;
+    fn position(&self, rank: u64) -> u64 {
+        let mut position = rank;
         loop {
             for (add, multiply) in self.rounds {
-                place = place.wrapping_add(add).wrapping_mul(multiply) & self.mask;
-                place ^= place >> self.fold;
+                position = position.wrapping_add(add).wrapping_mul(multiply) & self.mask;
+                position ^= position >> self.fold;
             }
-            if place < self.keys {
-                return place;
+            if position < self.keys {
+                return position;
             }
         }
     }
@@ -195,16 +198,16 @@ mod tests {
     #[test]
     fn the_scatter_is_a_bijection_without_neighbours() {
         for count in [1, 2, 3, 7, 8, 1000, 4097] {
-            let scatter = Scatter::new(count, 7);
-            let mut places: Vec<_> = (0..count).map(|rank| scatter.place(rank)).collect();
+            let permutation = Permutation::new(count, 7);
+            let mut positions: Vec<_> = (0..count).map(|rank| permutation.position(rank)).collect();
             if count >= 1000 {
-                let neighbours = places
+                let neighbours = positions
                     .windows(2)
                     .filter(|pair| pair[0].abs_diff(pair[1]) < 4);
                 assert!(neighbours.count() < count as usize / 50, "{count}");
             }
-            places.sort_unstable();
-            assert!(places.into_iter().eq(0..count), "{count}");
+            positions.sort_unstable();
+            assert!(positions.into_iter().eq(0..count), "{count}");
         }
     }
 
@@ -225,10 +228,10 @@ mod tests {
     fn a_zipf_sample_has_the_hottest_key_in_its_place_and_stays_in_bounds() {
         const DRAWS: u64 = 20_000;
         let keys = keys(1000, Distribution::Zipf(1.0), 3);
-        let Sample::Zipf { scatter, .. } = &keys.sample else {
+        let Sample::Zipf { permutation, .. } = &keys.sample else {
             panic!("a zipf sample");
         };
-        let hottest = scatter.place(0) + 1;
+        let hottest = permutation.position(0) + 1;
         let drawn: Vec<_> = (0..DRAWS).map(|n| keys.index(0, n)).collect();
         assert!(drawn.iter().all(|index| (1..=1000).contains(index)));
         let hot = drawn.iter().filter(|index| **index == hottest).count() as f64;

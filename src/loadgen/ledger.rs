@@ -27,23 +27,23 @@ pub(super) struct Ledger {
 
 /// The digest of a key's response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Seen {
+pub(super) enum Digest {
     Absent,
     Body { hash: u64, length: u32 },
 }
 
-impl Seen {
+impl Digest {
     /// Computes the digest of a body, or of a missing key.
     pub(super) fn of(body: Option<&[u8]>) -> Self {
         body.map_or(Self::Absent, |body| Self::Body {
-            hash: tame(xxhash_rust::xxh3::xxh3_64(body)),
+            hash: avoid_sentinels(xxhash_rust::xxh3::xxh3_64(body)),
             length: u32::try_from(body.len()).unwrap_or(u32::MAX),
         })
     }
 }
 
 /// Remaps a hash that collides with a sentinel.
-fn tame(hash: u64) -> u64 {
+fn avoid_sentinels(hash: u64) -> u64 {
     if hash <= ABSENT { !hash } else { hash }
 }
 
@@ -59,14 +59,14 @@ impl Ledger {
     }
 
     /// Records the values that a request has read.
-    pub(super) fn note_request(&self, request: &Request, reply: &Reply) {
+    pub(super) fn record_request(&self, request: &Request, reply: &Reply) {
         match request {
-            Request::Read(index) | Request::Get(index) => self.note(*index, reply),
+            Request::Read(index) | Request::Get(index) => self.record(*index, reply),
             Request::Mget(indexes) => {
                 for (index, seen) in indexes.iter().zip(&reply.values) {
                     match *seen {
-                        Seen::Absent => self.store(*index, ABSENT, 0),
-                        Seen::Body { hash, length } => self.store(*index, hash, length),
+                        Digest::Absent => self.store(*index, ABSENT, 0),
+                        Digest::Body { hash, length } => self.store(*index, hash, length),
                     }
                 }
             }
@@ -75,9 +75,9 @@ impl Ledger {
     }
 
     /// Records a reply for the key with this index. Errors are ignored.
-    pub(super) fn note(&self, index: u64, reply: &Reply) {
+    pub(super) fn record(&self, index: u64, reply: &Reply) {
         let (mark, length) = if reply.status == StatusCode::OK.as_u16() {
-            (tame(reply.body_hash), reply.body_bytes)
+            (avoid_sentinels(reply.body_hash), reply.body_bytes)
         } else if reply.status == StatusCode::NOT_FOUND.as_u16() {
             (ABSENT, 0)
         } else {
@@ -87,25 +87,25 @@ impl Ledger {
     }
 
     fn store(&self, index: u64, mark: u64, length: u32) {
-        let place = place(index);
-        let before = self.hashes[place].swap(mark, Ordering::Relaxed);
+        let slot = slot(index);
+        let before = self.hashes[slot].swap(mark, Ordering::Relaxed);
         if before == mark {
             return;
         }
-        self.lengths[place].store(length, Ordering::Relaxed);
+        self.lengths[slot].store(length, Ordering::Relaxed);
         if before != UNSEEN {
-            self.changed[place].store(true, Ordering::Relaxed);
+            self.changed[slot].store(true, Ordering::Relaxed);
         }
     }
 
     /// The index and last reply of every recorded key.
-    pub(super) fn seen(&self) -> impl Iterator<Item = (u64, Seen)> {
+    pub(super) fn seen(&self) -> impl Iterator<Item = (u64, Digest)> {
         let replies = self.hashes.iter().zip(&self.lengths);
         (1..).zip(replies).filter_map(|(index, (hash, length))| {
             let seen = match hash.load(Ordering::Relaxed) {
                 UNSEEN => return None,
-                ABSENT => Seen::Absent,
-                hash => Seen::Body {
+                ABSENT => Digest::Absent,
+                hash => Digest::Body {
                     hash,
                     length: length.load(Ordering::Relaxed),
                 },
@@ -123,7 +123,7 @@ impl Ledger {
     }
 }
 
-fn place(index: u64) -> usize {
+fn slot(index: u64) -> usize {
     usize::try_from(index - 1).expect("an index of the key space")
 }
 
@@ -143,20 +143,20 @@ mod tests {
     #[test]
     fn the_last_reply_is_kept_and_a_change_is_noted() {
         let ledger = Ledger::new(5);
-        ledger.note(1, &reply(200, b"a"));
-        ledger.note(1, &reply(200, b"a"));
-        ledger.note(2, &reply(200, b"a"));
-        ledger.note(2, &reply(200, b"bc"));
-        ledger.note(3, &reply(404, b"problem"));
-        ledger.note(4, &reply(503, b"problem"));
+        ledger.record(1, &reply(200, b"a"));
+        ledger.record(1, &reply(200, b"a"));
+        ledger.record(2, &reply(200, b"a"));
+        ledger.record(2, &reply(200, b"bc"));
+        ledger.record(3, &reply(404, b"problem"));
+        ledger.record(4, &reply(503, b"problem"));
         let seen: Vec<_> = ledger.seen().collect();
         let expected = [
-            (1, Seen::of(Some(b"a"))),
-            (2, Seen::of(Some(b"bc"))),
-            (3, Seen::Absent),
+            (1, Digest::of(Some(b"a"))),
+            (2, Digest::of(Some(b"bc"))),
+            (3, Digest::Absent),
         ];
         assert_eq!((seen.as_slice(), ledger.changed()), (&expected[..], 1));
-        assert_ne!(tame(UNSEEN), UNSEEN);
-        assert_ne!(tame(ABSENT), ABSENT);
+        assert_ne!(avoid_sentinels(UNSEEN), UNSEEN);
+        assert_ne!(avoid_sentinels(ABSENT), ABSENT);
     }
 }

@@ -75,7 +75,7 @@ const MAX_WORKERS: usize = 4;
 const RATE_PER_WORKER: f64 = 20_000.0;
 
 /// The delay before the first request, which lets the workers start.
-const LEAD: Duration = Duration::from_millis(50);
+const START_DELAY: Duration = Duration::from_millis(50);
 
 /// Snapshots per worker that may wait for the collector.
 const WAITING_SNAPSHOTS: usize = 4;
@@ -168,15 +168,15 @@ async fn execute(run: Run, progress: Progress) -> anyhow::Result<Outcome> {
         keys: Arc::clone(&keys),
         routes: routes.into(),
         ledger: ledger.clone(),
-        start: Instant::now() + LEAD,
+        start: Instant::now() + START_DELAY,
         shutdown: shutdown.clone(),
         snapshots,
         number: 0,
         workers,
-        bell: Arc::new(Notify::new()),
+        wakeup: Arc::new(Notify::new()),
     };
     let start = work.start;
-    let start_unix_ms = unix_ms() + LEAD.as_millis() as u64;
+    let start_unix_ms = unix_ms() + START_DELAY.as_millis() as u64;
     if let Some(timeline) = &mut timeline {
         timeline.begin(start_unix_ms, client);
     }
@@ -218,10 +218,10 @@ pub fn save(report: &Report, path: &Path) -> anyhow::Result<()> {
 
 /// Like [`save`], for a [`Report`] or an [`Outcome`].
 pub(crate) fn save_json(report: &impl serde::Serialize, path: &Path) -> anyhow::Result<()> {
-    let mut beside = path.as_os_str().to_owned();
-    beside.push(".tmp");
-    std::fs::write(&beside, report::json(report))
-        .and_then(|()| std::fs::rename(&beside, path))
+    let mut temporary = path.as_os_str().to_owned();
+    temporary.push(".tmp");
+    std::fs::write(&temporary, report::json(report))
+        .and_then(|()| std::fs::rename(&temporary, path))
         .with_context(|| format!("failed to write {}", path.display()))
 }
 
@@ -244,7 +244,7 @@ fn start_workers(work: Work) -> JoinSet<std::io::Result<()>> {
     for number in 0..work.workers {
         let work = Work {
             number,
-            bell: Arc::new(Notify::new()),
+            wakeup: Arc::new(Notify::new()),
             ..work.clone()
         };
         if let Pacing::Open {
@@ -255,10 +255,10 @@ fn start_workers(work: Work) -> JoinSet<std::io::Result<()>> {
         {
             let pace = Pace::new(rate_per_second, arrivals, work.plan.end(), work.plan.seed);
             let times = pace.share(number, work.workers);
-            let (start, bell) = (work.start, Arc::clone(&work.bell));
+            let (start, wakeup) = (work.start, Arc::clone(&work.wakeup));
             let shutdown = work.shutdown.clone();
             threads.spawn_blocking(move || {
-                alarm::ring(times, start, &bell, &shutdown);
+                alarm::notify_when_due(times, start, &wakeup, &shutdown);
                 Ok(())
             });
         }
@@ -326,7 +326,7 @@ async fn routes_for(
     hashes: bool,
 ) -> anyhow::Result<Vec<Route>> {
     let mut routes = Vec::new();
-    let mut refusals = Vec::new();
+    let mut connect_errors = Vec::new();
     for target in &plan.targets {
         let addresses = resolve(target).await?;
         let tried = join_all(addresses.iter().map(async |address| {
@@ -343,7 +343,7 @@ async fn routes_for(
         .await;
         let mut reached: Vec<_> = tried.iter().flatten().copied().collect();
         if reached.is_empty() {
-            refusals.extend(tried.into_iter().find_map(Result::err));
+            connect_errors.extend(tried.into_iter().find_map(Result::err));
             reached.extend(addresses.first());
         }
         if client == Client::Failover {
@@ -368,8 +368,11 @@ async fn routes_for(
             );
         }
     }
-    if refusals.len() == plan.targets.len() {
-        bail!("failed to connect to any frontend: {}", refusals.join("; "));
+    if connect_errors.len() == plan.targets.len() {
+        bail!(
+            "failed to connect to any frontend: {}",
+            connect_errors.join("; ")
+        );
     }
     Ok(routes)
 }

@@ -13,10 +13,10 @@ use tokio::sync::Notify;
 use tokio::task::JoinSet;
 use tokio::time::sleep_until;
 
-use super::connection::{Asked, Connection};
+use super::connection::{AttemptResult, Connection};
 use super::pace::{Due, Pace};
 use super::plan::Arrivals;
-use super::share::Share;
+use super::share::WorkerState;
 
 /// How long overdue requests are still sent after the end of the plan.
 pub(super) const DRAIN: Duration = Duration::from_secs(1);
@@ -31,7 +31,7 @@ pub(super) const STREAM: u64 = u64::MAX;
 
 /// Runs this worker's share of the requests until the end of the plan or an interrupt.
 pub(super) async fn run(
-    share: &Rc<Share>,
+    share: &Rc<WorkerState>,
     rate_per_second: f64,
     arrivals: Arrivals,
     max_connections: usize,
@@ -42,12 +42,12 @@ pub(super) async fn run(
     let pool = Rc::new(Pool {
         times: RefCell::new(pace.share(work.number, work.workers).peekable()),
         idle: RefCell::new(vec![Vec::new(); work.routes.len()]),
-        room: Cell::new(share_of(max_connections, work.number, work.workers)),
+        connections_left: Cell::new(share_of(max_connections, work.number, work.workers)),
         opening: Cell::new(0),
         is_closed: Cell::new(false),
     });
     let mut tasks = JoinSet::new();
-    let mut last_call = std::pin::pin!(sleep_until(work.start + plan.end() + DRAIN));
+    let mut drain_deadline = std::pin::pin!(sleep_until(work.start + plan.end() + DRAIN));
     let ended = loop {
         // Requests that became due just before an interrupt are still sent, or they would count as failed.
         let now = work.start.elapsed();
@@ -56,8 +56,8 @@ pub(super) async fn run(
             break now;
         }
         tokio::select! {
-            () = work.bell.notified() => {}
-            () = &mut last_call => break work.start.elapsed(),
+            () = work.wakeup.notified() => {}
+            () = &mut drain_deadline => break work.start.elapsed(),
             () = work.shutdown.begun() => {}
         }
     };
@@ -67,25 +67,25 @@ pub(super) async fn run(
     share.unsent(times.by_ref().take_while(|due| due.at <= ended));
 }
 
-/// Splits `whole` evenly among `workers`, and returns the part of worker `number`.
-pub(super) fn share_of(whole: usize, number: usize, workers: usize) -> usize {
-    whole / workers + usize::from(number < whole % workers)
+/// Splits `total` evenly among `workers`, and returns the part of worker `number`.
+pub(super) fn share_of(total: usize, number: usize, workers: usize) -> usize {
+    total / workers + usize::from(number < total % workers)
 }
 
 /// The mailbox through which an idle connection receives its next request.
 #[derive(Debug, Default)]
-struct Seat {
+struct Mailbox {
     next: Cell<Option<Due>>,
-    called: Notify,
+    notify: Notify,
 }
 
 /// The remaining schedule and the idle connections.
 struct Pool<T: Iterator<Item = Due>> {
     times: RefCell<Peekable<T>>,
     /// Idle connections by target, the most recently used last.
-    idle: RefCell<Vec<Vec<Rc<Seat>>>>,
+    idle: RefCell<Vec<Vec<Rc<Mailbox>>>>,
     /// How many more connections may be opened.
-    room: Cell<usize>,
+    connections_left: Cell<usize>,
     /// The number of connection attempts in progress.
     opening: Cell<usize>,
     is_closed: Cell<bool>,
@@ -93,19 +93,19 @@ struct Pool<T: Iterator<Item = Due>> {
 
 impl<T: Iterator<Item = Due> + 'static> Pool<T> {
     /// Dispatches due requests while connections are available.
-    fn send_due(self: &Rc<Self>, share: &Rc<Share>, tasks: &mut JoinSet<()>) {
+    fn send_due(self: &Rc<Self>, share: &Rc<WorkerState>, tasks: &mut JoinSet<()>) {
         let now = share.work.start.elapsed();
         while let Some(due) = self.next_due(now) {
             let target = self.target(due);
-            if let Some(seat) = self.idle_seat(target) {
+            if let Some(mailbox) = self.take_idle(target) {
                 self.times.borrow_mut().next();
-                seat.next.set(Some(due));
-                seat.called.notify_one();
+                mailbox.next.set(Some(due));
+                mailbox.notify.notify_one();
             } else if self.may_open() {
                 self.times.borrow_mut().next();
-                self.room.set(self.room.get() - 1);
+                self.connections_left.set(self.connections_left.get() - 1);
                 self.opening.set(self.opening.get() + 1);
-                let task = converse(Rc::clone(self), Rc::clone(share), target, due);
+                let task = run_connection(Rc::clone(self), Rc::clone(share), target, due);
                 tasks.spawn_local(task);
             } else {
                 return;
@@ -114,20 +114,20 @@ impl<T: Iterator<Item = Due> + 'static> Pool<T> {
     }
 
     fn may_open(&self) -> bool {
-        self.room.get() > 0 && self.opening.get() < MAX_OPENING
+        self.connections_left.get() > 0 && self.opening.get() < MAX_OPENING
     }
 
     /// Assigns requests to targets round-robin.
     fn target(&self, due: Due) -> usize {
         let targets = self.idle.borrow().len() as u64;
-        usize::try_from(due.number % targets).expect("fewer than targets")
+        usize::try_from(due.number % targets).expect("the index fits in usize")
     }
 
     /// Takes an idle connection to `target`. Falls back to other targets only if no connection may be opened.
-    fn idle_seat(&self, target: usize) -> Option<Rc<Seat>> {
+    fn take_idle(&self, target: usize) -> Option<Rc<Mailbox>> {
         let mut idle = self.idle.borrow_mut();
-        if let Some(seat) = idle[target].pop() {
-            return Some(seat);
+        if let Some(mailbox) = idle[target].pop() {
+            return Some(mailbox);
         }
         if self.may_open() {
             return None;
@@ -141,66 +141,66 @@ impl<T: Iterator<Item = Due> + 'static> Pool<T> {
     }
 
     /// Waits for an idle connection's next request. Returns `None` once the run has ended.
-    async fn next(&self, share: &Share, seat: &Rc<Seat>, target: usize) -> Option<Due> {
+    async fn next(&self, share: &WorkerState, mailbox: &Rc<Mailbox>, target: usize) -> Option<Due> {
         if self.is_closed.get() {
             return None;
         }
         // Leave requests for other targets to the dispatcher while it can open connections.
-        let is_mine = |due: &Due| !self.may_open() || self.target(*due) == target;
+        let can_take = |due: &Due| !self.may_open() || self.target(*due) == target;
         let due = self.next_due(share.work.start.elapsed());
-        if let Some(due) = due.filter(is_mine) {
+        if let Some(due) = due.filter(can_take) {
             let mut times = self.times.borrow_mut();
             times.next();
             if times.peek().is_none() {
                 // Wake the dispatcher, which would otherwise miss the end of the schedule.
-                share.work.bell.notify_one();
+                share.work.wakeup.notify_one();
             }
             return Some(due);
         }
-        self.idle.borrow_mut()[target].push(Rc::clone(seat));
-        seat.called.notified().await;
-        seat.next.take()
+        self.idle.borrow_mut()[target].push(Rc::clone(mailbox));
+        mailbox.notify.notified().await;
+        mailbox.next.take()
     }
 
     /// Stops each connection after its current request.
     fn close(&self) {
         self.is_closed.set(true);
-        for seat in self.idle.borrow_mut().iter_mut().flat_map(std::mem::take) {
-            seat.called.notify_one();
+        for mailbox in self.idle.borrow_mut().iter_mut().flat_map(std::mem::take) {
+            mailbox.notify.notify_one();
         }
     }
 }
 
-async fn converse<T>(pool: Rc<Pool<T>>, share: Rc<Share>, target: usize, first: Due)
+async fn run_connection<T>(pool: Rc<Pool<T>>, share: Rc<WorkerState>, target: usize, first: Due)
 where
     T: Iterator<Item = Due> + 'static,
 {
     let work = &share.work;
     let mut connection = Connection::new(work.routes[target].clone());
-    let seat = Rc::new(Seat::default());
+    let mailbox = Rc::new(Mailbox::default());
     let mut due = first;
     let mut request = work.request(STREAM, due.number);
     share.began();
     let is_open = connection.open().await;
     pool.opening.set(pool.opening.get() - 1);
     // Wake the dispatcher, which may be waiting because of `MAX_OPENING`.
-    work.bell.notify_one();
-    let mut asked = if is_open {
+    work.wakeup.notify_one();
+    let mut outcome = if is_open {
         connection.send(&work.keys, &request).await
     } else {
-        Asked::unconnected()
+        AttemptResult::unconnected()
     };
     loop {
-        share.ended(&asked, &request, due.at, true);
+        share.ended(&outcome, &request, due.at, true);
         let connects = std::mem::take(&mut connection.connects);
         share.record(|record| record.connects += connects);
-        let Some(next) = pool.next(&share, &seat, target).await else {
+        let Some(next) = pool.next(&share, &mailbox, target).await else {
             return;
         };
         due = next;
         request = work.request(STREAM, due.number);
         share.began();
-        asked = connection.send(&work.keys, &request).await;
+        outcome = connection.send(&work.keys, &request).await;
     }
 }
 
@@ -210,9 +210,9 @@ mod tests {
 
     #[test]
     fn the_bound_on_connections_is_shared_out_without_remainder() {
-        for (whole, workers) in [(1024, 3), (2, 2), (1, 4), (7, 4)] {
-            let shares = (0..workers).map(|number| share_of(whole, number, workers));
-            assert_eq!(shares.sum::<usize>(), whole);
+        for (total, workers) in [(1024, 3), (2, 2), (1, 4), (7, 4)] {
+            let shares = (0..workers).map(|number| share_of(total, number, workers));
+            assert_eq!(shares.sum::<usize>(), total);
         }
     }
 }

@@ -42,7 +42,7 @@ const MAX_TIMEOUT: Duration = Duration::from_mins(10);
 const REDIS_PORT: u16 = 6379;
 
 /// The placeholder for the index in a key format.
-const PLACE: &str = "{}";
+const PLACEHOLDER: &str = "{}";
 
 /// The distribution of key popularity.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -233,13 +233,13 @@ impl Plan {
     /// # Errors
     /// Lists every invalid option with its expected values.
     pub fn new(options: Options) -> Result<Self, PlanError> {
-        let mut mistakes = Vec::new();
-        let targets = targets(&options.urls, &mut mistakes);
-        check_keys(&options, &mut mistakes);
-        check_times(&options, &mut mistakes);
-        let pacing = pacing(&options, &mut mistakes);
-        if !mistakes.is_empty() {
-            return Err(PlanError(mistakes));
+        let mut errors = Vec::new();
+        let targets = targets(&options.urls, &mut errors);
+        check_keys(&options, &mut errors);
+        check_times(&options, &mut errors);
+        let pacing = pacing(&options, &mut errors);
+        if !errors.is_empty() {
+            return Err(PlanError(errors));
         }
         Ok(Self {
             targets,
@@ -265,14 +265,14 @@ impl Plan {
     #[must_use]
     pub fn key_parts(&self) -> (&str, &str) {
         self.key_format
-            .split_once(PLACE)
+            .split_once(PLACEHOLDER)
             .expect("a plan's key format was checked")
     }
 }
 
-fn targets(urls: &[String], mistakes: &mut Vec<String>) -> Vec<Target> {
+fn targets(urls: &[String], errors: &mut Vec<String>) -> Vec<Target> {
     if urls.is_empty() || urls.len() > MAX_URLS {
-        mistakes.push(format!(
+        errors.push(format!(
             "--url: {} given; expected 1 to {MAX_URLS}",
             urls.len()
         ));
@@ -281,10 +281,10 @@ fn targets(urls: &[String], mistakes: &mut Vec<String>) -> Vec<Target> {
     for url in urls.iter().take(MAX_URLS) {
         match target(url) {
             Some(target) => targets.push(target),
-            None if is_resp_url(url) && url.contains('@') => mistakes.push(
+            None if is_resp_url(url) && url.contains('@') => errors.push(
                 "--url must not contain credentials; use --token-file or GCACHE_TOKEN".into(),
             ),
-            None => mistakes.push(format!(
+            None => errors.push(format!(
                 "--url: {:?} is not a usable URL; expected a URL such as http://127.0.0.1:9999 or \
                  redis://127.0.0.1:9379",
                 redact(url)
@@ -329,45 +329,45 @@ fn target(url: &str) -> Option<Target> {
     })
 }
 
-fn check_keys(options: &Options, mistakes: &mut Vec<String>) {
+fn check_keys(options: &Options, errors: &mut Vec<String>) {
     if options.group.is_empty() {
-        mistakes.push("--group is empty; expected the name of a cache group".into());
+        errors.push("--group is empty; expected the name of a cache group".into());
     }
-    let (most, why) = if options.verifies {
+    let (max_keys, why) = if options.verifies {
         (MAX_VERIFIED_KEYS, " with --verify-with")
     } else {
         (MAX_KEYS, "")
     };
-    if options.keys == 0 || options.keys > most {
-        mistakes.push(format!(
-            "--keys is {}; expected 1 to {most}{why}",
+    if options.keys == 0 || options.keys > max_keys {
+        errors.push(format!(
+            "--keys is {}; expected 1 to {max_keys}{why}",
             options.keys
         ));
     }
-    if options.key_format.matches(PLACE).count() != 1 {
-        mistakes.push(format!(
+    if options.key_format.matches(PLACEHOLDER).count() != 1 {
+        errors.push(format!(
             "--key-format is {:?}; expected {{}} once, where the index goes, for example \"user-{{}}\"",
             options.key_format
         ));
     }
-    let fixed = options.key_format.len().saturating_sub(PLACE.len());
+    let fixed = options.key_format.len().saturating_sub(PLACEHOLDER.len());
     let longest = fixed + options.keys.to_string().len();
     if longest > MAX_KEY_BYTES {
-        mistakes.push(format!(
+        errors.push(format!(
             "--key-format produces keys of up to {longest} bytes; expected at most {MAX_KEY_BYTES}"
         ));
     }
     if let Distribution::Hot(hot) = options.distribution
         && hot > options.keys
     {
-        mistakes.push(format!(
+        errors.push(format!(
             "--distribution is hot:{hot}, and --keys is {}; expected at most that many hot keys",
             options.keys
         ));
     }
 }
 
-fn check_times(options: &Options, mistakes: &mut Vec<String>) {
+fn check_times(options: &Options, errors: &mut Vec<String>) {
     for (flag, given, min, max) in [
         ("--duration", options.duration, MIN_DURATION, MAX_DURATION),
         ("--warmup", options.warmup, Duration::ZERO, MAX_DURATION),
@@ -375,12 +375,12 @@ fn check_times(options: &Options, mistakes: &mut Vec<String>) {
     ] {
         if given < min || given > max {
             let [given, min, max] = [given, min, max].map(show_duration);
-            mistakes.push(format!("{flag} is {given}; expected {min} to {max}"));
+            errors.push(format!("{flag} is {given}; expected {min} to {max}"));
         }
     }
 }
 
-fn pacing(options: &Options, mistakes: &mut Vec<String>) -> Pacing {
+fn pacing(options: &Options, errors: &mut Vec<String>) -> Pacing {
     for (flag, given) in [
         ("--connections", options.connections),
         ("--max-connections", options.max_connections),
@@ -388,19 +388,19 @@ fn pacing(options: &Options, mistakes: &mut Vec<String>) -> Pacing {
         if let Some(given) = given
             && !(1..=MAX_CONNECTIONS).contains(&given)
         {
-            mistakes.push(format!(
+            errors.push(format!(
                 "{flag} is {given}; expected 1 to {MAX_CONNECTIONS}"
             ));
         }
     }
     if let Some(connections) = options.connections {
-        let of_open = [
+        let open_loop_flags = [
             ("--rate", options.rate_per_second.is_some()),
             ("--arrivals", options.arrivals.is_some()),
             ("--max-connections", options.max_connections.is_some()),
         ];
-        for (flag, _) in of_open.iter().filter(|(_, is_given)| *is_given) {
-            mistakes.push(format!(
+        for (flag, _) in open_loop_flags.iter().filter(|(_, is_given)| *is_given) {
+            errors.push(format!(
                 "--connections (closed loop) conflicts with {flag} (open loop); use only one"
             ));
         }
@@ -409,7 +409,7 @@ fn pacing(options: &Options, mistakes: &mut Vec<String>) -> Pacing {
     let rate_per_second = options.rate_per_second.unwrap_or(DEFAULT_RATE_PER_SECOND);
     // The negation also rejects NaN.
     if !(rate_per_second > 0.0 && rate_per_second <= MAX_RATE_PER_SECOND) {
-        mistakes.push(format!(
+        errors.push(format!(
             "--rate is {rate_per_second}; expected more than 0 and at most {MAX_RATE_PER_SECOND} per second"
         ));
     }

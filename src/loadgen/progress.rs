@@ -20,17 +20,17 @@ pub(super) type Caption = Arc<Mutex<String>>;
 #[derive(Debug)]
 pub(super) struct Progress {
     is_terminal: bool,
-    until: Until,
+    mode: Mode,
 }
 
 #[derive(Debug)]
-enum Until {
+enum Mode {
     /// Shows the elapsed time out of this total.
-    Ends(Duration),
+    Timed(Duration),
     /// Prints nothing.
     Silent,
     /// Shows the caller's label, for a run without a fixed duration.
-    Told(Caption),
+    Captioned(Caption),
 }
 
 impl Progress {
@@ -38,14 +38,14 @@ impl Progress {
     pub(super) fn new(end: Duration) -> Self {
         Self {
             is_terminal: std::io::stderr().is_terminal(),
-            until: Until::Ends(end),
+            mode: Mode::Timed(end),
         }
     }
 
     /// Creates a display for a run within an experiment.
-    pub(super) fn of_part(caption: Caption) -> Self {
+    pub(super) fn with_caption(caption: Caption) -> Self {
         Self {
-            until: Until::Told(caption),
+            mode: Mode::Captioned(caption),
             ..Self::new(Duration::ZERO)
         }
     }
@@ -54,14 +54,14 @@ impl Progress {
     pub(super) fn silent() -> Self {
         Self {
             is_terminal: false,
-            until: Until::Silent,
+            mode: Mode::Silent,
         }
     }
 
     /// Shows the results of the last second and the running totals.
     pub(super) fn report(&self, second: u64, last: &Record, total: &Record) {
         let is_due = second.is_multiple_of(SNAPSHOTS_PER_LINE);
-        let is_due = is_due && !matches!(self.until, Until::Silent);
+        let is_due = is_due && !matches!(self.mode, Mode::Silent);
         if self.is_terminal {
             write(&format!("\r\x1b[K{}", self.text(second, last, total)));
         } else if is_due {
@@ -77,11 +77,11 @@ impl Progress {
     }
 
     fn text(&self, second: u64, last: &Record, total: &Record) -> String {
-        let rate = last.answered() as f64 / SNAPSHOT_INTERVAL.as_secs_f64();
+        let rate = last.completed() as f64 / SNAPSHOT_INTERVAL.as_secs_f64();
         let percent = total.replies.hit_ratio().map(|ratio| ratio * 100.0);
         let hits = match percent {
             Some(hits) => format!("{hits:.1} % hits"),
-            None if total.answered() > 0 => "hit ratio unknown".into(),
+            None if total.completed() > 0 => "hit ratio unknown".into(),
             None => "no responses".into(),
         };
         let latency = |quantile| Micros(last.latency.value_at_quantile(quantile));
@@ -89,10 +89,10 @@ impl Progress {
             0 => String::new(),
             warmup => format!(", warm-up {warmup}/s"),
         };
-        let at = match &self.until {
-            Until::Ends(end) => format!("{second} s of {:.0}", end.as_secs_f64()),
-            Until::Told(caption) => caption.lock().clone(),
-            Until::Silent => String::new(),
+        let at = match &self.mode {
+            Mode::Timed(end) => format!("{second} s of {:.0}", end.as_secs_f64()),
+            Mode::Captioned(caption) => caption.lock().clone(),
+            Mode::Silent => String::new(),
         };
         format!(
             "{at}: {rate:.0}/s{warmup}, p50 {}, p99 {}, {} errors, {hits}",
@@ -116,7 +116,7 @@ mod tests {
     fn a_line_shows_the_last_second_and_all_errors() {
         let progress = Progress {
             is_terminal: false,
-            until: Until::Ends(Duration::from_secs(60)),
+            mode: Mode::Timed(Duration::from_secs(60)),
         };
         let mut last = Record::new();
         last.latency.record(250).unwrap();

@@ -6,12 +6,12 @@ use std::time::Duration;
 use hdrhistogram::Histogram;
 use tokio::time::Instant;
 
-use super::connection::{Asked, Cause};
+use super::connection::{AttemptResult, Cause};
 use super::failures::Tally;
 use super::replies::Replies;
 
 /// The histogram's upper limit, to which larger latencies are clamped. It exceeds any request timeout.
-const HIGHEST_LATENCY_US: u64 = 3600 * 1_000_000;
+const MAX_LATENCY_US: u64 = 3600 * 1_000_000;
 
 /// The histogram's precision, in significant digits.
 const DIGITS: u8 = 3;
@@ -37,7 +37,7 @@ pub(super) struct Record {
     pub(super) replica_reads: u64,
     pub(super) body_bytes: u64,
     pub(super) late: u64,
-    pub(super) greatest_lag: Duration,
+    pub(super) max_lag: Duration,
     /// Requests of the warm-up, which are counted nowhere else.
     pub(super) warmup: u64,
     /// Requests never sent because no connection was free in time.
@@ -51,7 +51,7 @@ pub(super) struct Record {
 
 impl Record {
     pub(super) fn new() -> Self {
-        let latency = Histogram::new_with_bounds(1, HIGHEST_LATENCY_US, DIGITS);
+        let latency = Histogram::new_with_bounds(1, MAX_LATENCY_US, DIGITS);
         Self {
             latency: latency.expect("the bounds are valid"),
             statuses: BTreeMap::new(),
@@ -62,7 +62,7 @@ impl Record {
             replica_reads: 0,
             body_bytes: 0,
             late: 0,
-            greatest_lag: Duration::ZERO,
+            max_lag: Duration::ZERO,
             warmup: 0,
             unsent: 0,
             unfinished: 0,
@@ -72,17 +72,17 @@ impl Record {
     }
 
     /// Counts a request. Latency is measured from `due`, or from the send time in a closed loop, where `due` is `None`.
-    pub(super) fn count(&mut self, asked: &Asked, due: Option<Instant>) {
-        self.last = self.last.max(Some(asked.ended));
-        if let (Some(due), Some(sent)) = (due, asked.sent) {
+    pub(super) fn count(&mut self, outcome: &AttemptResult, due: Option<Instant>) {
+        self.last = self.last.max(Some(outcome.ended));
+        if let (Some(due), Some(sent)) = (due, outcome.sent) {
             let lag = sent.saturating_duration_since(due);
             self.late += u64::from(lag > LATE);
-            self.greatest_lag = self.greatest_lag.max(lag);
+            self.max_lag = self.max_lag.max(lag);
         }
-        match &asked.result {
+        match &outcome.result {
             Ok(reply) => {
-                let from = due.or(asked.sent).unwrap_or(asked.ended);
-                let latency = asked.ended.saturating_duration_since(from);
+                let from = due.or(outcome.sent).unwrap_or(outcome.ended);
+                let latency = outcome.ended.saturating_duration_since(from);
                 let latency_us = u64::try_from(latency.as_micros()).unwrap_or(u64::MAX);
                 self.latency.saturating_record(latency_us);
                 *self.statuses.entry(reply.status).or_default() += 1;
@@ -111,7 +111,7 @@ impl Record {
     pub(super) fn add(&mut self, other: &Self) {
         self.latency
             .add(&other.latency)
-            .expect("all have the same bounds");
+            .expect("histograms share one range");
         for (status, count) in &other.statuses {
             *self.statuses.entry(*status).or_default() += count;
         }
@@ -126,7 +126,7 @@ impl Record {
         self.replica_reads += other.replica_reads;
         self.body_bytes += other.body_bytes;
         self.late += other.late;
-        self.greatest_lag = self.greatest_lag.max(other.greatest_lag);
+        self.max_lag = self.max_lag.max(other.max_lag);
         self.warmup += other.warmup;
         self.unsent += other.unsent;
         self.unfinished += other.unfinished;
@@ -135,7 +135,7 @@ impl Record {
     }
 
     /// Requests that got a response with any status.
-    pub(super) fn answered(&self) -> u64 {
+    pub(super) fn completed(&self) -> u64 {
         self.statuses.values().sum()
     }
 
@@ -146,8 +146,8 @@ impl Record {
 
     /// Requests that got no response or a 5xx status.
     pub(super) fn errors(&self) -> u64 {
-        let of_servers = self.statuses.range(500..).map(|(_, count)| count);
-        self.failed() + of_servers.sum::<u64>()
+        let server_errors = self.statuses.range(500..).map(|(_, count)| count);
+        self.failed() + server_errors.sum::<u64>()
     }
 }
 
@@ -156,8 +156,8 @@ mod tests {
     use super::super::connection::Reply;
     use super::*;
 
-    fn asked(sent: Instant, took: Duration, result: Result<u16, Cause>) -> Asked {
-        Asked {
+    fn outcome(sent: Instant, took: Duration, result: Result<u16, Cause>) -> AttemptResult {
+        AttemptResult {
             sent: Some(sent),
             ended: sent + took,
             result: result.map(|status| Reply {
@@ -172,25 +172,25 @@ mod tests {
     fn a_latency_counts_from_when_it_was_due() {
         let (due, lag, took) = (Instant::now(), LATE * 50, Duration::from_millis(2));
         let mut record = Record::new();
-        record.count(&asked(due + lag, took, Ok(200)), Some(due));
-        record.count(&asked(due, took, Ok(503)), Some(due));
-        record.count(&asked(due + lag, took, Err(Cause::Timeout)), Some(due));
-        assert_eq!((record.late, record.greatest_lag), (2, lag));
+        record.count(&outcome(due + lag, took, Ok(200)), Some(due));
+        record.count(&outcome(due, took, Ok(503)), Some(due));
+        record.count(&outcome(due + lag, took, Err(Cause::Timeout)), Some(due));
+        assert_eq!((record.late, record.max_lag), (2, lag));
         let (min, max) = (record.latency.min(), record.latency.max());
         assert!(
             min.abs_diff(2_000) <= 2 && max.abs_diff(52_000) <= 52,
             "{min} {max}"
         );
         assert_eq!(
-            (record.answered(), record.failed(), record.errors()),
+            (record.completed(), record.failed(), record.errors()),
             (2, 1, 2)
         );
 
         let mut closed = Record::new();
-        closed.count(&asked(due + lag, took, Ok(200)), None);
+        closed.count(&outcome(due + lag, took, Ok(200)), None);
         assert_eq!((closed.late, closed.latency.len()), (0, 1));
         record.add(&closed);
-        assert_eq!((record.answered(), record.body_bytes), (3, 30));
+        assert_eq!((record.completed(), record.body_bytes), (3, 30));
         assert_eq!(record.latency.len(), 3);
     }
 }

@@ -34,7 +34,8 @@ impl Replies {
     /// Counts a reply by its `Cache-Status`. Returns whether it is a marked replica read, which has no field here.
     pub(super) fn count(&mut self, header: Option<&[u8]>) -> bool {
         let mut is_replica_read = false;
-        let (mut is_hit, mut is_miss, mut is_expired, mut is_past) = (false, false, false, false);
+        let (mut is_hit, mut is_miss, mut is_expired, mut is_past_ttl) =
+            (false, false, false, false);
         let parts = header.unwrap_or_default().split(|byte| *byte == b';');
         for part in parts.map(<[u8]>::trim_ascii) {
             match part {
@@ -47,17 +48,17 @@ impl Replies {
                 b"detail=last-resort" => self.last_resort += 1,
                 b"detail=stale-if-error" => self.stale_if_error += 1,
                 b"detail=replica" => is_replica_read = true,
-                _ => is_past |= part.starts_with(b"ttl=-"),
+                _ => is_past_ttl |= part.starts_with(b"ttl=-"),
             }
         }
-        let place = match (is_hit, is_miss, is_expired) {
-            (true, _, _) if is_past => &mut self.stale,
+        let counter = match (is_hit, is_miss, is_expired) {
+            (true, _, _) if is_past_ttl => &mut self.stale,
             (true, _, _) => &mut self.hit,
             (_, true, _) => &mut self.miss,
             (_, _, true) => &mut self.expired,
             _ => &mut self.untold,
         };
-        *place += 1;
+        *counter += 1;
         is_replica_read
     }
 

@@ -132,14 +132,14 @@ pub struct Latency {
 impl Report {
     /// Builds the report of a run whose measurement lasted `measured`.
     pub(super) fn new(plan: &Plan, record: &Record, measured: Duration, interrupted: bool) -> Self {
-        let (answered, failed) = (record.answered(), record.failed());
+        let (completed, failed) = (record.completed(), record.failed());
         let measured_seconds = measured.as_secs_f64();
         Self {
             plan: Planned::new(plan),
             measured_seconds,
             interrupted,
-            requests: answered + failed + record.unsent + record.unfinished,
-            answered_requests: answered,
+            requests: completed + failed + record.unsent + record.unfinished,
+            answered_requests: completed,
             failed_requests: failed,
             unsent_requests: record.unsent,
             unfinished_requests: record.unfinished,
@@ -147,17 +147,17 @@ impl Report {
             answered_per_second: if measured.is_zero() {
                 0.0
             } else {
-                answered as f64 / measured_seconds
+                completed as f64 / measured_seconds
             },
             late_requests: record.late,
-            greatest_lag_us: micros(record.greatest_lag),
+            greatest_lag_us: micros(record.max_lag),
             connects: record.connects,
             body_bytes: record.body_bytes,
             latency_from: match plan.pacing {
                 Pacing::Open { .. } => "intended_send",
                 Pacing::Closed { .. } => "send",
             },
-            latency_us: (answered > 0).then(|| Latency::of(record)),
+            latency_us: (completed > 0).then(|| Latency::of(record)),
             statuses: record.statuses.clone(),
             failures: failures(record),
             replies: record.replies,
@@ -173,8 +173,8 @@ impl Report {
         if self.answered_requests + self.warmup_requests == 0 {
             return Some("no request received a response".into());
         }
-        let wrong = self.verification.as_ref().and_then(wrong);
-        wrong.or_else(|| {
+        let verification_error = self.verification.as_ref().and_then(verification_error);
+        verification_error.or_else(|| {
             let reason = self.timeline_failure.as_ref()?;
             Some(format!("the timeline file is incomplete: {reason}"))
         })
@@ -189,7 +189,7 @@ impl Report {
 
 /// Returns a report as indented JSON with a final newline.
 pub(super) fn json(report: &impl Serialize) -> String {
-    let text = serde_json::to_string_pretty(report).expect("a report has nothing but plain data");
+    let text = serde_json::to_string_pretty(report).expect("a report serializes to JSON");
     text + "\n"
 }
 
@@ -227,7 +227,7 @@ impl Planned {
 }
 
 /// Describes a failed verification; `None` if it passed.
-fn wrong(found: &Verification) -> Option<String> {
+fn verification_error(found: &Verification) -> Option<String> {
     if found.is_clean() {
         return None;
     }
@@ -280,7 +280,7 @@ pub(super) mod tests {
     use super::*;
 
     /// An open-loop report with errors, late requests and a failed verification.
-    pub(in crate::loadgen) fn eventful() -> Report {
+    pub(in crate::loadgen) fn sample_report() -> Report {
         let mut record = Record::new();
         for latency_us in 1..=1000 {
             record.latency.record(latency_us).unwrap();
@@ -298,7 +298,7 @@ pub(super) mod tests {
         };
         record.body_bytes = 5 << 20;
         record.late = 7;
-        record.greatest_lag = Duration::from_micros(2345);
+        record.max_lag = Duration::from_micros(2345);
         record.connects = 12;
         record.unsent = 6;
         let plan = Plan::new(options()).unwrap();
@@ -319,7 +319,7 @@ pub(super) mod tests {
 
     #[test]
     fn the_json_has_units_in_its_names_and_the_plan() {
-        let json: serde_json::Value = serde_json::from_str(&eventful().json()).unwrap();
+        let json: serde_json::Value = serde_json::from_str(&sample_report().json()).unwrap();
         for (path, expected) in [
             ("/plan/urls/0", "\"http://127.0.0.1:9999\""),
             ("/plan/pacing", "\"open\""),
@@ -351,14 +351,14 @@ pub(super) mod tests {
 
     #[test]
     fn a_run_fails_if_nothing_was_answered_or_something_wrong_was() {
-        let reason = eventful().failure().unwrap();
+        let reason = sample_report().failure().unwrap();
         assert!(
             reason.starts_with("1 of 400 keys had a value that differs"),
             "{reason}"
         );
         let plain = Report {
             verification: None,
-            ..eventful()
+            ..sample_report()
         };
         assert_eq!(plain.failure(), None);
         let cut_short = Report {
@@ -381,7 +381,7 @@ pub(super) mod tests {
                 failure: Some("gone".into()),
                 ..Verification::default()
             }),
-            ..eventful()
+            ..sample_report()
         };
         assert!(incomplete.failure().unwrap().ends_with("origin: gone"));
     }

@@ -10,7 +10,7 @@ use tokio::sync::{Notify, mpsc};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
-use super::connection::{Asked, Route};
+use super::connection::{AttemptResult, Route};
 use super::failures::Client;
 use super::keys::Keys;
 use super::ledger::Ledger;
@@ -40,7 +40,7 @@ pub(super) struct Work {
     pub(super) number: usize,
     pub(super) workers: usize,
     /// Notified when one of this worker's requests is due. Used only in an open loop.
-    pub(super) bell: Arc<Notify>,
+    pub(super) wakeup: Arc<Notify>,
 }
 
 impl Work {
@@ -60,13 +60,13 @@ pub(super) struct Snapshot {
 
 /// The state shared by the tasks of one worker.
 #[derive(Debug)]
-pub(super) struct Share {
+pub(super) struct WorkerState {
     pub(super) work: Work,
     record: RefCell<Record>,
     in_flight: Cell<u64>,
 }
 
-impl Share {
+impl WorkerState {
     pub(super) fn new(work: Work) -> Self {
         Self {
             work,
@@ -80,23 +80,29 @@ impl Share {
         change(&mut self.record.borrow_mut());
     }
 
-    /// Counts a request as in flight until [`Share::ended`]. Cancelled requests stay counted.
+    /// Counts a request as in flight until [`WorkerState::ended`]. Cancelled requests stay counted.
     pub(super) fn began(&self) {
         self.in_flight.set(self.in_flight.get() + 1);
     }
 
     /// Records a completed request. `at` is its scheduled time if `is_paced` (open loop), and otherwise its start.
-    pub(super) fn ended(&self, asked: &Asked, request: &Request, at: Duration, is_paced: bool) {
+    pub(super) fn ended(
+        &self,
+        outcome: &AttemptResult,
+        request: &Request,
+        at: Duration,
+        is_paced: bool,
+    ) {
         self.in_flight.set(self.in_flight.get() - 1);
-        if let (Some(ledger), Ok(reply)) = (&self.work.ledger, &asked.result) {
-            ledger.note_request(request, reply);
+        if let (Some(ledger), Ok(reply)) = (&self.work.ledger, &outcome.result) {
+            ledger.record_request(request, reply);
         }
         self.record(|record| {
             if at < self.work.plan.warmup {
                 record.warmup += 1;
             } else {
-                record.count(asked, is_paced.then(|| self.work.start + at));
-                if asked.is_failure() {
+                record.count(outcome, is_paced.then(|| self.work.start + at));
+                if outcome.is_failure() {
                     record.tally.count_final(at);
                 }
             }

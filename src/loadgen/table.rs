@@ -259,7 +259,7 @@ mod tests {
     use std::time::Duration;
 
     use super::super::failures::{Client, Tally};
-    use super::super::report::tests::eventful;
+    use super::super::report::tests::sample_report;
     use super::*;
 
     #[test]
@@ -289,7 +289,7 @@ open loop: 1000 requests/s, even; zipf:0.99 over 1000 keys of scores at http://1
   verified   400 keys, 1 different; 2 changed during the run
              \"key-7\": served 3 bytes, the origin has no such key
 ";
-        assert_eq!(eventful().to_string(), expected);
+        assert_eq!(sample_report().to_string(), expected);
     }
 
     #[test]
@@ -299,14 +299,16 @@ open loop: 1000 requests/s, even; zipf:0.99 over 1000 keys of scores at http://1
         tally.failover.hedges = 2;
         let text = |client| {
             let outcome = Outcome {
-                report: eventful(),
+                report: sample_report(),
                 failures: tally.report(client, 7000),
                 start_unix_ms: 7000,
                 replica_reads: 0,
                 workload: Workload::default(),
                 resp_errors: BTreeMap::new(),
             };
-            outcome.to_string().replace(&eventful().to_string(), "")
+            outcome
+                .to_string()
+                .replace(&sample_report().to_string(), "")
         };
         assert_eq!(text(Client::NoRetries), "");
         let expected = "  failover   hedges 2

@@ -72,7 +72,7 @@ struct Line {
 /// Writes timeline lines to a file or to memory.
 #[derive(Debug)]
 pub struct Timeline {
-    to: To,
+    sink: Sink,
     /// When the first request is due.
     start: SystemTime,
     client: Client,
@@ -83,16 +83,16 @@ pub struct Timeline {
 pub(super) type Lines = Arc<Mutex<String>>;
 
 #[derive(Debug)]
-enum To {
+enum Sink {
     File(File, PathBuf),
     Memory(Lines),
 }
 
 impl Timeline {
     /// Creates a timeline that appends to `lines`, at about 1 kB per second.
-    pub(super) fn kept(lines: &Lines) -> Self {
+    pub(super) fn in_memory(lines: &Lines) -> Self {
         Self {
-            to: To::Memory(Arc::clone(lines)),
+            sink: Sink::Memory(Arc::clone(lines)),
             start: UNIX_EPOCH,
             client: Client::default(),
             failure: None,
@@ -105,7 +105,7 @@ impl Timeline {
     /// The file cannot be created.
     pub fn create(path: &Path) -> std::io::Result<Self> {
         Ok(Self {
-            to: To::File(File::create(path)?, path.to_owned()),
+            sink: Sink::File(File::create(path)?, path.to_owned()),
             start: UNIX_EPOCH,
             client: Client::default(),
             failure: None,
@@ -145,10 +145,10 @@ impl Timeline {
             failed_starts_unix_ms: record.tally.final_starts_unix_ms(start_unix_ms),
             replica_reads: record.replica_reads,
         };
-        let line = serde_json::to_string(&line).expect("a second has nothing but plain data");
-        let (file, path) = match &mut self.to {
-            To::File(file, path) => (file, path),
-            To::Memory(lines) => return lines.lock().push_str(&(line + "\n")),
+        let line = serde_json::to_string(&line).expect("a second serializes to JSON");
+        let (file, path) = match &mut self.sink {
+            Sink::File(file, path) => (file, path),
+            Sink::Memory(lines) => return lines.lock().push_str(&(line + "\n")),
         };
         // Write the line in one call, so that a concurrent reader sees no partial line.
         if let Err(error) = file.write_all((line + "\n").as_bytes()) {
@@ -160,13 +160,13 @@ impl Timeline {
 
 impl Second {
     fn new(second: Option<u64>, ended: SystemTime, record: &Record) -> Self {
-        let (answered, failed) = (record.answered(), record.failed());
+        let (completed, failed) = (record.completed(), record.failed());
         let counts = record.latency.iter_recorded();
         Self {
             second,
             ended_unix_ms: unix_ms(ended),
-            requests: answered + failed + record.unsent + record.unfinished,
-            answered_requests: answered,
+            requests: completed + failed + record.unsent + record.unfinished,
+            answered_requests: completed,
             failed_requests: failed,
             unsent_requests: record.unsent,
             unfinished_requests: record.unfinished,
@@ -176,7 +176,7 @@ impl Second {
             failures: failures(record),
             replies: record.replies,
             hit_ratio: record.replies.hit_ratio(),
-            latency_us: (answered > 0).then(|| Latency::of(record)),
+            latency_us: (completed > 0).then(|| Latency::of(record)),
             latency_counts: counts
                 .map(|step| (step.value_iterated_to(), step.count_at_value()))
                 .collect(),
@@ -191,7 +191,7 @@ fn unix_ms(time: SystemTime) -> u64 {
 
 #[expect(
     clippy::disallowed_methods,
-    reason = "other programs' clocks are compared with it"
+    reason = "timestamps are correlated across processes"
 )]
 fn now() -> SystemTime {
     SystemTime::now()

@@ -9,7 +9,7 @@ use serde::Serialize;
 use tokio::time::timeout;
 
 use super::keys::Keys;
-use super::ledger::{Ledger, Seen};
+use super::ledger::{Digest, Ledger};
 use crate::cache::{LoadError, LoadErrorKind};
 use crate::origin::{Origin, Row, load_all};
 use crate::topology::model::group::Group;
@@ -18,7 +18,7 @@ use crate::topology::model::group::Group;
 const BATCH_KEYS: usize = 500;
 
 /// The number of concurrent origin calls, kept low because the database may be in production use.
-const CALLS: usize = 4;
+const MAX_CONCURRENT_CALLS: usize = 4;
 
 /// How long one call may take.
 const CALL_TIMEOUT: Duration = Duration::from_secs(30);
@@ -27,10 +27,10 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(30);
 const MAX_FAILED_CALLS: usize = 8;
 
 /// The maximum number of differences listed in the report.
-const SHOWN: usize = 10;
+const MAX_DIFFERENCES: usize = 10;
 
 /// The length to which reported keys are truncated.
-const SHOWN_KEY_CHARACTERS: usize = 64;
+const MAX_KEY_CHARS: usize = 64;
 
 /// The source of truth for verification.
 #[derive(Clone, Debug)]
@@ -76,23 +76,23 @@ impl Verification {
         self.keys_compared > 0 && self.keys_different == 0 && self.keys_failed == 0
     }
 
-    fn compare(&mut self, key: &Bytes, seen: Seen, row: Row) {
+    fn compare(&mut self, key: &Bytes, seen: Digest, row: Row) {
         let value = match row {
             Ok(value) => value,
             Err(error) => return self.fail(1, &error),
         };
         self.keys_compared += 1;
-        if Seen::of(value.as_deref()) == seen {
+        if Digest::of(value.as_deref()) == seen {
             return;
         }
         self.keys_different += 1;
-        if self.differences.len() < SHOWN {
+        if self.differences.len() < MAX_DIFFERENCES {
             let key = String::from_utf8_lossy(key);
             self.differences.push(Difference {
-                key: key.chars().take(SHOWN_KEY_CHARACTERS).collect(),
+                key: key.chars().take(MAX_KEY_CHARS).collect(),
                 served_bytes: match seen {
-                    Seen::Absent => None,
-                    Seen::Body { length, .. } => Some(length.into()),
+                    Digest::Absent => None,
+                    Digest::Body { length, .. } => Some(length.into()),
                 },
                 origin_bytes: value.map(|value| value.len() as u64),
             });
@@ -121,7 +121,7 @@ pub(super) async fn verify(truth: &Truth, ledger: &Ledger, keys: &Keys) -> Verif
         let rows = load(truth, &names).await;
         (batch, names, rows)
     });
-    let mut calls = stream::iter(calls).buffered(CALLS);
+    let mut calls = stream::iter(calls).buffered(MAX_CONCURRENT_CALLS);
     let mut failed_calls = 0;
     while let Some((batch, names, rows)) = calls.next().await {
         match rows {
@@ -136,8 +136,8 @@ pub(super) async fn verify(truth: &Truth, ledger: &Ledger, keys: &Keys) -> Verif
             }
         }
         if failed_calls == MAX_FAILED_CALLS {
-            let asked = found.keys_compared + found.keys_failed;
-            found.keys_failed += ledger.seen().count() as u64 - asked;
+            let attempted = found.keys_compared + found.keys_failed;
+            found.keys_failed += ledger.seen().count() as u64 - attempted;
             break;
         }
     }
@@ -189,14 +189,14 @@ mod tests {
         Keys::new(&Plan::new(options).unwrap())
     }
 
-    fn note(ledger: &Ledger, index: u64, body: Option<&[u8]>) {
+    fn record(ledger: &Ledger, index: u64, body: Option<&[u8]>) {
         let reply = Reply {
             status: if body.is_some() { 200 } else { 404 },
             body_bytes: body.map_or(0, |body| body.len() as u64),
             body_hash: body.map_or(0, xxhash_rust::xxh3::xxh3_64),
             ..Reply::default()
         };
-        ledger.note(index, &reply);
+        ledger.record(index, &reply);
     }
 
     #[tokio::test]
@@ -208,16 +208,16 @@ mod tests {
         let truth = truth(&format!("k,v\n{rows}"), Faults::default());
         let (keys, ledger) = (keys(count + 2), Ledger::new(count + 2));
         for index in 2..=count {
-            note(&ledger, index, Some(format!("v{index}").as_bytes()));
+            record(&ledger, index, Some(format!("v{index}").as_bytes()));
         }
-        note(&ledger, count + 1, None);
+        record(&ledger, count + 1, None);
         let found = verify(&truth, &ledger, &keys).await;
         assert!(found.is_clean(), "{found:?}");
         assert_eq!(found.keys_compared, count);
 
-        note(&ledger, 700, Some(b"else"));
-        note(&ledger, 701, None);
-        note(&ledger, count + 1, Some(b""));
+        record(&ledger, 700, Some(b"else"));
+        record(&ledger, 701, None);
+        record(&ledger, count + 1, Some(b""));
         let found = verify(&truth, &ledger, &keys).await;
         assert!(!found.is_clean());
         assert_eq!((found.keys_different, found.keys_changed), (3, 3));
@@ -241,7 +241,7 @@ mod tests {
             ..Faults::default()
         };
         let (keys, ledger) = (keys(2), Ledger::new(2));
-        note(&ledger, 1, Some(b"v"));
+        record(&ledger, 1, Some(b"v"));
         let found = verify(&truth("k,v\nk1,v\n", faults), &ledger, &keys).await;
         assert_eq!((found.keys_compared, found.keys_failed), (0, 1));
         assert!(found.failure.is_some() && !found.is_clean());
@@ -257,7 +257,7 @@ mod tests {
         let count = 40 * BATCH_KEYS as u64;
         let (keys, ledger) = (keys(count), Ledger::new(count));
         for index in 1..=count {
-            note(&ledger, index, Some(b"v"));
+            record(&ledger, index, Some(b"v"));
         }
         let began = tokio::time::Instant::now();
         let found = verify(&truth("k,v\nk1,v\n", faults), &ledger, &keys).await;

@@ -10,7 +10,7 @@ use tokio::time::sleep_until;
 
 use super::failures::Client;
 use super::plan::Pacing;
-use super::share::{Share, Work};
+use super::share::{Work, WorkerState};
 use super::{closed, failover, open};
 
 /// The interval between snapshots of a worker's statistics.
@@ -25,7 +25,7 @@ pub(super) fn run(work: Work) -> std::io::Result<()> {
         .enable_all()
         .build()?;
     LocalSet::new().block_on(&runtime, async move {
-        let share = Rc::new(Share::new(work));
+        let share = Rc::new(WorkerState::new(work));
         let mut requests = std::pin::pin!(requests(&share));
         for second in 1.. {
             let due = share.work.start + SNAPSHOT_INTERVAL * second;
@@ -39,7 +39,7 @@ pub(super) fn run(work: Work) -> std::io::Result<()> {
     Ok(())
 }
 
-async fn requests(share: &Rc<Share>) {
+async fn requests(share: &Rc<WorkerState>) {
     sleep_until(share.work.start).await;
     if share.work.client == Client::Failover {
         return failover::run(share).await;

@@ -87,39 +87,39 @@ impl Workload {
     /// # Errors
     /// Returns one line per invalid option.
     pub(crate) fn check(&self, plan: &Plan, client: Client) -> Result<(), String> {
-        let mut mistakes = Vec::new();
+        let mut errors = Vec::new();
         let is_resp = plan.targets.iter().all(Target::is_resp);
         for (flag, is_given) in [
             ("--command", self.command.is_some()),
             ("--pipeline", self.pipeline.is_some()),
         ] {
             if is_given && !is_resp {
-                mistakes.push(format!(
+                errors.push(format!(
                     "{flag} requires that every --url is a redis:// or rediss:// URL"
                 ));
             }
         }
         if let Some(depth) = self.pipeline {
             if !(1..=MAX_PIPELINE).contains(&depth) {
-                mistakes.push(format!(
+                errors.push(format!(
                     "--pipeline is {depth}; expected 1 to {MAX_PIPELINE}"
                 ));
             }
             if !matches!(plan.pacing, Pacing::Closed { .. }) {
-                mistakes.push("--pipeline requires --connections (closed loop)".into());
+                errors.push("--pipeline requires --connections (closed loop)".into());
             }
             if client == Client::Failover {
-                mistakes.push("--pipeline conflicts with --failover; use only one".into());
+                errors.push("--pipeline conflicts with --failover; use only one".into());
             }
         }
         if !(0.0..=1.0).contains(&self.delete_ratio) {
             let ratio = self.delete_ratio;
-            mistakes.push(format!("--delete-ratio is {ratio}; expected 0 to 1"));
+            errors.push(format!("--delete-ratio is {ratio}; expected 0 to 1"));
         }
-        if mistakes.is_empty() {
+        if errors.is_empty() {
             Ok(())
         } else {
-            Err(mistakes.join("\n"))
+            Err(errors.join("\n"))
         }
     }
 

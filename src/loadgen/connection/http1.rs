@@ -21,7 +21,7 @@ use crate::security::Stream;
 /// The maximum size of a response head.
 const MAX_HEAD_BYTES: usize = 64 << 10;
 
-type Ask = http::Request<Empty<Bytes>>;
+type HttpRequest = http::Request<Empty<Bytes>>;
 
 /// A connection that is opened on demand.
 #[derive(Debug)]
@@ -67,7 +67,7 @@ impl Transport {
         Ok(())
     }
 
-    fn encode(&mut self, exchange: &Exchange<'_>, request: &Request) -> Ask {
+    fn encode(&mut self, exchange: &Exchange<'_>, request: &Request) -> HttpRequest {
         let (method, index) = match request {
             Request::Read(index) => (Method::GET, index),
             Request::Delete(index) => (Method::DELETE, index),
@@ -77,7 +77,7 @@ impl Transport {
         };
         let path = self.paths.path(exchange.keys, *index);
         let path = PathAndQuery::from_maybe_shared(path).expect("escaped parts are a path");
-        let mut request = Ask::new(Empty::new());
+        let mut request = HttpRequest::new(Empty::new());
         *request.method_mut() = method;
         *request.uri_mut() = Uri::from(path);
         request
@@ -90,7 +90,7 @@ impl Transport {
     async fn send(
         &mut self,
         exchange: &mut Exchange<'_>,
-        mut request: Ask,
+        mut request: HttpRequest,
     ) -> Result<(Instant, Reply), Cause> {
         let mut is_fresh = false;
         loop {
@@ -104,7 +104,7 @@ impl Transport {
                 }
             };
             let sent = *exchange.sent.insert(Instant::now());
-            match link.ask(request, exchange.route.hashes).await {
+            match link.round_trip(request, exchange.route.hashes).await {
                 Ok(reply) => {
                     if link.connection.is_none() {
                         self.link = None;
@@ -112,12 +112,12 @@ impl Transport {
                     return Ok((sent, reply));
                 }
                 // The server closed the idle connection. Nothing was sent, so this is not a retry.
-                Err(NoReply::Unsent(back)) if !is_fresh => {
+                Err(SendError::Unsent(unsent)) if !is_fresh => {
                     self.link = None;
-                    request = *back;
+                    request = *unsent;
                 }
-                Err(NoReply::Unsent(_)) => return Err(Cause::Closed),
-                Err(NoReply::Failed(cause)) => return Err(cause),
+                Err(SendError::Unsent(_)) => return Err(Cause::Closed),
+                Err(SendError::Failed(cause)) => return Err(cause),
             }
         }
     }
@@ -131,9 +131,9 @@ struct Link {
     connection: Option<http1::Connection<TokioIo<Stream>, Empty<Bytes>>>,
 }
 
-enum NoReply {
+enum SendError {
     /// No part of the request was sent.
-    Unsent(Box<Ask>),
+    Unsent(Box<HttpRequest>),
     Failed(Cause),
 }
 
@@ -151,20 +151,20 @@ impl Link {
         })
     }
 
-    async fn ask(&mut self, request: Ask, hashes: bool) -> Result<Reply, NoReply> {
+    async fn round_trip(&mut self, request: HttpRequest, hashes: bool) -> Result<Reply, SendError> {
         let sender = &mut self.sender;
         let exchange = async move {
             if sender.ready().await.is_err() {
-                return Err(NoReply::Unsent(Box::new(request)));
+                return Err(SendError::Unsent(Box::new(request)));
             }
             let response = sender.try_send_request(request).await;
             let response = response.map_err(|mut error| match error.take_message() {
-                Some(request) => NoReply::Unsent(Box::new(request)),
-                None => NoReply::Failed(cause(error.error())),
+                Some(request) => SendError::Unsent(Box::new(request)),
+                None => SendError::Failed(cause(error.error())),
             })?;
             read(response, hashes)
                 .await
-                .map_err(|error| NoReply::Failed(cause(&error)))
+                .map_err(|error| SendError::Failed(cause(&error)))
         };
         let Some(connection) = &mut self.connection else {
             return exchange.await;
@@ -262,8 +262,8 @@ mod tests {
         let reply = b"HTTP/1.1 200 OK\r\ncontent-length: 3\r\n\r\n630";
         let (mut connection, keys) = connection(reply).await;
         for connects in 1..=3 {
-            let asked = connection.get(&keys, 1).await;
-            let reply = asked.result.unwrap();
+            let outcome = connection.get(&keys, 1).await;
+            let reply = outcome.result.unwrap();
             let seen = (reply.status, reply.body_bytes, reply.body_hash);
             assert_eq!(seen, (200, 3, xxhash_rust::xxh3::xxh3_64(b"630")));
             assert_eq!(connection.connects, connects);
@@ -298,8 +298,8 @@ mod tests {
         connection.route.address = address;
         connection.route.timeout = Duration::from_secs(5);
         for connects in 1..=3 {
-            let asked = connection.get(&keys, 1).await;
-            assert_eq!(asked.result.map(|reply| reply.status), Ok(200));
+            let outcome = connection.get(&keys, 1).await;
+            assert_eq!(outcome.result.map(|reply| reply.status), Ok(200));
             assert_eq!(connection.connects, connects);
             close.send(()).await.unwrap();
             is_closed.recv().await.unwrap();
@@ -311,8 +311,8 @@ mod tests {
         let reply = b"HTTP/1.1 204 No Content\r\nconnection: close\r\n\r\n";
         let (mut connection, keys) = connection(reply).await;
         for connects in 1..=3 {
-            let asked = connection.get(&keys, 1).await;
-            assert_eq!(asked.result.unwrap().status, 204);
+            let outcome = connection.get(&keys, 1).await;
+            assert_eq!(outcome.result.unwrap().status, 204);
             assert_eq!(connection.connects, connects);
         }
     }

@@ -13,7 +13,7 @@ use tokio::net::TcpStream;
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::keys::Keys;
-use super::ledger::Seen;
+use super::ledger::Digest;
 use super::workload::Request;
 use crate::security::{Stream, Visitor};
 
@@ -56,14 +56,14 @@ pub(super) struct Reply {
     /// 0 unless bodies are verified.
     pub(super) body_hash: u64,
     /// The elements of an `MGET` reply. Empty unless bodies are verified.
-    pub(super) values: Vec<Seen>,
+    pub(super) values: Vec<Digest>,
     /// The prefix and problem type of a RESP error.
     pub(super) error: Option<Box<str>>,
 }
 
 /// The result and timing of one request attempt.
 #[derive(Debug)]
-pub(super) struct Asked {
+pub(super) struct AttemptResult {
     /// `None` if no connection was available.
     pub(super) sent: Option<Instant>,
     pub(super) ended: Instant,
@@ -136,7 +136,7 @@ struct Exchange<'a> {
     sent: Option<Instant>,
 }
 
-impl Asked {
+impl AttemptResult {
     /// Whether the attempt got no response or a 5xx status.
     pub(super) fn is_failure(&self) -> bool {
         !matches!(&self.result, Ok(reply) if reply.status < 500)
@@ -181,17 +181,17 @@ impl Connection {
     }
 
     /// Reads the key with this index, as [`send`](Self::send) does.
-    pub(super) async fn get(&mut self, keys: &Keys, index: u64) -> Asked {
+    pub(super) async fn get(&mut self, keys: &Keys, index: u64) -> AttemptResult {
         self.send(keys, &Request::Read(index)).await
     }
 
     /// Sends one request.
     ///
     /// Not cancel-safe: the connection is unusable after cancellation.
-    pub(super) async fn send(&mut self, keys: &Keys, request: &Request) -> Asked {
+    pub(super) async fn send(&mut self, keys: &Keys, request: &Request) -> AttemptResult {
         let mut result = None;
         let requests = std::slice::from_ref(request);
-        self.pipeline(keys, requests, |_, asked| result = Some(asked))
+        self.pipeline(keys, requests, |_, outcome| result = Some(outcome))
             .await;
         result.expect("every request has a result")
     }
@@ -202,7 +202,7 @@ impl Connection {
         &mut self,
         keys: &Keys,
         requests: &[Request],
-        mut on_result: impl FnMut(&Request, Asked),
+        mut on_result: impl FnMut(&Request, AttemptResult),
     ) {
         let deadline = Instant::now() + self.route.timeout;
         let mut exchange = Exchange {
@@ -211,15 +211,15 @@ impl Connection {
             connects: &mut self.connects,
             sent: None,
         };
-        let mut answered = 0;
+        let mut completed = 0;
         let mut on_reply = |sent: Instant, reply: Reply| {
-            let asked = Asked {
+            let outcome = AttemptResult {
                 sent: Some(sent),
                 ended: Instant::now(),
                 result: Ok(reply),
             };
-            on_result(&requests[answered], asked);
-            answered += 1;
+            on_result(&requests[completed], outcome);
+            completed += 1;
         };
         let run = async {
             match &mut self.transport {
@@ -241,13 +241,13 @@ impl Connection {
         if let Transport::Http(http) = &mut self.transport {
             http.close();
         }
-        for request in &requests[answered..] {
-            let asked = Asked {
+        for request in &requests[completed..] {
+            let outcome = AttemptResult {
                 sent: exchange.sent,
                 ended: Instant::now(),
                 result: Err(cause),
             };
-            on_result(request, asked);
+            on_result(request, outcome);
         }
     }
 }

@@ -11,15 +11,15 @@ use futures_util::future::LocalBoxFuture;
 use tokio::time::{Instant, timeout_at};
 
 use super::policy::{Policy, Reason, Start, Step, is_retryable};
-use crate::loadgen::connection::{Asked, Cause, Connection};
+use crate::loadgen::connection::{AttemptResult, Cause, Connection};
 use crate::loadgen::failures::FailoverCounts;
-use crate::loadgen::share::Share;
+use crate::loadgen::share::WorkerState;
 use crate::loadgen::workload::Request;
 
 /// The failover client of one worker.
 #[derive(Debug)]
 pub(super) struct FailoverClient {
-    pub(super) share: Rc<Share>,
+    pub(super) share: Rc<WorkerState>,
     policy: RefCell<Policy>,
     /// Idle connections by address, the most recently used last.
     idle: RefCell<Vec<Vec<Connection>>>,
@@ -28,7 +28,7 @@ pub(super) struct FailoverClient {
 
 /// The final result of a request, and its failover counts.
 pub(super) struct Completion {
-    pub(super) asked: Asked,
+    pub(super) outcome: AttemptResult,
     /// Whether the result is that of the first attempt.
     pub(super) is_first_attempt: bool,
     pub(super) counts: FailoverCounts,
@@ -37,13 +37,13 @@ pub(super) struct Completion {
 /// An attempt in flight. Dropping it closes its connection.
 struct OpenAttempt<'a> {
     number: usize,
-    response: LocalBoxFuture<'a, Asked>,
+    response: LocalBoxFuture<'a, AttemptResult>,
 }
 
 /// A connection in use, whose connects are counted even if its attempt is cancelled.
 struct Lease<'a> {
     connection: Option<Connection>,
-    share: &'a Share,
+    share: &'a WorkerState,
 }
 
 impl Lease<'_> {
@@ -63,7 +63,7 @@ impl Drop for Lease<'_> {
 
 impl FailoverClient {
     /// Creates a client for at most `concurrency` requests at a time.
-    pub(super) fn new(share: Rc<Share>, concurrency: usize) -> Self {
+    pub(super) fn new(share: Rc<WorkerState>, concurrency: usize) -> Self {
         let routes = &share.work.routes;
         Self {
             policy: RefCell::new(Policy::new(routes.len())),
@@ -98,21 +98,21 @@ impl FailoverClient {
                 Step::GiveUp => break (last_failure, None),
                 Step::TimeOut => break (Err(Cause::Timeout), None),
             };
-            let Ok((number, asked)) = timeout_at(until, first_to_end(&mut open)).await else {
+            let Ok((number, outcome)) = timeout_at(until, first_to_end(&mut open)).await else {
                 continue;
             };
             let mut policy = self.policy.borrow_mut();
-            if matches!(&asked.result, Ok(reply) if !is_retryable(reply.status)) {
-                policy.answered(&request, number, self.now());
+            if matches!(&outcome.result, Ok(reply) if !is_retryable(reply.status)) {
+                policy.completed(&request, number, self.now());
                 counts.overtaken = u64::from(open.iter().any(|attempt| attempt.number == 0));
-                break (asked.result, Some(number));
+                break (outcome.result, Some(number));
             }
             policy.failed(&mut request, number, self.now());
-            last_failure = asked.result;
+            last_failure = outcome.result;
         };
         counts.denied = u64::from(request.was_denied);
         Completion {
-            asked: Asked {
+            outcome: AttemptResult {
                 sent: Some(sent),
                 ended: Instant::now(),
                 result,
@@ -126,7 +126,7 @@ impl FailoverClient {
         self.share.work.start.elapsed()
     }
 
-    async fn attempt(&self, start: Start, request: &Request) -> Asked {
+    async fn attempt(&self, start: Start, request: &Request) -> AttemptResult {
         let work = &self.share.work;
         if start.is_probe {
             self.idle.borrow_mut()[start.address].clear();
@@ -137,21 +137,21 @@ impl FailoverClient {
         };
         let connect = || Connection::new(work.routes[start.address].clone());
         let connection = lease.connection.get_or_insert_with(connect);
-        let asked = connection.send(&work.keys, request).await;
+        let outcome = connection.send(&work.keys, request).await;
         let idle = &mut self.idle.borrow_mut()[start.address];
-        if asked.result.is_ok() && idle.len() < self.max_idle_per_address {
+        if outcome.result.is_ok() && idle.len() < self.max_idle_per_address {
             idle.extend(lease.release());
         }
-        asked
+        outcome
     }
 }
 
 /// Waits for an attempt to end and removes it; the oldest wins a tie. Never ends if none is open. Cancel-safe.
-async fn first_to_end(open: &mut Vec<OpenAttempt<'_>>) -> (usize, Asked) {
+async fn first_to_end(open: &mut Vec<OpenAttempt<'_>>) -> (usize, AttemptResult) {
     poll_fn(|context| {
         for position in 0..open.len() {
-            if let Poll::Ready(asked) = open[position].response.poll_unpin(context) {
-                return Poll::Ready((open.remove(position).number, asked));
+            if let Poll::Ready(outcome) = open[position].response.poll_unpin(context) {
+                return Poll::Ready((open.remove(position).number, outcome));
             }
         }
         Poll::Pending

@@ -18,12 +18,12 @@ use super::connection::Cause;
 use super::open::{DRAIN, STREAM, share_of};
 use super::pace::{Due, Pace};
 use super::plan::Pacing;
-use super::share::Share;
+use super::share::WorkerState;
 use super::workload::Request;
 use client::{Completion, FailoverClient};
 
 /// Runs this worker's share of the requests until the end of the plan or an interrupt.
-pub(super) async fn run(share: &Rc<Share>) {
+pub(super) async fn run(share: &Rc<WorkerState>) {
     let work = &share.work;
     match work.plan.pacing {
         Pacing::Open {
@@ -47,7 +47,7 @@ pub(super) async fn run(share: &Rc<Share>) {
     }
 }
 
-async fn open_loop(share: &Rc<Share>, times: impl Iterator<Item = Due>, limit: usize) {
+async fn open_loop(share: &Rc<WorkerState>, times: impl Iterator<Item = Due>, limit: usize) {
     let work = &share.work;
     let client = Rc::new(FailoverClient::new(Rc::clone(share), limit));
     let mut times = times.peekable();
@@ -67,7 +67,7 @@ async fn open_loop(share: &Rc<Share>, times: impl Iterator<Item = Due>, limit: u
             break now;
         }
         tokio::select! {
-            () = work.bell.notified() => {}
+            () = work.wakeup.notified() => {}
             Some(_) = tasks.join_next() => {}
             () = &mut drained => break work.start.elapsed(),
             () = work.shutdown.begun() => {}
@@ -96,20 +96,20 @@ async fn send(client: &FailoverClient, request: &Request, at: Duration) -> Optio
     let plan = &share.work.plan;
     share.began();
     let Completion {
-        asked,
+        outcome,
         is_first_attempt,
         counts,
     } = client.send(request).await;
     let is_paced = matches!(plan.pacing, Pacing::Open { .. });
-    share.ended(&asked, request, at, is_paced);
+    share.ended(&outcome, request, at, is_paced);
     if at >= plan.warmup {
         share.record(|record| {
             record.tally.failover.add(&counts);
-            // `Share::ended` counts a final failure as a first-attempt failure too.
-            if !is_first_attempt && !asked.is_failure() {
+            // `WorkerState::ended` counts a final failure as a first-attempt failure too.
+            if !is_first_attempt && !outcome.is_failure() {
                 record.tally.first_attempts.count(at);
             }
         });
     }
-    asked.result.err()
+    outcome.result.err()
 }

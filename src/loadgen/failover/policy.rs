@@ -168,7 +168,7 @@ impl Policy {
     }
 
     /// Records a response that is not retryable, which ends the request.
-    pub(super) fn answered(&mut self, request: &Request, number: usize, now: Duration) {
+    pub(super) fn completed(&mut self, request: &Request, number: usize, now: Duration) {
         let health = &mut self.addresses[request.attempts[number].address];
         health.last_success = Some(now);
         health.avoided_until = None;

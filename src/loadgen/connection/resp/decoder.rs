@@ -5,7 +5,7 @@ use http::HeaderValue;
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::loadgen::connection::Reply;
-use crate::loadgen::ledger::Seen;
+use crate::loadgen::ledger::Digest;
 use crate::topology::model::rules::MAX_VALUE_BYTES;
 
 /// The longest header, simple string or error.
@@ -114,7 +114,7 @@ impl Decoder {
             (Shape::Values(count), 1.., Token::Value(value)) => {
                 reply.body_bytes += value.map_or(0, <[u8]>::len) as u64;
                 if self.hashes {
-                    reply.values.push(Seen::of(*value));
+                    reply.values.push(Digest::of(*value));
                 }
                 Ok(self.position == count)
             }
@@ -216,7 +216,11 @@ mod tests {
         assert_eq!(absent.cache_status.unwrap(), "gcache; hit");
 
         let many = reply(Shape::Values(3), "*3\r\n$1\r\na\r\n$-1\r\n$0\r\n\r\n");
-        let expected = [Seen::of(Some(b"a")), Seen::Absent, Seen::of(Some(b""))];
+        let expected = [
+            Digest::of(Some(b"a")),
+            Digest::Absent,
+            Digest::of(Some(b"")),
+        ];
         assert_eq!((many.status, &many.values[..]), (200, &expected[..]));
     }
 

@@ -68,13 +68,13 @@ impl Moves {
 }
 
 /// Whether exactly `members` are up, each owns its share to less than one partition, and no partition is moving.
-pub(crate) fn is_converged(look: &Look, members: &BTreeSet<String>) -> bool {
-    let up: BTreeSet<&String> = look.up().map(|node| &node.name).collect();
-    let is_balanced = look
+pub(crate) fn is_converged(sample: &Look, members: &BTreeSet<String>) -> bool {
+    let up: BTreeSet<&String> = sample.up().map(|node| &node.name).collect();
+    let is_balanced = sample
         .nodes
         .iter()
         .all(|node| (node.owned as f64 - node.fair).abs() < 1.0);
-    !look.is_moving && is_balanced && up.into_iter().eq(members)
+    !sample.is_moving && is_balanced && up.into_iter().eq(members)
 }
 
 /// The worst value of any window.

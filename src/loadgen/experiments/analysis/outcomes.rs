@@ -5,7 +5,7 @@ use std::ops::Range;
 use serde::Deserialize;
 
 use super::record::Step;
-use super::steps::Raw;
+use super::steps::PhaseEvents;
 use super::windows::Second;
 use crate::loadgen::experiments::scenario::operation::ZoneFault;
 
@@ -33,12 +33,17 @@ struct Count {
 }
 
 /// Fills in the figures of `step`. `outcomes` and `seconds` are the same timeline lines.
-pub(crate) fn annotate(step: &mut Step, raw: &Raw, seconds: &[Second], outcomes: &[Outcome]) {
+pub(crate) fn annotate(
+    step: &mut Step,
+    events: &PhaseEvents,
+    seconds: &[Second],
+    outcomes: &[Outcome],
+) {
     let lines = || seconds.iter().zip(outcomes);
     let (mut first_attempt_failed, mut replica_reads) = (0, 0);
     for (second, outcome) in lines() {
         if second.second.is_some()
-            && (raw.began..=raw.ended).contains(&(second.ended_unix_ms as f64))
+            && (events.began..=events.ended).contains(&(second.ended_unix_ms as f64))
         {
             first_attempt_failed +=
                 outcome.first_attempt_failures.requests + rejected(second, outcome);
@@ -48,9 +53,10 @@ pub(crate) fn annotate(step: &mut Step, raw: &Raw, seconds: &[Second], outcomes:
     step.first_attempt_failed = Some(first_attempt_failed);
     step.replica_reads = Some(replica_reads);
     // A request that hangs fails in a later line, possibly after the phase.
-    let starts = lines()
-        .filter_map(|(second, outcome)| last_failed_start(second, outcome, raw.began..raw.ended));
-    let fault_began = raw.fault_began.unwrap_or(raw.began);
+    let starts = lines().filter_map(|(second, outcome)| {
+        last_failed_start(second, outcome, events.began..events.ended)
+    });
+    let fault_began = events.fault_began.unwrap_or(events.began);
     let recovery = starts.fold(fault_began, f64::max) - fault_began;
     step.recovery_seconds = Some(recovery / 1e3);
 }
@@ -110,20 +116,20 @@ mod tests {
         })
     }
 
-    fn phase(began: f64, ended: f64) -> Raw {
-        Raw {
+    fn phase(began: f64, ended: f64) -> PhaseEvents {
+        PhaseEvents {
             began,
             ended,
-            ..Raw::default()
+            ..PhaseEvents::default()
         }
     }
 
-    fn step(raw: &Raw, lines: &[Value]) -> Step {
+    fn step(events: &PhaseEvents, lines: &[Value]) -> Step {
         let text = json!(lines).to_string();
         let seconds: Vec<Second> = serde_json::from_str(&text).expect("valid lines");
         let outcomes: Vec<Outcome> = serde_json::from_str(&text).expect("valid lines");
         let mut step = Step::default();
-        annotate(&mut step, raw, &seconds, &outcomes);
+        annotate(&mut step, events, &seconds, &outcomes);
         step
     }
 
@@ -143,7 +149,7 @@ mod tests {
 
     #[test]
     fn failures_during_a_database_failover_count_from_the_fault() {
-        let waiting = Raw {
+        let waiting = PhaseEvents {
             fault_began: Some(10_000.0),
             ..phase(25_000.0, 85_000.0)
         };
@@ -162,8 +168,8 @@ mod tests {
         let mut retried = line(11, &[]);
         retried["first_attempt_failures"] = json!({"requests": 30, "last_start_unix_ms": 10_900});
         retried["replica_reads"] = json!(7);
-        let raw = phase(10_000.0, 20_000.0);
-        let found = step(&raw, &[retried.clone(), line(21, &[20_500])]);
+        let events = phase(10_000.0, 20_000.0);
+        let found = step(&events, &[retried.clone(), line(21, &[20_500])]);
         assert_eq!(
             (
                 found.first_attempt_failed,
@@ -174,7 +180,7 @@ mod tests {
         );
         let mut missing = line(14, &[]);
         missing["statuses"] = json!({"200": 98, "404": 2});
-        let found = step(&raw, &[retried, missing]);
+        let found = step(&events, &[retried, missing]);
         assert_eq!(
             (found.first_attempt_failed, found.recovery_seconds),
             (Some(32), Some(4.0))

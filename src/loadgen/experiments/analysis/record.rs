@@ -356,36 +356,36 @@ impl Record {
     }
 
     /// Appends the results of another load, shifted to start one second after the last data point.
-    pub(crate) fn go_on(&mut self, mut steps: Vec<Step>, series: Series) {
-        let past = self.series.at.last().map_or(0.0, |last| last + 1.0);
-        steps.iter_mut().for_each(|step| step.at += past);
+    pub(crate) fn append(&mut self, mut steps: Vec<Step>, series: Series) {
+        let offset = self.series.at.last().map_or(0.0, |last| last + 1.0);
+        steps.iter_mut().for_each(|step| step.at += offset);
         self.steps.extend(steps);
-        self.series.go_on(series, past);
+        self.series.append(series, offset);
     }
 
     /// The record as JSON, with a trailing newline.
     #[must_use]
     pub fn json(&self) -> String {
-        let text = serde_json::to_string_pretty(self).expect("a record has nothing but plain data");
+        let text = serde_json::to_string_pretty(self).expect("a record serializes to JSON");
         text + "\n"
     }
 }
 
 impl Series {
-    /// Appends `other`, shifted by `past` seconds. Nodes missing from either series are padded with zeros.
-    fn go_on(&mut self, other: Self, past: f64) {
-        let (looks, more) = (self.looked_at.len(), other.looked_at.len());
+    /// Appends `other`, shifted by `offset` seconds. Nodes missing from either series are padded with zeros.
+    fn append(&mut self, other: Self, offset: f64) {
+        let (samples, more) = (self.looked_at.len(), other.looked_at.len());
         for (name, rates) in &mut self.lookups {
             let same = other.lookups.iter().find(|(known, _)| known == name);
             rates.extend(same.map_or_else(|| vec![0.0; more], |(_, rates)| rates.clone()));
         }
         for (name, rates) in other.lookups {
             if !self.lookups.iter().any(|(known, _)| *known == name) {
-                let before = std::iter::repeat_n(0.0, looks);
+                let before = std::iter::repeat_n(0.0, samples);
                 self.lookups.push((name, before.chain(rates).collect()));
             }
         }
-        let later = |at: Vec<f64>| at.into_iter().map(move |at| at + past);
+        let later = |at: Vec<f64>| at.into_iter().map(move |at| at + offset);
         self.at.extend(later(other.at));
         self.looked_at.extend(later(other.looked_at));
         let columns = [
@@ -421,8 +421,8 @@ mod tests {
             ..Step::default()
         };
         let mut record = Record::default();
-        record.go_on(vec![step.clone()], series("n2"));
-        record.go_on(vec![step], series("n3"));
+        record.append(vec![step.clone()], series("n2"));
+        record.append(vec![step], series("n3"));
         assert_eq!([record.steps[0].at, record.steps[1].at], [1.0, 3.0]);
         assert_eq!(record.series.at, [0.0, 1.0, 2.0, 3.0]);
         assert_eq!(record.series.looked_at, [0.5, 2.5]);

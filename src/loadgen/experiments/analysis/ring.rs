@@ -58,9 +58,9 @@ fn ring(size: u16, keys: &[u32]) -> Ring {
 
 /// The numbers of partitions and keys that `member` owns.
 fn owned(table: &PartitionTable, member: NodeId, keys: &[u32]) -> (f64, f64) {
-    let mine = table.iter().zip(keys);
-    let mine = mine.filter(|((_, assignment), _)| assignment.owner == Some(member));
-    mine.fold((0.0, 0.0), |(owned, held), (_, keys)| {
+    let assigned = table.iter().zip(keys);
+    let assigned = assigned.filter(|((_, assignment), _)| assignment.owner == Some(member));
+    assigned.fold((0.0, 0.0), |(owned, held), (_, keys)| {
         (owned + 1.0, held + f64::from(*keys))
     })
 }

@@ -166,7 +166,7 @@ pub(crate) mod tests {
     use super::*;
 
     /// A sample of equally weighted members that own these numbers of partitions.
-    pub(in crate::loadgen) fn look(owned: &[usize]) -> Look {
+    pub(in crate::loadgen) fn sample(owned: &[usize]) -> Look {
         let fair = owned.iter().sum::<usize>() as f64 / owned.len() as f64;
         let node = |(index, owned): (usize, &usize)| Node {
             name: format!("n{}", index + 1),
@@ -184,24 +184,24 @@ pub(crate) mod tests {
 
     #[test]
     fn a_cluster_has_settled_when_the_living_have_their_shares() {
-        assert!(look(&[1365, 1365, 1366]).has_settled());
-        assert!(!look(&[1365, 1300, 1431]).has_settled());
+        assert!(sample(&[1365, 1365, 1366]).has_settled());
+        assert!(!sample(&[1365, 1300, 1431]).has_settled());
         assert!(!Look::default().has_settled());
-        let mut dead = look(&[1365, 1365, 1366]);
+        let mut dead = sample(&[1365, 1365, 1366]);
         dead.nodes[1].is_up = false;
         assert!(!dead.has_settled());
         let moving = Look {
             is_moving: true,
-            ..look(&[1, 1])
+            ..sample(&[1, 1])
         };
         assert!(!moving.has_settled());
     }
 
     #[test]
     fn how_far_one_is_off_counts_in_per_cent_of_its_share() {
-        let off = look(&[100, 110, 90]).off(|node| node.owned as f64);
+        let off = sample(&[100, 110, 90]).off(|node| node.owned as f64);
         assert!((off.unwrap() - 10.0).abs() < 1e-9);
-        assert_eq!(look(&[0, 0]).off(|node| node.owned as f64), None);
+        assert_eq!(sample(&[0, 0]).off(|node| node.owned as f64), None);
     }
 
     #[test]

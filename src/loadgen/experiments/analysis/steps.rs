@@ -16,7 +16,7 @@ const STEADY_SECONDS: f64 = 10.0;
 
 /// The events of a phase. Timestamps are in milliseconds of Unix time.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Raw {
+pub(crate) struct PhaseEvents {
     pub(crate) what: String,
     pub(crate) action: String,
     pub(crate) is_cold: bool,
@@ -27,7 +27,7 @@ pub(crate) struct Raw {
     pub(crate) members: usize,
     /// Seconds from the start until the cluster was rebalanced, and until it had all its members.
     pub(crate) settled: Option<f64>,
-    pub(crate) whole: Option<f64>,
+    pub(crate) recovered: Option<f64>,
     /// The result of proposing a change to the isolated members.
     pub(crate) minority: Option<Minority>,
     pub(crate) zone: Option<String>,
@@ -38,7 +38,7 @@ pub(crate) struct Raw {
 
 /// The baseline for evaluating steps.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Base {
+pub(crate) struct Baseline {
     /// Requests per second.
     pub(crate) rate: f64,
     /// The CPU usage of an idle node.
@@ -46,17 +46,17 @@ pub(crate) struct Base {
 }
 
 /// The mean CPU usage per node over these samples, in cores.
-pub(crate) fn cores(looks: &[Look]) -> f64 {
-    let Some((first, last)) = looks.first().zip(looks.last()) else {
+pub(crate) fn cores(samples: &[Look]) -> f64 {
+    let Some((first, last)) = samples.first().zip(samples.last()) else {
         return 0.0;
     };
-    let (used, _, nodes) = spent(first, last);
+    let (used, _, nodes) = cpu_and_lookups(first, last);
     let seconds = (last.unix_ms - first.unix_ms) / 1e3;
     used / (nodes * seconds).max(1e-3)
 }
 
 /// Returns the CPU seconds and lookups between two samples, and the node count. Covers only nodes present in both.
-pub(crate) fn spent(first: &Look, last: &Look) -> (f64, f64, f64) {
+pub(crate) fn cpu_and_lookups(first: &Look, last: &Look) -> (f64, f64, f64) {
     let (mut used, mut lookups, mut nodes) = (0.0, 0.0, 0.0);
     for node in &last.nodes {
         let earlier = first.nodes.iter().find(|earlier| earlier.name == node.name);
@@ -71,61 +71,70 @@ pub(crate) fn spent(first: &Look, last: &Look) -> (f64, f64, f64) {
 }
 
 /// Keys loaded from the origin between two samples, by the nodes present in both.
-pub(crate) fn spent_on_origin(first: &Look, last: &Look) -> f64 {
-    let keys = |look: &Look, name: &str| {
-        let node = look.nodes.iter().find(|node| node.name == name)?;
+pub(crate) fn origin_loads(first: &Look, last: &Look) -> f64 {
+    let keys = |sample: &Look, name: &str| {
+        let node = sample.nodes.iter().find(|node| node.name == name)?;
         Some(node.figures.as_ref()?.counters.keys)
     };
     let names = last.nodes.iter().map(|node| node.name.as_str());
-    let grown = names.filter_map(|name| Some(keys(last, name)? - keys(first, name)?));
-    grown.sum()
+    let increase = names.filter_map(|name| Some(keys(last, name)? - keys(first, name)?));
+    increase.sum()
 }
 
 /// Computes the results of each step and the time series.
-pub(crate) fn tell_steps(
-    raws: &[Raw],
+pub(crate) fn summarize_steps(
+    phase_events: &[PhaseEvents],
     seconds: &[Second],
-    looks: &[Look],
-    base: Base,
+    samples: &[Look],
+    base: Baseline,
 ) -> (Vec<Step>, Series) {
     let Some(first) = seconds.first() else {
         return (Vec::new(), Series::default());
     };
     let start = first.ended_unix_ms as f64 - 1e3;
-    let points = timeline(seconds, looks, start);
-    let step = |raw: &Raw| tell_step(raw, start, &points, looks, base);
+    let points = timeline(seconds, samples, start);
+    let step = |events: &PhaseEvents| summarize_step(events, start, &points, samples, base);
     (
-        raws.iter().map(step).collect(),
-        series(&points, looks, start),
+        phase_events.iter().map(step).collect(),
+        series(&points, samples, start),
     )
 }
 
 /// Sums `seconds`, with the origin load that the nodes counted during them.
-pub(crate) fn sum_seconds(seconds: &[Second], looks: &[Look]) -> Sums {
+pub(crate) fn sum_seconds(seconds: &[Second], samples: &[Look]) -> Sums {
     let from = seconds
         .first()
         .map_or(0.0, |first| first.ended_unix_ms as f64 - 1e3);
     // The totals are interpolated, which takes one sample from before the first second.
-    let first = looks
-        .partition_point(|look| look.unix_ms < from)
+    let first = samples
+        .partition_point(|sample| sample.unix_ms < from)
         .saturating_sub(1);
-    Sums::of(&timeline(seconds, &looks[first..], from))
+    Sums::of(&timeline(seconds, &samples[first..], from))
 }
 
 /// Joins `seconds` with the origin load that the nodes counted. Times count from `start_ms`, in Unix time.
-pub(crate) fn timeline(seconds: &[Second], looks: &[Look], start_ms: f64) -> Vec<Point> {
-    let counters: Vec<_> = looks.iter().map(counters).collect();
+pub(crate) fn timeline(seconds: &[Second], samples: &[Look], start_ms: f64) -> Vec<Point> {
+    let counters: Vec<_> = samples.iter().map(counters).collect();
     let totals = totals(counters.iter().map(|(at, nodes)| (*at, nodes)));
     points(seconds, &totals, start_ms)
 }
 
-fn counters(look: &Look) -> (f64, BTreeMap<String, Counters>) {
+fn counters(sample: &Look) -> (f64, BTreeMap<String, Counters>) {
     let known = |node: &Node| Some((node.name.clone(), node.figures.as_ref()?.counters));
-    (look.unix_ms, look.nodes.iter().filter_map(known).collect())
+    (
+        sample.unix_ms,
+        sample.nodes.iter().filter_map(known).collect(),
+    )
 }
 
-fn tell_step(raw: &Raw, start: f64, points: &[Point], looks: &[Look], base: Base) -> Step {
-    let (at, end) = ((raw.began - start) / 1e3, (raw.ended - start) / 1e3);
+fn summarize_step(
+    events: &PhaseEvents,
+    start: f64,
+    points: &[Point],
+    samples: &[Look],
+    base: Baseline,
+) -> Step {
+    let (at, end) = ((events.began - start) / 1e3, (events.ended - start) / 1e3);
     // Include the second in which the action started.
     let since = between(points, at - 1.0, end);
     let sums = |from, to| Sums::of(between(points, from, to));
@@ -136,20 +145,24 @@ fn tell_step(raw: &Raw, start: f64, points: &[Point], looks: &[Look], base: Base
         .filter(|point| point.failed > 0)
         .map(|point| point.at)
         .collect();
-    let mine = looks.iter().filter(|look| look.unix_ms >= raw.began);
-    let mine: Vec<&Look> = mine.take_while(|look| look.unix_ms <= raw.ended).collect();
-    let last = mine.last();
+    let in_phase = samples
+        .iter()
+        .filter(|sample| sample.unix_ms >= events.began);
+    let in_phase: Vec<&Look> = in_phase
+        .take_while(|sample| sample.unix_ms <= events.ended)
+        .collect();
+    let last = in_phase.last();
     Step {
-        what: raw.what.clone(),
-        action: raw.action.clone(),
-        is_cold: raw.is_cold,
-        is_replaced: raw.is_replaced,
+        what: events.what.clone(),
+        action: events.action.clone(),
+        is_cold: events.is_cold,
+        is_replaced: events.is_replaced,
         at,
-        members: (raw.members, last.map_or(0, |look| look.up().count())),
-        settled_seconds: raw.settled,
-        whole_seconds: raw.whole,
-        without_leader_seconds: without_leader(&mine, raw.began),
-        double_terms: double_terms(&mine),
+        members: (events.members, last.map_or(0, |sample| sample.up().count())),
+        settled_seconds: events.settled,
+        whole_seconds: events.recovered,
+        without_leader_seconds: without_leader(&in_phase, events.began),
+        double_terms: double_terms(&in_phase),
         before: sums(at - STEADY_SECONDS, at),
         since: Sums::of(since),
         after: sums((end - STEADY_SECONDS).max(at), end),
@@ -159,23 +172,23 @@ fn tell_step(raw: &Raw, start: f64, points: &[Point], looks: &[Look], base: Base
             .first()
             .zip(failing.last())
             .map_or(0.0, |(first, last)| last - first + 1.0),
-        partitions_off_percent: last.and_then(|look| look.off(|node| node.owned as f64)),
-        keys_off_percent: last.and_then(|look| look.off(|node| node.keys)),
-        cpu_us: cost(&mine, base.rest_cores),
-        minority: raw.minority,
-        joins: joins(looks, raw.began, raw.ended),
-        zone: raw.zone.clone(),
-        detection_floor_seconds: raw.detection_floor,
-        evictions: evictions(&mine),
+        partitions_off_percent: last.and_then(|sample| sample.off(|node| node.owned as f64)),
+        keys_off_percent: last.and_then(|sample| sample.off(|node| node.keys)),
+        cpu_us: cost(&in_phase, base.rest_cores),
+        minority: events.minority,
+        joins: joins(samples, events.began, events.ended),
+        zone: events.zone.clone(),
+        detection_floor_seconds: events.detection_floor,
+        evictions: evictions(&in_phase),
         ..Step::default()
     }
 }
 
 /// Entries evicted between the first and the last sample; `None` without samples.
-fn evictions(looks: &[&Look]) -> Option<f64> {
-    let mut known = counters(looks.first()?).1;
+fn evictions(samples: &[&Look]) -> Option<f64> {
+    let mut known = counters(samples.first()?).1;
     let mut sum = 0.0;
-    for (name, now) in looks.iter().flat_map(|look| counters(look).1) {
+    for (name, now) in samples.iter().flat_map(|sample| counters(sample).1) {
         let before = known.insert(name, now).unwrap_or(now);
         // A restarted node counts from zero.
         sum += (now.evicted - before.evicted).max(0.0);
@@ -194,46 +207,46 @@ fn errors(points: &[Point]) -> BTreeMap<String, u64> {
 
 /// The longest leaderless period in seconds, measured between the surrounding samples that have a leader. Assumes a
 /// leader at `began`.
-fn without_leader(looks: &[&Look], began: f64) -> f64 {
+fn without_leader(samples: &[&Look], began: f64) -> f64 {
     let (mut led_at, mut longest) = (began, 0.0_f64);
-    let mut is_led = true;
-    for look in looks {
-        if look.leaders().is_empty() {
-            is_led = false;
+    let mut has_leader = true;
+    for sample in samples {
+        if sample.leaders().is_empty() {
+            has_leader = false;
             continue;
         }
-        if !is_led {
-            longest = longest.max((look.unix_ms - led_at) / 1e3);
+        if !has_leader {
+            longest = longest.max((sample.unix_ms - led_at) / 1e3);
         }
-        (led_at, is_led) = (look.unix_ms, true);
+        (led_at, has_leader) = (sample.unix_ms, true);
     }
-    match looks.last() {
+    match samples.last() {
         // There is still no leader.
-        Some(last) if !is_led => longest.max((last.unix_ms - led_at) / 1e3),
+        Some(last) if !has_leader => longest.max((last.unix_ms - led_at) / 1e3),
         _ => longest,
     }
 }
 
 /// The number of terms in which several nodes reported being the leader.
-fn double_terms(looks: &[&Look]) -> usize {
+fn double_terms(samples: &[&Look]) -> usize {
     let mut terms: BTreeMap<u64, BTreeSet<&str>> = BTreeMap::new();
-    for (name, term) in looks.iter().flat_map(|look| look.leaders()) {
+    for (name, term) in samples.iter().flat_map(|sample| sample.leaders()) {
         terms.entry(term).or_default().insert(name);
     }
     terms.values().filter(|names| names.len() > 1).count()
 }
 
 /// Node CPU time per lookup over the last [`STEADY_SECONDS`], in microseconds, excluding idle usage.
-fn cost(looks: &[&Look], rest_cores: f64) -> Option<f64> {
-    let last = looks.last()?;
-    let recent = |look: &&&Look| look.unix_ms >= last.unix_ms - STEADY_SECONDS * 1e3;
-    let first = looks.iter().find(recent)?;
-    let (used, lookups, nodes) = spent(first, last);
+fn cost(samples: &[&Look], rest_cores: f64) -> Option<f64> {
+    let last = samples.last()?;
+    let recent = |sample: &&&Look| sample.unix_ms >= last.unix_ms - STEADY_SECONDS * 1e3;
+    let first = samples.iter().find(recent)?;
+    let (used, lookups, nodes) = cpu_and_lookups(first, last);
     let rest = rest_cores * nodes * (last.unix_ms - first.unix_ms) / 1e3;
     (lookups > 0.0).then(|| 1e6 * (used - rest).max(0.0) / lookups)
 }
 
-fn series(points: &[Point], looks: &[Look], start: f64) -> Series {
+fn series(points: &[Point], samples: &[Look], start: f64) -> Series {
     let mut series = Series::default();
     let round = |value: f64| (value * 1e3).round() / 1e3;
     for point in points {
@@ -247,9 +260,9 @@ fn series(points: &[Point], looks: &[Look], start: f64) -> Series {
         series.p99_ms.push(sums.p99_us as f64 / 1e3);
         series.p99_9_ms.push(sums.p99_9_us as f64 / 1e3);
     }
-    let names = looks.iter().flat_map(|look| &look.nodes);
+    let names = samples.iter().flat_map(|sample| &sample.nodes);
     let names: BTreeSet<&str> = names.map(|node| node.name.as_str()).collect();
-    for pair in looks.windows(2) {
+    for pair in samples.windows(2) {
         series
             .looked_at
             .push(round((pair[1].unix_ms - start) / 1e3));
@@ -257,7 +270,7 @@ fn series(points: &[Point], looks: &[Look], start: f64) -> Series {
     }
     for name in names {
         let rate = |pair: &[Look]| round(rate(name, &pair[0], &pair[1]));
-        let rates = looks.windows(2).map(rate).collect();
+        let rates = samples.windows(2).map(rate).collect();
         series.lookups.push((name.to_owned(), rates));
     }
     series
@@ -265,24 +278,24 @@ fn series(points: &[Point], looks: &[Look], start: f64) -> Series {
 
 /// A node's lookups per second between two samples; 0 if it is missing from either.
 fn rate(name: &str, before: &Look, after: &Look) -> f64 {
-    let lookups = |look: &Look| {
-        let node = look.nodes.iter().find(|node| node.name == name)?;
+    let lookups = |sample: &Look| {
+        let node = sample.nodes.iter().find(|node| node.name == name)?;
         node.figures
             .as_ref()
             .map(|figures: &Figures| figures.lookups)
     };
-    let grown = lookups(before).zip(lookups(after));
-    let grown = grown.map_or(0.0, |(before, after)| (after - before).max(0.0));
-    grown / ((after.unix_ms - before.unix_ms) / 1e3).max(1e-3)
+    let increase = lookups(before).zip(lookups(after));
+    let increase = increase.map_or(0.0, |(before, after)| (after - before).max(0.0));
+    increase / ((after.unix_ms - before.unix_ms) / 1e3).max(1e-3)
 }
 
 #[cfg(test)]
 mod tests {
-    use super::super::sight::tests::look;
+    use super::super::sight::tests::sample;
     use super::super::windows::Replies;
     use super::*;
 
-    const BASE: Base = Base {
+    const BASE: Baseline = Baseline {
         rate: 100.0,
         rest_cores: 0.001,
     };
@@ -314,11 +327,11 @@ mod tests {
     }
 
     /// One sample per second. There is no leader from 11 s to 14 s, and two leaders share a term at 20 s.
-    fn looks() -> Vec<Look> {
+    fn samples() -> Vec<Look> {
         let at = |second: u32| {
-            let mut look = look(&[2048, 2048]);
-            look.unix_ms = f64::from(second) * 1e3;
-            for (index, node) in look.nodes.iter_mut().enumerate() {
+            let mut sample = sample(&[2048, 2048]);
+            sample.unix_ms = f64::from(second) * 1e3;
+            for (index, node) in sample.nodes.iter_mut().enumerate() {
                 let leads_in = match (index, second) {
                     (_, 11..14) => None,
                     (0, _) => Some(7),
@@ -332,42 +345,42 @@ mod tests {
                     ..Figures::default()
                 });
             }
-            look
+            sample
         };
         (1..=30).map(at).collect()
     }
 
     #[test]
     fn a_window_sums_its_requests_and_the_origin_load_at_that_time() {
-        let mut looks = looks();
-        for look in &mut looks {
-            let second = look.unix_ms / 1e3;
-            look.nodes[0].figures.as_mut().unwrap().counters.keys = second * second;
+        let mut samples = samples();
+        for sample in &mut samples {
+            let second = sample.unix_ms / 1e3;
+            sample.nodes[0].figures.as_mut().unwrap().counters.keys = second * second;
         }
-        let sums = sum_seconds(&seconds()[10..15], &looks);
+        let sums = sum_seconds(&seconds()[10..15], &samples);
         assert_eq!((sums.requests, sums.failed, sums.hit_ratio), (500, 2, 0.8));
         assert_eq!(sums.origin_keys_per_second, (225.0 - 100.0) / 5.0);
     }
 
     #[test]
     fn evictions_are_summed_across_a_restart() {
-        let looks = [5.0, 8.0, 0.0, 4.0].map(|evicted| {
-            let mut look = look(&[1]);
-            look.nodes[0].figures.as_mut().unwrap().counters.evicted = evicted;
-            look
+        let samples = [5.0, 8.0, 0.0, 4.0].map(|evicted| {
+            let mut sample = sample(&[1]);
+            sample.nodes[0].figures.as_mut().unwrap().counters.evicted = evicted;
+            sample
         });
-        assert_eq!(evictions(&looks.each_ref()), Some(7.0));
+        assert_eq!(evictions(&samples.each_ref()), Some(7.0));
     }
 
     #[test]
     fn a_step_has_what_happened_from_its_beginning_to_its_end() {
-        let raw = |began: f64, ended: f64| Raw {
+        let events = |began: f64, ended: f64| PhaseEvents {
             began: began * 1e3,
             ended: ended * 1e3,
-            ..Raw::default()
+            ..PhaseEvents::default()
         };
-        let raws = [raw(10.0, 16.0), raw(16.0, 30.0)];
-        let (steps, series) = tell_steps(&raws, &seconds(), &looks(), BASE);
+        let phase_events = [events(10.0, 16.0), events(16.0, 30.0)];
+        let (steps, series) = summarize_steps(&phase_events, &seconds(), &samples(), BASE);
         let [first, second] = &steps[..] else {
             panic!("{steps:?}");
         };
@@ -382,7 +395,7 @@ mod tests {
         assert_eq!((second.since.failed, second.failed_seconds), (0, 0.0));
         // 50 lookups take 5 ms of CPU per second, of which 1 ms is idle usage.
         assert_eq!(second.cpu_us.map(f64::round), Some(80.0));
-        assert_eq!((cores(&looks()) * 1e3).round(), 5.0);
+        assert_eq!((cores(&samples()) * 1e3).round(), 5.0);
         assert_eq!((series.at.len(), series.lookups.len()), (30, 2));
         assert_eq!(series.lookups[0].1[3], 50.0);
     }

@@ -285,10 +285,10 @@ mod tests {
         let totals = [total(10_500.0, 0.0), total(12_500.0, 40.0)];
         let seconds = [second(1, 9, 9), second(2, 9, 7), second(0, 9, 9)];
         let points = points(&seconds, &totals, 11_000.0);
-        let told: Vec<_> = points
+        let actual: Vec<_> = points
             .iter()
             .map(|point| (point.at, point.requests, point.failed, point.origin_calls))
             .collect();
-        assert_eq!(told, [(-1.0, 10, 1, 10.0), (0.0, 10, 3, 20.0)]);
+        assert_eq!(actual, [(-1.0, 10, 1, 10.0), (0.0, 10, 3, 20.0)]);
     }
 }

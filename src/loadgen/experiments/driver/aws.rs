@@ -2,7 +2,7 @@
 
 use tokio::process::Command;
 
-use super::{Driver, ON_DEMAND, Undone};
+use super::{ActionError, Driver, ON_DEMAND};
 use crate::loadgen::experiments::analysis::sight::{Look, Node};
 use crate::loadgen::experiments::scenario::action::Action;
 
@@ -13,33 +13,33 @@ impl Driver {
         cluster: &str,
         action: Action,
         targets: &[&Node],
-        look: &Look,
-    ) -> Result<Vec<Vec<String>>, Undone> {
+        sample: &Look,
+    ) -> Result<Vec<Vec<String>>, ActionError> {
         let service = |name: &str, more: &[&str]| {
-            let begin = ["update-service", "--cluster", cluster, "--service", name];
-            let words = begin.iter().chain(more);
+            let prefix = ["update-service", "--cluster", cluster, "--service", name];
+            let words = prefix.iter().chain(more);
             words.map(ToString::to_string).collect::<Vec<_>>()
         };
         match action {
             Action::Nodes(count) => {
-                let want = |count: u32| {
+                let scale_to = |count: u32| {
                     let spot = count.saturating_sub(ON_DEMAND).to_string();
                     service("spot-nodes", &["--desired-count", &spot])
                 };
-                let now = look.up().count();
+                let now = sample.up().count();
                 let mut before = self.before.lock();
                 if !before.contains_key("nodes") && now != ON_DEMAND as usize {
                     let reason = format!(
                         "scaling must start from {ON_DEMAND} nodes, but the cluster has {now}"
                     );
-                    return Err(Undone::Cannot(reason));
+                    return Err(ActionError::Unsupported(reason));
                 }
-                before.entry("nodes").or_insert_with(|| want(ON_DEMAND));
-                Ok(vec![want(count)])
+                before.entry("nodes").or_insert_with(|| scale_to(ON_DEMAND));
+                Ok(vec![scale_to(count)])
             }
             Action::Frontends(_) => {
                 let reason = "the ecs driver cannot scale frontends; use `./justw experiment`";
-                Err(Undone::Cannot(reason.into()))
+                Err(ActionError::Unsupported(reason.into()))
             }
             Action::Spot => {
                 let stop = targets.iter().map(|node| {
@@ -53,7 +53,7 @@ impl Driver {
             // ECS stops tasks gracefully and kills them only after a timeout, so it cannot simulate a crash.
             _ => {
                 let reason = format!("the ECS API does not support {action}");
-                Err(Undone::Cannot(reason))
+                Err(ActionError::Unsupported(reason))
             }
         }
     }

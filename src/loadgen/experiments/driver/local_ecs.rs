@@ -13,7 +13,7 @@ use crate::loadgen::experiments::analysis::sight::Node;
 use crate::loadgen::experiments::scenario::action::Action;
 
 /// Host cores per task vCPU when node sizes are compared.
-const CORE: f64 = 0.05;
+const CORES_PER_VCPU: f64 = 0.05;
 
 /// Services whose tasks an experiment replaces.
 const SERVICES: [&str; 3] = ["nodes", "spot-nodes", "frontends"];
@@ -22,7 +22,7 @@ const SERVICES: [&str; 3] = ["nodes", "spot-nodes", "frontends"];
 pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(400);
 
 #[derive(Deserialize)]
-struct Answer {
+struct Response {
     code: i32,
     said: String,
 }
@@ -34,35 +34,38 @@ pub(super) fn words(words: &[&str]) -> Vec<String> {
 impl Driver {
     /// Cores that a node may use per vCPU of its size; `None` unless a `size` action has capped them.
     pub(crate) fn cores_per_vcpu(&self) -> Option<f64> {
-        self.before.lock().contains_key("core").then_some(CORE)
+        self.before
+            .lock()
+            .contains_key("core")
+            .then_some(CORES_PER_VCPU)
     }
 
     /// Returns the commands that perform `action`, and records how to undo them.
     pub(super) fn on_local_ecs(&self, action: Action, targets: &[&Node]) -> Vec<Vec<String>> {
         let first = targets.first().map_or("", |node| node.name.as_str());
-        let begin = |what, command| {
-            self.before.lock().entry(what).or_insert(command);
+        let record_original = |setting, command| {
+            self.before.lock().entry(setting).or_insert(command);
         };
         let undo = |command: &[&str]| self.undo.lock().push(words(command));
         match action {
             Action::Nodes(count) => {
-                begin("nodes", words(&["want-as-before", "spot-nodes"]));
+                record_original("nodes", words(&["want-as-before", "spot-nodes"]));
                 let spot = count.saturating_sub(ON_DEMAND).to_string();
                 vec![words(&["want", "spot-nodes", &spot])]
             }
             Action::Frontends(count) => {
-                begin("frontends", words(&["want-as-before", "frontends"]));
+                record_original("frontends", words(&["want-as-before", "frontends"]));
                 vec![words(&["want", "frontends", &count.to_string()])]
             }
             Action::Size(cpu, memory) => {
                 let (cpu, memory) = (format!("Cpu={cpu}"), format!("Memory={memory}"));
                 // Scale CPU limits down uniformly, so that all nodes fit on the host.
-                begin("core", words(&["core"]));
-                begin("size", words(&["reset", "nodes"]));
-                begin("spot size", words(&["reset", "spot-nodes"]));
+                record_original("core", words(&["core"]));
+                record_original("size", words(&["reset", "nodes"]));
+                record_original("spot size", words(&["reset", "spot-nodes"]));
                 let set = |service| words(&["set", service, &cpu, &memory]);
                 vec![
-                    words(&["core", &CORE.to_string()]),
+                    words(&["core", &CORES_PER_VCPU.to_string()]),
                     set("nodes"),
                     set("spot-nodes"),
                 ]
@@ -84,24 +87,25 @@ impl Driver {
 }
 
 /// Sends a command to the local ECS at `socket` and returns its output.
-pub(super) async fn tell(socket: &Path, words: &[String]) -> Result<String, String> {
+pub(super) async fn send_command(socket: &Path, words: &[String]) -> Result<String, String> {
     let failed = |error: std::io::Error| format!("{}: {error}", socket.display());
-    let mut line = UnixStream::connect(socket).await.map_err(failed)?;
-    let text = serde_json::to_string(words).expect("words are plain data") + "\n";
-    line.write_all(text.as_bytes()).await.map_err(failed)?;
-    let mut answer = Vec::new();
-    line.read_to_end(&mut answer).await.map_err(failed)?;
-    let answer: Answer = serde_json::from_slice(&answer).map_err(|error| error.to_string())?;
-    match answer.code {
-        0 => Ok(answer.said),
-        _ => Err(answer.said),
+    let mut stream = UnixStream::connect(socket).await.map_err(failed)?;
+    let text = serde_json::to_string(words).expect("strings serialize to JSON") + "\n";
+    stream.write_all(text.as_bytes()).await.map_err(failed)?;
+    let mut response = Vec::new();
+    stream.read_to_end(&mut response).await.map_err(failed)?;
+    let response: Response =
+        serde_json::from_slice(&response).map_err(|error| error.to_string())?;
+    match response.code {
+        0 => Ok(response.said),
+        _ => Err(response.said),
     }
 }
 
 /// Waits until every service has finished replacing tasks.
-pub(super) async fn is_steady(socket: &Path) -> Result<(), String> {
+pub(super) async fn wait_steady(socket: &Path) -> Result<(), String> {
     for service in SERVICES {
-        while tell(socket, &words(&["is-steady", service])).await? != "yes" {
+        while send_command(socket, &words(&["is-steady", service])).await? != "yes" {
             sleep(POLL_INTERVAL).await;
         }
     }

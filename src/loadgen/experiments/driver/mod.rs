@@ -22,10 +22,10 @@ use crate::loadgen::experiments::scenario::action::Action;
 use crate::loadgen::experiments::scenario::operation::Operation;
 
 /// The timeout of one command, which allows for a database failover.
-const PATIENCE: Duration = Duration::from_secs(60);
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The timeout for services to stabilize after cleanup, which may replace every node.
-const CALM_PATIENCE: Duration = Duration::from_secs(600);
+const STEADY_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// The prefix of a prompt to the operator. `just experiment` also parses it.
 const DO: &str = "please do now";
@@ -64,24 +64,24 @@ pub struct Driver {
 
 /// The effect of a successful action.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Done {
+pub(crate) struct ActionEffect {
     /// Members that are expected to leave or go down.
-    pub(crate) gone: Vec<String>,
+    pub(crate) lost_members: Vec<String>,
     /// Whether they are replaced automatically.
     pub(crate) is_replaced: bool,
     /// Whether the replacements are the same members, restarted.
-    pub(crate) comes_back: bool,
+    pub(crate) restarts_in_place: bool,
     /// Whether the operator performs the action, at an unknown time.
-    pub(crate) is_by_hand: bool,
+    pub(crate) is_manual: bool,
     /// The zone that a zone fault hit.
     pub(crate) zone: Option<String>,
 }
 
 /// The reason that an action was not performed.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Undone {
+pub(crate) enum ActionError {
     /// The driver or cluster does not support the action, so it is skipped.
-    Cannot(String),
+    Unsupported(String),
     /// The action failed.
     Failed(String),
 }
@@ -103,61 +103,70 @@ impl Driver {
         self.kind == Kind::Manual
     }
 
-    /// Performs an action on targets chosen from `look`.
+    /// Performs an action on targets chosen from `sample`.
     pub(crate) async fn act(
         &self,
         operation: impl Into<Operation>,
-        look: &Look,
-    ) -> Result<Done, Undone> {
+        sample: &Look,
+    ) -> Result<ActionEffect, ActionError> {
         let operation = operation.into();
         let hits_primary = matches!(operation, Operation::PrimaryZone(_));
         match (operation.zone_fault(), operation, &self.kind) {
-            (Some(fault), _, Kind::LocalEcs(_)) => self.fail_zone(fault, hits_primary, look).await,
+            (Some(fault), _, Kind::LocalEcs(_)) => {
+                self.fail_zone(fault, hits_primary, sample).await
+            }
             (_, Operation::AwaitFailover, Kind::LocalEcs(_)) => self.await_failover().await,
-            (_, Operation::Basic(action), _) => self.perform(action, look).await,
-            _ => Err(Undone::Cannot(format!("{operation} {NEEDS_LOCAL_ECS}"))),
+            (_, Operation::Basic(action), _) => self.perform(action, sample).await,
+            _ => Err(ActionError::Unsupported(format!(
+                "{operation} {NEEDS_LOCAL_ECS}"
+            ))),
         }
     }
 
     /// Sends a command to the local ECS and returns its output.
-    pub(crate) async fn command(&self, words: &[String]) -> Result<String, Undone> {
+    pub(crate) async fn command(&self, words: &[String]) -> Result<String, ActionError> {
         let text = words.join(" ");
         let Kind::LocalEcs(socket) = &self.kind else {
-            return Err(Undone::Cannot(format!("{text} {NEEDS_LOCAL_ECS}")));
+            return Err(ActionError::Unsupported(format!(
+                "{text} {NEEDS_LOCAL_ECS}"
+            )));
         };
-        let answer = timeout(PATIENCE, local_ecs::tell(socket, words)).await;
-        let answer = answer.unwrap_or_else(|_| Err(format!("timed out after {PATIENCE:?}")));
-        answer.map_err(|reason| Undone::Failed(format!("{text}: {reason}")))
+        let response = timeout(COMMAND_TIMEOUT, local_ecs::send_command(socket, words)).await;
+        let response =
+            response.unwrap_or_else(|_| Err(format!("timed out after {COMMAND_TIMEOUT:?}")));
+        response.map_err(|reason| ActionError::Failed(format!("{text}: {reason}")))
     }
 
-    async fn perform(&self, action: Action, look: &Look) -> Result<Done, Undone> {
+    async fn perform(&self, action: Action, sample: &Look) -> Result<ActionEffect, ActionError> {
         if action == Action::Restore && self.undo.lock().is_empty() {
-            return Err(Undone::Cannot("no injected fault to undo".into()));
+            return Err(ActionError::Unsupported("no injected fault to undo".into()));
         }
-        let (gone, is_replaced) = targets(action, look);
-        if action.is_for_nodes() && gone.is_empty() {
-            return Err(Undone::Cannot(format!("no target node for {action}")));
+        let (lost_members, is_replaced) = targets(action, sample);
+        if action.is_for_nodes() && lost_members.is_empty() {
+            return Err(ActionError::Unsupported(format!(
+                "no target node for {action}"
+            )));
         }
-        let is_of_zone = Operation::from(action).zone_fault().is_some();
-        if is_of_zone && gone.len() == look.up().count() {
-            return Err(Undone::Cannot("all nodes are in one zone".into()));
+        let is_zone_fault = Operation::from(action).zone_fault().is_some();
+        if is_zone_fault && lost_members.len() == sample.up().count() {
+            return Err(ActionError::Unsupported("all nodes are in one zone".into()));
         }
         let commands = match &self.kind {
             _ if action == Action::Restore => {
-                self.restore().await.map_err(Undone::Failed)?;
+                self.restore().await.map_err(ActionError::Failed)?;
                 Vec::new()
             }
-            Kind::LocalEcs(_) => self.on_local_ecs(action, &gone),
-            Kind::Processes => self.on_processes(action, &gone, look)?,
-            Kind::Ecs(cluster) => self.on_ecs(cluster, action, &gone, look)?,
+            Kind::LocalEcs(_) => self.on_local_ecs(action, &lost_members),
+            Kind::Processes => self.on_processes(action, &lost_members, sample)?,
+            Kind::Ecs(cluster) => self.on_ecs(cluster, action, &lost_members, sample)?,
             Kind::Manual => {
-                let names: Vec<&str> = gone.iter().map(|node| node.name.as_str()).collect();
+                let names: Vec<&str> = lost_members.iter().map(|node| node.name.as_str()).collect();
                 let named = match names.is_empty() {
                     true => action.to_string(),
                     false => format!("{action}: {}", names.join(", ")),
                 };
                 match action {
-                    Action::Nodes(count) => self.note_count(count, look),
+                    Action::Nodes(count) => self.record_node_count(count, sample),
                     _ if !is_replaced => self.undo.lock().push(vec![UNDO.into(), named.clone()]),
                     _ => {}
                 }
@@ -166,30 +175,30 @@ impl Driver {
             }
         };
         for command in commands {
-            self.say(&command).await.map_err(Undone::Failed)?;
+            self.execute(&command).await.map_err(ActionError::Failed)?;
         }
         // Local processes have no scheduler that would replace them in another zone.
         let stays_lost = self.kind == Kind::Processes && action == Action::LoseZone;
-        Ok(Done {
-            gone: gone.iter().map(|node| node.name.clone()).collect(),
+        Ok(ActionEffect {
+            lost_members: lost_members.iter().map(|node| node.name.clone()).collect(),
             is_replaced: is_replaced && !stays_lost,
-            comes_back: self.kind == Kind::Processes,
-            is_by_hand: self.kind == Kind::Manual,
-            zone: gone
+            restarts_in_place: self.kind == Kind::Processes,
+            is_manual: self.kind == Kind::Manual,
+            zone: lost_members
                 .first()
-                .filter(|_| is_of_zone)
+                .filter(|_| is_zone_fault)
                 .map(|node| node.zone.clone()),
         })
     }
 
     /// Records the original node count for the operator to restore, unless `count` already restores it.
-    fn note_count(&self, count: u32, look: &Look) {
-        let first = format!("nodes {}", look.up().count());
+    fn record_node_count(&self, count: u32, sample: &Look) {
+        let first = format!("nodes {}", sample.up().count());
         let mut before = self.before.lock();
-        let kept = before
+        let original = before
             .entry("nodes")
             .or_insert_with(|| vec![DO.into(), first]);
-        if kept[1] == format!("nodes {count}") {
+        if original[1] == format!("nodes {count}") {
             before.remove("nodes");
         }
     }
@@ -202,13 +211,13 @@ impl Driver {
         let repaired = self.restore().await;
         let mut failures: Vec<String> = repaired.err().into_iter().collect();
         let before = self.before.lock().clone();
-        for (what, command) in before {
-            match self.say(&command).await {
-                Ok(()) => drop(self.before.lock().remove(what)),
+        for (setting, command) in before {
+            match self.execute(&command).await {
+                Ok(()) => drop(self.before.lock().remove(setting)),
                 Err(failure) => failures.push(format!("{}: {failure}", command.join(" "))),
             }
         }
-        failures.extend(self.processes.are_there().await.err());
+        failures.extend(self.processes.wait_for_restarts().await.err());
         match failures.is_empty() {
             true => Ok(()),
             false => Err(failures.join("; ")),
@@ -224,7 +233,7 @@ impl Driver {
             let Some(command) = last else {
                 break;
             };
-            if let Err(failure) = self.say(&command).await {
+            if let Err(failure) = self.execute(&command).await {
                 failures.push(format!("{}: {failure}", command.join(" ")));
             }
             self.undo.lock().pop();
@@ -239,11 +248,11 @@ impl Driver {
     }
 
     /// Executes one command, with a timeout.
-    async fn say(&self, words: &[String]) -> Result<(), String> {
-        let said = async {
+    async fn execute(&self, words: &[String]) -> Result<(), String> {
+        let result = async {
             match &self.kind {
-                Kind::LocalEcs(socket) => local_ecs::tell(socket, words).await.map(drop),
-                Kind::Processes => self.processes.say(words),
+                Kind::LocalEcs(socket) => local_ecs::send_command(socket, words).await.map(drop),
+                Kind::Processes => self.processes.execute(words),
                 Kind::Ecs(_) => aws::run(words).await,
                 Kind::Manual => {
                     console::note(&words.join(": "));
@@ -251,42 +260,46 @@ impl Driver {
                 }
             }
         };
-        let said = timeout(PATIENCE, said).await;
-        said.unwrap_or_else(|_| Err(format!("driver command timed out after {PATIENCE:?}")))
+        let result = timeout(COMMAND_TIMEOUT, result).await;
+        result.unwrap_or_else(|_| {
+            Err(format!(
+                "driver command timed out after {COMMAND_TIMEOUT:?}"
+            ))
+        })
     }
 
     /// Waits until the services of a local ECS are steady. Returns immediately for other drivers.
-    pub(crate) async fn calm(&self) -> Result<(), String> {
+    pub(crate) async fn wait_steady(&self) -> Result<(), String> {
         let Kind::LocalEcs(socket) = &self.kind else {
             return Ok(());
         };
-        let calm = timeout(CALM_PATIENCE, local_ecs::is_steady(socket)).await;
-        calm.unwrap_or_else(|_| {
+        let result = timeout(STEADY_TIMEOUT, local_ecs::wait_steady(socket)).await;
+        result.unwrap_or_else(|_| {
             Err(format!(
-                "tasks are still being replaced after {CALM_PATIENCE:?}"
+                "tasks are still being replaced after {STEADY_TIMEOUT:?}"
             ))
         })
     }
 }
 
 /// Returns the target nodes of an action, and whether they will be replaced.
-fn targets(action: Action, look: &Look) -> (Vec<&Node>, bool) {
-    let leaders = look.leaders();
+fn targets(action: Action, sample: &Look) -> (Vec<&Node>, bool) {
+    let leaders = sample.leaders();
     let leads = |node: &&Node| leaders.iter().any(|(name, _)| *name == node.name);
-    let followers: Vec<&Node> = look.up().filter(|node| !leads(node)).collect();
+    let followers: Vec<&Node> = sample.up().filter(|node| !leads(node)).collect();
     let of_zone = || {
         // Choose deterministically, so that runs are comparable.
         let zone = followers.iter().map(|node| &node.zone).max();
-        let there = look.up().filter(|node| Some(&node.zone) == zone);
-        there.collect::<Vec<_>>()
+        let in_zone = sample.up().filter(|node| Some(&node.zone) == zone);
+        in_zone.collect::<Vec<_>>()
     };
     match action {
         Action::KillFollower => (followers.last().copied().into_iter().collect(), true),
-        Action::KillLeader => (look.up().filter(leads).take(1).collect(), true),
-        Action::FreezeLeader => (look.up().filter(leads).take(1).collect(), false),
+        Action::KillLeader => (sample.up().filter(leads).take(1).collect(), true),
+        Action::FreezeLeader => (sample.up().filter(leads).take(1).collect(), false),
         Action::LoseZone => (of_zone(), true),
         Action::CutZone | Action::MuteZone => (of_zone(), false),
-        Action::Roll | Action::Size(..) => (look.up().collect(), true),
+        Action::Roll | Action::Size(..) => (sample.up().collect(), true),
         Action::Spot => (followers.into_iter().rev().take(2).collect(), true),
         Action::Nodes(_) | Action::Frontends(_) | Action::Restore => (Vec::new(), true),
     }
@@ -296,11 +309,11 @@ fn targets(action: Action, look: &Look) -> (Vec<&Node>, bool) {
 mod tests {
     use super::*;
     use crate::loadgen::experiments::analysis::sight::Figures;
-    use crate::loadgen::experiments::analysis::sight::tests::look;
+    use crate::loadgen::experiments::analysis::sight::tests::sample;
 
     #[test]
     fn actions_are_for_those_who_lead_or_do_not() {
-        let mut cluster = look(&[1, 1, 1, 1]);
+        let mut cluster = sample(&[1, 1, 1, 1]);
         for (node, zone) in cluster.nodes.iter_mut().zip(["a", "b", "c", "a"]) {
             node.zone = zone.into();
         }
@@ -329,8 +342,8 @@ mod tests {
             Action::Nodes(4),
             Action::Restore,
         ] {
-            let done = driver.act(action, &look(&[1, 1])).await;
-            assert!(matches!(done, Err(Undone::Cannot(_))), "{done:?}");
+            let done = driver.act(action, &sample(&[1, 1])).await;
+            assert!(matches!(done, Err(ActionError::Unsupported(_))), "{done:?}");
         }
         assert_eq!(driver.end().await, Ok(()));
     }

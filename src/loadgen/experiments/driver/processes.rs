@@ -24,34 +24,34 @@ use tokio::time::{sleep, timeout};
 use tokio_util::task::TaskTracker;
 
 use super::console;
-use super::{Driver, Undone};
+use super::{ActionError, Driver};
 use crate::loadgen::experiments::analysis::sight::{Look, Node};
 use crate::loadgen::experiments::scenario::action::Action;
 
 /// How long to wait for a supervisor to restart a process.
-const OTHERS_PATIENCE: Duration = Duration::from_secs(3);
+const SUPERVISOR_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// How long to wait for a signaled process to exit. A node may first transfer all its partitions.
-const END_PATIENCE: Duration = Duration::from_secs(150);
+const EXIT_TIMEOUT: Duration = Duration::from_secs(150);
 
 /// How long to wait for a restarted process to listen.
-const BEGIN_PATIENCE: Duration = Duration::from_secs(60);
+const START_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The polling interval of these waits.
-const LOOK_EVERY: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// A node's listening address.
-type At = (IpAddr, u16);
+type ListenAddress = (IpAddr, u16);
 
 /// A process and the parameters needed to restart it.
 #[derive(Clone, Debug)]
-struct Begun {
+struct Launch {
     process: i32,
-    at: At,
+    at: ListenAddress,
     executable: PathBuf,
     arguments: Vec<OsString>,
     environment: HashMap<OsString, OsString>,
-    folder: PathBuf,
+    directory: PathBuf,
     /// Its stdout and stderr, if they can be reopened.
     outputs: [Option<Arc<File>>; 2],
 }
@@ -59,24 +59,24 @@ struct Begun {
 /// The processes that actions have targeted.
 #[derive(Debug, Default)]
 pub(super) struct Processes {
-    known: Mutex<BTreeMap<String, Begun>>,
+    known: Mutex<BTreeMap<String, Launch>>,
     /// Pending restarts.
-    coming: TaskTracker,
+    restarts: TaskTracker,
     /// The errors of failed restarts.
     failures: Arc<Mutex<Vec<String>>>,
 }
 
 impl Driver {
-    /// Returns the commands that perform `action` on local processes. All nodes of `look` must run on this host.
+    /// Returns the commands that perform `action` on local processes. All nodes of `sample` must run on this host.
     pub(super) fn on_processes(
         &self,
         action: Action,
         targets: &[&Node],
-        look: &Look,
-    ) -> Result<Vec<Vec<String>>, Undone> {
+        sample: &Look,
+    ) -> Result<Vec<Vec<String>>, ActionError> {
         let words = |word: &str, node: &Node| vec![word.to_owned(), node.name.clone()];
         let all = |word: &str| targets.iter().map(|node| words(word, node)).collect();
-        self.processes.find(targets, look)?;
+        self.processes.find(targets, sample)?;
         let mut undo = self.undo.lock();
         match action {
             Action::KillFollower | Action::KillLeader => Ok(all("replace")),
@@ -91,7 +91,7 @@ impl Driver {
             }
             _ => {
                 let reason = format!("{action} is not supported for local processes");
-                Err(Undone::Cannot(reason))
+                Err(ActionError::Unsupported(reason))
             }
         }
     }
@@ -99,50 +99,52 @@ impl Driver {
 
 impl Processes {
     /// Finds the processes of `targets` and records how to restart them.
-    fn find(&self, targets: &[&Node], look: &Look) -> Result<(), Undone> {
-        let cannot = |node: &Node, why: &str| Undone::Cannot(format!("{}: {why}", node.name));
+    fn find(&self, targets: &[&Node], sample: &Look) -> Result<(), ActionError> {
+        let unsupported =
+            |node: &Node, why: &str| ActionError::Unsupported(format!("{}: {why}", node.name));
         for node in targets {
-            let found = place(node).and_then(listening);
-            let found = found
-                .ok_or_else(|| cannot(node, "no local process listens on this node's address"))?;
-            let others = look.nodes.iter().filter(|other| other.name != node.name);
-            let mut beside = others.filter_map(place).filter_map(listening);
-            if beside.any(|other| other.pid == found.pid) {
-                return Err(cannot(
+            let found = listen_address(node).and_then(listening);
+            let found = found.ok_or_else(|| {
+                unsupported(node, "no local process listens on this node's address")
+            })?;
+            let others = sample.nodes.iter().filter(|other| other.name != node.name);
+            let mut other_processes = others.filter_map(listen_address).filter_map(listening);
+            if other_processes.any(|other| other.pid == found.pid) {
+                return Err(unsupported(
                     node,
                     "this node shares its process with other nodes",
                 ));
             }
-            let begun = place(node).and_then(|at| Begun::read(&found, at));
+            let launch = listen_address(node).and_then(|at| Launch::read(&found, at));
             let why = "the process belongs to another user, or its executable no longer exists";
-            let begun = begun.ok_or_else(|| cannot(node, why))?;
-            self.known.lock().insert(node.name.clone(), begun);
+            let launch = launch.ok_or_else(|| unsupported(node, why))?;
+            self.known.lock().insert(node.name.clone(), launch);
         }
         Ok(())
     }
 
     /// Executes a command, given as an action and a node name.
-    pub(super) fn say(&self, words: &[String]) -> Result<(), String> {
-        let [what, name] = words else {
+    pub(super) fn execute(&self, words: &[String]) -> Result<(), String> {
+        let [verb, name] = words else {
             return Err("expected an action and a node name".into());
         };
-        let begun = self.known.lock().get(name).cloned();
-        let begun = begun.ok_or_else(|| format!("no known process for node {name}"))?;
+        let launch = self.known.lock().get(name).cloned();
+        let launch = launch.ok_or_else(|| format!("no known process for node {name}"))?;
         let signal = |signal| {
-            let sent = kill(Pid::from_raw(begun.process), signal);
-            sent.map_err(|error| format!("failed to signal process {}: {error}", begun.process))
+            let sent = kill(Pid::from_raw(launch.process), signal);
+            sent.map_err(|error| format!("failed to signal process {}: {error}", launch.process))
         };
-        match what.as_str() {
+        match verb.as_str() {
             "freeze" => signal(Signal::SIGSTOP)?,
             "thaw" => signal(Signal::SIGCONT)?,
             "kill" | "replace" => signal(Signal::SIGKILL)?,
             "interrupt" => signal(Signal::SIGTERM)?,
             _ => {}
         }
-        if ["replace", "interrupt", "begin"].contains(&what.as_str()) {
+        if ["replace", "interrupt", "begin"].contains(&verb.as_str()) {
             let failures = Arc::clone(&self.failures);
-            self.coming.spawn(async move {
-                let failure = again(begun).await.err();
+            self.restarts.spawn(async move {
+                let failure = restart(launch).await.err();
                 failures.lock().extend(failure);
             });
         }
@@ -150,10 +152,10 @@ impl Processes {
     }
 
     /// Waits for all pending restarts. Cancel-safe.
-    pub(super) async fn are_there(&self) -> Result<(), String> {
-        self.coming.close();
-        self.coming.wait().await;
-        self.coming.reopen();
+    pub(super) async fn wait_for_restarts(&self) -> Result<(), String> {
+        self.restarts.close();
+        self.restarts.wait().await;
+        self.restarts.reopen();
         let failures = std::mem::take(&mut *self.failures.lock());
         match failures.is_empty() {
             true => Ok(()),
@@ -162,9 +164,9 @@ impl Processes {
     }
 }
 
-impl Begun {
+impl Launch {
     /// Returns `None` if the process cannot be restarted identically.
-    fn read(process: &Process, at: At) -> Option<Self> {
+    fn read(process: &Process, at: ListenAddress) -> Option<Self> {
         let is_own = process.uid().ok()? == Process::myself().ok()?.uid().ok()?;
         let executable = process.exe().ok()?;
         let file = |path: &Path| path.metadata().ok().map(|file| (file.dev(), file.ino()));
@@ -182,13 +184,13 @@ impl Begun {
             executable,
             arguments: arguments(process.pid)?,
             environment: process.environ().ok()?,
-            folder: process.cwd().ok()?,
+            directory: process.cwd().ok()?,
             outputs: [output(1), output(2)],
         })
     }
 
     /// Starts the process again in its own process group, so that it keeps running after the experiment.
-    fn begin(&self) -> Result<(), String> {
+    fn start(&self) -> Result<(), String> {
         let output = |file: &Option<Arc<File>>| {
             let file = file.as_ref().and_then(|file| file.try_clone().ok());
             file.map_or_else(Stdio::null, Stdio::from)
@@ -198,17 +200,17 @@ impl Begun {
             .args(self.arguments.iter().skip(1))
             .env_clear()
             .envs(&self.environment)
-            .current_dir(&self.folder)
+            .current_dir(&self.directory)
             .stdin(Stdio::null())
             .stdout(output(&self.outputs[0]))
             .stderr(output(&self.outputs[1]))
             .process_group(0);
-        let begun = command.spawn();
-        let begun = begun.map_err(|error| format!("{}: {error}", self.executable.display()))?;
+        let launch = command.spawn();
+        let launch = launch.map_err(|error| format!("{}: {error}", self.executable.display()))?;
         console::note(&format!(
             "restarted process {} as process {}",
             self.process,
-            begun.id()
+            launch.id()
         ));
         Ok(())
     }
@@ -226,64 +228,64 @@ fn arguments(process: i32) -> Option<Vec<OsString>> {
 }
 
 /// Waits for a process to exit and restarts it, unless a supervisor does.
-async fn again(begun: Begun) -> Result<(), String> {
-    let ended = until(END_PATIENCE, || has_ended(begun.process)).await;
+async fn restart(launch: Launch) -> Result<(), String> {
+    let ended = until(EXIT_TIMEOUT, || has_exited(launch.process)).await;
     if !ended {
-        return Err(format!("process {} did not exit", begun.process));
+        return Err(format!("process {} did not exit", launch.process));
     }
-    let listens = || listening(begun.at).is_some();
-    if until(OTHERS_PATIENCE, listens).await {
+    let listens = || listening(launch.at).is_some();
+    if until(SUPERVISOR_TIMEOUT, listens).await {
         return Ok(());
     }
-    begun.begin()?;
-    match until(BEGIN_PATIENCE, listens).await {
+    launch.start()?;
+    match until(START_TIMEOUT, listens).await {
         true => Ok(()),
         false => Err(format!(
             "process {} was restarted but is not listening",
-            begun.process
+            launch.process
         )),
     }
 }
 
-/// Polls `is_so` until it holds. Returns `false` on timeout.
-async fn until(patience: Duration, is_so: impl Fn() -> bool) -> bool {
+/// Polls `predicate` until it holds. Returns `false` on timeout.
+async fn until(max_wait: Duration, predicate: impl Fn() -> bool) -> bool {
     let found = async {
-        while !is_so() {
-            sleep(LOOK_EVERY).await;
+        while !predicate() {
+            sleep(POLL_INTERVAL).await;
         }
     };
-    timeout(patience, found).await.is_ok()
+    timeout(max_wait, found).await.is_ok()
 }
 
 /// Whether a process has exited. A zombie counts as exited.
-fn has_ended(process: i32) -> bool {
+fn has_exited(process: i32) -> bool {
     let stat = Process::new(process).and_then(|process| process.stat());
     stat.is_ok_and(|stat| stat.state == 'Z') || Process::new(process).is_err()
 }
 
 /// A node's advertised address.
-fn place(node: &Node) -> Option<At> {
+fn listen_address(node: &Node) -> Option<ListenAddress> {
     Some((node.host.parse().ok()?, node.port))
 }
 
 /// Finds the process that listens on this address or on the wildcard address.
-fn listening((address, port): At) -> Option<Process> {
+fn listening((address, port): ListenAddress) -> Option<Process> {
     let sockets = [procfs::net::tcp(), procfs::net::tcp6()];
     let sockets: Vec<TcpNetEntry> = sockets.into_iter().flatten().flatten().collect();
     // A wildcard listener matches only if the address is local.
     let is_own = UdpSocket::bind((address, 0)).is_ok();
-    let is_meant = |socket: &&TcpNetEntry| {
+    let is_listener = |socket: &&TcpNetEntry| {
         let at = socket.local_address;
-        let is_there = at.ip() == address || at.ip().is_unspecified() && is_own;
-        socket.state == TcpState::Listen && at.port() == port && is_there
+        let matches_ip = at.ip() == address || at.ip().is_unspecified() && is_own;
+        socket.state == TcpState::Listen && at.port() == port && matches_ip
     };
-    let inode = sockets.iter().find(is_meant)?.inode;
-    let has_it = |process: &Process| {
+    let inode = sockets.iter().find(is_listener)?.inode;
+    let owns_socket = |process: &Process| {
         let files = process.fd().into_iter().flatten().flatten();
         let mut sockets = files.filter(|file| matches!(file.target, FDTarget::Socket(_)));
         sockets.any(|file| matches!(file.target, FDTarget::Socket(found) if found == inode))
     };
-    all_processes().ok()?.flatten().find(has_it)
+    all_processes().ok()?.flatten().find(owns_socket)
 }
 
 #[cfg(test)]
@@ -291,23 +293,23 @@ mod tests {
     use std::net::TcpListener;
 
     use super::*;
-    use crate::loadgen::experiments::analysis::sight::tests::look;
+    use crate::loadgen::experiments::analysis::sight::tests::sample;
 
     #[test]
     fn a_process_is_found_by_its_port_and_refused_if_it_is_several_nodes() {
         let listeners = [(); 2].map(|()| TcpListener::bind("127.0.0.1:0").unwrap());
-        let mut cluster = look(&[1, 1]);
+        let mut cluster = sample(&[1, 1]);
         for (node, listener) in cluster.nodes.iter_mut().zip(&listeners) {
             node.host = "127.0.0.1".into();
             node.port = listener.local_addr().unwrap().port();
         }
         let me = i32::try_from(std::process::id()).unwrap();
-        let at = place(&cluster.nodes[0]).unwrap();
+        let at = listen_address(&cluster.nodes[0]).unwrap();
         assert_eq!(listening(at).map(|process| process.pid), Some(me));
-        assert!(!has_ended(me));
+        assert!(!has_exited(me));
         let processes = Processes::default();
         let found = processes.find(&[&cluster.nodes[0]], &cluster);
-        let Err(Undone::Cannot(reason)) = found else {
+        let Err(ActionError::Unsupported(reason)) = found else {
             panic!("{found:?}");
         };
         assert!(reason.contains("shares its process"), "{reason}");

@@ -5,7 +5,7 @@ use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
 use super::local_ecs::{POLL_INTERVAL, words};
-use super::{Done, Driver, Undone};
+use super::{ActionEffect, ActionError, Driver};
 use crate::loadgen::experiments::analysis::sight::{Look, Node};
 use crate::loadgen::experiments::scenario::operation::ZoneFault;
 
@@ -23,8 +23,8 @@ impl Driver {
         &self,
         fault: ZoneFault,
         hits_primary: bool,
-        look: &Look,
-    ) -> Result<Done, Undone> {
+        sample: &Look,
+    ) -> Result<ActionEffect, ActionError> {
         let frontends = self.command(&words(&["frontend-zones"])).await?;
         let primary = match self.command(&words(&["primary-zone"])).await {
             Ok(zone) => zone,
@@ -32,8 +32,8 @@ impl Driver {
             // The database may be outside the local ECS.
             Err(_) => String::new(),
         };
-        let zone =
-            choose(look, &frontends, primary.trim(), hits_primary).map_err(Undone::Cannot)?;
+        let zone = choose(sample, &frontends, primary.trim(), hits_primary)
+            .map_err(ActionError::Unsupported)?;
         let (mut commands, mut undo) = commands(fault, zone);
         if hits_primary {
             commands.insert(0, words(&["begin-failover", FAILOVER_SECONDS]));
@@ -44,27 +44,30 @@ impl Driver {
         for command in commands {
             self.command(&command).await?;
         }
-        let nodes: Vec<&Node> = look.up().filter(|node| node.zone.ends_with(zone)).collect();
-        Ok(Done {
-            gone: nodes.iter().map(|node| node.name.clone()).collect(),
+        let nodes: Vec<&Node> = sample
+            .up()
+            .filter(|node| node.zone.ends_with(zone))
+            .collect();
+        Ok(ActionEffect {
+            lost_members: nodes.iter().map(|node| node.name.clone()).collect(),
             is_replaced: fault == ZoneFault::Lose,
             zone: nodes.first().map(|node| node.zone.clone()),
-            ..Done::default()
+            ..ActionEffect::default()
         })
     }
 
     /// Waits until the database has a primary again.
-    pub(super) async fn await_failover(&self) -> Result<Done, Undone> {
+    pub(super) async fn await_failover(&self) -> Result<ActionEffect, ActionError> {
         let completed = async {
             while self.command(&words(&["is-failing-over"])).await? != "no" {
                 sleep(POLL_INTERVAL).await;
             }
-            Ok(Done::default())
+            Ok(ActionEffect::default())
         };
         timeout(FAILOVER_TIMEOUT, completed)
             .await
             .unwrap_or_else(|_| {
-                Err(Undone::Failed(format!(
+                Err(ActionError::Failed(format!(
                     "the database failover did not complete within {FAILOVER_TIMEOUT:?}"
                 )))
             })
@@ -75,20 +78,20 @@ impl Driver {
 ///
 /// Unless `hits_primary`, it avoids the primary's zone and then the Raft leader's, so that runs are comparable.
 fn choose(
-    look: &Look,
+    sample: &Look,
     frontends: &str,
     primary: &str,
     hits_primary: bool,
 ) -> Result<&'static str, String> {
-    if look
+    if sample
         .up()
-        .all(|node| look.up().all(|other| other.zone == node.zone))
+        .all(|node| sample.up().all(|other| other.zone == node.zone))
     {
         return Err("all nodes are in one zone".into());
     }
-    let leaders = look.leaders();
+    let leaders = sample.leaders();
     let leads = |node: &Node| leaders.iter().any(|(name, _)| *name == node.name);
-    let nodes = |zone: &'static str| look.up().filter(move |node| node.zone.ends_with(zone));
+    let nodes = |zone: &'static str| sample.up().filter(move |node| node.zone.ends_with(zone));
     let candidates = ZONES.into_iter().filter(|zone| {
         let has_frontend = frontends.split_whitespace().any(|it| it == *zone);
         has_frontend && nodes(zone).next().is_some() && (!hits_primary || *zone == primary)
@@ -132,12 +135,12 @@ mod tests {
     use super::super::Kind;
     use super::*;
     use crate::loadgen::experiments::analysis::sight::Figures;
-    use crate::loadgen::experiments::analysis::sight::tests::look;
+    use crate::loadgen::experiments::analysis::sight::tests::sample;
     use crate::loadgen::experiments::scenario::operation::Operation;
 
     /// One node in each zone; the one in zone c leads.
     fn cluster() -> Look {
-        let mut cluster = look(&[1, 1, 1]);
+        let mut cluster = sample(&[1, 1, 1]);
         for (node, zone) in cluster.nodes.iter_mut().zip(ZONES) {
             node.zone = format!("local-1{zone}");
         }
@@ -170,7 +173,7 @@ mod tests {
             let mut line = String::new();
             stream.read_line(&mut line).await?;
             let command = serde_json::from_str::<Vec<String>>(&line)?.join(" ");
-            let said = match command.as_str() {
+            let output = match command.as_str() {
                 "frontend-zones" => "a b c",
                 "primary-zone" => "a",
                 "is-failing-over" => "no",
@@ -179,8 +182,8 @@ mod tests {
                     ""
                 }
             };
-            let answer = json!({"code": 0, "said": said}).to_string();
-            stream.write_all(answer.as_bytes()).await?;
+            let response = json!({"code": 0, "said": output}).to_string();
+            stream.write_all(response.as_bytes()).await?;
         }
     }
 

@@ -92,19 +92,19 @@ pub(super) fn draw_over(
     text(&mut svg, (LEFT, 22.0), "start", title);
     for (index, panel) in panels.iter().enumerate() {
         let values = panel.lines.iter().flat_map(|line| line.values);
-        let Some((least, most)) = bounds(values.copied()) else {
+        let Some((min, max)) = bounds(values.copied()) else {
             continue;
         };
         let low = match panel.floor {
             Floor::Zero => 0.0,
-            Floor::Least => least,
+            Floor::Least => min,
         };
         let scale = Scale {
             unit,
             middle: width / 2.0,
             from,
             to: to + width,
-            axis: Axis::around(low, most, 4.0),
+            axis: Axis::around(low, max, 4.0),
             top: TOP + index as f64 * (PANEL + GAP),
         };
         scale.frame(&mut svg, panel.title);
@@ -144,8 +144,8 @@ fn legend(svg: &mut String, panel: &Panel<'_>, y: f64) {
 /// The minimum and the maximum.
 fn bounds(values: impl Iterator<Item = f64>) -> Option<(f64, f64)> {
     values.fold(None, |known, value| {
-        let (least, most) = known.unwrap_or((value, value));
-        Some((f64::min(least, value), f64::max(most, value)))
+        let (min, max) = known.unwrap_or((value, value));
+        Some((f64::min(min, value), f64::max(max, value)))
     })
 }
 
@@ -158,7 +158,7 @@ struct Axis {
 }
 
 /// The tolerance for floating-point rounding.
-const NEAR: f64 = 1e-6;
+const EPSILON: f64 = 1e-6;
 
 impl Axis {
     /// An axis that includes `low` and `high` and has about `steps` intervals.
@@ -169,11 +169,11 @@ impl Axis {
         let factors = [1.0, 2.0, 5.0, 10.0];
         let fits = factors
             .iter()
-            .find(|factor| **factor * power >= rough * (1.0 - NEAR));
+            .find(|factor| **factor * power >= rough * (1.0 - EPSILON));
         let step = fits.unwrap_or(&10.0) * power;
         Self {
-            low: (low / step + NEAR).floor() * step,
-            high: ((low + span) / step - NEAR).ceil() * step,
+            low: (low / step + EPSILON).floor() * step,
+            high: ((low + span) / step - EPSILON).ceil() * step,
             step,
         }
     }
@@ -271,13 +271,13 @@ fn rule(svg: &mut String, from: (f64, f64), to: (f64, f64), class: &str) {
 }
 
 /// Appends escaped text at a position.
-pub(super) fn text(svg: &mut String, at: (f64, f64), anchor: &str, words: &str) {
+pub(super) fn text(svg: &mut String, at: (f64, f64), anchor: &str, content: &str) {
     let _written = writeln!(
         svg,
         "<text x=\"{:.1}\" y=\"{:.1}\" text-anchor=\"{anchor}\" class=\"i\">{}</text>",
         at.0,
         at.1,
-        escape(words)
+        escape(content)
     );
 }
 
@@ -288,9 +288,11 @@ fn round(value: f64, step: f64) -> String {
 }
 
 /// Escapes text for SVG and HTML. XML does not allow control characters.
-pub(super) fn escape(words: &str) -> String {
-    let words = printable(words).replace('&', "&amp;").replace('<', "&lt;");
-    words.replace('"', "&quot;")
+pub(super) fn escape(content: &str) -> String {
+    let content = printable(content)
+        .replace('&', "&amp;")
+        .replace('<', "&lt;");
+    content.replace('"', "&quot;")
 }
 
 #[cfg(test)]
@@ -306,8 +308,11 @@ mod tests {
             (5.0, 5.0, [5.0, 6.0, 0.5]),
         ] {
             let axis = Axis::around(low, high, 4.0);
-            let told = [axis.low, axis.high, axis.step];
-            let is_near = told.iter().zip(expected).all(|(a, b)| (a - b).abs() < 1e-9);
+            let actual = [axis.low, axis.high, axis.step];
+            let is_near = actual
+                .iter()
+                .zip(expected)
+                .all(|(a, b)| (a - b).abs() < 1e-9);
             assert!(is_near, "{low} to {high}: {axis:?}");
         }
     }

@@ -7,14 +7,14 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep_until};
 
-use super::watch::Watch;
+use super::watch::Monitor;
 use crate::clock::unix_ms;
 use crate::ids::NodeId;
 use crate::loadgen::experiments::analysis::disruption::{Change, Disruption, Moves, is_converged};
 use crate::loadgen::experiments::analysis::sight::{Cluster, Look};
 use crate::loadgen::experiments::analysis::steps::timeline;
 use crate::loadgen::experiments::analysis::windows::Second;
-use crate::loadgen::experiments::driver::{Driver, Undone};
+use crate::loadgen::experiments::driver::{ActionError, Driver};
 use crate::loadgen::experiments::scenario::spec::PhaseSpec;
 
 /// How long convergence is awaited after a command.
@@ -23,29 +23,29 @@ const CONVERGENCE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Sends the phase's command, and waits for convergence and for the end of its `hold_seconds`.
 ///
 /// # Errors
-/// [`Undone::Cannot`] without a control socket; [`Undone::Failed`] if the command fails or no member responds.
+/// [`ActionError::Unsupported`] without a control socket; [`ActionError::Failed`] if the command fails or no member responds.
 pub(super) async fn execute<C: Cluster>(
     phase: &PhaseSpec,
     driver: Option<&Driver>,
-    watch: &Watch<'_, C>,
-) -> Result<Change, Undone> {
-    let driver = driver.ok_or_else(|| Undone::Cannot("requires --driver".into()))?;
-    let owners_before = owners(watch.cluster).await?;
+    monitor: &Monitor<'_, C>,
+) -> Result<Change, ActionError> {
+    let driver = driver.ok_or_else(|| ActionError::Unsupported("requires --driver".into()))?;
+    let owners_before = owners(monitor.cluster).await?;
     let (sent, sent_ms) = (Instant::now(), unix_ms() as f64);
-    let answer = driver.command(&phase.command).await?;
-    let answered_ms = unix_ms() as f64;
+    let response = driver.command(&phase.command).await?;
+    let responded_ms = unix_ms() as f64;
     let mut change = Change {
         what: phase.what.clone(),
         unix_ms: sent_ms,
-        members: answer.split_whitespace().map(str::to_owned).collect(),
+        members: response.split_whitespace().map(str::to_owned).collect(),
         ..Change::default()
     };
     if !change.members.is_empty() {
         let is_done =
-            |look: &Look| look.unix_ms > answered_ms && is_converged(look, &change.members);
-        let converged_ms = watch.until(CONVERGENCE_TIMEOUT, is_done).await;
+            |sample: &Look| sample.unix_ms > responded_ms && is_converged(sample, &change.members);
+        let converged_ms = monitor.until(CONVERGENCE_TIMEOUT, is_done).await;
         change.converged_seconds = converged_ms.map(|at| (at - sent_ms) / 1e3);
-        change.moves = Moves::between(&owners_before, &owners(watch.cluster).await?);
+        change.moves = Moves::between(&owners_before, &owners(monitor.cluster).await?);
     }
     sleep_until(sent + Duration::from_secs(phase.hold_seconds.into())).await;
     Ok(change)
@@ -55,15 +55,16 @@ pub(super) async fn execute<C: Cluster>(
 pub(super) fn summarize(
     changes: Vec<Change>,
     seconds: &[Second],
-    looks: &[Look],
+    samples: &[Look],
 ) -> Option<Disruption> {
-    let points = timeline(seconds, looks, changes.first()?.unix_ms);
-    Some(Disruption::of(changes, &points, looks.last()?))
+    let points = timeline(seconds, samples, changes.first()?.unix_ms);
+    Some(Disruption::of(changes, &points, samples.last()?))
 }
 
 /// The owner of each partition.
-async fn owners(cluster: &impl Cluster) -> Result<Vec<Option<NodeId>>, Undone> {
-    let failed = |reason| Undone::Failed(format!("failed to read the partition table: {reason}"));
+async fn owners(cluster: &impl Cluster) -> Result<Vec<Option<NodeId>>, ActionError> {
+    let failed =
+        |reason| ActionError::Failed(format!("failed to read the partition table: {reason}"));
     let (view, _) = cluster.view().await.map_err(failed)?;
     let owners = view
         .routes()

@@ -9,7 +9,7 @@ use tokio::time::Instant;
 
 use super::place::Place;
 use crate::client::{OF_COMMANDS, ask_as, key_url};
-use crate::loadgen::connection::{Asked, Connection, Route};
+use crate::loadgen::connection::{AttemptResult, Connection, Route};
 use crate::loadgen::keys::Keys;
 use crate::loadgen::routes;
 
@@ -20,7 +20,7 @@ const OPENING_MAX: usize = 64;
 const DELETES_MAX: usize = 16;
 
 /// The callers for one cache group.
-pub(super) struct Crowd {
+pub(super) struct CallerPool {
     place: Place,
     group: String,
     routes: Vec<Route>,
@@ -30,16 +30,16 @@ pub(super) struct Crowd {
 
 /// The results of a wave's requests.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Answers {
+pub(super) struct Responses {
     /// The latencies of the 200 and 404 responses, in microseconds.
-    pub(super) waits_us: Vec<u64>,
+    pub(super) latencies_us: Vec<u64>,
     /// Requests rejected with 429 or 503.
     pub(super) refused: u64,
     /// Requests that got another error or no response.
     pub(super) failed: u64,
 }
 
-impl Crowd {
+impl CallerPool {
     /// Creates an empty pool.
     ///
     /// # Errors
@@ -57,7 +57,7 @@ impl Crowd {
     }
 
     /// Grows the pool to `callers` connections. A failed connection is retried on its first request.
-    pub(super) async fn gather(&mut self, callers: usize) {
+    pub(super) async fn grow(&mut self, callers: usize) {
         let missing = self.connections.len()..callers;
         let opened = missing.map(|number| {
             let mut connection = Connection::new(self.routes[number % self.routes.len()].clone());
@@ -74,34 +74,34 @@ impl Crowd {
     /// measured from the same instant.
     ///
     /// Not cancel-safe: cancellation drops the pool's connections.
-    pub(super) async fn ask(&mut self, callers: usize, first: u64, keys: u64) -> Answers {
-        self.gather(callers).await;
+    pub(super) async fn send_wave(&mut self, callers: usize, first: u64, keys: u64) -> Responses {
+        self.grow(callers).await;
         let rest = self.connections.split_off(callers);
-        let mut asking = JoinSet::new();
-        let begun = Instant::now();
+        let mut tasks = JoinSet::new();
+        let start = Instant::now();
         for (number, mut connection) in self.connections.drain(..).enumerate() {
             let (names, index) = (Arc::clone(&self.keys), first + number as u64 % keys);
-            asking.spawn(async move {
-                let asked = connection.get(&names, index).await;
-                (connection, asked)
+            tasks.spawn(async move {
+                let outcome = connection.get(&names, index).await;
+                (connection, outcome)
             });
         }
-        let mut answers = Answers::default();
-        while let Some(ended) = asking.join_next().await {
+        let mut responses = Responses::default();
+        while let Some(ended) = tasks.join_next().await {
             // The panic hook has already reported any panic.
-            if let Ok((connection, asked)) = ended {
-                answers.count(begun, &asked);
+            if let Ok((connection, outcome)) = ended {
+                responses.count(start, &outcome);
                 self.connections.push(connection);
             }
         }
         self.connections.extend(rest);
-        answers
+        responses
     }
 
     /// Reads each of the first `keys` keys once, `callers` at a time.
-    pub(super) async fn ask_each(&mut self, callers: usize, keys: u64) {
+    pub(super) async fn read_each(&mut self, callers: usize, keys: u64) {
         for first in (1..=keys).step_by(callers) {
-            self.ask(callers, first, callers as u64).await;
+            self.send_wave(callers, first, callers as u64).await;
         }
     }
 
@@ -120,8 +120,8 @@ impl Crowd {
             let url = &self.place.urls[0];
             let url = key_url(url, &self.group, &self.keys.key(key)) + query;
             let visitor = &self.place.visitor;
-            let answer = ask_as(visitor, Method::DELETE, &url, OF_COMMANDS).await?;
-            anyhow::ensure!(answer.status.is_success(), "{url}: {}", answer.status);
+            let response = ask_as(visitor, Method::DELETE, &url, OF_COMMANDS).await?;
+            anyhow::ensure!(response.status.is_success(), "{url}: {}", response.status);
             Ok(())
         });
         let mut deletes = stream::iter(deletes).buffer_unordered(DELETES_MAX);
@@ -132,12 +132,12 @@ impl Crowd {
     }
 }
 
-impl Answers {
-    fn count(&mut self, begun: Instant, asked: &Asked) {
-        match asked.result.as_ref().map(|reply| reply.status) {
+impl Responses {
+    fn count(&mut self, start: Instant, outcome: &AttemptResult) {
+        match outcome.result.as_ref().map(|reply| reply.status) {
             Ok(200 | 404) => {
-                let wait = asked.ended.saturating_duration_since(begun);
-                self.waits_us
+                let wait = outcome.ended.saturating_duration_since(start);
+                self.latencies_us
                     .push(u64::try_from(wait.as_micros()).unwrap_or(u64::MAX));
             }
             Ok(429 | 503) => self.refused += 1,
@@ -147,16 +147,16 @@ impl Answers {
 
     /// Merges the results of another round.
     pub(super) fn add(&mut self, other: Self) {
-        self.waits_us.extend(other.waits_us);
+        self.latencies_us.extend(other.latencies_us);
         self.refused += other.refused;
         self.failed += other.failed;
     }
 
     /// The latency at quantile `share`, in milliseconds; 0 if no request was served.
     pub(super) fn quantile_ms(&mut self, share: f64) -> f64 {
-        self.waits_us.sort_unstable();
-        let rank = (self.waits_us.len() as f64 * share).ceil() as usize;
-        let found = self.waits_us.get(rank.saturating_sub(1));
+        self.latencies_us.sort_unstable();
+        let rank = (self.latencies_us.len() as f64 * share).ceil() as usize;
+        let found = self.latencies_us.get(rank.saturating_sub(1));
         found.map_or(0.0, |us| *us as f64 / 1e3)
     }
 }
@@ -167,12 +167,12 @@ mod tests {
 
     #[test]
     fn a_quantile_is_the_wait_of_one_caller() {
-        let mut answers = Answers {
-            waits_us: (1..=200).rev().map(|n| n * 1000).collect(),
-            ..Answers::default()
+        let mut responses = Responses {
+            latencies_us: (1..=200).rev().map(|n| n * 1000).collect(),
+            ..Responses::default()
         };
-        let quantiles = [0.5, 0.99, 1.0].map(|share| answers.quantile_ms(share));
+        let quantiles = [0.5, 0.99, 1.0].map(|share| responses.quantile_ms(share));
         assert_eq!(quantiles, [100.0, 198.0, 200.0]);
-        assert_eq!(Answers::default().quantile_ms(0.5), 0.0);
+        assert_eq!(Responses::default().quantile_ms(0.5), 0.0);
     }
 }

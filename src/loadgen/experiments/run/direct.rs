@@ -16,7 +16,7 @@ use crate::hash::KeyHash;
 use crate::ids::GroupId;
 use crate::loadgen::experiments::analysis::record::Direct;
 use crate::loadgen::experiments::analysis::sight::{Cluster, Look};
-use crate::loadgen::experiments::analysis::steps::{cores, spent};
+use crate::loadgen::experiments::analysis::steps::{cores, cpu_and_lookups};
 use crate::metrics::Registry;
 use crate::rpc::pipeline::{Metrics, Pipeline, Target};
 use crate::rpc::proto::Call;
@@ -24,16 +24,16 @@ use crate::shutdown::Shutdown;
 use crate::topology::view::View;
 
 /// Pipelines per node, each of which simulates a frontend.
-const LINES: usize = 2;
+const PIPELINES_PER_NODE: usize = 2;
 
 /// Lookups in flight per pipeline: enough to keep a node capped at 0.05 cores busy for its quota in each CFS period.
 const DEPTH: usize = 512;
 
 /// The timeout for opening all pipelines, and for each lookup.
-const PATIENCE: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How long idle CPU usage is sampled.
-const REST: Duration = Duration::from_secs(3);
+const IDLE_SAMPLE_TIME: Duration = Duration::from_secs(3);
 
 /// How long the load runs before measurement starts.
 const WARM_UP: Duration = Duration::from_secs(1);
@@ -56,20 +56,27 @@ pub(super) async fn drive(
     let shares = shares(&view, group, keys);
     let mut config: Config = load(&Layers::default())?.config;
     // A saturated node with a CPU cap is throttled for longer than the default allows.
-    config.pipeline.ping_timeout = PATIENCE;
+    config.pipeline.ping_timeout = TIMEOUT;
     let shutdown = Shutdown::new();
-    let mut lines = Vec::new();
+    let mut pipelines = Vec::new();
     for (member, keys) in view.members().iter().zip(&shares) {
         // Members that are down own no keys.
-        for _ in 0..if keys.is_empty() { 0 } else { LINES } {
+        for _ in 0..if keys.is_empty() {
+            0
+        } else {
+            PIPELINES_PER_NODE
+        } {
             let metrics = Metrics::register(&Registry::new(), &member.name, true);
-            let place = (Target::of(member, &from), Arc::from(view.cluster()));
-            let line = Pipeline::open(place, (&config.pipeline).into(), metrics, &shutdown);
-            lines.push((line, Arc::clone(keys)));
+            let peer = (Target::of(member, &from), Arc::from(view.cluster()));
+            let pipeline = Pipeline::open(peer, (&config.pipeline).into(), metrics, &shutdown);
+            pipelines.push((pipeline, Arc::clone(keys)));
         }
     }
-    let opened = timeout(PATIENCE, async {
-        while !lines.iter().all(|(line, _)| line.is_reachable()) {
+    let opened = timeout(TIMEOUT, async {
+        while !pipelines
+            .iter()
+            .all(|(pipeline, _)| pipeline.is_reachable())
+        {
             sleep(Duration::from_millis(10)).await;
         }
     });
@@ -81,30 +88,30 @@ pub(super) async fn drive(
         epoch: view.epoch().0,
         ..Call::default()
     };
-    let look = async || cluster.look().await.map_err(anyhow::Error::msg);
-    let idle = look().await?;
-    sleep(REST).await;
-    let rest_cores = cores(&[idle, look().await?]);
-    let mut asking = JoinSet::new();
-    for (line, keys) in lines {
-        asking.spawn(ask(line, keys, call));
+    let sample = async || cluster.look().await.map_err(anyhow::Error::msg);
+    let idle = sample().await?;
+    sleep(IDLE_SAMPLE_TIME).await;
+    let rest_cores = cores(&[idle, sample().await?]);
+    let mut tasks = JoinSet::new();
+    for (pipeline, keys) in pipelines {
+        tasks.spawn(send_lookups(pipeline, keys, call));
     }
     sleep(WARM_UP).await;
-    let first = look().await?;
+    let first = sample().await?;
     sleep(Duration::from_secs(seconds)).await;
-    let last = look().await?;
-    let ended = asking.try_join_next();
+    let last = sample().await?;
+    let ended = tasks.try_join_next();
     shutdown.begin();
-    drop(asking);
+    drop(tasks);
     if let Some(reason) = ended {
         anyhow::bail!("a lookup failed: {}", reason?);
     }
-    told(&first, &last, rest_cores)
+    summarize(&first, &last, rest_cores)
 }
 
 /// Computes throughput and CPU usage between two samples.
-fn told(first: &Look, last: &Look, rest_cores: f64) -> anyhow::Result<Direct> {
-    let (used, lookups, nodes) = spent(first, last);
+fn summarize(first: &Look, last: &Look, rest_cores: f64) -> anyhow::Result<Direct> {
+    let (used, lookups, nodes) = cpu_and_lookups(first, last);
     let seconds = (last.unix_ms - first.unix_ms) / 1e3;
     ensure!(
         lookups > 0.0 && seconds > 0.0,
@@ -130,14 +137,14 @@ fn shares(view: &View, group: GroupId, keys: impl Iterator<Item = Bytes>) -> Vec
 }
 
 /// Looks up random keys until cancelled. Returns the reason if a lookup yields no value.
-async fn ask(line: Pipeline, keys: Arc<[Bytes]>, call: Call) -> String {
-    let asked = stream::repeat_with(|| {
+async fn send_lookups(pipeline: Pipeline, keys: Arc<[Bytes]>, call: Call) -> String {
+    let calls = stream::repeat_with(|| {
         let key = keys[fastrand::usize(..keys.len())].clone();
-        line.call(call, key, (Instant::now() + PATIENCE, None))
+        pipeline.call(call, key, (Instant::now() + TIMEOUT, None))
     });
-    let mut answers = std::pin::pin!(asked.buffer_unordered(DEPTH));
-    while let Some(answer) = answers.next().await {
-        match answer {
+    let mut responses = std::pin::pin!(calls.buffer_unordered(DEPTH));
+    while let Some(response) = responses.next().await {
+        match response {
             Ok(reply) if !reply.value.is_empty() => {}
             Ok(reply) => {
                 return format!(
@@ -155,26 +162,26 @@ async fn ask(line: Pipeline, keys: Arc<[Bytes]>, call: Call) -> String {
 mod tests {
     use super::*;
     use crate::loadgen::experiments::analysis::sight::Figures;
-    use crate::loadgen::experiments::analysis::sight::tests::look;
+    use crate::loadgen::experiments::analysis::sight::tests::sample;
 
     #[test]
     fn a_look_up_costs_what_nodes_used_by_what_they_answered() {
         let at = |seconds: f64| {
-            let mut look = look(&[1, 1]);
-            look.unix_ms = seconds * 1e3;
-            for node in &mut look.nodes {
+            let mut sample = sample(&[1, 1]);
+            sample.unix_ms = seconds * 1e3;
+            for node in &mut sample.nodes {
                 node.figures = Some(Figures {
                     cpu_seconds: seconds * 0.05,
                     lookups: seconds * 5_000.0,
                     ..Figures::default()
                 });
             }
-            look
+            sample
         };
-        let direct = told(&at(10.0), &at(14.0), 0.01).unwrap();
+        let direct = summarize(&at(10.0), &at(14.0), 0.01).unwrap();
         assert_eq!(direct.lookups_per_second, 10_000.0);
         assert!((direct.cpu_us - 8.0).abs() < 1e-9);
         assert!((direct.cores_per_node - 0.05).abs() < 1e-9);
-        assert!(told(&at(1.0), &at(1.0), 0.0).is_err());
+        assert!(summarize(&at(1.0), &at(1.0), 0.0).is_err());
     }
 }

@@ -6,7 +6,7 @@ use anyhow::{Context, bail};
 use tokio::time::{sleep, timeout};
 
 use super::place::Place;
-use super::watch::LOOK_EVERY;
+use super::watch::SAMPLE_INTERVAL;
 use crate::loadgen::experiments::analysis::sight::{Cluster, Look};
 use crate::loadgen::experiments::driver::console;
 use crate::loadgen::progress::Progress;
@@ -47,12 +47,12 @@ pub(super) async fn until_evicting(
         while !cluster
             .look()
             .await
-            .is_ok_and(|look| has_turned_over(&look))
+            .is_ok_and(|sample| has_turned_over(&sample))
         {
             if stop.has_begun() {
                 bail!("the warm-up load ended early");
             }
-            sleep(LOOK_EVERY).await;
+            sleep(SAMPLE_INTERVAL).await;
         }
         Ok(())
     };
@@ -75,7 +75,7 @@ impl Drop for StopOnDrop {
     }
 }
 
-fn has_turned_over(look: &Look) -> bool {
-    let entries = look.sum(|figures| figures.counters.entries);
-    entries > 0.0 && look.sum(|figures| figures.counters.evicted) >= entries
+fn has_turned_over(sample: &Look) -> bool {
+    let entries = sample.sum(|figures| figures.counters.entries);
+    entries > 0.0 && sample.sum(|figures| figures.counters.evicted) >= entries
 }

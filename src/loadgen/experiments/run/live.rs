@@ -9,13 +9,13 @@ use parking_lot::Mutex;
 use crate::clock::unix_ms;
 use crate::loadgen::experiments::analysis::record::{Record, Step};
 use crate::loadgen::experiments::analysis::windows::Sums;
-use crate::loadgen::experiments::driver::Done;
+use crate::loadgen::experiments::driver::ActionEffect;
 use crate::loadgen::experiments::scenario::action::Action;
 use crate::loadgen::experiments::scenario::operation::Operation;
 use crate::metrics::Registry;
 
 /// The length to which task names are truncated. They are long, but differ in their first characters.
-const NAME_SHOWN: usize = 8;
+const MAX_NAME_CHARS: usize = 8;
 
 /// The metrics of an experiment.
 #[derive(Debug)]
@@ -98,7 +98,7 @@ impl Live {
     }
 
     /// Marks a fault as active.
-    pub(super) fn begins(&self, action: impl Into<Operation>, done: &Done) {
+    pub(super) fn set_fault_active(&self, action: impl Into<Operation>, done: &ActionEffect) {
         let action = action.into();
         if matches!(
             action,
@@ -106,8 +106,8 @@ impl Live {
         ) {
             return;
         }
-        let short = |name: &String| name.chars().take(NAME_SHOWN).collect::<String>();
-        let names: Vec<String> = done.gone.iter().map(short).collect();
+        let short = |name: &String| name.chars().take(MAX_NAME_CHARS).collect::<String>();
+        let names: Vec<String> = done.lost_members.iter().map(short).collect();
         let labels = [
             ("fault", &*action.to_string()),
             ("target", &*names.join(", ")),
@@ -118,14 +118,14 @@ impl Live {
     }
 
     /// Marks all faults as inactive.
-    pub(super) fn is_over(&self) {
+    pub(super) fn clear_faults(&self) {
         for gauge in self.active.lock().drain(..) {
             gauge.set(0.0);
         }
     }
 
     /// Publishes a step's results.
-    pub(super) fn tell(&self, step: &Step) {
+    pub(super) fn publish_step(&self, step: &Step) {
         let run = self.run_label();
         let labels = [
             ("experiment", &*self.experiment),
@@ -194,15 +194,15 @@ mod tests {
     fn a_fault_is_shown_until_it_is_over_and_then_what_came_of_it() {
         let registry = Registry::new();
         let live = Live::new(registry.clone(), &record());
-        let done = Done {
-            gone: vec!["0123456789abcdef".into()],
-            ..Done::default()
+        let done = ActionEffect {
+            lost_members: vec!["0123456789abcdef".into()],
+            ..ActionEffect::default()
         };
-        live.begins(Action::FreezeLeader, &done);
+        live.set_fault_active(Action::FreezeLeader, &done);
         let fault = r#"gcache_fault_active_info{fault="freeze-leader",target="01234567"}"#;
         assert!(registry.render().contains(&format!("{fault} 1\n")));
-        live.is_over();
-        live.tell(&Step {
+        live.clear_faults();
+        live.publish_step(&Step {
             what: "a node joins".into(),
             settled_seconds: Some(0.5),
             ..Step::default()

@@ -15,7 +15,7 @@ use tokio::time::Instant;
 
 use self::live::Live;
 use self::place::Place;
-use self::watch::Watch;
+use self::watch::Monitor;
 use crate::loadgen::experiments::analysis::judge::decide;
 use crate::loadgen::experiments::analysis::record::Record;
 use crate::loadgen::experiments::analysis::results::Results;
@@ -89,7 +89,7 @@ pub(crate) async fn run_spec<C: Cluster>(
         Some(driver) => driver.end().await,
         None => Ok(()),
     };
-    setting.live.is_over();
+    setting.live.clear_faults();
     record.is_interrupted = shutdown.has_begun();
     record.seconds = began.elapsed().as_secs_f64().round();
     decide(scenario, results);
@@ -103,11 +103,11 @@ pub(crate) async fn run_spec<C: Cluster>(
 /// The wait timed out.
 pub async fn calm<C: Cluster>(setting: &Setting<'_, C>, members: usize) -> anyhow::Result<()> {
     if let Some(driver) = setting.driver {
-        driver.calm().await.map_err(anyhow::Error::msg)?;
+        driver.wait_steady().await.map_err(anyhow::Error::msg)?;
     }
-    let watch = Watch::new(setting.cluster);
+    let monitor = Monitor::new(setting.cluster);
     tokio::select! {
-        calm = watch.has(members) => calm,
-        () = watch.go_on() => Ok(()),
+        result = monitor.wait_for_members(members) => result,
+        () = monitor.sample_forever() => Ok(()),
     }
 }

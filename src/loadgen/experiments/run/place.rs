@@ -12,7 +12,7 @@ pub(super) const TIMEOUT: Duration = Duration::from_secs(12);
 pub(super) const SKEW: f64 = 0.99;
 
 /// The duration of an open-ended load, which exceeds that of any experiment.
-const LONGEST: Duration = Duration::from_hours(12);
+const MAX_DURATION: Duration = Duration::from_hours(12);
 
 /// The target of an experiment's requests.
 #[derive(Clone, Debug)]
@@ -51,7 +51,7 @@ impl Place {
             rate_per_second: Some(load.rate),
             arrivals: Some(Arrivals::Poisson),
             distribution: Distribution::Zipf(load.skew),
-            duration: load.seconds.map_or(LONGEST, Duration::from_secs),
+            duration: load.seconds.map_or(MAX_DURATION, Duration::from_secs),
             warmup: load.warmup,
             ..self.options(group, load.keys)
         })?)
@@ -71,7 +71,7 @@ impl Place {
     }
 
     /// A copy that uses uncached keys; `None` for an existing group, whose keys are fixed.
-    pub(super) fn unasked(&self) -> Option<Self> {
+    pub(super) fn with_cold_keys(&self) -> Option<Self> {
         self.group.is_none().then(|| Self {
             // A timestamp prefix makes the keys longer than all others, and unique to this second.
             key_format: format!("{}{{}}", crate::clock::unix_ms() / 1_000),
@@ -90,7 +90,7 @@ impl Place {
             arrivals: None,
             max_connections: None,
             connections: None,
-            duration: LONGEST,
+            duration: MAX_DURATION,
             warmup: Duration::ZERO,
             timeout: TIMEOUT,
             seed: 1,

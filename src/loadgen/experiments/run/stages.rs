@@ -6,16 +6,16 @@ use anyhow::Context;
 use bytes::Bytes;
 use tokio::time::sleep;
 
-use super::crowd::Crowd;
+use super::crowd::CallerPool;
 use super::place::Steady;
-use super::watch::Watch;
+use super::watch::Monitor;
 use super::{Setting, direct};
 use crate::clock::unix_ms;
 use crate::loadgen::experiments::analysis::record::{Record, Served, Stage};
 use crate::loadgen::experiments::analysis::sight::Cluster;
-use crate::loadgen::experiments::analysis::steps::spent_on_origin;
+use crate::loadgen::experiments::analysis::steps::origin_loads;
 use crate::loadgen::experiments::driver::console;
-use crate::loadgen::experiments::driver::{Driver, Undone};
+use crate::loadgen::experiments::driver::{ActionError, Driver};
 use crate::loadgen::experiments::scenario::action::Action;
 use crate::loadgen::experiments::scenario::spec::Spec;
 use crate::loadgen::experiments::scenario::{self, Workload};
@@ -24,7 +24,7 @@ use crate::loadgen::run_part;
 use crate::shutdown::Shutdown;
 
 /// The concurrency of the warm-up, which reads each key once.
-const WARMERS: usize = 64;
+const WARMUP_CONCURRENCY: usize = 64;
 
 /// The number of keys for direct lookups, over all nodes.
 const DIRECT_KEYS: u64 = 5_000;
@@ -39,18 +39,18 @@ pub(super) async fn run<C: Cluster>(
     shutdown: &Shutdown,
     record: &mut Record,
 ) -> anyhow::Result<()> {
-    let watch = Watch::new(setting.cluster);
+    let monitor = Monitor::new(setting.cluster);
     let stages = Stages {
         scenario,
         setting,
-        watch: &watch,
+        monitor: &monitor,
     };
     for (number, stage) in scenario.stages.iter().enumerate() {
         let count = scenario.stages.len();
         console::note(&format!("stage {} of {count}: {}", number + 1, stage.what));
         let done = tokio::select! {
-            done = stages.carry_out(stage, record) => done?,
-            () = watch.go_on() => None,
+            done = stages.run_stage(stage, record) => done?,
+            () = monitor.sample_forever() => None,
             () = shutdown.begun() => return Ok(()),
         };
         record.stages.extend(done);
@@ -61,52 +61,52 @@ pub(super) async fn run<C: Cluster>(
 struct Stages<'a, C> {
     scenario: &'a Spec,
     setting: &'a Setting<'a, C>,
-    watch: &'a Watch<'a, C>,
+    monitor: &'a Monitor<'a, C>,
 }
 
 impl<C: Cluster> Stages<'_, C> {
     /// Runs one stage. Returns `None` if it was skipped.
-    async fn carry_out(
+    async fn run_stage(
         &self,
         stage: &scenario::Stage,
         record: &mut Record,
     ) -> anyhow::Result<Option<Stage>> {
-        self.watch.settled().await?;
+        self.monitor.settled().await?;
         for action in &stage.actions {
             if let Some(reason) = self.act(*action, stage).await? {
                 record.skipped.push(format!("{}: {reason}", stage.what));
                 return Ok(None);
             }
         }
-        let mut told = Stage {
+        let mut result = Stage {
             what: stage.what.clone(),
-            members: self.watch.last().up().count(),
+            members: self.monitor.last().up().count(),
             power: stage.power,
             cores_per_vcpu: self.setting.driver.and_then(Driver::cores_per_vcpu),
             ..Stage::default()
         };
         for workload in &self.scenario.workloads {
-            let served = self.serve(workload, told.members).await?;
-            told.loads.push(served);
+            let served = self.measure_workload(workload, result.members).await?;
+            result.loads.push(served);
         }
         if let Some(seconds) = self.scenario.direct_seconds {
             let group = self.scenario.first_group();
-            let mut crowd = Crowd::new(self.setting.place, group).await?;
-            crowd.ask_each(WARMERS, DIRECT_KEYS).await;
+            let mut pool = CallerPool::new(self.setting.place, group).await?;
+            pool.read_each(WARMUP_CONCURRENCY, DIRECT_KEYS).await;
             let keys = (1..=DIRECT_KEYS).map(|key| Bytes::from(key.to_string()));
             let group = self.setting.place.group.as_deref().unwrap_or(group);
-            self.watch.rest(true);
-            let driven = direct::drive(self.watch.cluster, group, keys, seconds).await;
-            self.watch.rest(false);
-            match driven {
-                Ok(done) => told.direct = Some(done),
+            self.monitor.set_paused(true);
+            let throughput = direct::drive(self.monitor.cluster, group, keys, seconds).await;
+            self.monitor.set_paused(false);
+            match throughput {
+                Ok(done) => result.direct = Some(done),
                 Err(error) => {
                     let reason = format!("{}: direct node lookups skipped: {error:#}", stage.what);
                     record.skipped.push(reason);
                 }
             }
         }
-        Ok(Some(told))
+        Ok(Some(result))
     }
 
     /// Performs `action` and waits for the cluster to stabilize. Returns the reason if it was skipped.
@@ -114,28 +114,36 @@ impl<C: Cluster> Stages<'_, C> {
         let Some(driver) = self.setting.driver else {
             return Ok(Some("requires --driver".into()));
         };
-        let (before, asked) = (self.watch.last(), unix_ms() as f64);
+        let (before, requested_ms) = (self.monitor.last(), unix_ms() as f64);
         let done = match driver.act(action, &before).await {
             Ok(done) => done,
-            Err(Undone::Cannot(reason)) => return Ok(Some(reason)),
-            Err(Undone::Failed(reason)) => anyhow::bail!("{}: {reason}", stage.what),
+            Err(ActionError::Unsupported(reason)) => return Ok(Some(reason)),
+            Err(ActionError::Failed(reason)) => anyhow::bail!("{}: {reason}", stage.what),
         };
-        let Some(began) = self.watch.begun(action, &done, &before, asked).await else {
+        let Some(began) = self
+            .monitor
+            .begun(action, &done, &before, requested_ms)
+            .await
+        else {
             return Ok(Some("the action was not observed".into()));
         };
-        let settled = self.watch.settle(action, &done, &before, began).await;
-        let whole = settled.whole;
-        whole.with_context(|| {
+        let settled = self.monitor.settle(action, &done, &before, began).await;
+        let recovered = settled.recovered;
+        recovered.with_context(|| {
             format!("the cluster did not reach the expected state after {action}")
         })?;
         Ok(None)
     }
 
     /// Runs a workload to warm the cache, and then measures it.
-    async fn serve(&self, workload: &Workload, members: usize) -> anyhow::Result<Served> {
+    async fn measure_workload(
+        &self,
+        workload: &Workload,
+        members: usize,
+    ) -> anyhow::Result<Served> {
         let group = workload.group.as_str();
-        let mut crowd = Crowd::new(self.setting.place, group).await?;
-        crowd.ask_each(WARMERS, workload.keys).await;
+        let mut pool = CallerPool::new(self.setting.place, group).await?;
+        pool.read_each(WARMUP_CONCURRENCY, workload.keys).await;
         let warmup = Duration::from_secs(workload.seconds);
         let steady = Steady {
             rate: workload.rate,
@@ -148,26 +156,26 @@ impl<C: Cluster> Stages<'_, C> {
             self.setting.place.steady(group, &steady)?,
             self.setting.place.visitor.clone(),
         );
-        let look = async || {
-            let looked = self.watch.cluster.look().await;
-            looked.map_err(anyhow::Error::msg)
+        let sample = async || {
+            let sampled = self.monitor.cluster.look().await;
+            sampled.map_err(anyhow::Error::msg)
         };
-        let asked = run_part(plan, None, (None, Progress::silent()), Shutdown::new());
-        let (report, before) = tokio::join!(asked, async {
+        let load = run_part(plan, None, (None, Progress::silent()), Shutdown::new());
+        let (report, before) = tokio::join!(load, async {
             sleep(warmup).await;
-            look().await
+            sample().await
         });
         let (report, before) = (report?, before?);
         // Let loads in flight finish, so that the nodes' counters include them.
-        sleep(super::stampede::LOOK_EVERY).await;
-        let loads = spent_on_origin(&before, &look().await?);
+        sleep(super::stampede::POLL_INTERVAL).await;
+        let loads = origin_loads(&before, &sample().await?);
         // The keys of an existing group are unknown, so 404 counts as success.
-        let right = if self.setting.place.group.is_some() {
+        let success_statuses = if self.setting.place.group.is_some() {
             &[200, 404][..]
         } else {
             &[200]
         };
-        let answered: u64 = right
+        let succeeded: u64 = success_statuses
             .iter()
             .filter_map(|status| report.statuses.get(status))
             .sum();
@@ -182,7 +190,7 @@ impl<C: Cluster> Stages<'_, C> {
         Ok(Served {
             workload: workload.what.clone(),
             requests: report.requests,
-            failed: report.requests - answered,
+            failed: report.requests - succeeded,
             hit_ratio: report.hit_ratio.unwrap_or(0.0),
             p50_ms: ms(|latency| latency.p50),
             p99_ms: ms(|latency| latency.p99),

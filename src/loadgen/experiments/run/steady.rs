@@ -10,20 +10,22 @@ use tokio::time::sleep;
 
 use super::Setting;
 use super::command;
-use super::crowd::Crowd;
+use super::crowd::CallerPool;
 use super::fill;
 use super::place::{Place, SKEW, Steady, TIMEOUT};
-use super::watch::Watch;
+use super::watch::Monitor;
 use crate::clock::unix_ms;
 use crate::loadgen::experiments::analysis::disruption::Change;
 use crate::loadgen::experiments::analysis::outcomes::{Outcome, annotate, detection_floor};
 use crate::loadgen::experiments::analysis::record::Minority;
 use crate::loadgen::experiments::analysis::results::Results;
 use crate::loadgen::experiments::analysis::sight::{Cluster, Look};
-use crate::loadgen::experiments::analysis::steps::{Base, Raw, cores, sum_seconds, tell_steps};
+use crate::loadgen::experiments::analysis::steps::{
+    Baseline, PhaseEvents, cores, sum_seconds, summarize_steps,
+};
 use crate::loadgen::experiments::analysis::windows::{Second, Sums};
 use crate::loadgen::experiments::driver::console;
-use crate::loadgen::experiments::driver::{Done, Undone};
+use crate::loadgen::experiments::driver::{ActionEffect, ActionError};
 use crate::loadgen::experiments::scenario::action::Action;
 use crate::loadgen::experiments::scenario::measure::{ExtraMeasure, Metric};
 use crate::loadgen::experiments::scenario::operation::{Operation, ZoneFault};
@@ -34,13 +36,13 @@ use crate::loadgen::{self, Client, Timeline, execute};
 use crate::shutdown::Shutdown;
 
 /// The concurrency of the warm-up, which reads each key once.
-const WARMERS: usize = 64;
+const WARMUP_CONCURRENCY: usize = 64;
 
 /// How long idle CPU usage is sampled.
-const REST: Duration = Duration::from_secs(6);
+const IDLE_SAMPLE_TIME: Duration = Duration::from_secs(6);
 
 /// The minimum measuring time after an action. It exceeds the request timeout, so failures count in the right phase.
-const LATEST: u64 = 13;
+const MIN_MEASURE_SECONDS: u64 = 13;
 
 /// The window of the published series: the scrape interval, so that Prometheus misses no second.
 const PUBLISHED_SECONDS: usize = 5;
@@ -48,12 +50,12 @@ const PUBLISHED_SECONDS: usize = 5;
 /// Phases that share one load.
 struct Run<'a, C> {
     setting: &'a Setting<'a, C>,
-    watch: Watch<'a, C>,
+    monitor: Monitor<'a, C>,
     phases: &'a [PhaseSpec],
     /// The load's timeline.
     lines: Lines,
-    base: Base,
-    raws: Mutex<Vec<Raw>>,
+    base: Baseline,
+    phase_events: Mutex<Vec<PhaseEvents>>,
     changes: Mutex<Vec<Change>>,
     skipped: Mutex<Vec<String>>,
     /// Whether the cluster failed to recover, in which case no further faults are injected.
@@ -118,12 +120,12 @@ pub(super) async fn run<C: Cluster>(
             prepared = prepare => prepared?,
         };
         idle_cores = Some(rest_cores);
-        let base = Base {
+        let base = Baseline {
             rate: part.load.rate,
             rest_cores,
         };
         Run::new(setting, phases, base)
-            .carry_out(&part, shutdown, results)
+            .run_phases(&part, shutdown, results)
             .await?;
     }
     Ok(())
@@ -143,7 +145,7 @@ impl<'a> Part<'a> {
         }
         let place = if phases[0].is_cold {
             place
-                .unasked()
+                .with_cold_keys()
                 .ok_or("an existing group has no keys that are known to be uncached")?
         } else {
             place.clone()
@@ -164,12 +166,12 @@ impl<'a> Part<'a> {
 
 /// The cores that a node uses without load.
 async fn measure_idle_cores(cluster: &impl Cluster) -> f64 {
-    let watch = Watch::new(cluster);
+    let monitor = Monitor::new(cluster);
     tokio::select! {
-        () = watch.go_on() => {}
-        () = sleep(REST) => {}
+        () = monitor.sample_forever() => {}
+        () = sleep(IDLE_SAMPLE_TIME) => {}
     }
-    cores(&watch.take())
+    cores(&monitor.take())
 }
 
 /// Parses the load's timeline.
@@ -189,20 +191,20 @@ fn read(text: &str, may_lack_keys: bool) -> anyhow::Result<Vec<Second>> {
 /// Reads every key once.
 async fn warm_up(place: &Place, group: &str, load: &LoadSpec) -> anyhow::Result<()> {
     console::note(&format!("warming the cache with {} keys", load.keys));
-    let mut crowd = Crowd::new(place, group).await?;
-    crowd.ask_each(WARMERS, load.keys).await;
+    let mut pool = CallerPool::new(place, group).await?;
+    pool.read_each(WARMUP_CONCURRENCY, load.keys).await;
     Ok(())
 }
 
 impl<'a, C: Cluster> Run<'a, C> {
-    fn new(setting: &'a Setting<'a, C>, phases: &'a [PhaseSpec], base: Base) -> Self {
+    fn new(setting: &'a Setting<'a, C>, phases: &'a [PhaseSpec], base: Baseline) -> Self {
         Self {
             setting,
-            watch: Watch::new(setting.cluster),
+            monitor: Monitor::new(setting.cluster),
             phases,
             lines: Lines::default(),
             base,
-            raws: Mutex::default(),
+            phase_events: Mutex::default(),
             changes: Mutex::default(),
             skipped: Mutex::default(),
             is_broken: AtomicBool::new(false),
@@ -211,7 +213,7 @@ impl<'a, C: Cluster> Run<'a, C> {
     }
 
     /// Runs all phases under load and adds their results.
-    async fn carry_out(
+    async fn run_phases(
         self,
         part: &Part<'_>,
         shutdown: &Shutdown,
@@ -228,11 +230,11 @@ impl<'a, C: Cluster> Run<'a, C> {
             warmup: Duration::ZERO,
         };
         let plan = place.steady(group, &steady)?;
-        let timeline = Timeline::kept(&self.lines);
+        let timeline = Timeline::in_memory(&self.lines);
         // When either the load or the phases end, stop the other.
         let stop = shutdown.branch();
         let sent = async {
-            let progress = Progress::of_part(self.caption.clone());
+            let progress = Progress::with_caption(self.caption.clone());
             let run = loadgen::Run {
                 plan,
                 visitor: place.visitor.clone(),
@@ -252,7 +254,7 @@ impl<'a, C: Cluster> Run<'a, C> {
         let work = async {
             let done = tokio::select! {
                 done = self.all_phases(part.drains) => done,
-                () = self.watch.go_on() => Ok(()),
+                () = self.monitor.sample_forever() => Ok(()),
                 failed = self.publish() => failed,
                 () = stop.begun() => Ok(()),
             };
@@ -271,17 +273,17 @@ impl<'a, C: Cluster> Run<'a, C> {
             .collect();
         let outcomes = outcomes.context("failed to parse the load timeline")?;
         results.record.skipped.extend(self.skipped.into_inner());
-        let looks = self.watch.take();
-        let raws = self.raws.into_inner();
-        if raws.len() == self.phases.len() {
-            results.disruption = command::summarize(self.changes.into_inner(), &seconds, &looks);
+        let samples = self.monitor.take();
+        let phase_events = self.phase_events.into_inner();
+        if phase_events.len() == self.phases.len() {
+            results.disruption = command::summarize(self.changes.into_inner(), &seconds, &samples);
         }
-        let (mut steps, series) = tell_steps(&raws, &seconds, &looks, self.base);
-        for (step, raw) in steps.iter_mut().zip(&raws) {
+        let (mut steps, series) = summarize_steps(&phase_events, &seconds, &samples, self.base);
+        for (step, events) in steps.iter_mut().zip(&phase_events) {
             step.client = Some(load.client.name().into());
-            annotate(step, raw, &seconds, &outcomes);
+            annotate(step, events, &seconds, &outcomes);
         }
-        results.record.go_on(steps, series);
+        results.record.append(steps, series);
         done
     }
 
@@ -294,7 +296,7 @@ impl<'a, C: Cluster> Run<'a, C> {
         loop {
             sleep(Duration::from_secs(1)).await;
             let seconds = self.recent_seconds()?;
-            let sums = self.watch.with(|looks| sum_seconds(&seconds, looks));
+            let sums = self.monitor.with(|samples| sum_seconds(&seconds, samples));
             self.setting.live.publish_recent(&sums);
         }
     }
@@ -308,7 +310,7 @@ impl<'a, C: Cluster> Run<'a, C> {
     }
 
     async fn all_phases(&self, drains: bool) -> anyhow::Result<()> {
-        self.watch.settled().await?;
+        self.monitor.settled().await?;
         for (number, phase) in self.phases.iter().enumerate() {
             let count = self.phases.len();
             console::note(&format!("phase {} of {count}: {}", number + 1, phase.what));
@@ -318,7 +320,7 @@ impl<'a, C: Cluster> Run<'a, C> {
             self.phase(phase).await?;
             // The CPU time for this would distort the tail latency that is measured after a command.
             if phase.command.is_empty() {
-                self.show()?;
+                self.publish_last_step()?;
             }
         }
         if drains {
@@ -330,72 +332,78 @@ impl<'a, C: Cluster> Run<'a, C> {
     }
 
     /// Publishes the results of the last phase as metrics.
-    fn show(&self) -> anyhow::Result<()> {
-        let raws = self.raws.lock();
-        let Some(last) = raws.last().filter(|raw| !raw.action.is_empty()) else {
+    fn publish_last_step(&self) -> anyhow::Result<()> {
+        let phase_events = self.phase_events.lock();
+        let Some(last) = phase_events
+            .last()
+            .filter(|events| !events.action.is_empty())
+        else {
             return Ok(());
         };
-        let (raws, seconds) = (std::slice::from_ref(last), self.seconds()?);
-        let told = self
-            .watch
-            .with(|looks| tell_steps(raws, &seconds, looks, self.base));
-        told.0.iter().for_each(|step| self.setting.live.tell(step));
+        let (phase_events, seconds) = (std::slice::from_ref(last), self.seconds()?);
+        let summary = self
+            .monitor
+            .with(|samples| summarize_steps(phase_events, &seconds, samples, self.base));
+        summary
+            .0
+            .iter()
+            .for_each(|step| self.setting.live.publish_step(step));
         Ok(())
     }
 
     async fn phase(&self, phase: &PhaseSpec) -> anyhow::Result<()> {
-        let before = self.watch.last();
-        let mut raw = Raw {
+        let before = self.monitor.last();
+        let mut events = PhaseEvents {
             what: phase.what.clone(),
             action: phase.action(),
             is_cold: phase.is_cold,
             began: unix_ms() as f64,
             members: before.up().count(),
-            ..Raw::default()
+            ..PhaseEvents::default()
         };
         if phase.operation == Some(Operation::AwaitFailover) {
             let Some(fault) = self.last_primary_fault() else {
-                self.leave_out(phase, "the fault in the primary's zone was skipped");
+                self.skip_phase(phase, "the fault in the primary's zone was skipped");
                 return Ok(());
             };
-            raw.fault_began = Some(fault.began);
-            (raw.zone, raw.detection_floor) = (fault.zone, fault.detection_floor);
+            events.fault_began = Some(fault.began);
+            (events.zone, events.detection_floor) = (fault.zone, fault.detection_floor);
         }
         if let Some(operation) = phase.operation {
             let Some(done) = self.act(phase, operation, &before).await? else {
                 return Ok(());
             };
-            if !self.observe(operation, &done, &before, &mut raw).await {
-                self.leave_out(phase, "the action was not observed");
+            if !self.observe(operation, &done, &before, &mut events).await {
+                self.skip_phase(phase, "the action was not observed");
                 return Ok(());
             }
         }
         if !phase.command.is_empty() {
-            match command::execute(phase, self.setting.driver, &self.watch).await {
+            match command::execute(phase, self.setting.driver, &self.monitor).await {
                 Ok(change) => {
-                    (raw.began, raw.settled) = (change.unix_ms, change.converged_seconds);
+                    (events.began, events.settled) = (change.unix_ms, change.converged_seconds);
                     self.changes.lock().push(change);
                 }
-                Err(Undone::Cannot(reason)) => {
-                    self.leave_out(phase, &reason);
+                Err(ActionError::Unsupported(reason)) => {
+                    self.skip_phase(phase, &reason);
                     return Ok(());
                 }
-                Err(Undone::Failed(reason)) => anyhow::bail!("{}: {reason}", phase.what),
+                Err(ActionError::Failed(reason)) => anyhow::bail!("{}: {reason}", phase.what),
             }
         }
         let seconds = match phase.operation {
-            Some(_) => phase.seconds.max(LATEST),
+            Some(_) => phase.seconds.max(MIN_MEASURE_SECONDS),
             None => phase.seconds,
         };
         sleep(Duration::from_secs(seconds)).await;
-        raw.ended = unix_ms() as f64;
-        self.raws.lock().push(raw);
+        events.ended = unix_ms() as f64;
+        self.phase_events.lock().push(events);
         Ok(())
     }
 
     /// The last completed phase, if it was a fault in the primary database's zone.
-    fn last_primary_fault(&self) -> Option<Raw> {
-        let last = self.raws.lock().last().cloned()?;
+    fn last_primary_fault(&self) -> Option<PhaseEvents> {
+        let last = self.phase_events.lock().last().cloned()?;
         matches!(last.action.parse(), Ok(Operation::PrimaryZone(_))).then_some(last)
     }
 
@@ -404,32 +412,35 @@ impl<'a, C: Cluster> Run<'a, C> {
     async fn observe(
         &self,
         operation: Operation,
-        done: &Done,
+        done: &ActionEffect,
         before: &Look,
-        raw: &mut Raw,
+        events: &mut PhaseEvents,
     ) -> bool {
         let Some(action) = operation.equivalent() else {
             return true;
         };
-        let Some(begun) = self.watch.begun(action, done, before, raw.began).await else {
+        let Some(begun) = self.monitor.begun(action, done, before, events.began).await else {
             return false;
         };
-        raw.began = begun;
-        let settled = self.watch.settle(action, done, before, raw.began).await;
-        (raw.settled, raw.whole) = (settled.settled, settled.whole);
-        raw.is_replaced = done.is_replaced;
+        events.began = begun;
+        let settled = self
+            .monitor
+            .settle(action, done, before, events.began)
+            .await;
+        (events.settled, events.recovered) = (settled.settled, settled.recovered);
+        events.is_replaced = done.is_replaced;
         if done.is_replaced {
             self.is_broken
-                .store(settled.whole.is_none(), Ordering::Relaxed);
+                .store(settled.recovered.is_none(), Ordering::Relaxed);
         }
-        if settled.whole.is_some() {
-            self.setting.live.is_over();
+        if settled.recovered.is_some() {
+            self.setting.live.clear_faults();
         }
         let fault = operation.zone_fault();
-        raw.zone.clone_from(&done.zone);
-        raw.detection_floor = fault.map(detection_floor);
+        events.zone.clone_from(&done.zone);
+        events.detection_floor = fault.map(detection_floor);
         if matches!(fault, Some(ZoneFault::Cut | ZoneFault::Mute)) {
-            raw.minority = Some(self.ask_minority(&done.gone).await);
+            events.minority = Some(self.probe_minority(&done.lost_members).await);
         }
         true
     }
@@ -440,7 +451,7 @@ impl<'a, C: Cluster> Run<'a, C> {
         phase: &PhaseSpec,
         action: Operation,
         before: &Look,
-    ) -> anyhow::Result<Option<Done>> {
+    ) -> anyhow::Result<Option<ActionEffect>> {
         let injects_fault = !matches!(
             action,
             Operation::Basic(Action::Restore) | Operation::AwaitFailover
@@ -452,29 +463,32 @@ impl<'a, C: Cluster> Run<'a, C> {
             }
             Some(driver) => match driver.act(action, before).await {
                 Ok(done) => {
-                    self.setting.live.begins(action, &done);
+                    self.setting.live.set_fault_active(action, &done);
                     return Ok(Some(done));
                 }
-                Err(Undone::Cannot(reason)) => reason,
-                Err(Undone::Failed(reason)) => anyhow::bail!("{}: {reason}", phase.what),
+                Err(ActionError::Unsupported(reason)) => reason,
+                Err(ActionError::Failed(reason)) => anyhow::bail!("{}: {reason}", phase.what),
             },
         };
-        self.leave_out(phase, &reason);
+        self.skip_phase(phase, &reason);
         Ok(None)
     }
 
-    fn leave_out(&self, phase: &PhaseSpec, reason: &str) {
+    fn skip_phase(&self, phase: &PhaseSpec, reason: &str) {
         let skipped = format!("{}: {reason}", phase.what);
         console::note(&format!("skipped: {skipped}"));
         self.skipped.lock().push(skipped);
     }
 
     /// Proposes a change to each isolated member, and counts the commits.
-    async fn ask_minority(&self, members: &[String]) -> Minority {
-        let asked = members
+    async fn probe_minority(&self, members: &[String]) -> Minority {
+        let proposals = members
             .iter()
-            .map(|member| self.watch.cluster.commits(member));
-        let committed = join_all(asked).await.into_iter().filter(|did| *did);
+            .map(|member| self.monitor.cluster.commits(member));
+        let committed = join_all(proposals)
+            .await
+            .into_iter()
+            .filter(|committed| *committed);
         Minority {
             asked: members.len(),
             committed: committed.count(),

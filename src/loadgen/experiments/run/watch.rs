@@ -8,85 +8,85 @@ use parking_lot::Mutex;
 use tokio::time::{sleep, timeout};
 
 use crate::loadgen::experiments::analysis::sight::{Cluster, Look, Node};
-use crate::loadgen::experiments::driver::Done;
+use crate::loadgen::experiments::driver::ActionEffect;
 use crate::loadgen::experiments::scenario::action::Action;
 
 /// The interval between samples.
-pub(super) const LOOK_EVERY: Duration = Duration::from_millis(400);
+pub(super) const SAMPLE_INTERVAL: Duration = Duration::from_millis(400);
 
 /// The timeout for the cluster to stabilize after an action.
-const SETTLE_PATIENCE: Duration = Duration::from_secs(120);
+const SETTLE_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// The timeout for a rolling replacement of all nodes.
-const REPLACE_PATIENCE: Duration = Duration::from_secs(600);
+const REPLACE_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// The timeout for the operator to perform a manual action.
-const MANUAL_PATIENCE: Duration = Duration::from_secs(600);
+const MANUAL_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// The samples of a cluster, and its expected member count.
-pub(super) struct Watch<'a, C> {
+pub(super) struct Monitor<'a, C> {
     pub(super) cluster: &'a C,
-    looks: Mutex<Vec<Look>>,
+    samples: Mutex<Vec<Look>>,
     members: AtomicUsize,
     /// Whether sampling is paused for a CPU measurement.
-    rests: AtomicBool,
+    is_paused: AtomicBool,
 }
 
 /// Recovery times after an action, in seconds; `None` if the state was not reached.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Settled {
+pub(super) struct RecoveryTimes {
     /// Until the lost members owned no partitions and ownership was balanced.
     pub(super) settled: Option<f64>,
     /// Until the cluster had the expected member count and a leader in contact with all voters.
-    pub(super) whole: Option<f64>,
+    pub(super) recovered: Option<f64>,
 }
 
-impl<'a, C: Cluster> Watch<'a, C> {
+impl<'a, C: Cluster> Monitor<'a, C> {
     pub(super) fn new(cluster: &'a C) -> Self {
         Self {
             cluster,
-            looks: Mutex::default(),
+            samples: Mutex::default(),
             members: AtomicUsize::new(0),
-            rests: AtomicBool::new(false),
+            is_paused: AtomicBool::new(false),
         }
     }
 
     /// Samples the cluster until cancelled. Failed samples are skipped.
-    pub(super) async fn go_on(&self) {
+    pub(super) async fn sample_forever(&self) {
         loop {
-            if !self.rests.load(Ordering::Relaxed)
-                && let Ok(look) = self.cluster.look().await
+            if !self.is_paused.load(Ordering::Relaxed)
+                && let Ok(sample) = self.cluster.look().await
             {
-                self.looks.lock().push(look);
+                self.samples.lock().push(sample);
             }
-            sleep(LOOK_EVERY).await;
+            sleep(SAMPLE_INTERVAL).await;
         }
     }
 
     /// Pauses or resumes sampling, which costs a node about 0.01 cores.
-    pub(super) fn rest(&self, rests: bool) {
-        self.rests.store(rests, Ordering::Relaxed);
+    pub(super) fn set_paused(&self, is_paused: bool) {
+        self.is_paused.store(is_paused, Ordering::Relaxed);
     }
 
     /// Removes and returns all samples.
     pub(super) fn take(&self) -> Vec<Look> {
-        std::mem::take(&mut *self.looks.lock())
+        std::mem::take(&mut *self.samples.lock())
     }
 
     /// Passes all samples to a closure, under the lock.
-    pub(super) fn with<T>(&self, see: impl FnOnce(&[Look]) -> T) -> T {
-        see(&self.looks.lock())
+    pub(super) fn with<T>(&self, read: impl FnOnce(&[Look]) -> T) -> T {
+        read(&self.samples.lock())
     }
 
     /// The latest sample, or an empty one if there is none.
     pub(super) fn last(&self) -> Look {
-        self.looks.lock().last().cloned().unwrap_or_default()
+        self.samples.lock().last().cloned().unwrap_or_default()
     }
 
     /// The time of the last sample before `at`, both in milliseconds of Unix time.
     pub(super) fn before(&self, at: f64) -> Option<f64> {
-        let looks = self.looks.lock();
-        let mut earlier = looks.iter().rev().map(|look| look.unix_ms);
+        let samples = self.samples.lock();
+        let mut earlier = samples.iter().rev().map(|sample| sample.unix_ms);
         earlier.find(|then| *then < at)
     }
 
@@ -95,9 +95,9 @@ impl<'a, C: Cluster> Watch<'a, C> {
     /// # Errors
     /// The wait timed out.
     pub(super) async fn settled(&self) -> anyhow::Result<()> {
-        let settled = self.until(REPLACE_PATIENCE, Look::has_settled).await;
+        let settled = self.until(REPLACE_TIMEOUT, Look::has_settled).await;
         settled.context("timed out waiting for the cluster to stabilize before the experiment")?;
-        self.keep_members();
+        self.expect_current_members();
         Ok(())
     }
 
@@ -105,9 +105,9 @@ impl<'a, C: Cluster> Watch<'a, C> {
     ///
     /// # Errors
     /// The wait timed out.
-    pub(super) async fn has(&self, members: usize) -> anyhow::Result<()> {
-        let is_so = |look: &Look| look.has_settled() && look.up().count() == members;
-        let found = self.until(REPLACE_PATIENCE, is_so).await;
+    pub(super) async fn wait_for_members(&self, members: usize) -> anyhow::Result<()> {
+        let predicate = |sample: &Look| sample.has_settled() && sample.up().count() == members;
+        let found = self.until(REPLACE_TIMEOUT, predicate).await;
         found.with_context(|| {
             format!("timed out waiting for the cluster to return to {members} members")
         })?;
@@ -115,48 +115,48 @@ impl<'a, C: Cluster> Watch<'a, C> {
     }
 
     /// Takes the current member count as the expected one.
-    fn keep_members(&self) {
+    fn expect_current_members(&self) {
         let members = self.last().up().count();
         self.members.store(members, Ordering::Relaxed);
     }
 
-    /// Waits for a sample that satisfies `is_so`. Returns its Unix time in milliseconds, or `None` on timeout.
+    /// Waits for a sample that satisfies `predicate`. Returns its Unix time in milliseconds, or `None` on timeout.
     pub(super) async fn until(
         &self,
-        patience: Duration,
-        is_so: impl Fn(&Look) -> bool,
+        max_wait: Duration,
+        predicate: impl Fn(&Look) -> bool,
     ) -> Option<f64> {
         let found = async {
             loop {
                 let last = self.last();
-                if last.unix_ms > 0.0 && is_so(&last) {
+                if last.unix_ms > 0.0 && predicate(&last) {
                     return last.unix_ms;
                 }
-                sleep(LOOK_EVERY / 4).await;
+                sleep(SAMPLE_INTERVAL / 4).await;
             }
         };
-        timeout(patience, found).await.ok()
+        timeout(max_wait, found).await.ok()
     }
 
-    /// Returns the start time of an action requested at `asked`, both in milliseconds of Unix time. For a manual
+    /// Returns the start time of an action requested at `requested_ms`, both in milliseconds of Unix time. For a manual
     /// action, waits until a sample shows its effect, and returns `None` on timeout.
     pub(super) async fn begun(
         &self,
         action: Action,
-        done: &Done,
+        done: &ActionEffect,
         before: &Look,
-        asked: f64,
+        requested_ms: f64,
     ) -> Option<f64> {
-        let is_there = match action {
+        let skips_wait = match action {
             Action::Nodes(count) => before.up().count() == count as usize,
             // Samples do not include frontends. `settle` waits for their count instead.
             Action::Frontends(_) => true,
             _ => false,
         };
-        if !done.is_by_hand || is_there {
-            return Some(asked);
+        if !done.is_manual || skips_wait {
+            return Some(requested_ms);
         }
-        let seen = self.until(MANUAL_PATIENCE, |look| has_begun(look, before));
+        let seen = self.until(MANUAL_TIMEOUT, |sample| has_changed(sample, before));
         let seen = seen.await?;
         // The action happened after the preceding sample.
         Some(self.before(seen).unwrap_or(seen))
@@ -166,95 +166,97 @@ impl<'a, C: Cluster> Watch<'a, C> {
     pub(super) async fn settle(
         &self,
         action: Action,
-        done: &Done,
+        done: &ActionEffect,
         before: &Look,
         began: f64,
-    ) -> Settled {
+    ) -> RecoveryTimes {
         let since = |at: f64| (at - began) / 1e3;
         match action {
             Action::Nodes(count) => {
                 self.members.store(count as usize, Ordering::Relaxed);
                 if before.up().count() == count as usize {
-                    return Settled {
+                    return RecoveryTimes {
                         settled: Some(0.0),
-                        whole: Some(0.0),
+                        recovered: Some(0.0),
                     };
                 }
             }
             Action::Frontends(count) => {
-                let patience = match done.is_by_hand {
-                    true => MANUAL_PATIENCE,
-                    false => SETTLE_PATIENCE,
+                let max_wait = match done.is_manual {
+                    true => MANUAL_TIMEOUT,
+                    false => SETTLE_TIMEOUT,
                 };
-                let whole = self.frontends(count as usize, patience).await.map(since);
-                return Settled {
-                    settled: whole,
-                    whole,
+                let recovered = self.frontends(count as usize, max_wait).await.map(since);
+                return RecoveryTimes {
+                    settled: recovered,
+                    recovered,
                 };
             }
             _ => {}
         }
         let members = self.members.load(Ordering::Relaxed);
-        let is_over = |look: &Look| {
-            let mut up = look.up();
-            let is_still_there = |node: &Node| {
-                done.gone.contains(&node.name) && !(done.comes_back && has_begun_since(node, began))
+        let is_stable = |sample: &Look| {
+            let mut up = sample.up();
+            let is_lost_member = |node: &Node| {
+                done.lost_members.contains(&node.name)
+                    && !(done.restarts_in_place && has_started_since(node, began))
             };
-            look.unix_ms > began && look.has_settled() && !up.any(is_still_there)
+            sample.unix_ms > began && sample.has_settled() && !up.any(is_lost_member)
         };
-        let patience = match action {
-            Action::Roll | Action::Size(..) => REPLACE_PATIENCE,
-            _ => SETTLE_PATIENCE,
+        let max_wait = match action {
+            Action::Roll | Action::Size(..) => REPLACE_TIMEOUT,
+            _ => SETTLE_TIMEOUT,
         };
         let mut settled = None;
         if !matches!(action, Action::Nodes(_) | Action::Restore) {
-            settled = self.until(patience, is_over).await.map(since);
+            settled = self.until(max_wait, is_stable).await.map(since);
         }
         if !done.is_replaced {
-            return Settled {
+            return RecoveryTimes {
                 settled,
-                whole: None,
+                recovered: None,
             };
         }
-        let is_whole =
-            |look: &Look| is_over(look) && look.up().count() == members && look.is_heard();
-        let changed = |look: &Look| look.unix_ms > began && has_begun(look, before);
+        let is_recovered = |sample: &Look| {
+            is_stable(sample) && sample.up().count() == members && sample.is_heard()
+        };
+        let changed = |sample: &Look| sample.unix_ms > began && has_changed(sample, before);
         let changed = match action {
             // Exclude task startup time, which does not depend on the cluster.
-            Action::Nodes(_) => self.until(patience, changed).await,
+            Action::Nodes(_) => self.until(max_wait, changed).await,
             _ => None,
         };
-        let whole = self.until(patience, is_whole).await;
-        let since_change = whole.map(|at| (at - changed.unwrap_or(began)) / 1e3);
-        Settled {
+        let recovered = self.until(max_wait, is_recovered).await;
+        let since_change = recovered.map(|at| (at - changed.unwrap_or(began)) / 1e3);
+        RecoveryTimes {
             settled: settled.or(since_change),
-            whole: whole.map(since),
+            recovered: recovered.map(since),
         }
     }
 
     /// Waits until `count` frontends watch the topology. Returns the Unix time in milliseconds, or `None` on timeout.
-    async fn frontends(&self, count: usize, patience: Duration) -> Option<f64> {
+    async fn frontends(&self, count: usize, max_wait: Duration) -> Option<f64> {
         let found = async {
             while self.cluster.frontends().await != count {
-                sleep(LOOK_EVERY).await;
+                sleep(SAMPLE_INTERVAL).await;
             }
         };
-        let found = timeout(patience, found).await;
+        let found = timeout(max_wait, found).await;
         found.ok().map(|()| crate::clock::unix_ms() as f64)
     }
 }
 
 /// Whether a node's process started after `at`, in milliseconds of Unix time. Start times have 1 s resolution.
-fn has_begun_since(node: &Node, at: f64) -> bool {
+fn has_started_since(node: &Node, at: f64) -> bool {
     let figures = node.figures.as_ref();
     figures.is_some_and(|figures| (figures.started + 1.0) * 1e3 > at)
 }
 
 /// Whether the epoch or the set of responding nodes has changed since `before`.
-fn has_begun(look: &Look, before: &Look) -> bool {
-    let answering = |look: &Look| {
-        let nodes = look.nodes.iter().filter(|node| node.figures.is_some());
+fn has_changed(sample: &Look, before: &Look) -> bool {
+    let responding = |sample: &Look| {
+        let nodes = sample.nodes.iter().filter(|node| node.figures.is_some());
         nodes.map(|node| node.name.clone()).collect::<Vec<_>>()
     };
-    answering(look) != answering(before) || look.epoch != before.epoch
+    responding(sample) != responding(before) || sample.epoch != before.epoch
 }

@@ -12,18 +12,18 @@ const GAP: Duration = Duration::from_millis(2);
 
 /// The simulated outcome of an attempt.
 #[derive(Clone, Copy)]
-enum Fate {
-    Answer(Duration),
+enum Behavior {
+    Respond(Duration),
     Fail,
     Hang,
 }
 
-const OK: Fate = Fate::Answer(LATENCY);
+const OK: Behavior = Behavior::Respond(LATENCY);
 
 struct Pending {
     number: usize,
     ends: Duration,
-    fate: Fate,
+    behavior: Behavior,
 }
 
 struct Trace {
@@ -45,12 +45,12 @@ impl Trace {
         &mut self,
         policy: &mut Policy,
         now: Duration,
-        fate_of: &mut impl FnMut(usize) -> Fate,
+        behavior_of: &mut impl FnMut(usize) -> Behavior,
     ) -> Option<Duration> {
         self.ended = now;
         for pending in self.open.extract_if(.., |pending| pending.ends <= now) {
-            if matches!(pending.fate, Fate::Answer(_)) {
-                policy.answered(&self.request, pending.number, now);
+            if matches!(pending.behavior, Behavior::Respond(_)) {
+                policy.completed(&self.request, pending.number, now);
                 self.winner = Some(pending.number);
                 return None;
             }
@@ -65,23 +65,27 @@ impl Trace {
                 }
                 Step::GiveUp | Step::TimeOut => return None,
             };
-            let (number, fate) = (start.number, fate_of(start.address));
-            let ends = match fate {
-                Fate::Answer(latency) => now + latency,
-                Fate::Fail => now + LATENCY,
-                Fate::Hang => Duration::MAX,
+            let (number, behavior) = (start.number, behavior_of(start.address));
+            let ends = match behavior {
+                Behavior::Respond(latency) => now + latency,
+                Behavior::Fail => now + LATENCY,
+                Behavior::Hang => Duration::MAX,
             };
-            self.open.push(Pending { number, ends, fate });
+            self.open.push(Pending {
+                number,
+                ends,
+                behavior,
+            });
             self.starts.push(start);
         }
     }
 }
 
-/// Runs `requests` requests at 500 requests/s. `fate_of` receives the address, the time and the request's index.
+/// Runs `requests` requests at 500 requests/s. `behavior_of` receives the address, the time and the request's index.
 fn simulate(
     addresses: usize,
     requests: u32,
-    mut fate_of: impl FnMut(usize, Duration, usize) -> Fate,
+    mut behavior_of: impl FnMut(usize, Duration, usize) -> Behavior,
 ) -> Vec<Trace> {
     let mut policy = Policy::new(addresses);
     let mut events: BTreeSet<_> = (0..requests).map(|n| (GAP * n, n as usize)).collect();
@@ -96,8 +100,8 @@ fn simulate(
                 winner: None,
             });
         }
-        let mut fate = |address| fate_of(address, now, index);
-        if let Some(next) = traces[index].advance(&mut policy, now, &mut fate) {
+        let mut behavior = |address| behavior_of(address, now, index);
+        if let Some(next) = traces[index].advance(&mut policy, now, &mut behavior) {
             events.insert((next, index));
         }
     }
@@ -123,11 +127,11 @@ fn healthy_addresses_take_turns() {
 
 #[test]
 fn a_failure_is_retried_at_once_and_silence_is_hedged_after_the_delay() {
-    for (fate, reason, delay) in [
-        (Fate::Fail, Reason::Retry, LATENCY),
-        (Fate::Hang, Reason::Hedge, HEDGE_DELAY),
+    for (behavior, reason, delay) in [
+        (Behavior::Fail, Reason::Retry, LATENCY),
+        (Behavior::Hang, Reason::Hedge, HEDGE_DELAY),
     ] {
-        let trace = simulate(2, 1, |address, _, _| [fate, OK][address]).remove(0);
+        let trace = simulate(2, 1, |address, _, _| [behavior, OK][address]).remove(0);
         assert_eq!(trace.addresses(), [0, 1]);
         assert_eq!(trace.starts[1].reason, reason);
         assert_eq!((trace.winner, trace.ended), (Some(1), delay + LATENCY));
@@ -137,9 +141,9 @@ fn a_failure_is_retried_at_once_and_silence_is_hedged_after_the_delay() {
 #[test]
 fn a_slow_attempt_can_answer_after_later_ones_have_started() {
     for slow in [0, 1] {
-        let mut fates = [Fate::Hang; 3];
-        fates[slow] = Fate::Answer(TIMEOUT / 2);
-        let trace = simulate(3, 1, |address, _, _| fates[address]).remove(0);
+        let mut behaviors = [Behavior::Hang; 3];
+        behaviors[slow] = Behavior::Respond(TIMEOUT / 2);
+        let trace = simulate(3, 1, |address, _, _| behaviors[address]).remove(0);
         assert_eq!(trace.addresses()[..3], [0, 1, 2]);
         assert_eq!(trace.winner, Some(slow));
     }
@@ -147,9 +151,9 @@ fn a_slow_attempt_can_answer_after_later_ones_have_started() {
 
 #[test]
 fn a_request_ends_at_its_deadline_or_after_its_last_attempt() {
-    let silent = simulate(1, 1, |_, _, _| Fate::Hang).remove(0);
+    let silent = simulate(1, 1, |_, _, _| Behavior::Hang).remove(0);
     assert_eq!((silent.winner, silent.ended), (None, TIMEOUT));
-    let failing = simulate(1, 1, |_, _, _| Fate::Fail).remove(0);
+    let failing = simulate(1, 1, |_, _, _| Behavior::Fail).remove(0);
     assert_eq!((failing.winner, failing.starts.len()), (None, MAX_ATTEMPTS));
     assert!(failing.ended < TIMEOUT);
 }
@@ -163,7 +167,7 @@ fn a_lost_address_gets_one_probe_per_period_and_returns_when_it_answers() {
             return OK;
         }
         probes += usize::from(now > detected);
-        Fate::Hang
+        Behavior::Hang
     });
     assert_eq!((failures(&traces), probes), (0, 1));
     let last = traces[traces.len() - 300..].iter();
@@ -172,8 +176,8 @@ fn a_lost_address_gets_one_probe_per_period_and_returns_when_it_answers() {
 
 #[test]
 fn a_total_outage_at_most_doubles_the_load() {
-    for fate in [Fate::Fail, Fate::Hang] {
-        let traces = simulate(3, 2000, |_, _, _| fate);
+    for behavior in [Behavior::Fail, Behavior::Hang] {
+        let traces = simulate(3, 2000, |_, _, _| behavior);
         let attempts: usize = traces.iter().map(|trace| trace.starts.len()).sum();
         assert!(attempts <= 2 * 2000 + BUDGET_TOKENS as usize, "{attempts}");
         assert!(traces.iter().any(|trace| trace.request.was_denied));
@@ -184,8 +188,8 @@ fn a_total_outage_at_most_doubles_the_load() {
 fn hedges_of_slow_requests_leave_budget_for_retries() {
     let mut has_failed = BTreeSet::new();
     let traces = simulate(3, 3000, |_, _, index| match index % 3 {
-        0 => Fate::Answer(TIMEOUT / 2),
-        1 if has_failed.insert(index) => Fate::Fail,
+        0 => Behavior::Respond(TIMEOUT / 2),
+        1 if has_failed.insert(index) => Behavior::Fail,
         _ => OK,
     });
     assert!(traces.iter().any(|trace| trace.request.was_denied));
@@ -194,7 +198,7 @@ fn hedges_of_slow_requests_leave_budget_for_retries() {
 
 /// Returns the failures among 10,000 requests. One balancer is lost after 1 s. For 12 s the others route a share of
 /// the attempts to the lost frontend, and for 2 s a third of the keys wait for their node's standby.
-fn zone_failures(balancer: Fate, frontend: Fate, frontends: u32) -> usize {
+fn zone_failures(balancer: Behavior, frontend: Behavior, frontends: u32) -> usize {
     let lost = Duration::from_secs(1);
     let (standby, removed) = (lost * 3, lost * 13);
     let mut random = fastrand::Rng::with_seed(1);
@@ -206,7 +210,7 @@ fn zone_failures(balancer: Fate, frontend: Fate, frontends: u32) -> usize {
         } else if now < removed && random.u32(..frontends) == 0 {
             frontend
         } else if index % 3 == 0 {
-            Fate::Answer(standby.saturating_sub(now) + LATENCY)
+            Behavior::Respond(standby.saturating_sub(now) + LATENCY)
         } else {
             OK
         }
@@ -215,8 +219,8 @@ fn zone_failures(balancer: Fate, frontend: Fate, frontends: u32) -> usize {
 
 #[test]
 fn losing_one_frontend_of_three_with_its_balancer_fails_at_most_one_request_in_ten_thousand() {
-    for balancer in [Fate::Hang, Fate::Fail] {
-        for frontend in [Fate::Hang, Fate::Fail] {
+    for balancer in [Behavior::Hang, Behavior::Fail] {
+        for frontend in [Behavior::Hang, Behavior::Fail] {
             let failed = zone_failures(balancer, frontend, 3);
             assert!(failed <= 1, "{failed} failures");
         }
@@ -226,8 +230,8 @@ fn losing_one_frontend_of_three_with_its_balancer_fails_at_most_one_request_in_t
 /// With half of all attempts lost, failover needs more than the retry budget.
 #[test]
 fn losing_one_frontend_of_two_with_its_balancer_fails_up_to_two_percent() {
-    for (frontend, allowed) in [(Fate::Hang, 20), (Fate::Fail, 200)] {
-        let failed = zone_failures(Fate::Hang, frontend, 2);
+    for (frontend, allowed) in [(Behavior::Hang, 20), (Behavior::Fail, 200)] {
+        let failed = zone_failures(Behavior::Hang, frontend, 2);
         assert!(failed <= allowed, "{failed} failures");
     }
 }

@@ -1,7 +1,7 @@
 //! Tests of the measures that span a whole run.
 
 use super::*;
-use crate::loadgen::experiments::analysis::sight::tests::look;
+use crate::loadgen::experiments::analysis::sight::tests::sample;
 
 /// 30 s before and 60 s after the first command. Each second is one window, with 90 % hits and 1 ms of latency.
 fn steady() -> Vec<Point> {
@@ -37,7 +37,7 @@ fn change(at: f64, converged_seconds: Option<f64>) -> Change {
 }
 
 fn measure(changes: &[Change], points: &[Point], measure: RunMeasure) -> Option<f64> {
-    let disruption = Disruption::of(changes.to_vec(), points, &look(&[2048, 2048]));
+    let disruption = Disruption::of(changes.to_vec(), points, &sample(&[2048, 2048]));
     disruption
         .measure(measure)
         .map(|(value, _)| (value * 1e6).round() / 1e6)
@@ -120,12 +120,12 @@ fn convergence_is_that_of_the_slowest_awaited_command_and_must_last() {
 #[test]
 fn a_converged_cluster_has_the_expected_members_with_exact_shares() {
     let both = members(&["n1", "n2"]);
-    assert!(is_converged(&look(&[2048, 2047]), &both));
-    assert!(!is_converged(&look(&[2049, 2047]), &both));
-    assert!(!is_converged(&look(&[2048, 2048]), &members(&["n1"])));
+    assert!(is_converged(&sample(&[2048, 2047]), &both));
+    assert!(!is_converged(&sample(&[2049, 2047]), &both));
+    assert!(!is_converged(&sample(&[2048, 2048]), &members(&["n1"])));
     let moving = Look {
         is_moving: true,
-        ..look(&[2048, 2048])
+        ..sample(&[2048, 2048])
     };
     assert!(!is_converged(&moving, &both));
 }

@@ -45,13 +45,13 @@ fn step(action: &str, failed: u64, settled_seconds: Option<f64>) -> Step {
     }
 }
 
-fn ruled(measure: Measure, most: f64, record: &Record, after: &[&str]) -> (Option<f64>, Ruling) {
+fn ruled(measure: Measure, limit: f64, record: &Record, after: &[&str]) -> (Option<f64>, Ruling) {
     let hypothesis = Hypothesis {
         claim: "it holds".into(),
         of: Whose::Stricter,
         measure,
         after: after.iter().map(ToString::to_string).collect(),
-        at_most: Some(most),
+        at_most: Some(limit),
         at_least: None,
     };
     let verdict = judge(&[hypothesis], record).remove(0);
@@ -64,14 +64,14 @@ fn waves_are_judged_by_their_worst() {
         waves: vec![wave(1, 1.0), wave(1000, 1.0), wave(200, 4.0)],
         ..Record::default()
     };
-    for (measure, most, expected) in [
+    for (measure, limit, expected) in [
         (Measure::SurplusQueries, 0.0, (3.0, Ruling::Refuted)),
         (Measure::SparedQueriesPercent, 100.0, (98.0, Ruling::Held)),
         (Measure::TimesDirect, 3.0, (1.238, Ruling::Held)),
         (Measure::WaitBeyondLoad, 0.2, (0.1, Ruling::Held)),
         (Measure::ConnectionsPercent, 100.0, (50.0, Ruling::Held)),
     ] {
-        let (value, ruling) = ruled(measure, most, &record, &[]);
+        let (value, ruling) = ruled(measure, limit, &record, &[]);
         assert_eq!(
             (value, ruling),
             (Some(expected.0), expected.1),
