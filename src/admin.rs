@@ -133,15 +133,15 @@ impl std::fmt::Debug for Asked {
 }
 
 /// Serves the admin port until shutdown begins.
-pub async fn run(listener: TcpListener, registry: Registry, asked: Asked, shutdown: Shutdown) {
-    run_with(listener, registry, asked, None, shutdown).await;
+pub async fn run(listener: TcpListener, registry: Registry, role: Asked, shutdown: Shutdown) {
+    run_with(listener, registry, role, None, shutdown).await;
 }
 
 /// As [`run`], and serves `dev_manifest` at [`DEV_PATH`].
 pub(crate) async fn run_with(
     listener: TcpListener,
     registry: Registry,
-    asked: Asked,
+    role: Asked,
     dev_manifest: Option<Bytes>,
     shutdown: Shutdown,
 ) {
@@ -155,10 +155,10 @@ pub(crate) async fn run_with(
     };
     let has_started = Arc::new(AtomicBool::new(false));
     let service = move |request: Request<Incoming>| {
-        let (registry, mut asked) = (registry.clone(), asked.clone());
-        let (ready, has_started) = (asked.ready, Arc::clone(&has_started));
+        let (registry, mut role) = (registry.clone(), role.clone());
+        let (ready, has_started) = (role.ready, Arc::clone(&has_started));
         let seen = Arc::clone(&has_started);
-        asked.ready = Arc::new(move || {
+        role.ready = Arc::new(move || {
             let readiness = ready();
             seen.fetch_or(readiness.is_ready(), Ordering::Relaxed);
             readiness
@@ -168,7 +168,7 @@ pub(crate) async fn run_with(
         async move {
             match manifest {
                 Some(manifest) => with_type(StatusCode::OK, "application/json", manifest),
-                None => answer(&request, &registry, &asked, &has_started).await,
+                None => route(&request, &registry, &role, &has_started).await,
             }
         }
     };
@@ -202,10 +202,10 @@ impl<S: Service> Service for HealthFirst<S> {
     }
 }
 
-async fn answer(
+async fn route(
     request: &Request<Incoming>,
     registry: &Registry,
-    asked: &Asked,
+    role: &Asked,
     has_started: &AtomicBool,
 ) -> Reply {
     if !matches!(*request.method(), Method::GET | Method::HEAD) {
@@ -221,15 +221,15 @@ async fn answer(
             registry.render(),
         ),
         "/livez" => text(StatusCode::OK, "alive\n"),
-        "/readyz" | "/health" => (asked.ready)().reply(request.uri().query() == Some("verbose")),
+        "/readyz" | "/health" => (role.ready)().reply(request.uri().query() == Some("verbose")),
         "/startedz" if has_started.load(Ordering::Relaxed) => text(StatusCode::OK, "started\n"),
-        "/startedz" => (asked.ready)().reply(false),
+        "/startedz" => (role.ready)().reply(false),
         "/" => with_type(
             StatusCode::OK,
             "text/html; charset=utf-8",
-            page::page(asked, &(asked.ready)()),
+            page::page(role, &(role.ready)()),
         ),
-        "/targets" => match &asked.targets {
+        "/targets" => match &role.targets {
             Some(targets) => targets_reply(targets().await),
             None => text(
                 StatusCode::NOT_FOUND,

@@ -103,7 +103,7 @@ pub async fn ask_as(
     bounds: Bounds,
 ) -> Result<Answer, ClientError> {
     let sent = send(visitor, (method, url), Content::default(), bounds).await;
-    sent.map(|(answer, _)| answer)
+    sent.map(|(response, _)| response)
 }
 
 /// Sends a GET with additional headers, and returns the headers of the response too.
@@ -149,7 +149,7 @@ pub async fn send_text(
         body: json.into(),
     };
     let sent = send(&Visitor::default(), (method, url), content, bounds).await;
-    sent.map(|(answer, _)| answer)
+    sent.map(|(response, _)| response)
 }
 
 /// The body of a request, and its headers apart from `Host` and `Authorization`.
@@ -198,23 +198,23 @@ async fn send(
         let stream = visitor.connect(stream, host, is_tls).await?;
         exchange(stream, request, bounds.body_bytes).await
     };
-    let answer = match tokio::time::timeout(bounds.deadline, exchange).await {
-        Ok(answer) => answer.map_err(|error| explain(&*error)),
+    let response = match tokio::time::timeout(bounds.deadline, exchange).await {
+        Ok(response) => response.map_err(|error| root_cause(&*error)),
         Err(_) => Err(format!("timed out after {:?}", bounds.deadline)),
     };
-    answer.map_err(|reason| ClientError::NoAnswer {
+    response.map_err(|reason| ClientError::NoAnswer {
         url: url.to_owned(),
         reason,
     })
 }
 
-type Broken = Box<dyn std::error::Error + Send + Sync>;
+type BoxError = Box<dyn std::error::Error + Send + Sync>;
 
 async fn exchange(
     stream: Stream,
     request: Request<Full<Bytes>>,
     max_bytes: usize,
-) -> Result<(Answer, HeaderMap), Broken> {
+) -> Result<(Answer, HeaderMap), BoxError> {
     let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
     let mut exchange = std::pin::pin!(async {
         let (head, body) = sender.send_request(request).await?.into_parts();
@@ -223,14 +223,14 @@ async fn exchange(
         Ok((Answer { status, body }, head.headers))
     });
     tokio::select! {
-        answer = &mut exchange => answer,
+        response = &mut exchange => response,
         // The closed connection has delivered all received data, so the exchange can finish.
         _ = connection => exchange.await,
     }
 }
 
 /// The root cause of an error. The outer errors only report that the connection failed.
-fn explain(error: &dyn std::error::Error) -> String {
+fn root_cause(error: &dyn std::error::Error) -> String {
     let mut innermost = error;
     while let Some(source) = innermost.source() {
         innermost = source;

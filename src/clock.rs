@@ -6,20 +6,20 @@
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use self::moment::Moment;
+use self::timestamp::Timestamp;
 use crate::ids::Millis;
 pub use crate::ids::as_millis;
 
 /// A monotonic clock that is cheap to copy. All copies report the same time.
 #[derive(Clone, Copy, Debug)]
 pub struct Clock {
-    zero: Moment,
+    zero: Timestamp,
     /// The clock's value at `zero`.
     offset_ms: u64,
 }
 
 #[cfg(not(test))]
-mod moment {
+mod timestamp {
     use std::time::Duration;
 
     use nix::time::{ClockId, clock_gettime};
@@ -27,9 +27,9 @@ mod moment {
     /// A reading of `CLOCK_BOOTTIME`, which includes time in suspend. `CLOCK_MONOTONIC`, which all other timers use,
     /// does not.
     #[derive(Clone, Copy, Debug)]
-    pub(super) struct Moment(Duration);
+    pub(super) struct Timestamp(Duration);
 
-    impl Moment {
+    impl Timestamp {
         pub(super) fn now() -> Self {
             let now = clock_gettime(ClockId::CLOCK_BOOTTIME);
             Self(now.expect("Linux has this clock since 2.6.39").into())
@@ -50,7 +50,7 @@ impl Clock {
     #[must_use]
     pub fn start() -> Self {
         Self {
-            zero: Moment::now(),
+            zero: Timestamp::now(),
             offset_ms: 0,
         }
     }
@@ -61,7 +61,7 @@ impl Clock {
     #[must_use]
     pub fn stopped() -> Self {
         Self {
-            zero: Moment::NEVER,
+            zero: Timestamp::NEVER,
             offset_ms: 0,
         }
     }
@@ -84,7 +84,7 @@ impl Clock {
 /// The wall-clock time, for timestamps and display.
 #[expect(
     clippy::disallowed_methods,
-    reason = "people want to know when something happened; nothing is decided by it"
+    reason = "wall-clock time is for timestamps, not for timing decisions"
 )]
 #[must_use]
 pub fn calendar() -> SystemTime {
@@ -99,6 +99,6 @@ pub fn unix_ms() -> u64 {
 }
 
 #[cfg(test)]
-mod moment {
-    pub(super) use tokio::time::Instant as Moment;
+mod timestamp {
+    pub(super) use tokio::time::Instant as Timestamp;
 }

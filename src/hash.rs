@@ -43,8 +43,8 @@ impl KeyHash {
     pub fn of(group: GroupId, key: &[u8]) -> Self {
         // Hash a stack copy in one shot, because initializing the streaming state costs more than hashing a typical
         // key. So does zeroing a maximum-size buffer, hence the small one first.
-        let short = copied::<{ PREFIX + USUAL_KEY_BYTES }>(group, key);
-        let whole = || copied::<{ PREFIX + MAX_KEY_BYTES }>(group, key);
+        let short = hash_on_stack::<{ PREFIX + USUAL_KEY_BYTES }>(group, key);
+        let whole = || hash_on_stack::<{ PREFIX + MAX_KEY_BYTES }>(group, key);
         short.or_else(whole).unwrap_or_else(|| {
             let mut state = xxhash_rust::xxh3::Xxh3Default::new();
             state.update(&group.0.to_le_bytes());
@@ -73,10 +73,10 @@ const PREFIX: usize = size_of::<u32>();
 /// The longest key for the small buffer, which covers most keys.
 const USUAL_KEY_BYTES: usize = 60;
 
-/// Hashes the key in a stack buffer of `ROOM` bytes. Returns `None` if it does not fit.
+/// Hashes the key in a stack buffer of `CAPACITY` bytes. Returns `None` if it does not fit.
 #[inline]
-fn copied<const ROOM: usize>(group: GroupId, key: &[u8]) -> Option<KeyHash> {
-    let mut buffer = [0; ROOM];
+fn hash_on_stack<const CAPACITY: usize>(group: GroupId, key: &[u8]) -> Option<KeyHash> {
+    let mut buffer = [0; CAPACITY];
     let end = PREFIX + key.len();
     buffer.get_mut(PREFIX..end)?.copy_from_slice(key);
     buffer[..PREFIX].copy_from_slice(&group.0.to_le_bytes());

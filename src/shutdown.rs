@@ -264,7 +264,7 @@ impl Signals {
             let name = tokio::select! {
                 _ = self.interrupt.recv() => "SIGINT",
                 _ = self.terminate.recv() => "SIGTERM",
-                _ = heard(self.hangup.as_mut()) => "SIGHUP",
+                _ = recv_optional(self.hangup.as_mut()) => "SIGHUP",
             };
             match self.first {
                 Some(first) if first.elapsed() <= REPEAT_MAX => {}
@@ -279,7 +279,7 @@ impl Signals {
 }
 
 /// Waits for a signal. Never completes if `signal` is `None`.
-async fn heard(signal: Option<&mut Signal>) {
+async fn recv_optional(signal: Option<&mut Signal>) {
     match signal {
         Some(signal) => {
             signal.recv().await;

@@ -19,14 +19,14 @@ const HEAD: &str = r#"<!doctype html>
 "#;
 
 /// Renders the status page.
-pub(super) fn page(asked: &Asked, readiness: &Readiness) -> String {
-    let who = escape(&asked.who);
+pub(super) fn page(role: &Asked, readiness: &Readiness) -> String {
+    let who = escape(&role.who);
     let (class, state) = match readiness.is_ready() {
         true => ("well", "ready"),
         false => ("lacks", "not ready"),
     };
     let checks: String = readiness.checks.iter().map(row).collect();
-    let targets = match asked.targets {
+    let targets = match role.targets {
         Some(_) => r#" · <a href="/targets">all processes</a>"#,
         None => "",
     };
@@ -80,17 +80,17 @@ mod tests {
     fn what_is_lacking_stands_in_the_page_and_markup_does_not() {
         let mut readiness = Readiness::default();
         readiness.check("origin", Ok(Some("<b>postgres</b>".into())));
-        let asked = Asked {
+        let role = Asked {
             who: "node n1".into(),
             ready: Arc::new(Readiness::default),
             targets: None,
         };
-        let text = page(&asked, &readiness);
+        let text = page(&role, &readiness);
         assert!(text.contains("<strong>ready</strong>"), "{text}");
         assert!(text.contains("&lt;b&gt;postgres&lt;/b&gt;"), "{text}");
         assert!(!text.contains("/targets"), "{text}");
         readiness.check("nodes", Err("none is reachable".into()));
-        let text = page(&asked, &readiness);
+        let text = page(&role, &readiness);
         assert!(text.contains("<strong>not ready</strong>"), "{text}");
         assert!(text.contains("none is reachable"), "{text}");
     }

@@ -32,20 +32,20 @@ use crate::net::jittered;
 use crate::shutdown::Shutdown;
 
 /// The refresh interval of a resolved name. Jitter shortens it by up to half.
-const ASK_EVERY: Duration = Duration::from_secs(5);
+const REFRESH_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The retry interval of an unresolved name, which is shorter because startup may be waiting for it.
-const ASK_FIRST_EVERY: Duration = Duration::from_secs(1);
+const UNRESOLVED_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The retry interval after throttling.
-const ASK_THROTTLED_EVERY: Duration = Duration::from_secs(20);
+const THROTTLED_INTERVAL: Duration = Duration::from_secs(20);
 
 /// The time after which a lookup counts as failed. It is not retried until it returns, because it occupies a blocking
 /// thread and the system resolver has its own timeout.
-const ANSWER_PATIENCE: Duration = Duration::from_secs(3);
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// How long startup waits for the first lookups.
-const FIRST_PATIENCE: Duration = Duration::from_secs(2);
+const STARTUP_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The pauses between a command's attempts to query Cloud Map.
 const RETRY_PAUSES: [Duration; 2] = [Duration::from_millis(500), Duration::from_secs(2)];
@@ -67,13 +67,13 @@ type Resolve = Arc<dyn Fn(Seed) -> BoxFuture<'static, io::Result<Vec<IpAddr>>> +
 /// The discovered node addresses. Clones share the state.
 #[derive(Clone, Debug)]
 pub struct Discovery {
-    shared: Arc<Shared>,
+    shared: Arc<DiscoveryState>,
     /// The number of names whose first lookup is pending.
-    unasked: watch::Receiver<usize>,
+    pending_names: watch::Receiver<usize>,
 }
 
 #[derive(Debug)]
-struct Shared {
+struct DiscoveryState {
     /// The seeds that are addresses.
     addresses: Vec<NodeAddress>,
     names: Vec<Mutex<Name>>,
@@ -104,26 +104,29 @@ impl Discovery {
         let (mut addresses, mut names) = (Vec::new(), Vec::new());
         for seed in seeds {
             match literal(&seed) {
-                Some(address) => addresses.push(place(address, seed.port())),
+                Some(address) => addresses.push(node_address(address, seed.port())),
                 None => names.push(Mutex::new(Name::new(seed))),
             }
         }
-        let (done, unasked) = watch::channel(names.len());
-        let shared = Arc::new(Shared {
+        let (done, pending_names) = watch::channel(names.len());
+        let shared = Arc::new(DiscoveryState {
             addresses,
             names,
             from,
             metrics: Metrics::register(registry),
         });
-        let found = Self { shared, unasked };
-        found.count();
+        let found = Self {
+            shared,
+            pending_names,
+        };
+        found.update_gauge();
         let done = Arc::new(done);
         for name in 0..found.shared.names.len() {
             let (found, resolve, done) = (found.clone(), Arc::clone(&resolve), Arc::clone(&done));
             let stop = shutdown.clone();
             shutdown.spawn_critical("discovery", async move {
                 tokio::select! {
-                    () = found.ask_for(name, resolve, done) => {}
+                    () = found.refresh_loop(name, resolve, done) => {}
                     () = stop.begun() => {}
                 }
             });
@@ -133,19 +136,19 @@ impl Discovery {
 
     /// Waits up to 2 s for the first lookup of every name to succeed or fail. Cancel-safe.
     pub async fn settled(&self) {
-        let mut unasked = self.unasked.clone();
-        let all = unasked.wait_for(|unasked| *unasked == 0);
+        let mut pending_names = self.pending_names.clone();
+        let all = pending_names.wait_for(|pending_names| *pending_names == 0);
         // An unresolved name must not prevent startup.
-        let _late = timeout(FIRST_PATIENCE, all).await;
+        let _late = timeout(STARTUP_TIMEOUT, all).await;
     }
 
     /// The distinct known addresses, at most [`ADDRESSES_MAX`]. Every host is an IP address.
     #[must_use]
     pub fn places(&self) -> Vec<NodeAddress> {
         let mut places = Vec::new();
-        let mut add = |place: NodeAddress| {
-            if places.len() < ADDRESSES_MAX && !places.contains(&place) {
-                places.push(place);
+        let mut add = |node_address: NodeAddress| {
+            if places.len() < ADDRESSES_MAX && !places.contains(&node_address) {
+                places.push(node_address);
             }
         };
         self.shared.addresses.iter().cloned().for_each(&mut add);
@@ -153,7 +156,7 @@ impl Discovery {
             let name = name.lock();
             let port = name.seed.port();
             name.addresses()
-                .map(|ip| place(ip, port))
+                .map(|ip| node_address(ip, port))
                 .for_each(&mut add);
         }
         places
@@ -165,7 +168,8 @@ impl Discovery {
             return vec![address];
         }
         let mut names = self.shared.names.iter().map(|name| name.lock());
-        let name = names.find(|name| matches!(&name.seed, Seed::At(place) if place == seed));
+        let name =
+            names.find(|name| matches!(&name.seed, Seed::At(node_address) if node_address == seed));
         name.map(|name| name.latest().collect()).unwrap_or_default()
     }
 
@@ -186,15 +190,15 @@ impl Discovery {
             .shared
             .names
             .iter()
-            .map(|name| name.lock().heard(now))
+            .map(|name| name.lock().status(now))
             .collect();
-        let is_well = each.iter().all(Result::is_ok);
+        let is_healthy = each.iter().all(Result::is_ok);
         let texts: Vec<_> = each
             .into_iter()
-            .map(|heard| heard.unwrap_or_else(|why| why))
+            .map(|status| status.unwrap_or_else(|why| why))
             .collect();
         let text = texts.join("; ");
-        (!text.is_empty()).then_some(if is_well { Ok(text) } else { Err(text) })
+        (!text.is_empty()).then_some(if is_healthy { Ok(text) } else { Err(text) })
     }
 
     /// Whether all seeds are IP addresses, so that processes with the same seeds discover the same nodes.
@@ -212,7 +216,7 @@ impl Discovery {
         let Ok(address) = host.parse::<IpAddr>() else {
             return Listed::Unknown;
         };
-        if self.shared.addresses.contains(&place(address, port)) {
+        if self.shared.addresses.contains(&node_address(address, port)) {
             return Listed::Yes;
         }
         let now = Instant::now();
@@ -233,27 +237,27 @@ impl Discovery {
     }
 
     /// Resolves one name periodically.
-    async fn ask_for(&self, name: usize, resolve: Resolve, done: Arc<watch::Sender<usize>>) {
+    async fn refresh_loop(&self, name: usize, resolve: Resolve, done: Arc<watch::Sender<usize>>) {
         let seed = self.shared.names[name].lock().seed.clone();
         let mut is_first = true;
-        let mut asked = || {
+        let mut mark_attempted = || {
             if std::mem::take(&mut is_first) {
-                done.send_modify(|unasked| *unasked -= 1);
+                done.send_modify(|pending_names| *pending_names -= 1);
             }
         };
         loop {
-            let mut answer = pin!(resolve(seed.clone()));
-            let (answer, is_late) = match timeout(ANSWER_PATIENCE, &mut answer).await {
-                Ok(answer) => (answer, false),
+            let mut response = pin!(resolve(seed.clone()));
+            let (response, is_late) = match timeout(LOOKUP_TIMEOUT, &mut response).await {
+                Ok(response) => (response, false),
                 Err(_) => {
-                    self.fail(name, format!("no response within {ANSWER_PATIENCE:?}"));
-                    asked();
-                    (answer.await, true)
+                    self.fail(name, format!("no response within {LOOKUP_TIMEOUT:?}"));
+                    mark_attempted();
+                    (response.await, true)
                 }
             };
             let mut is_throttled = false;
-            match answer {
-                Ok(addresses) => self.take(name, addresses),
+            match response {
+                Ok(addresses) => self.update(name, addresses),
                 // The timeout was already counted as a failure.
                 Err(_) if is_late => {}
                 Err(error) => {
@@ -261,34 +265,34 @@ impl Discovery {
                     self.fail(name, error.to_string());
                 }
             }
-            asked();
+            mark_attempted();
             let is_resolved = self.shared.names[name].lock().is_resolved();
             let pause = match is_resolved {
-                _ if is_throttled => ASK_THROTTLED_EVERY,
-                true => ASK_EVERY,
-                false => ASK_FIRST_EVERY,
+                _ if is_throttled => THROTTLED_INTERVAL,
+                true => REFRESH_INTERVAL,
+                false => UNRESOLVED_INTERVAL,
             };
             sleep(jittered(pause)).await;
         }
     }
 
-    fn take(&self, name: usize, addresses: Vec<IpAddr>) {
+    fn update(&self, name: usize, addresses: Vec<IpAddr>) {
         let mut name = self.shared.names[name].lock();
         let outcome = match addresses.is_empty() {
             true => &self.shared.metrics.failed,
-            false => &self.shared.metrics.answered,
+            false => &self.shared.metrics.succeeded,
         };
         outcome.increment(1);
         let is_empty = addresses.is_empty();
-        let is_news = name.take(addresses, self.shared.from, Instant::now());
-        if is_news && is_empty {
+        let has_changed = name.update(addresses, self.shared.from, Instant::now());
+        if has_changed && is_empty {
             tracing::warn!(name = %name.seed, "seed has no address");
-        } else if is_news {
+        } else if has_changed {
             let addresses: Vec<_> = name.addresses().map(|it| it.to_string()).collect();
             tracing::info!(name = %name.seed, addresses = %addresses.join(","), "seed resolved");
         }
         drop(name);
-        self.count();
+        self.update_gauge();
     }
 
     fn fail(&self, name: usize, why: String) {
@@ -299,13 +303,13 @@ impl Discovery {
         }
     }
 
-    fn count(&self) {
+    fn update_gauge(&self) {
         let places = u32::try_from(self.places().len()).unwrap_or(u32::MAX);
         self.shared.metrics.addresses.set(places);
     }
 }
 
-fn place(address: IpAddr, port: u16) -> NodeAddress {
+fn node_address(address: IpAddr, port: u16) -> NodeAddress {
     NodeAddress {
         host: address.to_string(),
         port,
@@ -315,18 +319,19 @@ fn place(address: IpAddr, port: u16) -> NodeAddress {
 /// The seed's IP address; `None` if it is a name.
 fn literal(seed: &Seed) -> Option<IpAddr> {
     match seed {
-        Seed::At(place) => place.host.parse().ok(),
+        Seed::At(node_address) => node_address.host.parse().ok(),
         Seed::CloudMap(_) => None,
     }
 }
 
 /// Resolves a seed through the system resolver or Cloud Map.
 async fn look_up(seed: &Seed, cloud_map: &CloudMap) -> io::Result<Vec<IpAddr>> {
-    let place = match seed {
-        Seed::At(place) => place,
+    let node_address = match seed {
+        Seed::At(node_address) => node_address,
         Seed::CloudMap(registered) => return cloud_map.look_up(registered).await,
     };
-    let addresses = tokio::net::lookup_host((place.host.as_str(), place.port)).await?;
+    let addresses =
+        tokio::net::lookup_host((node_address.host.as_str(), node_address.port)).await?;
     let mut addresses: Vec<_> = addresses.map(|address| address.ip()).collect();
     // DNS servers rotate the order of records.
     addresses.sort_unstable();
@@ -340,23 +345,27 @@ async fn look_up(seed: &Seed, cloud_map: &CloudMap) -> io::Result<Vec<IpAddr>> {
 /// No address was found. The error gives the reason for each Cloud Map service.
 pub async fn find(seeds: &[Seed]) -> Result<Vec<NodeAddress>, String> {
     let cloud_map = CloudMap::new(&Registry::new());
-    let (mut found, mut lacking) = (Vec::new(), Vec::new());
+    let (mut found, mut errors) = (Vec::new(), Vec::new());
     for seed in seeds {
         match seed {
-            Seed::At(place) => found.push(place.clone()),
+            Seed::At(node_address) => found.push(node_address.clone()),
             Seed::CloudMap(registered) => {
                 match look_up_with_retries(&cloud_map, registered).await {
                     Ok(all) if all.is_empty() => {
-                        lacking.push(format!("{seed}: no instances are registered"));
+                        errors.push(format!("{seed}: no instances are registered"));
                     }
-                    Ok(all) => found.extend(all.into_iter().rev().map(|ip| place(ip, seed.port()))),
-                    Err(error) => lacking.push(format!("{seed}: {error}")),
+                    Ok(all) => found.extend(
+                        all.into_iter()
+                            .rev()
+                            .map(|ip| node_address(ip, seed.port())),
+                    ),
+                    Err(error) => errors.push(format!("{seed}: {error}")),
                 }
             }
         }
     }
     match found.is_empty() {
-        true => Err(lacking.join("; ")),
+        true => Err(errors.join("; ")),
         false => Ok(found),
     }
 }
@@ -381,7 +390,7 @@ async fn look_up_with_retries(
 #[derive(Debug)]
 struct Metrics {
     addresses: Gauge,
-    answered: Counter,
+    succeeded: Counter,
     failed: Counter,
 }
 
@@ -391,7 +400,7 @@ impl Metrics {
             |outcome| registry.counter("gcache_discovery_requests_total", &[("outcome", outcome)]);
         Self {
             addresses: registry.gauge("gcache_discovery_known_peers", &[]),
-            answered: lookups("answered"),
+            succeeded: lookups("answered"),
             failed: lookups("failed"),
         }
     }

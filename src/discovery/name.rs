@@ -18,26 +18,26 @@ pub const ADDRESSES_MAX: usize = 256;
 pub(super) const MISSES_MAX: u32 = 12;
 
 /// The maximum age of the latest result for the absence of an address to be conclusive.
-pub(super) const FRESH: Duration = Duration::from_secs(30);
+pub(super) const MAX_RESULT_AGE: Duration = Duration::from_secs(30);
 
 /// A seed that is a DNS name or a Cloud Map service.
 #[derive(Debug)]
 pub(super) struct Name {
     /// The configured seed, whose port applies to all its addresses.
     pub(super) seed: Seed,
-    kept: Vec<Kept>,
+    entries: Vec<Entry>,
     /// The number of successful lookups, saturating at [`MISSES_MAX`].
-    answers: u32,
+    successes: u32,
     /// The time of the latest successful lookup.
-    answered: Option<Instant>,
+    last_success: Option<Instant>,
     /// Whether the list was truncated to [`ADDRESSES_MAX`].
-    is_cut: bool,
+    is_truncated: bool,
     /// The error of the latest lookup, if it failed.
-    trouble: Option<String>,
+    last_error: Option<String>,
 }
 
 #[derive(Debug)]
-struct Kept {
+struct Entry {
     address: IpAddr,
     /// The number of consecutive results that omitted the address.
     missed: u32,
@@ -48,79 +48,81 @@ impl Name {
     pub(super) fn new(seed: Seed) -> Self {
         Self {
             seed,
-            kept: Vec::new(),
-            answers: 0,
-            answered: None,
-            is_cut: false,
-            trouble: None,
+            entries: Vec::new(),
+            successes: 0,
+            last_success: None,
+            is_truncated: false,
+            last_error: None,
         }
     }
 
     /// The known addresses, starting with those of the latest result.
     pub(super) fn addresses(&self) -> impl Iterator<Item = IpAddr> {
-        self.kept.iter().map(|kept| kept.address)
+        self.entries.iter().map(|entry| entry.address)
     }
 
     /// The addresses in the latest successful lookup.
     pub(super) fn latest(&self) -> impl Iterator<Item = IpAddr> {
-        let latest = self.kept.iter().filter(|kept| kept.missed == 0);
-        latest.map(|kept| kept.address)
+        let latest = self.entries.iter().filter(|entry| entry.missed == 0);
+        latest.map(|entry| entry.address)
     }
 
     /// Whether the name has ever resolved to an address.
     pub(super) fn is_resolved(&self) -> bool {
-        !self.kept.is_empty()
+        !self.entries.is_empty()
     }
 
     /// Merges a lookup result, keeping at most the first [`ADDRESSES_MAX`] addresses. Returns `true` if the addresses
     /// or the error state changed.
-    pub(super) fn take(&mut self, mut named: Vec<IpAddr>, from: IpAddr, now: Instant) -> bool {
+    pub(super) fn update(&mut self, mut resolved: Vec<IpAddr>, from: IpAddr, now: Instant) -> bool {
         // Keep only the family of the source address. Otherwise a dual-stack member would appear as two nodes.
-        let is_near = |address: &IpAddr| address.is_ipv4() == from.is_ipv4();
-        if !from.is_unspecified() && named.iter().any(is_near) {
-            named.retain(is_near);
+        let is_same_family = |address: &IpAddr| address.is_ipv4() == from.is_ipv4();
+        if !from.is_unspecified() && resolved.iter().any(is_same_family) {
+            resolved.retain(is_same_family);
         }
         let mut seen = BTreeSet::new();
-        named.retain(|address| seen.insert(*address));
-        if named.is_empty() {
+        resolved.retain(|address| seen.insert(*address));
+        if resolved.is_empty() {
             return self.fail("no addresses found".into());
         }
         let before: BTreeSet<IpAddr> = self.addresses().collect();
-        for kept in &mut self.kept {
-            kept.missed += 1;
+        for entry in &mut self.entries {
+            entry.missed += 1;
         }
-        self.kept
-            .retain(|kept| kept.missed < MISSES_MAX && !named.contains(&kept.address));
-        let named = named.into_iter().map(|address| Kept { address, missed: 0 });
-        self.kept.splice(0..0, named);
-        self.is_cut = self.kept.len() > ADDRESSES_MAX;
-        self.kept.truncate(ADDRESSES_MAX);
-        self.answers = (self.answers + 1).min(MISSES_MAX);
-        self.answered = Some(now);
-        let was_troubled = self.trouble.take().is_some();
-        was_troubled || before != self.addresses().collect()
+        self.entries
+            .retain(|entry| entry.missed < MISSES_MAX && !resolved.contains(&entry.address));
+        let resolved = resolved
+            .into_iter()
+            .map(|address| Entry { address, missed: 0 });
+        self.entries.splice(0..0, resolved);
+        self.is_truncated = self.entries.len() > ADDRESSES_MAX;
+        self.entries.truncate(ADDRESSES_MAX);
+        self.successes = (self.successes + 1).min(MISSES_MAX);
+        self.last_success = Some(now);
+        let was_failing = self.last_error.take().is_some();
+        was_failing || before != self.addresses().collect()
     }
 
     /// Records a failed lookup. Returns `false` if the previous lookup failed for the same reason.
     pub(super) fn fail(&mut self, why: String) -> bool {
-        if self.trouble.as_ref() == Some(&why) {
+        if self.last_error.as_ref() == Some(&why) {
             return false;
         }
-        self.trouble = Some(why);
+        self.last_error = Some(why);
         true
     }
 
     /// Describes the resolution status. Returns `Err` if the latest lookup failed.
-    pub(super) fn heard(&self, now: Instant) -> Result<String, String> {
-        let (seed, known) = (&self.seed, self.kept.len());
-        let age = self.answered.map(|at| now.duration_since(at).as_secs());
+    pub(super) fn status(&self, now: Instant) -> Result<String, String> {
+        let (seed, known) = (&self.seed, self.entries.len());
+        let age = self.last_success.map(|at| now.duration_since(at).as_secs());
         let last = age.map_or("never resolved".into(), |age| {
             format!("resolved {age} s ago")
         });
-        let told = format!("{seed} {last}, {known} known");
-        match &self.trouble {
-            Some(why) => Err(format!("{told}: {why}")),
-            None => Ok(told),
+        let summary = format!("{seed} {last}, {known} known");
+        match &self.last_error {
+            Some(why) => Err(format!("{summary}: {why}")),
+            None => Ok(summary),
         }
     }
 
@@ -128,9 +130,9 @@ impl Name {
     /// list is not truncated.
     pub(super) fn is_conclusive(&self, now: Instant) -> bool {
         let is_fresh = self
-            .answered
-            .is_some_and(|answered| now.duration_since(answered) <= FRESH);
-        is_fresh && !self.is_cut && self.answers == MISSES_MAX
+            .last_success
+            .is_some_and(|last_success| now.duration_since(last_success) <= MAX_RESULT_AGE);
+        is_fresh && !self.is_truncated && self.successes == MISSES_MAX
     }
 }
 
@@ -158,12 +160,12 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn an_address_is_forgotten_after_many_answers_without_it() {
         let (mut name, now) = (name(), Instant::now());
-        assert!(name.take(ips(&["10.0.0.1", "10.0.0.2"]), FROM, now));
+        assert!(name.update(ips(&["10.0.0.1", "10.0.0.2"]), FROM, now));
         for _ in 1..MISSES_MAX {
-            assert!(!name.take(ips(&["10.0.0.1"]), FROM, now));
+            assert!(!name.update(ips(&["10.0.0.1"]), FROM, now));
         }
         assert_eq!(known(&name), ips(&["10.0.0.1", "10.0.0.2"]));
-        assert!(name.take(ips(&["10.0.0.1"]), FROM, now));
+        assert!(name.update(ips(&["10.0.0.1"]), FROM, now));
         assert_eq!(known(&name), ips(&["10.0.0.1"]));
     }
 
@@ -171,7 +173,7 @@ mod tests {
     async fn a_random_part_in_each_answer_adds_up_to_all() {
         let (mut name, now) = (name(), Instant::now());
         for last in (1..=9).cycle().take(90) {
-            name.take(ips(&[&format!("10.0.0.{last}")]), FROM, now);
+            name.update(ips(&[&format!("10.0.0.{last}")]), FROM, now);
         }
         assert_eq!(known(&name).len(), 9);
     }
@@ -179,30 +181,30 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn failures_and_empty_answers_forget_nothing_and_are_reported_once() {
         let (mut name, now) = (name(), Instant::now());
-        name.take(ips(&["10.0.0.1"]), FROM, now);
+        name.update(ips(&["10.0.0.1"]), FROM, now);
         for _ in 0..MISSES_MAX * 2 {
-            name.take(Vec::new(), FROM, now);
+            name.update(Vec::new(), FROM, now);
         }
-        assert!(!name.take(Vec::new(), FROM, now));
-        assert!(name.fail("no answer".into()));
-        assert!(!name.fail("no answer".into()));
+        assert!(!name.update(Vec::new(), FROM, now));
+        assert!(name.fail("no response".into()));
+        assert!(!name.fail("no response".into()));
         assert_eq!(known(&name), ips(&["10.0.0.1"]));
         assert!(
-            name.take(ips(&["10.0.0.1"]), FROM, now),
-            "the end is reported"
+            name.update(ips(&["10.0.0.1"]), FROM, now),
+            "recovery is reported"
         );
     }
 
     #[tokio::test(start_paused = true)]
     async fn the_family_that_connections_leave_from_is_taken() {
         let (mut name, now) = (name(), Instant::now());
-        name.take(ips(&["::1", "127.0.0.1"]), FROM, now);
+        name.update(ips(&["::1", "127.0.0.1"]), FROM, now);
         assert_eq!(known(&name), ips(&["127.0.0.1"]));
         let mut only = self::name();
-        only.take(ips(&["::1"]), FROM, now);
+        only.update(ips(&["::1"]), FROM, now);
         assert_eq!(known(&only), ips(&["::1"]));
         let mut any = self::name();
-        any.take(ips(&["::1", "127.0.0.1"]), "::".parse().unwrap(), now);
+        any.update(ips(&["::1", "127.0.0.1"]), "::".parse().unwrap(), now);
         assert_eq!(known(&any).len(), 2);
     }
 
@@ -213,7 +215,7 @@ mod tests {
             .map(|n| IpAddr::from((0x0a00_0000 + n).to_be_bytes()))
             .collect();
         for _ in 0..MISSES_MAX {
-            name.take(many.clone(), FROM, now);
+            name.update(many.clone(), FROM, now);
         }
         assert_eq!(known(&name).len(), ADDRESSES_MAX);
         assert!(!name.is_conclusive(now));

@@ -117,7 +117,7 @@ pub(super) const PROPERTIES: &[Property] = &[
 ];
 
 /// The longest description of one configuration error, however long the input is.
-const MAX_MISTAKE_BYTES: usize = 4_096;
+const MAX_ERROR_BYTES: usize = 4_096;
 
 fn without_comments(text: &str) -> String {
     let lines = text
@@ -220,8 +220,8 @@ fn check_layers(layers: &Layers<'_>) {
 }
 
 fn assert_is_short(error: &ConfigError) {
-    for mistake in error.mistakes() {
-        assert!(mistake.to_string().len() <= MAX_MISTAKE_BYTES, "{mistake}");
+    for problem in error.mistakes() {
+        assert!(problem.to_string().len() <= MAX_ERROR_BYTES, "{problem}");
     }
 }
 

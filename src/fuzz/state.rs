@@ -43,14 +43,14 @@ pub(super) const PROPERTIES: &[Property] = &[
     Property {
         name: "snapshot-file",
         check: file,
-        seeds: || vec![snapshot_file::encode(&founded())],
+        seeds: || vec![snapshot_file::encode(&bootstrapped())],
         tokens: "gcachess",
     },
 ];
 
 /// The state that commands are applied to: three members, of which one owns every partition, and one group.
 static CLUSTER: LazyLock<State> = LazyLock::new(|| {
-    let mut state = founded();
+    let mut state = bootstrapped();
     let finalize = Finalize {
         version: COMMAND_VERSION,
         cluster_name: "test".into(),
@@ -147,7 +147,7 @@ fn node(number: u64) -> Joiner {
     }
 }
 
-fn founded() -> State {
+fn bootstrapped() -> State {
     State::found(Founding {
         cluster: ClusterId(1),
         supersedes: vec![ClusterId(2)],
@@ -229,7 +229,7 @@ fn states() -> Vec<State> {
     commands()
         .iter()
         .filter_map(applied)
-        .chain([founded()])
+        .chain([bootstrapped()])
         .collect()
 }
 

@@ -25,10 +25,10 @@ const ATTEMPTS: u32 = 5;
 const SPOT: &str = "FARGATE_SPOT";
 
 /// The delay between attempts.
-const PAUSE: Duration = Duration::from_millis(300);
+const RETRY_DELAY: Duration = Duration::from_millis(300);
 
 /// The limits of one attempt. The endpoint is local, and a response is a few KiB.
-const BOUNDS: Bounds = Bounds {
+const REQUEST_LIMITS: Bounds = Bounds {
     deadline: Duration::from_secs(1),
     body_bytes: 1 << 20,
 };
@@ -82,8 +82,8 @@ pub struct Limits {
 /// [`IdentityError`], after retrying transient failures.
 pub async fn task(endpoint: &str) -> Result<Task, IdentityError> {
     let url = format!("{}/task", endpoint.trim_end_matches('/'));
-    let answer: TaskAnswer = get(&url).await?;
-    answer.read().map_err(|lacks| IdentityError::Lacks {
+    let response: TaskResponse = get(&url).await?;
+    response.read().map_err(|lacks| IdentityError::Lacks {
         url,
         lacks: lacks.into(),
     })
@@ -96,8 +96,8 @@ pub async fn task(endpoint: &str) -> Result<Task, IdentityError> {
 pub async fn address(endpoint: &str) -> Result<IpAddr, IdentityError> {
     let url = endpoint.trim_end_matches('/').to_owned();
     // Use the container endpoint, because `/task` lists all containers without identifying this one.
-    let answer: ContainerAnswer = get(&url).await?;
-    answer
+    let response: ContainerResponse = get(&url).await?;
+    response
         .read()
         .map_err(|lacks| IdentityError::Lacks { url, lacks })
 }
@@ -106,16 +106,16 @@ async fn get<T: for<'a> Deserialize<'a>>(url: &str) -> Result<T, IdentityError> 
     let mut failure = String::new();
     for attempt in 0..ATTEMPTS {
         if attempt > 0 {
-            sleep(PAUSE).await;
+            sleep(RETRY_DELAY).await;
         }
-        failure = match ask_within(Method::GET, url, BOUNDS).await {
-            Ok(answer) if answer.status == StatusCode::OK => {
-                match serde_json::from_slice(&answer.body) {
+        failure = match ask_within(Method::GET, url, REQUEST_LIMITS).await {
+            Ok(response) if response.status == StatusCode::OK => {
+                match serde_json::from_slice(&response.body) {
                     Ok(read) => return Ok(read),
                     Err(error) => format!("{url} returned an invalid response: {error}"),
                 }
             }
-            Ok(answer) => format!("{url} returned {}", answer.status),
+            Ok(response) => format!("{url} returned {}", response.status),
             Err(error @ ClientError::Url { .. }) => return Err(IdentityError::Variable(error)),
             Err(error) => error.to_string(),
         };
@@ -126,7 +126,7 @@ async fn get<T: for<'a> Deserialize<'a>>(url: &str) -> Result<T, IdentityError> 
 
 /// The response of `/task`.
 #[derive(Deserialize)]
-struct TaskAnswer {
+struct TaskResponse {
     #[serde(rename = "TaskARN", default)]
     arn: Option<String>,
     #[serde(rename = "AvailabilityZone", default)]
@@ -146,7 +146,7 @@ impl Task {
     }
 }
 
-impl TaskAnswer {
+impl TaskResponse {
     fn read(self) -> Result<Task, &'static str> {
         // arn:aws:ecs:REGION:ACCOUNT:task/CLUSTER/ID, and without the cluster on old accounts.
         let name = self.arn.as_deref().and_then(|arn| arn.rsplit_once('/'));
@@ -162,7 +162,7 @@ impl TaskAnswer {
 
 /// The response of the container endpoint.
 #[derive(Deserialize)]
-struct ContainerAnswer {
+struct ContainerResponse {
     #[serde(rename = "Networks", default)]
     networks: Option<Vec<Network>>,
 }
@@ -177,7 +177,7 @@ struct Network {
     v6: Option<Vec<String>>,
 }
 
-impl ContainerAnswer {
+impl ContainerResponse {
     fn read(self) -> Result<IpAddr, String> {
         let networks = self.networks.unwrap_or_default();
         // In other network modes, the address is reachable only from the same host.
@@ -226,11 +226,11 @@ mod tests {
     }"#;
 
     fn task(json: &str) -> Result<Task, &'static str> {
-        serde_json::from_str::<TaskAnswer>(json).unwrap().read()
+        serde_json::from_str::<TaskResponse>(json).unwrap().read()
     }
 
     fn container(json: &str) -> Result<IpAddr, String> {
-        serde_json::from_str::<ContainerAnswer>(json)
+        serde_json::from_str::<ContainerResponse>(json)
             .unwrap()
             .read()
     }

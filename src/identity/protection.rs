@@ -12,7 +12,7 @@ use crate::client::{Bounds, send_json};
 pub const VARIABLE: &str = "ECS_AGENT_URI";
 
 /// The limits of one request, allowing for the agent's own call to the ECS API.
-const BOUNDS: Bounds = Bounds {
+const REQUEST_LIMITS: Bounds = Bounds {
     deadline: Duration::from_secs(5),
     body_bytes: 64 << 10,
 };
@@ -38,15 +38,15 @@ impl Agent {
     /// # Errors
     /// The request failed or was rejected, often because the task role lacks `ecs:UpdateTaskProtection`.
     pub async fn protect(&self, minutes: Option<u32>) -> Result<(), String> {
-        let wanted = match minutes {
+        let request = match minutes {
             Some(minutes) => json!({"ProtectionEnabled": true, "ExpiresInMinutes": minutes}),
             None => json!({"ProtectionEnabled": false}),
         };
-        let answer = send_json(Method::PUT, &self.url, &wanted, BOUNDS).await;
-        let answer = answer.map_err(|error| error.to_string())?;
-        let body: serde_json::Value = serde_json::from_slice(&answer.body).unwrap_or_default();
+        let response = send_json(Method::PUT, &self.url, &request, REQUEST_LIMITS).await;
+        let response = response.map_err(|error| error.to_string())?;
+        let body: serde_json::Value = serde_json::from_slice(&response.body).unwrap_or_default();
         // A rejection can have status 200, with a "failure" object instead of "protection".
-        if answer.status == StatusCode::OK && body["protection"].is_object() {
+        if response.status == StatusCode::OK && body["protection"].is_object() {
             return Ok(());
         }
         // Use the code, because the message contains a request ID and differs every time.
@@ -58,6 +58,6 @@ impl Agent {
             .chars()
             .take(100)
             .collect();
-        Err(format!("ECS returned {}: {code}", answer.status))
+        Err(format!("ECS returned {}: {code}", response.status))
     }
 }

@@ -27,7 +27,7 @@ pub(super) enum Cgroup {
     },
     /// Cgroup v2, with a unified hierarchy.
     V2 {
-        folder: PathBuf,
+        dir: PathBuf,
         /// The mount point, where the search for ancestors' limits ends.
         root: PathBuf,
     },
@@ -56,18 +56,18 @@ impl Cgroup {
             let own = paths.find(|(names, _)| names.split(',').any(|name| name == controller));
             own.map(|(_, path)| path.trim_start_matches('/').to_owned())
         };
-        let folder = |root: PathBuf, path: Option<String>| {
+        let dir = |root: PathBuf, path: Option<String>| {
             let own = path.map(|path| root.join(path));
             own.filter(|own| own.is_dir()).unwrap_or(root)
         };
         match mount.join("cgroup.controllers").exists() {
             true => Self::V2 {
-                folder: folder(mount.to_owned(), path_of("")),
+                dir: dir(mount.to_owned(), path_of("")),
                 root: mount.to_owned(),
             },
             false => Self::V1 {
-                memory: folder(mount.join("memory"), path_of("memory")),
-                cpu: folder(mount.join("cpu"), path_of("cpu")),
+                memory: dir(mount.join("memory"), path_of("memory")),
+                cpu: dir(mount.join("cpu"), path_of("cpu")),
                 cpu_root: mount.join("cpu"),
             },
         }
@@ -77,7 +77,7 @@ impl Cgroup {
     pub(super) fn memory(&self) -> Option<Memory> {
         let (path, anon, file, kernel) = match self {
             Self::V1 { memory, .. } => (memory, "total_rss", "total_cache", None),
-            Self::V2 { folder, .. } => (folder, "anon", "file", Some("kernel")),
+            Self::V2 { dir, .. } => (dir, "anon", "file", Some("kernel")),
         };
         let stat = read(&path.join("memory.stat"))?;
         let kernel = match (self, kernel) {
@@ -100,9 +100,8 @@ impl Cgroup {
                 let limit = field(&stat, "hierarchical_memory_limit");
                 limit.filter(|limit| *limit < NO_LIMIT)
             }
-            Self::V2 { folder, root } => {
-                let limits =
-                    upwards(folder, root).filter_map(|folder| number(&folder.join("memory.max")));
+            Self::V2 { dir, root } => {
+                let limits = hierarchy(dir, root).filter_map(|dir| number(&dir.join("memory.max")));
                 limits.min()
             }
         }
@@ -113,16 +112,16 @@ impl Cgroup {
         let of = |quota: u64, period: u64| quota as f64 / period.max(1) as f64;
         match self {
             Self::V1 { cpu, cpu_root, .. } => {
-                let quotas = upwards(cpu, cpu_root).filter_map(|folder| {
+                let quotas = hierarchy(cpu, cpu_root).filter_map(|dir| {
                     // -1 means unlimited, and is skipped because it fails to parse.
-                    let quota = number(&folder.join("cpu.cfs_quota_us"))?;
-                    Some(of(quota, number(&folder.join("cpu.cfs_period_us"))?))
+                    let quota = number(&dir.join("cpu.cfs_quota_us"))?;
+                    Some(of(quota, number(&dir.join("cpu.cfs_period_us"))?))
                 });
                 quotas.min_by(f64::total_cmp)
             }
-            Self::V2 { folder, root } => {
-                let quotas = upwards(folder, root).filter_map(|folder| {
-                    let text = read(&folder.join("cpu.max"))?;
+            Self::V2 { dir, root } => {
+                let quotas = hierarchy(dir, root).filter_map(|dir| {
+                    let text = read(&dir.join("cpu.max"))?;
                     let (quota, period) = text.trim().split_once(' ')?;
                     Some(of(quota.parse().ok()?, period.parse().ok()?))
                 });
@@ -138,8 +137,8 @@ impl Cgroup {
                 let stat = read(&cpu.join("cpu.stat"))?;
                 field(&stat, "throttled_time").map(Duration::from_nanos)
             }
-            Self::V2 { folder, .. } => {
-                let stat = read(&folder.join("cpu.stat"))?;
+            Self::V2 { dir, .. } => {
+                let stat = read(&dir.join("cpu.stat"))?;
                 field(&stat, "throttled_usec").map(Duration::from_micros)
             }
         }
@@ -151,7 +150,7 @@ impl Cgroup {
         let waited = |resource: &str| {
             let text = read(&match self {
                 Self::V1 { .. } => Path::new(PRESSURE).join(resource),
-                Self::V2 { folder, .. } => folder.join(format!("{resource}.pressure")),
+                Self::V2 { dir, .. } => dir.join(format!("{resource}.pressure")),
             })?;
             let some = text.lines().find(|line| line.starts_with("some "))?;
             let (_, total) = some.rsplit_once("total=")?;
@@ -164,15 +163,15 @@ impl Cgroup {
     pub(super) fn oom_kills(&self) -> Option<u64> {
         let path = match self {
             Self::V1 { memory, .. } => memory.join("memory.oom_control"),
-            Self::V2 { folder, .. } => folder.join("memory.events"),
+            Self::V2 { dir, .. } => dir.join("memory.events"),
         };
         field(&read(&path)?, "oom_kill")
     }
 }
 
-/// `folder` and its ancestors, up to and including `root`.
-fn upwards<'a>(folder: &'a Path, root: &'a Path) -> impl Iterator<Item = &'a Path> {
-    let all = folder.ancestors();
+/// `dir` and its ancestors, up to and including `root`.
+fn hierarchy<'a>(dir: &'a Path, root: &'a Path) -> impl Iterator<Item = &'a Path> {
+    let all = dir.ancestors();
     all.take_while(move |above| above.starts_with(root))
 }
 

@@ -38,7 +38,7 @@ impl Heap {
 /// The thread returns free memory to the OS even while the process is idle. The first access to a huge page would stall
 /// a request while the kernel zeroes 2 MiB.
 pub fn prepare() {
-    let _without = background_thread::write(true);
+    let _best_effort = background_thread::write(true);
     #[cfg(target_os = "linux")]
-    let _with = nix::sys::prctl::set_thp_disable(true);
+    let _best_effort = nix::sys::prctl::set_thp_disable(true);
 }

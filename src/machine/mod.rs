@@ -22,7 +22,7 @@ use crate::metrics::{Histogram, Registry, SecondsTotal};
 use crate::shutdown::Shutdown;
 
 /// The interval of the timer that measures scheduling delay.
-const WAKE_EVERY: Duration = Duration::from_millis(100);
+const PROBE_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Registers the process and cgroup metrics, and measures timer lag on each of `runtimes` until shutdown.
 pub fn watch(registry: &Registry, runtimes: &[Shutdown]) {
@@ -34,12 +34,12 @@ pub fn watch(registry: &Registry, runtimes: &[Shutdown]) {
 }
 
 fn register(registry: &Registry) {
-    let process = OfProcess::register(registry);
+    let process = ProcessMetrics::register(registry);
     let cgroup = Cgroup::own();
-    let shown = OfCgroup::register(registry, &cgroup);
+    let cgroup_metrics = CgroupMetrics::register(registry, &cgroup);
     registry.on_scrape(move || {
-        process.show();
-        shown.show(&cgroup);
+        process.update();
+        cgroup_metrics.update(&cgroup);
         true
     });
 }
@@ -47,7 +47,7 @@ fn register(registry: &Registry) {
 /// Records timer lag, which indicates CPU starvation that also delays responses.
 async fn watch_timers(registry: Registry, shutdown: Shutdown) {
     let late: Histogram = registry.histogram("gcache_process_late_wake_seconds", &[]);
-    let mut ticks = interval_at(Instant::now() + WAKE_EVERY, WAKE_EVERY);
+    let mut ticks = interval_at(Instant::now() + PROBE_INTERVAL, PROBE_INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
         tokio::select! {
@@ -57,7 +57,7 @@ async fn watch_timers(registry: Registry, shutdown: Shutdown) {
     }
 }
 
-struct OfProcess {
+struct ProcessMetrics {
     cpu: SecondsTotal,
     resident: Gauge,
     used: Gauge,
@@ -67,7 +67,7 @@ struct OfProcess {
     started: Gauge,
 }
 
-impl OfProcess {
+impl ProcessMetrics {
     fn register(registry: &Registry) -> Self {
         let gauge = |name| registry.gauge(name, &[]);
         let heap = |kind| registry.gauge("gcache_process_heap_bytes", &[("kind", kind)]);
@@ -82,7 +82,7 @@ impl OfProcess {
         }
     }
 
-    fn show(&self) {
+    fn update(&self) {
         if let Some(heap) = Heap::read() {
             self.used.set(heap.allocated as f64);
             self.wasted.set(heap.wasted() as f64);
@@ -132,18 +132,18 @@ pub fn changed_cache_bytes(memory: CacheMemory) -> Option<u64> {
 
 /// The memory limit at which OOM kills occur.
 fn memory_limit(cgroup: &Cgroup) -> Option<u64> {
-    let of_machine = || Some(Meminfo::current().ok()?.mem_total);
-    cgroup.memory_limit().or_else(of_machine)
+    let host_total = || Some(Meminfo::current().ok()?.mem_total);
+    cgroup.memory_limit().or_else(host_total)
 }
 
 /// The cores that the process may use.
 fn cores(cgroup: &Cgroup) -> Option<f64> {
-    let of_machine = || Some(std::thread::available_parallelism().ok()?.get() as f64);
-    cgroup.cores().or_else(of_machine)
+    let host_total = || Some(std::thread::available_parallelism().ok()?.get() as f64);
+    cgroup.cores().or_else(host_total)
 }
 
 /// The cgroup metrics. Each is registered only if the kernel provides it at startup.
-struct OfCgroup {
+struct CgroupMetrics {
     memory: Option<[Gauge; 3]>,
     memory_limit: Option<Gauge>,
     cores: Option<Gauge>,
@@ -152,7 +152,7 @@ struct OfCgroup {
     oom_kills: Option<Counter>,
 }
 
-impl OfCgroup {
+impl CgroupMetrics {
     fn register(registry: &Registry, cgroup: &Cgroup) -> Self {
         let kind = |kind| registry.gauge("gcache_process_cgroup_memory_bytes", &[("kind", kind)]);
         let resource = |resource| {
@@ -177,7 +177,7 @@ impl OfCgroup {
         }
     }
 
-    fn show(&self, cgroup: &Cgroup) {
+    fn update(&self, cgroup: &Cgroup) {
         if let Some((gauges, memory)) = self.memory.as_ref().zip(cgroup.memory()) {
             let bytes = [memory.anon, memory.file, memory.kernel];
             for (gauge, bytes) in gauges.iter().zip(bytes) {

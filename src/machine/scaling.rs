@@ -51,7 +51,7 @@ impl Sample {
     /// Half of the CPUs always count: on a busy shared host, the scheduler gives more time only to more threads.
     fn cpu_limit(&self, share: f64) -> usize {
         self.cpus.map_or(usize::MAX, |cpus| {
-            let available = whole(cpus.available + 1.0 - share);
+            let available = floor(cpus.available + 1.0 - share);
             available.max(cpus.count / 2).max(1)
         })
     }
@@ -63,7 +63,7 @@ impl Sample {
     clippy::cast_sign_loss,
     reason = "the cast rounds down and saturates, as intended"
 )]
-fn whole(value: f64) -> usize {
+fn floor(value: f64) -> usize {
     value as usize
 }
 
@@ -107,7 +107,7 @@ impl Scaler {
         let needed = if is_saturated {
             active
         } else {
-            whole(utilization().sum::<f64>() / CONSOLIDATED) + 1
+            floor(utilization().sum::<f64>() / CONSOLIDATED) + 1
         };
         let needed = needed.min(sample.cpu_limit(CPU_TO_KEEP));
 

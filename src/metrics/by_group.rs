@@ -13,13 +13,13 @@ use crate::topology::model::group::Group;
 ///
 /// A group that is recreated under the same name has a new ID, and replaces the old entry.
 pub struct ByGroup<T> {
-    known: Arc<RwLock<Known<T>>>,
+    entries: Arc<RwLock<Entries<T>>>,
 }
 
 /// Keyed by group ID.
-type Known<T> = HashMap<u64, OfGroup<T>, BuildHasherDefault<NumberHasher>>;
+type Entries<T> = HashMap<u64, Entry<T>, BuildHasherDefault<NumberHasher>>;
 
-struct OfGroup<T> {
+struct Entry<T> {
     handles: T,
     name: Arc<str>,
 }
@@ -27,7 +27,7 @@ struct OfGroup<T> {
 impl<T> Clone for ByGroup<T> {
     fn clone(&self) -> Self {
         Self {
-            known: Arc::clone(&self.known),
+            entries: Arc::clone(&self.entries),
         }
     }
 }
@@ -35,7 +35,7 @@ impl<T> Clone for ByGroup<T> {
 impl<T> Default for ByGroup<T> {
     fn default() -> Self {
         Self {
-            known: Arc::default(),
+            entries: Arc::default(),
         }
     }
 }
@@ -44,15 +44,15 @@ impl<T> ByGroup<T> {
     /// Calls `act` with the handles of `group`, which `make` creates on first use.
     pub fn with(&self, group: &Group, make: impl FnOnce(&str) -> T, act: impl FnOnce(&T)) {
         let id = u64::from(group.id.0);
-        if let Some(known) = self.known.read().get(&id) {
-            return act(&known.handles);
+        if let Some(entry) = self.entries.read().get(&id) {
+            return act(&entry.handles);
         }
-        let mut known = self.known.write();
-        known.retain(|other, known| *other == id || *known.name != *group.name);
-        let of_group = known.entry(id).or_insert_with(|| OfGroup {
+        let mut entries = self.entries.write();
+        entries.retain(|other, entry| *other == id || *entry.name != *group.name);
+        let entry = entries.entry(id).or_insert_with(|| Entry {
             handles: make(&group.name),
             name: Arc::clone(&group.name),
         });
-        act(&of_group.handles);
+        act(&entry.handles);
     }
 }

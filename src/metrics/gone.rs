@@ -13,34 +13,39 @@ pub(super) struct Groups(Mutex<BTreeMap<String, BTreeMap<String, bool>>>);
 
 impl Groups {
     /// Sets the current groups of `node`, and marks its other groups as removed.
-    pub(super) fn are<'a>(&self, node: &str, names: impl Iterator<Item = &'a str>) {
+    pub(super) fn set_current<'a>(&self, node: &str, names: impl Iterator<Item = &'a str>) {
         let mut all = self.0.lock();
-        let shown = all.entry(node.to_owned()).or_default();
-        shown.values_mut().for_each(|is_there| *is_there = false);
+        let groups_seen = all.entry(node.to_owned()).or_default();
+        groups_seen
+            .values_mut()
+            .for_each(|is_current| *is_current = false);
         for name in names {
-            match shown.get_mut(name) {
-                Some(is_there) => *is_there = true,
-                None => drop(shown.insert(name.to_owned(), true)),
+            match groups_seen.get_mut(name) {
+                Some(is_current) => *is_current = true,
+                None => drop(groups_seen.insert(name.to_owned(), true)),
             }
         }
     }
 
     /// Drops the lines of removed groups from an exposition.
-    pub(super) fn leave_out_gone(&self, text: String) -> String {
+    pub(super) fn filter_removed(&self, text: String) -> String {
         let all = self.0.lock();
-        if all.values().all(|shown| shown.values().all(|there| *there)) {
+        if all
+            .values()
+            .all(|groups_seen| groups_seen.values().all(|exists| *exists))
+        {
             return text;
         }
-        let is_there = |line: &&str| {
+        let is_current = |line: &&str| {
             let Some(group) = label(line, "group") else {
                 return true;
             };
-            let shown = all.get(label(line, "node").unwrap_or_default());
-            shown
-                .and_then(|shown| shown.get(group))
-                .is_none_or(|there| *there)
+            let groups_seen = all.get(label(line, "node").unwrap_or_default());
+            groups_seen
+                .and_then(|groups_seen| groups_seen.get(group))
+                .is_none_or(|exists| *exists)
         };
-        text.split_inclusive('\n').filter(is_there).collect()
+        text.split_inclusive('\n').filter(is_current).collect()
     }
 }
 
@@ -71,17 +76,17 @@ mod tests {
                     bytes 5\n";
         let groups = Groups::default();
         let left = |groups: &Groups| {
-            let text = groups.leave_out_gone(text.to_owned());
+            let text = groups.filter_removed(text.to_owned());
             text.split(['\n', ' '])
                 .filter_map(|word| word.parse().ok())
                 .collect::<Vec<u8>>()
         };
-        groups.are("x", ["a", "b"].into_iter());
+        groups.set_current("x", ["a", "b"].into_iter());
         assert_eq!(left(&groups), [1, 2, 3, 4, 5]);
-        groups.are("x", ["b"].into_iter());
+        groups.set_current("x", ["b"].into_iter());
         assert_eq!(left(&groups), [1, 3, 4, 5]);
         // Recreate a group under the same name.
-        groups.are("x", ["a"].into_iter());
+        groups.set_current("x", ["a"].into_iter());
         assert_eq!(left(&groups), [1, 2, 4, 5]);
     }
 }

@@ -65,8 +65,8 @@ const NANOS: f64 = 1e9;
 pub struct Amount(u64);
 
 impl From<Duration> for Amount {
-    fn from(took: Duration) -> Self {
-        Self(u64::try_from(took.as_nanos()).unwrap_or(u64::MAX))
+    fn from(duration: Duration) -> Self {
+        Self(u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX))
     }
 }
 
@@ -122,8 +122,8 @@ impl Histogram {
     #[inline]
     pub(crate) fn record_many(&self, amount: impl Into<Amount>, count: u64) {
         let Amount(amount) = amount.into();
-        let place = self.0.bounds.partition_point(|bound| *bound < amount);
-        self.0.counts[place].fetch_add(count, Ordering::Relaxed);
+        let bucket = self.0.bounds.partition_point(|bound| *bound < amount);
+        self.0.counts[bucket].fetch_add(count, Ordering::Relaxed);
         self.0
             .sum
             .fetch_add(amount.saturating_mul(count), Ordering::Relaxed);
@@ -139,19 +139,19 @@ impl Histogram {
 
     /// Returns each upper bound (`None` for `+Inf`) with its cumulative count, and the sum.
     pub(super) fn read(&self) -> (Vec<(Option<f64>, u64)>, f64) {
-        let parts = if self.0.is_seconds { NANOS } else { 1.0 };
+        let scale = if self.0.is_seconds { NANOS } else { 1.0 };
         let bounds = self
             .0
             .bounds
             .iter()
-            .map(|bound| Some(*bound as f64 / parts));
+            .map(|bound| Some(*bound as f64 / scale));
         let mut below = 0;
         let counts = self.0.counts.iter().map(|count| {
             below += count.load(Ordering::Relaxed);
             below
         });
         let buckets = bounds.chain([None]).zip(counts).collect();
-        (buckets, self.0.sum.load(Ordering::Relaxed) as f64 / parts)
+        (buckets, self.0.sum.load(Ordering::Relaxed) as f64 / scale)
     }
 }
 

@@ -49,7 +49,7 @@ pub const LOADED_KEYS: &str = "gcache_origin_loaded_keys_total";
 type LabelPair = (&'static str, String);
 
 /// A callback that updates gauges before each scrape. Returning `false` unregisters it.
-type Look = Box<dyn Fn() -> bool + Send>;
+type ScrapeHook = Box<dyn Fn() -> bool + Send>;
 
 /// Creates metric handles. Clones and labelled copies feed the same exposition.
 #[derive(Clone)]
@@ -57,7 +57,7 @@ pub struct Registry {
     recorder: Arc<PrometheusRecorder>,
     handle: PrometheusHandle,
     families: Arc<Families>,
-    looks: Arc<Mutex<Vec<Look>>>,
+    scrape_hooks: Arc<Mutex<Vec<ScrapeHook>>>,
     groups: Arc<Groups>,
     labels: Vec<LabelPair>,
 }
@@ -85,7 +85,7 @@ impl Registry {
             handle: recorder.handle(),
             recorder: Arc::new(recorder),
             families: Arc::default(),
-            looks: Arc::default(),
+            scrape_hooks: Arc::default(),
             groups: Arc::default(),
             labels: Vec::new(),
         }
@@ -114,7 +114,7 @@ impl Registry {
     /// # Panics
     /// The catalogue has no such counter, or, in debug builds, its labels differ. This applies to all metric kinds.
     pub fn counter(&self, name: &'static str, labels: &[(&'static str, &str)]) -> Counter {
-        let metric = known(name, &[Kind::Counter], labels);
+        let metric = definition(name, &[Kind::Counter], labels);
         let (name, help) = described(metric);
         self.recorder.describe_counter(name, None, help);
         let key = self.key(metric, labels);
@@ -123,7 +123,7 @@ impl Registry {
 
     /// Registers a gauge.
     pub fn gauge(&self, name: &'static str, labels: &[(&'static str, &str)]) -> Gauge {
-        let metric = known(name, &[Kind::Gauge], labels);
+        let metric = definition(name, &[Kind::Gauge], labels);
         let (name, help) = described(metric);
         self.recorder.describe_gauge(name, None, help);
         let key = self.key(metric, labels);
@@ -137,7 +137,7 @@ impl Registry {
 
     /// Registers a histogram with the buckets that the catalogue specifies.
     pub fn histogram(&self, name: &'static str, labels: &[(&'static str, &str)]) -> Histogram {
-        let metric = known(name, &Kind::HISTOGRAMS, labels);
+        let metric = definition(name, &Kind::HISTOGRAMS, labels);
         let all = self.all_labels(labels);
         self.families.histogram(metric, &all)
     }
@@ -148,20 +148,20 @@ impl Registry {
         name: &'static str,
         labels: &[(&'static str, &str)],
     ) -> SecondsTotal {
-        let metric = known(name, &[Kind::Seconds], labels);
+        let metric = definition(name, &[Kind::Seconds], labels);
         let all = self.all_labels(labels);
         self.families.seconds_total(metric, &all)
     }
 
-    /// Calls `look` to update gauges before each scrape, until it returns `false`. It must not block.
-    pub fn on_scrape(&self, look: impl Fn() -> bool + Send + 'static) {
-        self.looks.lock().push(Box::new(look));
+    /// Calls `hook` to update gauges before each scrape, until it returns `false`. It must not block.
+    pub fn on_scrape(&self, hook: impl Fn() -> bool + Send + 'static) {
+        self.scrape_hooks.lock().push(Box::new(hook));
     }
 
     /// Hides this node's series of groups that are no longer in `view`.
     pub fn show_groups(&self, view: &View) {
         let names = view.groups().map(|group| &*group.name);
-        self.groups.are(self.node(), names);
+        self.groups.set_current(self.node(), names);
     }
 
     /// Registers `gcache_process_info`, whose labels dashboards join on.
@@ -184,10 +184,10 @@ impl Registry {
     /// The exposition in Prometheus' text format.
     #[must_use]
     pub fn render(&self) -> String {
-        self.looks.lock().retain(|look| look());
+        self.scrape_hooks.lock().retain(|hook| hook());
         let mut text = self.handle.render();
         self.families.render(&mut text);
-        self.groups.leave_out_gone(text)
+        self.groups.filter_removed(text)
     }
 
     fn all_labels(&self, labels: &[(&'static str, &str)]) -> Vec<LabelPair> {
@@ -207,7 +207,7 @@ impl Registry {
 const METADATA: Metadata<'static> = Metadata::new("gcache", Level::INFO, None);
 
 /// Looks up a metric in the catalogue, and asserts that its kind and labels match.
-fn known(name: &str, kinds: &[Kind], labels: &[(&'static str, &str)]) -> &'static Metric {
+fn definition(name: &str, kinds: &[Kind], labels: &[(&'static str, &str)]) -> &'static Metric {
     let metric = catalogue::find(name);
     let metric = metric.unwrap_or_else(|| panic!("{name} is not in the catalogue of metrics"));
     assert!(kinds.contains(&metric.kind), "{name} is a {}", metric.kind);
@@ -236,15 +236,17 @@ mod tests {
     fn two_roles_share_one_exposition_without_repeating_its_types() {
         let all = Registry::new();
         for node in ["a", "b"] {
-            let mine = all.labelled("node", node);
+            let labelled = all.labelled("node", node);
             let labels = [("outcome", "found")];
-            mine.counter("gcache_node_peeked_keys_total", &labels)
+            labelled
+                .counter("gcache_node_peeked_keys_total", &labels)
                 .increment(2);
-            mine.histogram("gcache_node_batch_seconds", &[])
+            labelled
+                .histogram("gcache_node_batch_seconds", &[])
                 .record(Duration::from_millis(3));
         }
         let text = all.render();
-        for (words, times) in [
+        for (expected, times) in [
             ("# TYPE gcache_node_peeked_keys_total counter", 1),
             (
                 "gcache_node_peeked_keys_total{node=\"b\",outcome=\"found\"} 2",
@@ -256,7 +258,7 @@ mod tests {
                 1,
             ),
         ] {
-            assert_eq!(text.matches(words).count(), times, "{words}: {text}");
+            assert_eq!(text.matches(expected).count(), times, "{expected}: {text}");
         }
     }
 
@@ -273,7 +275,7 @@ mod tests {
         assert!(registry.render().contains("gcache_cache_flights 7\n"));
         drop(owner);
         let _last = registry.render();
-        assert!(registry.looks.lock().is_empty());
+        assert!(registry.scrape_hooks.lock().is_empty());
     }
 
     #[test]

@@ -45,7 +45,10 @@ impl Families {
         let mut families = self.histograms.lock();
         let series = &mut Family::of(&mut families, metric).series;
         let new = || Histogram::new(metric.kind);
-        series.entry(shown(labels)).or_insert_with(new).clone()
+        series
+            .entry(format_labels(labels))
+            .or_insert_with(new)
+            .clone()
     }
 
     /// Gets or creates the duration counter with these labels.
@@ -56,7 +59,7 @@ impl Families {
     ) -> SecondsTotal {
         let mut families = self.totals.lock();
         let series = &mut Family::of(&mut families, metric).series;
-        series.entry(shown(labels)).or_default().clone()
+        series.entry(format_labels(labels)).or_default().clone()
     }
 
     /// Appends all series to `text`.
@@ -86,12 +89,12 @@ impl Families {
 }
 
 /// Formats and escapes labels, without braces.
-fn shown(labels: &[LabelPair]) -> String {
-    let shown = labels.iter().map(|(name, value)| {
+fn format_labels(labels: &[LabelPair]) -> String {
+    let pairs = labels.iter().map(|(name, value)| {
         let value = value.replace('\\', "\\\\").replace('"', "\\\"");
         format!("{name}=\"{}\"", value.replace('\n', "\\n"))
     });
-    shown.collect::<Vec<_>>().join(",")
+    pairs.collect::<Vec<_>>().join(",")
 }
 
 /// Joins `labels` and `more` in braces. Returns an empty string if both are empty.

@@ -74,7 +74,7 @@ async fn a_critical_task_that_ends_before_its_time_stops_the_process_with_the_re
                 reason
             })
         );
-        assert!(!later.has_begun(), "its maker finishes it");
+        assert!(!later.has_begun(), "a detached handle is not cancelled");
         assert!(later.finish(Duration::from_secs(5)).await);
     }
 }

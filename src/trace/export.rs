@@ -18,13 +18,13 @@ use crate::config::Config;
 use crate::metrics::Registry;
 
 /// The queue capacity. Further spans are dropped, so an unavailable collector neither grows memory nor blocks requests.
-const WAITING_MAX: usize = 2_048;
+const QUEUE_CAPACITY: usize = 2_048;
 
 /// The maximum batching delay.
-const EVERY: Duration = Duration::from_secs(1);
+const BATCH_DELAY: Duration = Duration::from_secs(1);
 
 /// The timeout for connecting, exporting and keepalives.
-const PATIENCE: Duration = Duration::from_secs(5);
+const EXPORT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The queue of spans awaiting export.
 pub(super) struct Queue {
@@ -52,7 +52,7 @@ impl Queue {
             }
         };
         let waiting = Arc::new(AtomicUsize::new(0));
-        let counted = Counted {
+        let counted = CountingExporter {
             exporter,
             waiting: Arc::clone(&waiting),
             sent,
@@ -60,8 +60,8 @@ impl Queue {
             is_failing: AtomicBool::new(false),
         };
         let batches = BatchConfigBuilder::default()
-            .with_max_queue_size(WAITING_MAX)
-            .with_scheduled_delay(EVERY);
+            .with_max_queue_size(QUEUE_CAPACITY)
+            .with_scheduled_delay(BATCH_DELAY);
         let mut processor = BatchSpanProcessor::builder(counted)
             .with_batch_config(batches.build())
             .build();
@@ -82,7 +82,7 @@ impl Queue {
 
     /// Enqueues a span, or drops it if the queue is full. Never blocks.
     pub(super) fn push(&self, span: SpanData) {
-        if self.waiting.fetch_add(1, Ordering::Relaxed) < WAITING_MAX {
+        if self.waiting.fetch_add(1, Ordering::Relaxed) < QUEUE_CAPACITY {
             self.processor.on_end(span);
         } else {
             self.waiting.fetch_sub(1, Ordering::Relaxed);
@@ -90,9 +90,9 @@ impl Queue {
         }
     }
 
-    /// Flushes the queue and shuts it down. Blocks for up to `patience`.
-    pub(super) fn finish(&self, patience: Duration) {
-        if let Err(error) = self.processor.shutdown_with_timeout(patience) {
+    /// Flushes the queue and shuts it down. Blocks for up to `timeout`.
+    pub(super) fn finish(&self, timeout: Duration) {
+        if let Err(error) = self.processor.shutdown_with_timeout(timeout) {
             tracing::warn!(%error, "failed to flush traces at shutdown");
         }
     }
@@ -101,20 +101,20 @@ impl Queue {
 /// Creates an exporter that connects lazily and reconnects after failures.
 fn exporter(endpoint: &str) -> anyhow::Result<Exporter> {
     let channel = Endpoint::from_shared(endpoint.to_owned())?
-        .connect_timeout(PATIENCE)
-        .http2_keep_alive_interval(PATIENCE)
-        .keep_alive_timeout(PATIENCE)
+        .connect_timeout(EXPORT_TIMEOUT)
+        .http2_keep_alive_interval(EXPORT_TIMEOUT)
+        .keep_alive_timeout(EXPORT_TIMEOUT)
         .connect_lazy();
     let exporter = Exporter::builder()
         .with_tonic()
         .with_channel(channel)
-        .with_timeout(PATIENCE);
+        .with_timeout(EXPORT_TIMEOUT);
     Ok(exporter.build()?)
 }
 
 /// An exporter wrapper that counts sent and lost spans.
 #[derive(Debug)]
-struct Counted {
+struct CountingExporter {
     exporter: Exporter,
     waiting: Arc<AtomicUsize>,
     sent: Counter,
@@ -123,7 +123,7 @@ struct Counted {
     is_failing: AtomicBool,
 }
 
-impl SpanExporter for Counted {
+impl SpanExporter for CountingExporter {
     async fn export(&self, batch: Vec<SpanData>) -> OTelSdkResult {
         let spans = batch.len();
         self.waiting.fetch_sub(spans, Ordering::Relaxed);
@@ -146,8 +146,8 @@ impl SpanExporter for Counted {
         exported
     }
 
-    fn shutdown_with_timeout(&self, patience: Duration) -> OTelSdkResult {
-        self.exporter.shutdown_with_timeout(patience)
+    fn shutdown_with_timeout(&self, timeout: Duration) -> OTelSdkResult {
+        self.exporter.shutdown_with_timeout(timeout)
     }
 
     fn set_resource(&mut self, resource: &Resource) {

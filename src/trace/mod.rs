@@ -40,14 +40,14 @@ struct Tracing {
     queue: Queue,
     scope: InstrumentationScope,
     /// A request without a `traceparent` is sampled if a random `u64` is below this threshold.
-    below: u64,
+    sample_threshold: u64,
     began: Instant,
     max_per_second: u64,
     /// The rate limiter's state: the current second and the number of traces started in it.
-    lately: AtomicU64,
+    rate_window: AtomicU64,
 }
 
-/// The low bits of [`Tracing::lately`], which hold the count. The high bits hold the second.
+/// The low bits of [`Tracing::rate_window`], which hold the count. The high bits hold the second.
 const COUNT_BITS: u32 = 32;
 
 impl Tracer {
@@ -64,10 +64,10 @@ impl Tracer {
         Self(Some(Arc::new(Tracing {
             queue,
             scope,
-            below: (config.sample_ratio * u64::MAX as f64) as u64,
+            sample_threshold: (config.sample_ratio * u64::MAX as f64) as u64,
             began: Instant::now(),
             max_per_second: config.max_per_second.into(),
-            lately: AtomicU64::new(0),
+            rate_window: AtomicU64::new(0),
         })))
     }
 
@@ -99,13 +99,13 @@ impl Tracer {
         }
     }
 
-    /// Flushes queued spans for at most `patience`. Spans that end later are lost.
-    pub async fn finish(&self, patience: Duration) {
+    /// Flushes queued spans for at most `timeout`. Spans that end later are lost.
+    pub async fn finish(&self, timeout: Duration) {
         let Some(tracing) = self.0.clone() else {
             return;
         };
         // Flushing blocks on the exporter's thread.
-        let finishing = move || tracing.queue.finish(patience);
+        let finishing = move || tracing.queue.finish(timeout);
         let _ended = tokio::task::spawn_blocking(finishing).await;
     }
 }
@@ -115,10 +115,10 @@ impl Tracing {
         let parent = match traceparent.and_then(Parent::read) {
             Some(Parent::Traced(parent)) => Some(parent),
             Some(Parent::NotTraced) => return Span::default(),
-            None if fastrand::u64(..) < tracing.below => None,
+            None if fastrand::u64(..) < tracing.sample_threshold => None,
             None => return Span::default(),
         };
-        if !tracing.has_room() {
+        if !tracing.try_acquire() {
             return Span::default();
         }
         let parent = parent.map_or_else(
@@ -138,15 +138,15 @@ impl Tracing {
 
     /// Counts a trace against the per-second limit, which is needed because clients can force sampling. Returns `false`
     /// at the limit.
-    fn has_room(&self) -> bool {
+    fn try_acquire(&self) -> bool {
         let second = self.began.elapsed().as_secs() << COUNT_BITS;
-        let begin = |lately: u64| {
-            let is_now = lately >> COUNT_BITS == second >> COUNT_BITS;
-            let begun = if is_now { lately - second } else { 0 };
+        let begin = |rate_window: u64| {
+            let is_now = rate_window >> COUNT_BITS == second >> COUNT_BITS;
+            let begun = if is_now { rate_window - second } else { 0 };
             (begun < self.max_per_second).then_some(second + begun + 1)
         };
         let begun = self
-            .lately
+            .rate_window
             .fetch_update(Ordering::Relaxed, Ordering::Relaxed, begin);
         begun.is_ok()
     }

@@ -94,9 +94,9 @@ impl Span {
     }
 
     /// Adds an attribute. It must not contain a cache key, a cached value or a credential.
-    pub fn set(&mut self, what: &'static str, value: impl Into<Value>) {
+    pub fn set(&mut self, name: &'static str, value: impl Into<Value>) {
         if let Some(open) = &mut self.0 {
-            open.attributes.push(KeyValue::new(what, value));
+            open.attributes.push(KeyValue::new(name, value));
         }
     }
 
@@ -120,9 +120,9 @@ impl Span {
     }
 
     /// Sets an error status.
-    pub fn fail(&mut self, why: impl Into<Cow<'static, str>>) {
+    pub fn fail(&mut self, reason: impl Into<Cow<'static, str>>) {
         if let Some(open) = &mut self.0 {
-            open.status = Status::error(why);
+            open.status = Status::error(reason);
         }
     }
 

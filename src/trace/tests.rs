@@ -31,7 +31,7 @@ async fn the_callers_word_counts_and_the_lot_only_without_it() {
         assert_eq!(tracer.request(header).is_traced(), is_traced, "{header:?}");
     }
     let request = never.request(Some(TRACED));
-    let context = request.context().expect("it is traced");
+    let context = request.context().expect("the request is traced");
     assert_eq!(context.to_string(), "4bf92f3577b34da6a3ce929d0e0e4736");
     let part = request.part("part", SpanKind::Internal);
     assert_eq!(part.context().map(|part| part.trace), Some(context.trace));

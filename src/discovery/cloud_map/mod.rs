@@ -40,13 +40,13 @@ const ENDPOINTS: [&str; 2] = ["AWS_ENDPOINT_URL_SERVICEDISCOVERY", "AWS_ENDPOINT
 pub(super) struct CloudMap {
     /// Created on first use.
     client: OnceCell<Client>,
-    heard: Mutex<HashMap<Registered, Heard>>,
+    cached: Mutex<HashMap<Registered, CachedList>>,
     calls: Calls,
 }
 
 /// A service's cached instance list.
 #[derive(Clone)]
-struct Heard {
+struct CachedList {
     revision: Option<i64>,
     addresses: Vec<IpAddr>,
     at: Instant,
@@ -56,7 +56,7 @@ impl CloudMap {
     pub(super) fn new(registry: &Registry) -> Self {
         Self {
             client: OnceCell::new(),
-            heard: Mutex::default(),
+            cached: Mutex::default(),
             calls: Calls::register(registry),
         }
     }
@@ -66,27 +66,27 @@ impl CloudMap {
     /// # Errors
     /// The request failed. The error kind is `QuotaExceeded` if it was throttled.
     pub(super) async fn look_up(&self, service: &Registered) -> io::Result<Vec<IpAddr>> {
-        let client = self.client.get_or_try_init(of_process).await?;
-        let before = self.heard.lock().get(service).cloned();
+        let client = self.client.get_or_try_init(client_from_env).await?;
+        let before = self.cached.lock().get(service).cloned();
         let mut revision = None;
         if let Some(before) = before {
             // An empty list is refetched without a revision check, because startup is waiting for an address.
             if !before.addresses.is_empty() {
                 revision = self.revision(client, service).await?;
-                let is_young = before.at.elapsed() < LIST_AGE_MAX;
-                if is_young && revision.is_some() && revision == before.revision {
+                let is_fresh = before.at.elapsed() < LIST_AGE_MAX;
+                if is_fresh && revision.is_some() && revision == before.revision {
                     return Ok(before.addresses);
                 }
             }
         }
         let addresses = self.instances(client, service).await?;
-        let heard = Heard {
+        let cached = CachedList {
             // Read before the list, so a concurrent change causes another fetch.
             revision,
             addresses: addresses.clone(),
             at: Instant::now(),
         };
-        self.heard.lock().insert(service.clone(), heard);
+        self.cached.lock().insert(service.clone(), cached);
         Ok(addresses)
     }
 
@@ -95,8 +95,8 @@ impl CloudMap {
             .discover_instances_revision()
             .namespace_name(&service.namespace)
             .service_name(&service.service);
-        let answer = self.calls.revision.count(call.send().await)?;
-        Ok(answer.instances_revision())
+        let response = self.calls.revision.count(call.send().await)?;
+        Ok(response.instances_revision())
     }
 
     async fn instances(&self, client: &Client, service: &Registered) -> io::Result<Vec<IpAddr>> {
@@ -106,8 +106,8 @@ impl CloudMap {
             .service_name(&service.service)
             .max_results(INSTANCES_MAX)
             .health_status(HealthStatusFilter::All);
-        let answer = self.calls.instances.count(call.send().await)?;
-        Ok(addresses(answer.instances()))
+        let response = self.calls.instances.count(call.send().await)?;
+        Ok(addresses(response.instances()))
     }
 }
 
@@ -130,7 +130,7 @@ fn addresses(instances: &[HttpInstanceSummary]) -> Vec<IpAddr> {
 }
 
 /// Creates the client that the process's environment describes.
-async fn of_process() -> io::Result<Client> {
+async fn client_from_env() -> io::Result<Client> {
     let shared = aws::load(None).await;
     if shared.region().is_none_or(|it| it.as_ref().is_empty()) {
         let reason = "the AWS region is unknown: set AWS_REGION, or a region in the AWS profile";
@@ -178,7 +178,7 @@ struct Calls {
 }
 
 struct Outcomes {
-    answered: Counter,
+    succeeded: Counter,
     throttled: Counter,
     denied: Counter,
     missing: Counter,
@@ -194,7 +194,7 @@ impl Calls {
                 registry.counter("gcache_discovery_cloud_map_calls_total", &labels)
             };
             Outcomes {
-                answered: counter("answered"),
+                succeeded: counter("answered"),
                 throttled: counter("throttled"),
                 denied: counter("denied"),
                 missing: counter("missing"),
@@ -211,20 +211,22 @@ impl Calls {
 
 impl Outcomes {
     /// Counts a call's outcome, and converts a failure to an error that is safe to expose.
-    fn count<T, E>(&self, answer: Result<T, SdkError<E>>) -> io::Result<T>
+    fn count<T, E>(&self, response: Result<T, SdkError<E>>) -> io::Result<T>
     where
         E: ProvideErrorMetadata + std::error::Error + 'static,
     {
-        let error = match answer {
-            Ok(answer) => {
-                self.answered.increment(1);
-                return Ok(answer);
+        let error = match response {
+            Ok(response) => {
+                self.succeeded.increment(1);
+                return Ok(response);
             }
             Err(error) => error,
         };
-        let status = error.raw_response().map(|answer| answer.status().as_u16());
+        let status = error
+            .raw_response()
+            .map(|response| response.status().as_u16());
         let code = error.code().unwrap_or_default().to_owned();
-        let (counter, kind, words) = match (status, code.as_str()) {
+        let (counter, kind, reason) = match (status, code.as_str()) {
             (None, _) => (
                 &self.unreachable,
                 io::ErrorKind::NotConnected,
@@ -265,7 +267,7 @@ impl Outcomes {
             .message()
             .map_or_else(|| innermost(&error), str::to_owned);
         tracing::debug!(code, why, "request to Cloud Map failed");
-        Err(io::Error::new(kind, words))
+        Err(io::Error::new(kind, reason))
     }
 }
 

@@ -14,7 +14,7 @@ mod scripted;
 fn service() -> Registered {
     match read_seeds("cloudmap:test/nodes").unwrap().remove(0) {
         Seed::CloudMap(service) => service,
-        Seed::At(_) => panic!("it is none of Cloud Map"),
+        Seed::At(_) => panic!("expected a Cloud Map seed"),
     }
 }
 
@@ -34,9 +34,9 @@ async fn scripted() -> (Scripted, Serving, CloudMap, u16) {
         .credentials_provider(key)
         .http_client(aws_smithy_http_client::Builder::new().build_http());
     let client = client(config, Some(&format!("http://{address}")));
-    let asking = CloudMap::new(&Registry::new());
-    asking.client.set(client).expect("it is new");
-    (scripted, serving, asking, address.port())
+    let cloud_map = CloudMap::new(&Registry::new());
+    cloud_map.client.set(client).expect("the client is unset");
+    (scripted, serving, cloud_map, address.port())
 }
 
 fn counted(scripted: &Scripted) -> (usize, usize) {
@@ -47,8 +47,8 @@ fn counted(scripted: &Scripted) -> (usize, usize) {
 
 #[tokio::test]
 async fn the_list_is_asked_for_when_its_revision_is_another() {
-    let (scripted, _serving, asking, _) = scripted().await;
-    let all = async || asking.look_up(&service()).await.unwrap();
+    let (scripted, _serving, cloud_map, _) = scripted().await;
+    let all = async || cloud_map.look_up(&service()).await.unwrap();
     // An empty list is refetched without a revision check.
     assert_eq!(all().await, ips([]));
     assert_eq!(all().await, ips([]));
@@ -70,25 +70,25 @@ async fn the_list_is_asked_for_when_its_revision_is_another() {
 
 #[tokio::test]
 async fn unhealthy_instances_count_and_come_last() {
-    let (scripted, _serving, asking, _) = scripted().await;
+    let (scripted, _serving, cloud_map, _) = scripted().await;
     let many = ips(0..1000);
     scripted.set(
         many.iter()
             .enumerate()
             .map(|(n, &address)| (address, n >= 900)),
     );
-    let found = asking.look_up(&service()).await.unwrap();
+    let found = cloud_map.look_up(&service()).await.unwrap();
     assert_eq!(found.len(), 1000);
     assert_eq!(found[..100], many[900..]);
 }
 
 #[tokio::test]
 async fn what_goes_wrong_is_said_in_words_and_by_its_kind() {
-    let (scripted, serving, asking, port) = scripted().await;
+    let (scripted, serving, cloud_map, port) = scripted().await;
     scripted.register(ips([1]));
     let service = service();
-    asking.look_up(&service).await.unwrap();
-    for (mood, kind, words) in [
+    cloud_map.look_up(&service).await.unwrap();
+    for (mood, kind, reason) in [
         (
             Mood::Throttles,
             io::ErrorKind::QuotaExceeded,
@@ -101,21 +101,21 @@ async fn what_goes_wrong_is_said_in_words_and_by_its_kind() {
         ),
     ] {
         scripted.is(mood);
-        let error = asking.look_up(&service).await.unwrap_err();
+        let error = cloud_map.look_up(&service).await.unwrap_err();
         assert_eq!(error.kind(), kind, "{error}");
-        assert!(error.to_string().contains(words), "{error}");
+        assert!(error.to_string().contains(reason), "{error}");
     }
     scripted.is(Mood::Answers);
-    assert_eq!(asking.look_up(&service).await.unwrap(), ips([1]));
+    assert_eq!(cloud_map.look_up(&service).await.unwrap(), ips([1]));
     drop(serving);
     let error = loop {
         // Open connections close shortly after the server is dropped.
-        match asking.look_up(&service).await {
+        match cloud_map.look_up(&service).await {
             Ok(_) => tokio::task::yield_now().await,
             Err(error) => break error,
         }
     };
     assert_eq!(error.kind(), io::ErrorKind::NotConnected, "{error}");
     let (_, _again) = scripted.serve(port).await;
-    assert_eq!(asking.look_up(&service).await.unwrap(), ips([1]));
+    assert_eq!(cloud_map.look_up(&service).await.unwrap(), ips([1]));
 }

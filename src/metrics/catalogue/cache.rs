@@ -1,9 +1,9 @@
 //! The metrics of a node's cache, and of a process's topology view.
 
-use super::{GROUP, Kind, Label, Part, counter, gauge, metric, these};
+use super::{GROUP, Kind, Label, Part, counter, gauge, metric, one_of};
 
 /// The hypothetical memory budget of an estimate, as a multiple of the actual one.
-const SIZE: Label = these("size", &["0.5", "1.5", "2", "4"]);
+const SIZE: Label = one_of("size", &["0.5", "1.5", "2", "4"]);
 
 pub(super) const PART: Part = Part {
     title: "Cache and topology",
@@ -73,7 +73,7 @@ pub(super) const PART: Part = Part {
         ),
         counter(
             "gcache_cache_removed_entries_total",
-            &[these(
+            &[one_of(
                 "cause",
                 &["evicted", "expired", "displaced", "voided", "deleted"],
             )],

@@ -1,6 +1,6 @@
 //! The metrics of invalidation from the WAL.
 
-use super::{GROUP, Part, any, counter, gauge, latency, these};
+use super::{GROUP, Part, any, counter, gauge, latency, one_of};
 
 pub(super) const PART: Part = Part {
     title: "Followed groups",
@@ -8,7 +8,7 @@ pub(super) const PART: Part = Part {
     metrics: &[
         gauge(
             "gcache_changes_reader_info",
-            &[these("assignment", &["reader", "spare"])],
+            &[one_of("assignment", &["reader", "spare"])],
             "1 while the node is the reader or its spare, otherwise 0",
         ),
         gauge(
@@ -71,7 +71,7 @@ pub(super) const PART: Part = Part {
             "gcache_changes_checks_total",
             &[
                 GROUP,
-                these("result", &["match", "changed", "mismatch", "error"]),
+                one_of("result", &["match", "changed", "mismatch", "error"]),
             ],
             "Cached entries compared with the primary. `changed`: the row differed, and the entry was invalidated \
              in time; `mismatch`: the entry was wrong, and has been deleted",
@@ -80,7 +80,7 @@ pub(super) const PART: Part = Part {
             "gcache_changes_reads_total",
             &[
                 GROUP,
-                these("outcome", &["behind", "covered", "waited", "primary"]),
+                one_of("outcome", &["behind", "covered", "waited", "primary"]),
             ],
             "Reads of a followed group that were not plain reads of a current key. `behind`: served with that mark; \
              `covered`: the node had already passed the token; `waited`: served after waiting for the reader; \

@@ -1,8 +1,8 @@
 //! The metrics of Raft.
 
-use super::{Label, Part, any, counter, gauge, latency, these};
+use super::{Label, Part, any, counter, gauge, latency, one_of};
 
-const LANE: Label = these("lane", &["heartbeat", "append", "snapshot"]);
+const LANE: Label = one_of("lane", &["heartbeat", "append", "snapshot"]);
 
 pub(super) const PART: Part = Part {
     title: "Raft",
@@ -58,7 +58,7 @@ pub(super) const PART: Part = Part {
         gauge("gcache_raft_log_entries", &[], "Entries in the Raft log"),
         gauge(
             "gcache_raft_disk_bytes",
-            &[these("kind", &["log", "tables", "other"])],
+            &[one_of("kind", &["log", "tables", "other"])],
             "Disk space used by the node's data directory: RocksDB write-ahead logs (`log`), RocksDB `tables` and \
              `other` files",
         ),
@@ -89,7 +89,7 @@ pub(super) const PART: Part = Part {
         ),
         counter(
             "gcache_raft_requests_total",
-            &[these("outcome", &["done", "refused", "unknown"])],
+            &[one_of("outcome", &["done", "refused", "unknown"])],
             "Raft requests on this node that succeeded (`done`), were rejected (`refused`), or may or may not have \
              been committed (`unknown`)",
         ),
@@ -137,7 +137,7 @@ pub(super) const PART: Part = Part {
             "gcache_raft_dropped_messages_total",
             &[
                 LANE,
-                these(
+                one_of(
                     "reason",
                     &[
                         "queue-full",
@@ -156,7 +156,7 @@ pub(super) const PART: Part = Part {
         counter(
             "gcache_raft_refusals_total",
             &[
-                these("side", &["told", "heard"]),
+                one_of("side", &["told", "heard"]),
                 any("reason", "rejection reason, from a fixed set"),
             ],
             "Rejections of Raft messages that this node sent to peers (`told`) or received from them (`heard`)",

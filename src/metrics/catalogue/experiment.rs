@@ -1,6 +1,6 @@
 //! The metrics of `gcache loadgen --experiment`.
 
-use super::{Label, Part, any, gauge, these};
+use super::{Label, Part, any, gauge, one_of};
 
 const EXPERIMENT: Label = any("experiment", "experiment name");
 
@@ -11,7 +11,7 @@ const RUN: Label = any(
     "start time of the experiment, with the repetition and a naive build marked",
 );
 
-const PHASE: Label = these("phase", &["before", "during", "after"]);
+const PHASE: Label = one_of("phase", &["before", "during", "after"]);
 
 pub(super) const PART: Part = Part {
     title: "Experiments",

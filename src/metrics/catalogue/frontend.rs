@@ -1,7 +1,7 @@
 //! The metrics of frontends, and of their pipelines to nodes.
 
 use super::{
-    GROUP, Kind, Label, PROTOCOL, Part, ZONE, any, batch, counter, gauge, latency, metric, these,
+    GROUP, Kind, Label, PROTOCOL, Part, ZONE, any, batch, counter, gauge, latency, metric, one_of,
 };
 
 const PEER: Label = any("peer", "node name");
@@ -19,7 +19,7 @@ pub(super) const PART: Part = Part {
         counter(
             "gcache_frontend_requests_total",
             &[
-                these("class", &["1xx", "2xx", "3xx", "4xx", "5xx"]),
+                one_of("class", &["1xx", "2xx", "3xx", "4xx", "5xx"]),
                 PROTOCOL,
             ],
             "Client requests, by response status class. A RESP command has the class of the equivalent HTTP response",
@@ -27,7 +27,7 @@ pub(super) const PART: Part = Part {
         latency(
             "gcache_frontend_request_seconds",
             &[
-                these(
+                one_of(
                     "op",
                     &[
                         "get",
@@ -38,7 +38,7 @@ pub(super) const PART: Part = Part {
                         "other",
                     ],
                 ),
-                these(
+                one_of(
                     "outcome",
                     &["hit", "stale", "miss", "ok", "failed", "refused"],
                 ),
@@ -58,7 +58,7 @@ pub(super) const PART: Part = Part {
         counter(
             "gcache_frontend_degraded_answers_total",
             &[
-                these(
+                one_of(
                     "detail",
                     &[
                         "isolated",
@@ -113,7 +113,7 @@ pub(super) const PART: Part = Part {
         ),
         counter(
             "gcache_frontend_refused_token_requests_total",
-            &[these(
+            &[one_of(
                 "reason",
                 &["missing", "scheme", "unknown", "scope", "group"],
             )],
@@ -127,7 +127,7 @@ pub(super) const PART: Part = Part {
         ),
         counter(
             "gcache_frontend_failovers_total",
-            &[these("to", &["standby", "last-resort"])],
+            &[one_of("to", &["standby", "last-resort"])],
             "Calls failed over because the owner was unreachable or had an outdated topology: to the `standby`, or to \
              another reachable node (`last-resort`)",
         ),
@@ -139,14 +139,14 @@ pub(super) const PART: Part = Part {
         ),
         counter(
             "gcache_frontend_retries_total",
-            &[these("outcome", &["made", "refused"])],
+            &[one_of("outcome", &["made", "refused"])],
             "Call retries, excluding failover to the standby: sent (`made`) or denied by the retry budget (`refused`)",
         ),
         counter(
             "gcache_frontend_refused_calls_total",
             &[
                 GROUP,
-                these(
+                one_of(
                     "limit",
                     &[
                         "max_waiting",
@@ -196,7 +196,7 @@ pub(super) const PART: Part = Part {
         ),
         counter(
             "gcache_pipeline_failed_calls_total",
-            &[PEER, these("reason", &["closed", "silent"])],
+            &[PEER, one_of("reason", &["closed", "silent"])],
             "Calls that got no response because the stream ended (`closed`) or pings timed out (`silent`)",
         ),
         counter(

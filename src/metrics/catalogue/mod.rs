@@ -114,15 +114,15 @@ pub const METHODS: [&str; 17] = [
 const GROUP: Label = any("group", "cache group name");
 
 /// The label that separates same-zone from cross-zone traffic.
-const ZONE: Label = these("zone", &["same", "other"]);
+const ZONE: Label = one_of("zone", &["same", "other"]);
 
 /// The last label of metrics that count both client protocols. HTTP series omit it.
-const PROTOCOL: Label = these("protocol", &["resp"]);
+const PROTOCOL: Label = one_of("protocol", &["resp"]);
 
 /// The label for the cause of a load.
-const LOAD_KIND: Label = these("kind", &["miss", "refresh"]);
+const LOAD_KIND: Label = one_of("kind", &["miss", "refresh"]);
 
-const fn these(name: &'static str, values: &'static [&'static str]) -> Label {
+const fn one_of(name: &'static str, values: &'static [&'static str]) -> Label {
     let values = Values::These(values);
     Label { name, values }
 }

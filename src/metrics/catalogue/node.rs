@@ -2,12 +2,12 @@
 
 use super::{
     GROUP, Kind, LOAD_KIND, Label, METHODS, Part, ZONE, batch, counter, gauge, latency, metric,
-    these,
+    one_of,
 };
 
-const DIRECTION: Label = these("direction", &["sent", "kept", "passed"]);
+const DIRECTION: Label = one_of("direction", &["sent", "kept", "passed"]);
 
-const METHOD: Label = these("method", &METHODS);
+const METHOD: Label = one_of("method", &METHODS);
 
 pub(super) const PART: Part = Part {
     title: "Node",
@@ -17,7 +17,7 @@ pub(super) const PART: Part = Part {
             "gcache_node_calls_total",
             &[
                 GROUP,
-                these(
+                one_of(
                     "outcome",
                     &[
                         "hit",
@@ -42,7 +42,7 @@ pub(super) const PART: Part = Part {
             "gcache_node_refused_calls_total",
             &[
                 GROUP,
-                these(
+                one_of(
                     "limit",
                     &[
                         "max_waiters",
@@ -101,7 +101,7 @@ pub(super) const PART: Part = Part {
         ),
         gauge(
             "gcache_node_moving_partitions",
-            &[these("direction", &["in", "out"])],
+            &[one_of("direction", &["in", "out"])],
             "Partitions currently moving to (`in`) or from (`out`) the node",
         ),
         gauge(
@@ -111,7 +111,7 @@ pub(super) const PART: Part = Part {
         ),
         counter(
             "gcache_node_lease_renewals_total",
-            &[these("outcome", &["granted", "refused", "unanswered"])],
+            &[one_of("outcome", &["granted", "refused", "unanswered"])],
             "Ownership lease renewal requests, by outcome",
         ),
         gauge(
@@ -126,7 +126,7 @@ pub(super) const PART: Part = Part {
         ),
         gauge(
             "gcache_node_obstacle_info",
-            &[these(
+            &[one_of(
                 "reason",
                 &[
                     "not_founded",
@@ -164,7 +164,7 @@ pub(super) const PART: Part = Part {
         ),
         counter(
             "gcache_node_task_protection_requests_total",
-            &[these("outcome", &["done", "failed"])],
+            &[one_of("outcome", &["done", "failed"])],
             "Requests to enable or disable ECS task protection",
         ),
         gauge(
@@ -174,13 +174,13 @@ pub(super) const PART: Part = Part {
         ),
         gauge(
             "gcache_node_hot_calls_ratio",
-            &[these("top", &["1", "10", "100"])],
+            &[one_of("top", &["1", "10", "100"])],
             "Fraction of the node's lookups over the last few minutes that went to its `top` 1, 10 or 100 keys. \
              `gcache hotkeys` lists the keys",
         ),
         counter(
             "gcache_node_recalled_keys_total",
-            &[these("outcome", &["returned", "over"])],
+            &[one_of("outcome", &["returned", "over"])],
             "Near-cache leases revoked by an invalidation or a topology change: acknowledged by the frontend \
              (`returned`), or timed out because it did not respond (`over`)",
         ),
@@ -203,7 +203,7 @@ pub(super) const PART: Part = Part {
         ),
         counter(
             "gcache_node_moves_total",
-            &[these("outcome", &["over", "broken"])],
+            &[one_of("outcome", &["over", "broken"])],
             "Outgoing partition transfers that completed (`over`) or failed (`broken`). One transfer can carry many \
              partitions",
         ),
@@ -236,13 +236,13 @@ pub(super) const PART: Part = Part {
         ),
         counter(
             "gcache_node_peeked_keys_total",
-            &[these("outcome", &["found", "missing", "late"])],
+            &[one_of("outcome", &["found", "missing", "late"])],
             "Misses looked up on the previous owner during a partition move: `found`, `missing`, or no response in \
              time (`late`)",
         ),
         counter(
             "gcache_grpc_requests_total",
-            &[METHOD, these("result", &["ok", "error"])],
+            &[METHOD, one_of("result", &["ok", "error"])],
             "Requests to the gRPC port, by method and result. A stream counts as one request",
         ),
         metric(

@@ -1,7 +1,7 @@
 //! The metrics of loads from the origin, and of discovery.
 
 use super::{
-    GROUP, Kind, LOAD_KIND, Label, Part, any, batch, counter, gauge, latency, metric, these,
+    GROUP, Kind, LOAD_KIND, Label, Part, any, batch, counter, gauge, latency, metric, one_of,
 };
 
 /// A server of the origin.
@@ -15,7 +15,7 @@ pub(super) const PART: Part = Part {
             "gcache_origin_loaded_keys_total",
             &[
                 GROUP,
-                these(
+                one_of(
                     "outcome",
                     &[
                         "found",
@@ -42,7 +42,7 @@ pub(super) const PART: Part = Part {
         ),
         latency(
             "gcache_origin_load_seconds",
-            &[LOAD_KIND, these("outcome", &["ok", "failed"])],
+            &[LOAD_KIND, one_of("outcome", &["ok", "failed"])],
             "Duration of batched origin loads",
         ),
         metric(
@@ -70,7 +70,7 @@ pub(super) const PART: Part = Part {
             "gcache_origin_refused_keys_total",
             &[
                 GROUP,
-                these(
+                one_of(
                     "limit",
                     &[
                         "miss_queue",
@@ -88,7 +88,7 @@ pub(super) const PART: Part = Part {
             "gcache_origin_failed_calls_total",
             &[
                 GROUP,
-                these(
+                one_of(
                     "reason",
                     &["timeout", "connection", "statement", "row", "other"],
                 ),
@@ -138,7 +138,7 @@ pub(super) const PART: Part = Part {
         ),
         counter(
             "gcache_origin_opened_connections_total",
-            &[SERVER, these("outcome", &["ok", "failed"])],
+            &[SERVER, one_of("outcome", &["ok", "failed"])],
             "Connection attempts to the PostgreSQL server, by outcome",
         ),
         counter(
@@ -148,7 +148,7 @@ pub(super) const PART: Part = Part {
         ),
         counter(
             "gcache_origin_asked_keys_total",
-            &[these(
+            &[one_of(
                 "server",
                 &["primary", "replica", "fenced", "fallback", "unfenced"],
             )],
@@ -195,14 +195,14 @@ pub(super) const PART: Part = Part {
         ),
         counter(
             "gcache_discovery_requests_total",
-            &[these("outcome", &["answered", "failed"])],
+            &[one_of("outcome", &["answered", "failed"])],
             "Seed name resolutions through DNS and AWS Cloud Map, by outcome",
         ),
         counter(
             "gcache_discovery_cloud_map_calls_total",
             &[
-                these("operation", &["revision", "instances"]),
-                these(
+                one_of("operation", &["revision", "instances"]),
+                one_of(
                     "outcome",
                     &[
                         "answered",

@@ -1,6 +1,6 @@
 //! The metrics of every process.
 
-use super::{Kind, Part, any, counter, gauge, latency, metric, these};
+use super::{Kind, Part, any, counter, gauge, latency, metric, one_of};
 
 pub(super) const PART: Part = Part {
     title: "Process",
@@ -9,12 +9,12 @@ pub(super) const PART: Part = Part {
         gauge(
             "gcache_process_info",
             &[
-                these("role", &["node", "frontend"]),
+                one_of("role", &["node", "frontend"]),
                 any("zone", "availability zone"),
                 any("version", "gcache version"),
                 any("commit", "Git commit of the build"),
-                these("capacity", &["on-demand", "spot"]),
-                these("tls", &["off", "migrate", "required"]),
+                one_of("capacity", &["on-demand", "spot"]),
+                one_of("tls", &["off", "migrate", "required"]),
             ],
             "Process metadata in labels; always 1. `capacity` is `process.capacity`, used for cost estimates, and \
              `tls` is the effective `tls.mode`",
@@ -26,7 +26,7 @@ pub(super) const PART: Part = Part {
         ),
         counter(
             "gcache_process_spans_total",
-            &[these("outcome", &["sent", "lost"])],
+            &[one_of("outcome", &["sent", "lost"])],
             "Trace spans delivered to the collector (`sent`) or dropped (`lost`)",
         ),
         gauge(
@@ -63,7 +63,7 @@ pub(super) const PART: Part = Part {
         ),
         gauge(
             "gcache_process_heap_bytes",
-            &[these("kind", &["used", "wasted"])],
+            &[one_of("kind", &["used", "wasted"])],
             "Heap memory that is allocated (`used`) or lost to fragmentation (`wasted`)",
         ),
         gauge("process_open_fds", &[], "Open file descriptors"),
@@ -75,7 +75,7 @@ pub(super) const PART: Part = Part {
         ),
         gauge(
             "gcache_process_cgroup_memory_bytes",
-            &[these("kind", &["anon", "file", "kernel"])],
+            &[one_of("kind", &["anon", "file", "kernel"])],
             "Memory used by the process's cgroup. `file` is page cache, which the kernel reclaims under memory \
              pressure",
         ),
@@ -98,7 +98,7 @@ pub(super) const PART: Part = Part {
         metric(
             Kind::Seconds,
             "gcache_process_pressure_seconds_total",
-            &[these("resource", &["cpu", "memory", "io"])],
+            &[one_of("resource", &["cpu", "memory", "io"])],
             "Pressure stall time (PSI): time that at least one task of the cgroup waited for the resource. With \
              cgroup v1, it covers the whole machine",
         ),

@@ -1,8 +1,8 @@
 //! The metrics of mTLS connections and certificates.
 
-use super::{Label, Part, counter, gauge, these};
+use super::{Label, Part, counter, gauge, one_of};
 
-const PORT: Label = these("port", &["raft", "grpc"]);
+const PORT: Label = one_of("port", &["raft", "grpc"]);
 
 pub(super) const PART: Part = Part {
     title: "Security",
@@ -10,7 +10,7 @@ pub(super) const PART: Part = Part {
     metrics: &[
         counter(
             "gcache_tls_accepted_connections_total",
-            &[PORT, these("encryption", &["none", "tls"])],
+            &[PORT, one_of("encryption", &["none", "tls"])],
             "Connections accepted from other gcache processes. Plaintext connections (`none`) are accepted when \
              `tls.mode` is `migrate`",
         ),
@@ -18,7 +18,7 @@ pub(super) const PART: Part = Part {
             "gcache_tls_refused_connections_total",
             &[
                 PORT,
-                these(
+                one_of(
                     "reason",
                     &[
                         "nameless",
