@@ -50,7 +50,7 @@ pub struct Node {
     pub host: String,
     /// The port of the gRPC listener.
     pub port: u16,
-    /// Whether the member's status is `up`.
+    /// Whether the member's status is `up` or `leaving`.
     pub is_up: bool,
     /// The number of owned partitions.
     pub owned: usize,
