@@ -14,7 +14,7 @@ use crate::hash::KeyHash;
 pub(crate) const PREFETCH_KEYS: usize = 32;
 
 /// Smaller batches have too few cache misses to overlap.
-const LEAST: usize = 4;
+const MIN_PREFETCH_KEYS: usize = 4;
 
 /// A slot number that no entry has.
 const NO_SLOT: usize = usize::MAX;
@@ -38,7 +38,7 @@ impl Probe {
 
 /// Prefetches the cache line that contains the address. An invalid address is harmless.
 #[inline]
-pub(super) fn fetch<T>(at: *const T) {
+pub(super) fn prefetch<T>(at: *const T) {
     prefetch_read_data::<T, 0>(at);
 }
 
@@ -50,7 +50,7 @@ impl Cache {
         loop {
             let next = probes.iter_mut().zip(&mut keys);
             let count = next.map(|(probe, key)| *probe = Probe::new(key)).count();
-            if count < LEAST {
+            if count < MIN_PREFETCH_KEYS {
                 return;
             }
             self.prefetch(&mut probes[..count]);
@@ -59,20 +59,20 @@ impl Cache {
 
     /// Prefetches the entries of up to [`PREFETCH_KEYS`] keys, and notes their slots in the probes.
     pub(crate) fn prefetch(&self, probes: &mut [Probe]) {
-        if probes.len() < LEAST {
+        if probes.len() < MIN_PREFETCH_KEYS {
             return;
         }
         let hint = |probe: &Probe| &self.inner.index_hints[probe.hash.shard()];
         for probe in &*probes {
-            hint(probe).fetch_bucket(probe.hash);
+            hint(probe).prefetch_bucket(probe.hash);
         }
         for probe in &mut *probes {
             let entries = &self.shard(probe.hash).entries;
             entries.update_hint(hint(probe));
-            probe.slot = entries.fetch_slot(probe.hash).unwrap_or(NO_SLOT);
+            probe.slot = entries.prefetch_slot(probe.hash).unwrap_or(NO_SLOT);
         }
         for probe in probes.iter().filter(|probe| probe.slot != NO_SLOT) {
-            self.shard(probe.hash).entries.fetch_held(probe.slot);
+            self.shard(probe.hash).entries.prefetch_value(probe.slot);
         }
     }
 }

@@ -13,7 +13,7 @@ use parking_lot::Mutex;
 
 use super::Cache;
 use super::budget::charge;
-use super::entries::{Entrance, History};
+use super::entries::{History, Insertion};
 use super::entry::{Entry, EntryParts};
 use super::feed::Usage;
 use crate::hash::KeyHash;
@@ -24,9 +24,9 @@ pub const ARRIVAL_VOIDS_MAX: usize = 4_096;
 
 /// The transfers and copy streams that this node expects.
 #[derive(Default)]
-pub(super) struct Arrivals {
-    any: AtomicBool,
-    all: Mutex<HashMap<Partition, Arrival>>,
+pub(super) struct Incoming {
+    has_transfers: AtomicBool,
+    transfers: Mutex<HashMap<Partition, IncomingPartition>>,
     /// Partitions copied to this node, with their stamps. Only the owner invalidates these entries.
     copied: Mutex<HashMap<Partition, (Tenure, StreamId)>>,
 }
@@ -43,25 +43,25 @@ pub struct StreamId {
     pub number: u64,
 }
 
-struct Arrival {
+struct IncomingPartition {
     tenure: Tenure,
     stream: StreamId,
     /// Hashes of locally invalidated keys.
-    voided: HashSet<u64>,
+    invalidated: HashSet<u64>,
     is_closed: bool,
 }
 
-impl Arrivals {
+impl Incoming {
     /// Records a local invalidation. The caller must hold the shard lock.
-    pub(super) fn voided(&self, hash: KeyHash) {
-        if !self.any.load(Ordering::Acquire) {
+    pub(super) fn record_invalidation(&self, hash: KeyHash) {
+        if !self.has_transfers.load(Ordering::Acquire) {
             return;
         }
-        if let Some(arrival) = self.all.lock().get_mut(&hash.partition()) {
-            if arrival.voided.len() < ARRIVAL_VOIDS_MAX {
-                arrival.voided.insert(hash.0);
+        if let Some(transfer) = self.transfers.lock().get_mut(&hash.partition()) {
+            if transfer.invalidated.len() < ARRIVAL_VOIDS_MAX {
+                transfer.invalidated.insert(hash.0);
             } else {
-                arrival.is_closed = true;
+                transfer.is_closed = true;
             }
         }
     }
@@ -69,12 +69,12 @@ impl Arrivals {
     /// Whether an entry from the previous owner can be accepted without undoing a local invalidation. `stream` is
     /// `None` for a direct lookup. The caller must hold the shard lock.
     fn accepts(&self, hash: KeyHash, tenure: Tenure, stream: Option<StreamId>) -> bool {
-        let all = self.all.lock();
-        let arrival = all.get(&hash.partition());
-        arrival.is_some_and(|arrival| {
-            let is_it =
-                arrival.tenure == tenure && stream.is_none_or(|stream| stream == arrival.stream);
-            is_it && !arrival.is_closed && !arrival.voided.contains(&hash.0)
+        let transfers = self.transfers.lock();
+        let transfer = transfers.get(&hash.partition());
+        transfer.is_some_and(|transfer| {
+            let is_match =
+                transfer.tenure == tenure && stream.is_none_or(|stream| stream == transfer.stream);
+            is_match && !transfer.is_closed && !transfer.invalidated.contains(&hash.0)
         })
     }
 }
@@ -91,40 +91,46 @@ impl Cache {
         (tenure, stream): (Tenure, StreamId),
         may_expect: impl Fn(Partition) -> bool,
     ) {
-        let arrivals = &self.inner.arrivals;
-        let mut all = arrivals.all.lock();
+        let incoming = &self.inner.incoming;
+        let mut transfers = incoming.transfers.lock();
         // Set before `may_expect` runs, so that any later invalidation sees the partition as expected.
-        arrivals.any.store(true, Ordering::SeqCst);
+        incoming.has_transfers.store(true, Ordering::SeqCst);
         for partition in partitions {
-            match all.get_mut(&partition) {
-                Some(known) if (known.tenure, known.stream) > (tenure, stream) => continue,
+            match transfers.get_mut(&partition) {
+                Some(existing) if (existing.tenure, existing.stream) > (tenure, stream) => continue,
                 // Keep the recorded invalidations.
-                Some(known) if known.tenure == tenure => {
-                    known.stream = stream;
+                Some(existing) if existing.tenure == tenure => {
+                    existing.stream = stream;
                     continue;
                 }
                 _ if !may_expect(partition) => continue,
                 _ => {}
             }
-            all.insert(
+            transfers.insert(
                 partition,
-                Arrival {
+                IncomingPartition {
                     tenure,
                     stream,
-                    voided: HashSet::new(),
+                    invalidated: HashSet::new(),
                     is_closed: false,
                 },
             );
         }
-        arrivals.any.store(!all.is_empty(), Ordering::SeqCst);
+        incoming
+            .has_transfers
+            .store(!transfers.is_empty(), Ordering::SeqCst);
     }
 
     /// Stops accepting entries of the transfers that match the predicate.
-    pub fn expect_no_more(&self, is_over: impl Fn(Partition, Tenure, StreamId) -> bool) {
-        let arrivals = &self.inner.arrivals;
-        let mut all = arrivals.all.lock();
-        all.retain(|partition, arrival| !is_over(*partition, arrival.tenure, arrival.stream));
-        arrivals.any.store(!all.is_empty(), Ordering::SeqCst);
+    pub fn expect_no_more(&self, is_finished: impl Fn(Partition, Tenure, StreamId) -> bool) {
+        let incoming = &self.inner.incoming;
+        let mut transfers = incoming.transfers.lock();
+        transfers.retain(|partition, transfer| {
+            !is_finished(*partition, transfer.tenure, transfer.stream)
+        });
+        incoming
+            .has_transfers
+            .store(!transfers.is_empty(), Ordering::SeqCst);
     }
 
     /// Starts accepting copies of these partitions with `stamp` on `stream`. A later stamp supersedes an earlier one,
@@ -137,11 +143,11 @@ impl Cache {
         (stamp, stream): (Tenure, StreamId),
         may_expect: impl Fn(Partition) -> bool,
     ) {
-        let mut copied = self.inner.arrivals.copied.lock();
+        let mut copied = self.inner.incoming.copied.lock();
         for partition in partitions {
             let is_later = copied
                 .get(&partition)
-                .is_some_and(|known| *known > (stamp, stream));
+                .is_some_and(|existing| *existing > (stamp, stream));
             if !is_later && may_expect(partition) {
                 copied.insert(partition, (stamp, stream));
             }
@@ -149,9 +155,9 @@ impl Cache {
     }
 
     /// Stops accepting copies whose partition, stamp and stream match the predicate.
-    pub fn expect_no_more_copies(&self, is_over: impl Fn(Partition, Tenure, StreamId) -> bool) {
-        let mut copied = self.inner.arrivals.copied.lock();
-        copied.retain(|partition, (stamp, stream)| !is_over(*partition, *stamp, *stream));
+    pub fn expect_no_more_copies(&self, is_finished: impl Fn(Partition, Tenure, StreamId) -> bool) {
+        let mut copied = self.inner.incoming.copied.lock();
+        copied.retain(|partition, (stamp, stream)| !is_finished(*partition, *stamp, *stream));
     }
 
     /// Stores a copy of the owner's entry if its stamp and stream are expected and no newer entry exists. Returns
@@ -166,25 +172,25 @@ impl Cache {
     ) -> bool {
         let hash = KeyHash::of(parts.group, parts.key);
         let entry = Entry::copy(parts);
-        self.note_order(&entry);
-        let has_room = || self.inner.budget.fits(charge(&entry));
-        if entry.ends_at() <= now || (usage.is_spare && !has_room()) {
+        self.assign_policy(&entry);
+        let fits = || self.inner.budget.fits(charge(&entry));
+        if entry.expires_at() <= now || (usage.is_spare && !fits()) {
             return false;
         }
-        let entrance = Entrance::Moved(usage.history);
-        self.make_room(hash, &entry, entrance);
+        let insertion = Insertion::Moved(usage.history);
+        self.evict_for_large(hash, &entry, insertion);
         let mut shard = self.shard(hash);
-        let copied = &self.inner.arrivals.copied;
+        let copied = &self.inner.incoming.copied;
         let expected = copied.lock().get(&parts.partition).copied();
         expected == Some((parts.tenure, stream))
-            && self.put_under(&mut shard, hash, &entry, entrance)
+            && self.put_locked(&mut shard, hash, &entry, insertion)
     }
 
     /// Whether the key may be fetched from the owner that preceded `tenure`.
     #[must_use]
     pub fn is_expected(&self, hash: KeyHash, tenure: Tenure) -> bool {
-        self.inner.arrivals.any.load(Ordering::Acquire)
-            && self.inner.arrivals.accepts(hash, tenure, None)
+        self.inner.incoming.has_transfers.load(Ordering::Acquire)
+            && self.inner.incoming.accepts(hash, tenure, None)
     }
 
     /// Stores a transferred entry if its tenure and stream are expected, the key was not invalidated locally, and no
@@ -197,18 +203,18 @@ impl Cache {
         (stream, history): (StreamId, History),
         now: Millis,
     ) -> bool {
-        let entrance = Entrance::Moved(history);
+        let insertion = Insertion::Moved(history);
         let hash = KeyHash::of(parts.group, parts.key);
         let entry = Entry::new(parts);
-        self.note_order(&entry);
-        if entry.ends_at() <= now {
+        self.assign_policy(&entry);
+        if entry.expires_at() <= now {
             return false;
         }
-        self.make_room(hash, &entry, entrance);
+        self.evict_for_large(hash, &entry, insertion);
         let mut shard = self.shard(hash);
         self.inner
-            .arrivals
+            .incoming
             .accepts(hash, parts.tenure, Some(stream))
-            && self.put_under(&mut shard, hash, &entry, entrance)
+            && self.put_locked(&mut shard, hash, &entry, insertion)
     }
 }

@@ -11,12 +11,12 @@ use super::entry::{Entry, HEADER_BYTES};
 const SLOT_BYTES: usize = 40;
 
 /// Additional overhead of an entry in the LRU list.
-const LISTED_BYTES: usize = 71;
+const LRU_BYTES: usize = 71;
 
 /// Bytes that `entry` is charged while the cache holds it.
 pub(super) fn charge(entry: &Entry) -> u64 {
-    let listed = if entry.is_listed() { LISTED_BYTES } else { 0 };
-    (class_bytes(HEADER_BYTES + entry.payload_bytes()) + SLOT_BYTES + listed) as u64
+    let lru_bytes = if entry.is_lru() { LRU_BYTES } else { 0 };
+    (class_bytes(HEADER_BYTES + entry.payload_bytes()) + SLOT_BYTES + lru_bytes) as u64
 }
 
 /// Rounds `bytes` up to jemalloc's size class (four per doubling). The requested size can be up to 20% smaller.

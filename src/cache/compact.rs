@@ -13,37 +13,39 @@ use super::invalidate::Round;
 use crate::hash::SHARDS;
 
 /// Bytes copied per acquisition of a shard lock, which takes less than 0.1 ms.
-const AT_ONCE: usize = 64 << 10;
+const BATCH_BYTES: usize = 64 << 10;
 
 /// Maximum number of entries examined per acquisition of a shard lock.
-const LOOKS_AT_ONCE: usize = 128;
+const BATCH_ENTRIES: usize = 128;
 
 /// The largest slab allocation in jemalloc with 4 KiB pages. Larger entries are not moved, regardless of the page size.
-const SHARING_MAX: usize = 14 << 10;
+const MAX_SLAB_BYTES: usize = 14 << 10;
 
 impl Cache {
-    /// Reallocates the next batch of entries and appends the old allocations to `left`. Returns the payload bytes
+    /// Reallocates the next batch of entries and appends the old allocations to `retired`. Returns the payload bytes
     /// moved.
     ///
     /// Holds one shard lock briefly.
-    pub fn compact(&self, round: &mut Round, left: &mut Vec<Entry>) -> u64 {
+    pub fn compact(&self, round: &mut Round, retired: &mut Vec<Entry>) -> u64 {
         let Some(shard) = self.inner.shards.get(round.shard) else {
             return 0;
         };
-        let (mut looks, mut bytes) = (0, 0);
-        let renewed = |entry: &Entry| {
-            if looks == LOOKS_AT_ONCE || bytes >= AT_ONCE {
+        let (mut examined, mut bytes) = (0, 0);
+        let replacement = |entry: &Entry| {
+            if examined == BATCH_ENTRIES || bytes >= BATCH_BYTES {
                 return ControlFlow::Break(());
             }
-            looks += 1;
-            let is_sharing = HEADER_BYTES + entry.payload_bytes() <= SHARING_MAX;
-            ControlFlow::Continue(is_sharing.then(|| {
+            examined += 1;
+            let is_in_slab = HEADER_BYTES + entry.payload_bytes() <= MAX_SLAB_BYTES;
+            ControlFlow::Continue(is_in_slab.then(|| {
                 bytes += entry.payload_bytes();
-                entry.moved()
+                entry.reallocate()
             }))
         };
         let mut shard = shard.lock();
-        shard.entries.renew(&mut round.cursor, renewed, left);
+        shard
+            .entries
+            .replace_each(&mut round.cursor, replacement, retired);
         if round.cursor.is_at_end() {
             round.shard = (round.shard + 1).min(SHARDS);
             round.cursor = Cursor::default();

@@ -8,10 +8,10 @@ use std::sync::atomic::{AtomicU8, AtomicU32, Ordering};
 
 use triomphe::{Arc, ThinArc};
 
-use super::ahead::fetch;
+use super::ahead::prefetch;
 use super::load::{LoadError, LoadErrorKind};
 use super::request::Role;
-use super::terms::{Filler, Terms};
+use super::terms::{FillSource, SharedMetadata};
 use crate::hash::{ContentHash, KeyHash, UNHASHED_MAX_BYTES, content_hash};
 use crate::ids::{Generation, GroupId, Millis, Partition, Tenure};
 use crate::topology::view::Stamps;
@@ -73,24 +73,24 @@ pub struct EntryParts<'a> {
 
 /// The header that precedes the key and value. It is packed into 24 bytes to minimize per-entry overhead.
 struct Meta {
-    terms: Arc<Terms>,
+    shared: Arc<SharedMetadata>,
     /// The low bits of the fill time.
     filled_low: u32,
     /// Only decreases, through `expire`. Written under the shard lock and read without it; a concurrent reader may
     /// correctly see either value.
     fresh_ms: AtomicU32,
     /// The age at which the backoff after a failed refresh ends. Synchronized like `fresh_ms`.
-    hold_ms: AtomicU32,
+    backoff_until_ms: AtomicU32,
     key_len: u16,
     /// The high bits of the fill time.
     filled_high: u8,
-    /// Bit 0 is [`IS_LISTED`]. The other bits hold the time of the last access report to standbys, in wrapping units of
+    /// Bit 0 is [`IS_LRU`]. The other bits hold the time of the last access report to standbys, in wrapping units of
     /// [`REPORTED_EVERY_MS`].
-    marks: AtomicU8,
+    flags: AtomicU8,
 }
 
 /// Flags an entry that uses LRU eviction. Set before the entry is stored.
-const IS_LISTED: u8 = 1;
+const IS_LRU: u8 = 1;
 
 /// The age at which every entry is dead, whatever its TTL and stale windows are: 49.7 days.
 pub(crate) const LIFETIME_MAX_MS: u64 = u32::MAX as u64;
@@ -127,38 +127,38 @@ impl Entry {
     /// alive: a 16-byte value must not pin the 64 KiB frame it arrived in.
     #[must_use]
     pub fn new(parts: &EntryParts<'_>) -> Self {
-        let filler = match parts.standby {
-            true => Filler::Standby,
-            false => Filler::Owner,
+        let source = match parts.standby {
+            true => FillSource::Standby,
+            false => FillSource::Owner,
         };
-        Self::filled(parts, filler)
+        Self::filled(parts, source)
     }
 
     /// As [`new`](Self::new), for a standby's copy of the owner's entry.
     #[must_use]
     pub(super) fn copy(parts: &EntryParts<'_>) -> Self {
-        Self::filled(parts, Filler::Copy)
+        Self::filled(parts, FillSource::Copy)
     }
 
-    fn filled(parts: &EntryParts<'_>, filler: Filler) -> Self {
-        let terms = Terms {
+    fn filled(parts: &EntryParts<'_>, source: FillSource) -> Self {
+        let shared = SharedMetadata {
             group: parts.group,
             generation: parts.generation,
             tenure: parts.tenure,
             stale_ms: window_ms(parts.stale_ms, parts.fresh_ms),
             stale_if_error_ms: window_ms(parts.stale_if_error_ms, parts.fresh_ms),
             kind: parts.kind,
-            filler,
+            source,
         };
         let filled_at = parts.filled_at.0.min(FILLED_MAX);
         let meta = Meta {
-            terms: terms.shared(),
+            shared: shared.intern(),
             filled_low: filled_at as u32,
             fresh_ms: AtomicU32::new(parts.fresh_ms),
-            hold_ms: AtomicU32::new(0),
+            backoff_until_ms: AtomicU32::new(0),
             key_len: u16::try_from(parts.key.len()).expect("keys are at most MAX_KEY_BYTES"),
             filled_high: (filled_at >> u32::BITS) as u8,
-            marks: AtomicU8::new(0),
+            flags: AtomicU8::new(0),
         };
         let hash = (parts.value.len() > UNHASHED_MAX_BYTES).then(|| content_hash(parts.value));
         let hash = hash.as_ref().map_or(&[][..], |hash| hash);
@@ -171,46 +171,46 @@ impl Entry {
     /// Returns the fields for a transfer. `fresh_ms` reflects an `expire`.
     #[must_use]
     pub fn parts(&self) -> EntryParts<'_> {
-        let terms = self.terms();
+        let shared = self.shared();
         EntryParts {
             partition: self.partition(),
-            group: terms.group,
+            group: shared.group,
             key: self.key(),
             value: self.value(),
-            kind: terms.kind,
-            standby: terms.filler == Filler::Standby,
-            tenure: terms.tenure,
-            generation: terms.generation,
+            kind: shared.kind,
+            standby: shared.source == FillSource::Standby,
+            tenure: shared.tenure,
+            generation: shared.generation,
             filled_at: self.filled_at(),
             fresh_ms: self.fresh_ms(),
-            stale_ms: terms.stale_ms,
-            stale_if_error_ms: terms.stale_if_error_ms,
+            stale_ms: shared.stale_ms,
+            stale_if_error_ms: shared.stale_if_error_ms,
         }
     }
 
     /// Returns an independent copy in a new allocation.
     #[must_use]
-    pub(super) fn moved(&self) -> Self {
+    pub(super) fn reallocate(&self) -> Self {
         let meta = self.meta();
         let copied = |number: &AtomicU32| AtomicU32::new(number.load(Ordering::Relaxed));
         let meta = Meta {
-            terms: Arc::clone(&meta.terms),
+            shared: Arc::clone(&meta.shared),
             filled_low: meta.filled_low,
             fresh_ms: copied(&meta.fresh_ms),
-            hold_ms: copied(&meta.hold_ms),
+            backoff_until_ms: copied(&meta.backoff_until_ms),
             key_len: meta.key_len,
             filled_high: meta.filled_high,
-            marks: AtomicU8::new(meta.marks.load(Ordering::Relaxed)),
+            flags: AtomicU8::new(meta.flags.load(Ordering::Relaxed)),
         };
         Self(ThinArc::from_header_and_slice(meta, &self.0.slice))
     }
 
     /// Prefetches the header, the key and a short value, without reading them.
     #[inline]
-    pub(super) fn fetch(&self) {
+    pub(super) fn prefetch(&self) {
         let begin = self.0.heap_ptr();
         for line in 0..3 {
-            fetch(begin.wrapping_byte_add(line * LINE_BYTES));
+            prefetch(begin.wrapping_byte_add(line * LINE_BYTES));
         }
     }
 
@@ -245,7 +245,7 @@ impl Entry {
     /// The kind of result.
     #[must_use]
     pub fn kind(&self) -> Kind {
-        self.terms().kind
+        self.shared().kind
     }
 
     /// The error, if the entry caches a failed load.
@@ -263,7 +263,7 @@ impl Entry {
     /// The group of the key.
     #[must_use]
     pub fn group(&self) -> GroupId {
-        self.terms().group
+        self.shared().group
     }
 
     /// The partition of the key, by its hash.
@@ -273,46 +273,46 @@ impl Entry {
     }
 
     /// Flags the entry for LRU eviction before it is stored.
-    pub(super) fn list(&self) {
-        self.meta().marks.fetch_or(IS_LISTED, Ordering::Relaxed);
+    pub(super) fn set_lru(&self) {
+        self.meta().flags.fetch_or(IS_LRU, Ordering::Relaxed);
     }
 
     /// Whether the entry uses LRU eviction.
-    pub(super) fn is_listed(&self) -> bool {
-        self.meta().marks.load(Ordering::Relaxed) & IS_LISTED != 0
+    pub(super) fn is_lru(&self) -> bool {
+        self.meta().flags.load(Ordering::Relaxed) & IS_LRU != 0
     }
 
     /// The tenure under which it was filled.
     #[must_use]
     pub fn tenure(&self) -> Tenure {
-        self.terms().tenure
+        self.shared().tenure
     }
 
     /// The group generation that it belongs to.
     #[must_use]
     pub fn generation(&self) -> Generation {
-        self.terms().generation
+        self.shared().generation
     }
 
     /// Whether a standby filled it in place of the owner.
     #[must_use]
     pub fn is_standby(&self) -> bool {
-        self.terms().filler == Filler::Standby
+        self.shared().source == FillSource::Standby
     }
 
     /// Whether it was received as a standby's copy of the owner's entry.
     #[must_use]
     pub fn is_copy(&self) -> bool {
-        self.terms().filler == Filler::Copy
+        self.shared().source == FillSource::Copy
     }
 
     /// Returns whether an access report to standbys is due, and marks it as sent.
-    pub(super) fn is_to_be_reported(&self, now: Millis) -> bool {
-        let marks = &self.meta().marks;
-        let before = marks.load(Ordering::Relaxed);
-        let after = ((now.0 / REPORTED_EVERY_MS) << 1) as u8 | before & IS_LISTED;
+    pub(super) fn take_report_due(&self, now: Millis) -> bool {
+        let flags = &self.meta().flags;
+        let before = flags.load(Ordering::Relaxed);
+        let after = ((now.0 / REPORTED_EVERY_MS) << 1) as u8 | before & IS_LRU;
         if after != before {
-            marks.store(after, Ordering::Relaxed);
+            flags.store(after, Ordering::Relaxed);
         }
         after != before
     }
@@ -343,9 +343,9 @@ impl Entry {
         let is_within = |window_ms| age < u64::from(fresh_ms.saturating_add(window_ms));
         if is_within(0) {
             Phase::Fresh
-        } else if is_within(self.terms().stale_ms) {
+        } else if is_within(self.shared().stale_ms) {
             Phase::Stale
-        } else if is_within(self.terms().stale_if_error_ms) {
+        } else if is_within(self.shared().stale_if_error_ms) {
             Phase::StaleOnError
         } else {
             Phase::Dead
@@ -367,15 +367,15 @@ impl Entry {
     }
 
     /// Whether reloads are suspended after a recent origin failure.
-    pub(super) fn is_held(&self, now: Millis) -> bool {
-        self.age_ms(now) < u64::from(self.meta().hold_ms.load(Ordering::Relaxed))
+    pub(super) fn is_in_backoff(&self, now: Millis) -> bool {
+        self.age_ms(now) < u64::from(self.meta().backoff_until_ms.load(Ordering::Relaxed))
     }
 
     /// Suspends reloads for `ms` from `now`.
-    pub(super) fn hold(&self, now: Millis, ms: u32) {
+    pub(super) fn back_off(&self, now: Millis, ms: u32) {
         let until = self.age_ms(now).saturating_add(u64::from(ms));
         self.meta()
-            .hold_ms
+            .backoff_until_ms
             .store(saturated(until), Ordering::Relaxed);
     }
 
@@ -387,44 +387,44 @@ impl Entry {
     }
 
     /// The time at which the TTL and all stale windows have ended.
-    pub(super) fn ends_at(&self) -> Millis {
-        let terms = self.terms();
-        let windows = terms.stale_ms.max(terms.stale_if_error_ms);
+    pub(super) fn expires_at(&self) -> Millis {
+        let shared = self.shared();
+        let windows = shared.stale_ms.max(shared.stale_if_error_ms);
         let lifetime_ms = self.fresh_ms().saturating_add(windows);
         self.filled_at().plus(lifetime_ms.into())
     }
 
     /// Compares the full key, to rule out a hash collision.
     pub(super) fn is_for(&self, group: GroupId, key: &[u8]) -> bool {
-        self.terms().group == group && self.key() == key
+        self.shared().group == group && self.key() == key
     }
 
     /// Whether a caller with these stamps and this role may serve it, freshness aside.
     pub(super) fn is_valid(&self, stamps: &Stamps, role: Role) -> bool {
-        let terms = self.terms();
-        let accepts = match (role, terms.filler) {
+        let shared = self.shared();
+        let accepts = match (role, shared.source) {
             // `inherits` applies while a failover to this member is not yet settled. The previous owner no longer
             // acknowledges invalidations.
-            (Role::Standby, Filler::Copy) => {
-                stamps.copies == Some(terms.tenure) || stamps.inherits == Some(terms.tenure)
+            (Role::Standby, FillSource::Copy) => {
+                stamps.copies == Some(shared.tenure) || stamps.inherits == Some(shared.tenure)
             }
-            (Role::Standby, Filler::Owner) => false,
-            (Role::Owner | Role::LastResort, Filler::Standby) => false,
-            _ => stamps.accept_tenure(terms.tenure),
+            (Role::Standby, FillSource::Owner) => false,
+            (Role::Owner | Role::LastResort, FillSource::Standby) => false,
+            _ => stamps.accept_tenure(shared.tenure),
         };
-        terms.generation == stamps.generation && accepts
+        shared.generation == stamps.generation && accepts
     }
 
     /// Whether the entry is invalid under `stamps` and every later view.
     ///
     /// An entry *newer* than the stamps is not obsolete: the caller's view lags, or the entry was transferred before
     /// its tenure became active.
-    pub(super) fn is_void(&self, stamps: &Stamps) -> bool {
-        let terms = self.terms();
-        terms.generation < stamps.generation
-            || (terms.tenure < stamps.tenure
-                && !stamps.accept_tenure(terms.tenure)
-                && stamps.copies != Some(terms.tenure))
+    pub(super) fn is_obsolete(&self, stamps: &Stamps) -> bool {
+        let shared = self.shared();
+        shared.generation < stamps.generation
+            || (shared.tenure < stamps.tenure
+                && !stamps.accept_tenure(shared.tenure)
+                && stamps.copies != Some(shared.tenure))
     }
 
     /// Whether its tenure or generation is higher than the given one.
@@ -441,8 +441,8 @@ impl Entry {
         self.meta().fresh_ms.load(Ordering::Relaxed)
     }
 
-    fn terms(&self) -> &Terms {
-        &self.meta().terms
+    fn shared(&self) -> &SharedMetadata {
+        &self.meta().shared
     }
 
     fn meta(&self) -> &Meta {

@@ -34,7 +34,7 @@ impl Entry {
     /// member that is neither the partition's owner nor its standby.
     #[must_use]
     pub fn worth(&self, stamps: &Stamps, role: Option<Role>) -> Worth {
-        if self.is_void(stamps) {
+        if self.is_obsolete(stamps) {
             Worth::Void
         } else if role.is_some_and(|role| self.is_valid(stamps, role)) {
             Worth::Valid

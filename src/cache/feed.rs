@@ -99,13 +99,13 @@ pub struct Batch {
 
 /// An ordered feed to one member. Clones share the queue.
 #[derive(Clone, Default)]
-pub struct Feed(Arc<Shared>);
+pub struct Feed(Arc<FeedInner>);
 
 #[derive(Default)]
-struct Shared {
+struct FeedInner {
     state: Mutex<State>,
     /// The number of other feeds that share the byte limit.
-    others: AtomicU64,
+    other_feeds: AtomicU64,
     /// Notified when items are enqueued or the feed ends.
     filled: Notify,
     /// Notified when items are dequeued or the feed ends.
@@ -120,7 +120,7 @@ struct State {
     items: VecDeque<Item>,
     used: Vec<KeyHash>,
     entry_bytes: u64,
-    voided: u64,
+    last_mark: u64,
     /// The sequence number of the last dequeued invalidation.
     taken: u64,
     acknowledged: u64,
@@ -146,7 +146,7 @@ pub struct Receipt {
     feed: Feed,
     mark: u64,
     /// Closed on acknowledgement or when the feed ends.
-    news: oneshot::Receiver<Infallible>,
+    resolved: oneshot::Receiver<Infallible>,
 }
 
 impl Feed {
@@ -157,14 +157,14 @@ impl Feed {
     }
 
     /// Sets the number of feeds that share the byte limit.
-    pub(super) fn is_one_of(&self, feeds: usize) {
-        let others = (feeds as u64).saturating_sub(1);
-        self.0.others.store(others, Ordering::Relaxed);
+    pub(super) fn set_feed_count(&self, feeds: usize) {
+        let other_feeds = (feeds as u64).saturating_sub(1);
+        self.0.other_feeds.store(other_feeds, Ordering::Relaxed);
     }
 
     /// This feed's limit on queued entry bytes.
     fn bytes_max(&self) -> u64 {
-        let feeds = self.0.others.load(Ordering::Relaxed) + 1;
+        let feeds = self.0.other_feeds.load(Ordering::Relaxed) + 1;
         FEED_BYTES_MAX.min(FEEDS_BYTES_MAX / feeds)
     }
 
@@ -189,11 +189,11 @@ impl Feed {
 
     /// Enqueues an entry unless the feed is full. The caller must hold the shard lock.
     pub(super) fn offer(&self, entry: &Entry) -> bool {
-        self.offer_used(entry, Usage::default())
+        self.offer_with_usage(entry, Usage::default())
     }
 
     /// As [`offer`](Self::offer), with the entry's usage.
-    pub(super) fn offer_used(&self, entry: &Entry, usage: Usage) -> bool {
+    pub(super) fn offer_with_usage(&self, entry: &Entry, usage: Usage) -> bool {
         let mut state = self.0.state.lock();
         if state.end.is_some() {
             return false;
@@ -220,7 +220,7 @@ impl Feed {
     }
 
     /// Enqueues an access report unless the limit is reached.
-    pub(super) fn used(&self, hash: KeyHash) {
+    pub(super) fn record_access(&self, hash: KeyHash) {
         let mut state = self.0.state.lock();
         if state.end.is_none() && state.used.len() < FEED_USED_MAX {
             state.used.push(hash);
@@ -234,18 +234,18 @@ impl Feed {
     }
 
     /// Enqueues an invalidation. The caller must hold the shard lock.
-    pub(super) fn void(&self, void: Void) -> Receipt {
-        let (waiter, news) = oneshot::channel();
+    pub(super) fn publish_invalidation(&self, invalidation: Void) -> Receipt {
+        let (waiter, resolved) = oneshot::channel();
         let mut state = self.0.state.lock();
-        state.voided += 1;
-        let mark = state.voided;
+        state.last_mark += 1;
+        let mark = state.last_mark;
         let mut ended = Waiters::new();
         if state.end.is_none() {
             if mark - state.acknowledged > FEED_VOIDS_MAX {
                 ended = state.finish(End::Broken);
                 self.0.drained.notify_waiters();
             } else {
-                state.items.push_back(Item::Void(void));
+                state.items.push_back(Item::Void(invalidation));
                 state.waiters.push_back((mark, waiter));
             }
         }
@@ -253,7 +253,11 @@ impl Feed {
         drop(ended);
         self.0.filled.notify_one();
         let feed = self.clone();
-        Receipt { feed, mark, news }
+        Receipt {
+            feed,
+            mark,
+            resolved,
+        }
     }
 
     /// Dequeues up to `max` items without waiting.
@@ -271,8 +275,8 @@ impl Feed {
             }
         }
         let mark = state.taken;
-        let kept = state.used.len().saturating_sub(USED_AT_ONCE);
-        let used = state.used.split_off(kept);
+        let remaining = state.used.len().saturating_sub(USED_AT_ONCE);
+        let used = state.used.split_off(remaining);
         Batch { items, mark, used }
     }
 
@@ -299,13 +303,13 @@ impl Feed {
         // Ignore acknowledgements of unsent invalidations.
         let acknowledged = state.acknowledged.max(mark.min(state.taken));
         state.acknowledged = acknowledged;
-        let heard = state
+        let released = state
             .waiters
             .partition_point(|(mark, _)| *mark <= acknowledged);
-        let heard: Waiters = state.waiters.drain(..heard).collect();
+        let released: Waiters = state.waiters.drain(..released).collect();
         // Wake the waiters outside the lock, which they take next.
         drop(state);
-        drop(heard);
+        drop(released);
     }
 
     /// Ends the feed and discards queued items. Only the first call sets the reason.
@@ -365,7 +369,7 @@ impl Receipt {
     /// Cancel-safe.
     pub async fn wait(&mut self) -> Heard {
         if self.heard() == Heard::Waits {
-            let _ended = (&mut self.news).await;
+            let _ended = (&mut self.resolved).await;
         }
         self.heard()
     }
@@ -396,7 +400,7 @@ mod tests {
 
     use super::*;
 
-    fn void(key: &[u8]) -> Void {
+    fn invalidation(key: &[u8]) -> Void {
         Void {
             group: GroupId(1),
             key: key.into(),
@@ -409,7 +413,10 @@ mod tests {
     #[test]
     fn what_was_taken_back_is_heard_once_it_is_acknowledged_and_not_before() {
         let feed = Feed::new();
-        let (first, second) = (feed.void(void(b"a")), feed.void(void(b"b")));
+        let (first, second) = (
+            feed.publish_invalidation(invalidation(b"a")),
+            feed.publish_invalidation(invalidation(b"b")),
+        );
         feed.acknowledge(2);
         assert_eq!(first.heard(), Heard::Waits, "nothing was sent yet");
         assert_eq!(feed.take(1).mark, 1);
@@ -423,7 +430,7 @@ mod tests {
         assert_eq!(first.heard(), Heard::Applied);
         assert_eq!(second.heard(), Heard::Ended(End::Over));
         assert_eq!(
-            feed.void(void(b"c")).heard(),
+            feed.publish_invalidation(invalidation(b"c")).heard(),
             Heard::Ended(End::Over),
             "too late"
         );
@@ -434,10 +441,10 @@ mod tests {
     fn too_many_that_nobody_acknowledges_end_the_feed() {
         let feed = Feed::new();
         for _ in 0..FEED_VOIDS_MAX {
-            let _receipt = feed.void(void(b"a"));
+            let _receipt = feed.publish_invalidation(invalidation(b"a"));
         }
         assert_eq!(feed.end(), None);
-        let last = feed.void(void(b"a"));
+        let last = feed.publish_invalidation(invalidation(b"a"));
         assert_eq!(last.heard(), Heard::Ended(End::Broken));
     }
 
@@ -445,7 +452,7 @@ mod tests {
     fn no_more_keys_in_use_are_taken_at_once_than_a_message_has_room_for() {
         let feed = Feed::new();
         for hash in 0..FEED_USED_MAX as u64 + 1 {
-            feed.used(KeyHash(hash));
+            feed.record_access(KeyHash(hash));
         }
         let mut taken = 0;
         while feed.has_used() {
@@ -459,7 +466,10 @@ mod tests {
     #[tokio::test]
     async fn whoever_waits_is_woken_by_an_acknowledgement_and_by_the_end() {
         let feed = Feed::new();
-        let (mut first, mut second) = (feed.void(void(b"a")), feed.void(void(b"b")));
+        let (mut first, mut second) = (
+            feed.publish_invalidation(invalidation(b"a")),
+            feed.publish_invalidation(invalidation(b"b")),
+        );
         let receiver = async {
             assert!(feed.filled().await);
             assert_eq!(feed.take(1).items.len(), 1);
@@ -480,7 +490,7 @@ mod tests {
         let polls = Arc::new(AtomicUsize::new(0));
         let waits: Vec<_> = (0..DELETES)
             .map(|_| {
-                let mut receipt = feed.void(void(b"a"));
+                let mut receipt = feed.publish_invalidation(invalidation(b"a"));
                 let polls = Arc::clone(&polls);
                 tokio::spawn(async move {
                     let mut waiting = pin!(receipt.wait());

@@ -33,7 +33,7 @@ pub struct Token {
 
 impl Token {
     /// Whether a result loaded under this token may be stored or served under `stamps`.
-    pub(super) fn holds(self, stamps: &Stamps) -> bool {
+    pub(super) fn is_valid(self, stamps: &Stamps) -> bool {
         self.generation == stamps.generation && stamps.accept_tenure(self.tenure)
     }
 }
@@ -114,10 +114,10 @@ impl Flight {
     }
 
     /// Publishes the outcome to current and future waiters. Must be called only once.
-    pub(super) fn land(&self, outcome: LoadOutcome, fallback: Fallback) {
+    pub(super) fn complete(&self, outcome: LoadOutcome, fallback: Fallback) {
         // Set the outcome first, so that a waiter that misses the notification still finds it.
         let first = self.outcome.set(Landed { outcome, fallback }).is_ok();
-        debug_assert!(first, "a flight lands once");
+        debug_assert!(first, "a flight completes once");
         self.landed.notify_waiters();
     }
 
@@ -199,10 +199,10 @@ impl Flights {
     }
 
     /// Closes every flight that matches the predicate.
-    pub(super) fn close_where(&mut self, gone: impl Fn(&Flight) -> bool) -> usize {
+    pub(super) fn close_where(&mut self, should_close: impl Fn(&Flight) -> bool) -> usize {
         let before = self.len();
         self.by_hash.retain(|_, flights| {
-            flights.retain(|flight| !gone(flight));
+            flights.retain(|flight| !should_close(flight));
             !flights.is_empty()
         });
         before - self.len()
@@ -212,12 +212,12 @@ impl Flights {
         self.by_hash.values().map(Vec::len).sum()
     }
 
-    fn close(&mut self, hash: KeyHash, gone: impl Fn(&Arc<Flight>) -> bool) -> usize {
+    fn close(&mut self, hash: KeyHash, should_close: impl Fn(&Arc<Flight>) -> bool) -> usize {
         let Some(flights) = self.by_hash.get_mut(&hash.0) else {
             return 0;
         };
         let before = flights.len();
-        flights.retain(|flight| !gone(flight));
+        flights.retain(|flight| !should_close(flight));
         let closed = before - flights.len();
         if flights.is_empty() {
             self.by_hash.remove(&hash.0);
@@ -227,7 +227,7 @@ impl Flights {
 }
 
 /// A caller's waiter slot in a flight. Dropping it releases the slot without cancelling the load.
-#[must_use = "a place that nobody waits on counts against the bounds"]
+#[must_use = "an unused waiter slot counts against the limits"]
 pub struct Wait {
     flight: Arc<Flight>,
 }

@@ -7,7 +7,7 @@ use super::request::Refused;
 
 /// The result of [`Cache::get_or_join`](super::Cache::get_or_join).
 #[derive(Debug)]
-#[must_use = "a lead that is dropped ends the load of all who wait as abandoned"]
+#[must_use = "dropping a `Lead` fails the load for all waiters"]
 pub enum Found {
     /// A value, negative entry or cached error within its TTL.
     Fresh(Entry),

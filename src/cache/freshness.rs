@@ -45,10 +45,10 @@ impl Freshness {
 
     /// `ttl_ms` reduced by a uniformly random fraction between 0 and `jitter`.
     fn jittered_ttl_ms(&self, random: u64) -> u32 {
-        let most = (u64::from(self.ttl_ms) * u64::from(self.jitter)) >> 16;
+        let max_jitter = (u64::from(self.ttl_ms) * u64::from(self.jitter)) >> 16;
         // The high half of a product with a 32-bit number maps it to 0..=most without bias.
-        let off = ((most + 1) * (random >> 32)) >> 32;
-        self.ttl_ms - saturated(off)
+        let reduction = ((max_jitter + 1) * (random >> 32)) >> 32;
+        self.ttl_ms - saturated(reduction)
     }
 }
 

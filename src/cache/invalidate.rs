@@ -7,7 +7,7 @@ use super::entries::Cursor;
 use super::entry::Entry;
 use super::feed::{Receipt, Verb, Void};
 use super::flight::Flight;
-use super::shard::Gone;
+use super::shard::RemovalCause;
 use crate::hash::{KeyHash, SHARDS};
 use crate::ids::{Generation, GroupId, Millis, NodeId, Partition};
 
@@ -15,7 +15,7 @@ use crate::ids::{Generation, GroupId, Millis, NodeId, Partition};
 const CHUNK: usize = 128;
 
 /// Expiry times read per acquisition of a shard lock, which also takes less than 0.1 ms.
-const ENDS_AT_ONCE: usize = 1 << 16;
+const EXPIRY_CHUNK: usize = 1 << 16;
 
 /// The position of an incremental pass over all shards.
 #[derive(Clone, Copy, Debug, Default)]
@@ -55,33 +55,43 @@ impl Cache {
     /// not stored, and later callers start a new flight.
     pub fn delete(&self, group: GroupId, key: &[u8], hash: KeyHash) -> Voided {
         // A delete does not use the time.
-        self.take_back((group, key, hash), Verb::Delete, Millis(0), None)
+        self.invalidate_key((group, key, hash), Verb::Delete, Millis(0), None)
     }
 
     /// Makes the key's present value stale from `now`: it is served only within its windows, which
     /// begin now, and is dropped if it has none. Flights are closed as by [`delete`](Self::delete):
     /// one that read the origin before now must not come back as fresh.
     pub fn expire(&self, group: GroupId, key: &[u8], hash: KeyHash, now: Millis) -> Voided {
-        self.take_back((group, key, hash), Verb::Expire, now, None)
+        self.invalidate_key((group, key, hash), Verb::Expire, now, None)
     }
 
     /// Applies an invalidation from the source of a transfer or copy stream. Returns receipts for the members to which
     /// it is forwarded.
-    pub fn apply_void(&self, void: &Void, from: NodeId, now: Millis) -> Vec<Receipt> {
-        let key = (void.group, &*void.key, void.hash);
-        self.take_back(key, void.verb, now, Some((from, void.is_echo)))
-            .receipts
+    pub fn apply_void(&self, invalidation: &Void, from: NodeId, now: Millis) -> Vec<Receipt> {
+        let key = (invalidation.group, &*invalidation.key, invalidation.hash);
+        self.invalidate_key(
+            key,
+            invalidation.verb,
+            now,
+            Some((from, invalidation.is_echo)),
+        )
+        .receipts
     }
 
     /// As [`apply_void`](Self::apply_void), for a standby's copy. The invalidation is never echoed to the owner.
-    pub fn apply_copied_void(&self, void: &Void, from: NodeId, now: Millis) -> Vec<Receipt> {
-        let key = (void.group, &*void.key, void.hash);
-        self.take_back(key, void.verb, now, Some((from, true)))
+    pub fn apply_copied_void(
+        &self,
+        invalidation: &Void,
+        from: NodeId,
+        now: Millis,
+    ) -> Vec<Receipt> {
+        let key = (invalidation.group, &*invalidation.key, invalidation.hash);
+        self.invalidate_key(key, invalidation.verb, now, Some((from, true)))
             .receipts
     }
 
     /// Runs entirely under the shard lock, so that feeds see changes in the same order as the cache.
-    fn take_back(
+    fn invalidate_key(
         &self,
         (group, key, hash): (GroupId, &[u8], KeyHash),
         verb: Verb,
@@ -92,22 +102,25 @@ impl Cache {
         let mut shard = self.shard(hash);
         shard.flights.close_key(group, key, hash);
         let found = match verb {
-            Verb::Delete => shard.remove((group, key, hash), Gone::Deleted, &inner.budget),
+            Verb::Delete => shard.remove((group, key, hash), RemovalCause::Deleted, &inner.budget),
             Verb::Expire => shard.expire((group, key, hash), now, &inner.budget),
         };
         let expires_at = (verb == Verb::Expire).then_some(now);
-        inner.demand.taken_back(hash, expires_at);
+        inner.demand.record_invalidation(hash, expires_at);
         if from.is_none() {
-            inner.arrivals.voided(hash);
+            inner.incoming.record_invalidation(hash);
         }
-        let void = |is_echo| Void {
+        let invalidation = |is_echo| Void {
             group,
             key: key.into(),
             hash,
             verb,
             is_echo,
         };
-        let receipts = inner.taps.void(void, (group, hash.partition()), from);
+        let receipts =
+            inner
+                .subscriptions
+                .publish_invalidation(invalidation, (group, hash.partition()), from);
         Voided { found, receipts }
     }
 
@@ -131,7 +144,7 @@ impl Cache {
                 .get(&group)
                 .is_some_and(|present| generation < *present)
         };
-        self.void(
+        self.invalidate_where(
             |flight| is_older(flight.group, flight.token.generation),
             |entry| is_older(entry.group(), entry.generation()),
             between,
@@ -142,13 +155,13 @@ impl Cache {
     /// clusters are not comparable. Takes as long as [`reset`](Self::reset).
     pub fn clear(&self) -> Reset {
         self.inner.demand.clear();
-        self.void(|_| true, |_| true, || {})
+        self.invalidate_where(|_| true, |_| true, || {})
     }
 
-    fn void(
+    fn invalidate_where(
         &self,
         is_closed: impl Fn(&Flight) -> bool,
-        is_void: impl Fn(&Entry) -> bool,
+        is_obsolete: impl Fn(&Entry) -> bool,
         between: impl Fn(),
     ) -> Reset {
         let mut reset = Reset::default();
@@ -157,10 +170,11 @@ impl Cache {
             let mut cursor = Cursor::default();
             while !cursor.is_at_end() {
                 let mut shard = shard.lock();
-                let voided = shard.void_some(&mut cursor, CHUNK, &is_void, &self.inner.budget);
+                let removed =
+                    shard.invalidate_batch(&mut cursor, CHUNK, &is_obsolete, &self.inner.budget);
                 drop(shard);
-                reset.entries += voided.0;
-                reset.bytes += voided.1;
+                reset.entries += removed.0;
+                reset.bytes += removed.1;
                 between();
             }
         }
@@ -201,7 +215,7 @@ impl Cache {
         let mut shard = shard.lock();
         let dropped = shard.sweep_some(
             &mut round.cursor,
-            (CHUNK, ENDS_AT_ONCE),
+            (CHUNK, EXPIRY_CHUNK),
             now,
             &self.inner.budget,
         );

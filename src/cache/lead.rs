@@ -16,7 +16,7 @@ use crate::ids::{GroupId, Millis, SpanContext};
 ///
 /// Dropping it unfinished (on panic, abort or shutdown) closes the flight and fails all waiters with
 /// [`Internal`](LoadErrorKind::Internal). A later flight for the key is unaffected.
-#[must_use = "dropping it ends the load of all who wait as abandoned"]
+#[must_use = "dropping it fails the load for all waiters"]
 pub struct Lead {
     cache: Cache,
     flight: Arc<Flight>,
@@ -87,7 +87,8 @@ impl Lead {
         self.flight.started
     }
 
-    /// Records that the origin is about to be queried. Until then, a read that needs a current value may join the flight.
+    /// Records that the origin is about to be queried. Until then, a read that needs a current value may join the
+    /// flight.
     pub(crate) fn dispatch(&self, now: Millis) {
         self.flight.dispatch(now);
     }
@@ -101,7 +102,7 @@ impl Lead {
     ///   `error_ttl`.
     pub fn finish(mut self, loaded: Loaded<'_>, at: &Fill) -> LoadOutcome {
         let entry = self.entry(&loaded, at);
-        self.land(entry, at, false)
+        self.complete(entry, at, false)
     }
 
     /// As [`finish`](Self::finish), with an entry from the previous owner. The entry keeps its age and remaining
@@ -117,15 +118,15 @@ impl Lead {
             generation: token.generation,
             ..*parts
         });
-        self.land(entry, at, true)
+        self.complete(entry, at, true)
     }
 
     /// Ends the flight with a result for its waiters alone. The key's entry, if there is one, stays as it is.
     pub(crate) fn finish_unstored(mut self, loaded: &Loaded<'_>, now: Millis, fallback: Fallback) {
-        self.land_unstored(loaded, now, fallback);
+        self.complete_unstored(loaded, now, fallback);
     }
 
-    fn land_unstored(&mut self, loaded: &Loaded<'_>, now: Millis, fallback: Fallback) {
+    fn complete_unstored(&mut self, loaded: &Loaded<'_>, now: Millis, fallback: Fallback) {
         let (kind, value) = contents(loaded);
         let outcome = LoadOutcome {
             entry: self.stamped(kind, value, now, Lifetimes::default()),
@@ -135,11 +136,11 @@ impl Lead {
         };
         self.cache.abandon(&self.flight);
         self.finished = true;
-        self.flight.land(outcome, fallback);
+        self.flight.complete(outcome, fallback);
     }
 
-    fn land(&mut self, entry: Entry, at: &Fill, peeked: bool) -> LoadOutcome {
-        let stored = self.cache.settle(&self.flight, &entry, at);
+    fn complete(&mut self, entry: Entry, at: &Fill, peeked: bool) -> LoadOutcome {
+        let stored = self.cache.store_result(&self.flight, &entry, at);
         self.finished = true;
         let outcome = LoadOutcome {
             entry,
@@ -147,7 +148,7 @@ impl Lead {
             peeked,
             trace: self.trace,
         };
-        self.flight.land(outcome.clone(), Fallback::None);
+        self.flight.complete(outcome.clone(), Fallback::None);
         outcome
     }
 
@@ -162,7 +163,7 @@ impl Lead {
         )
     }
 
-    fn stamped(&self, kind: Kind, value: &[u8], filled_at: Millis, lives: Lifetimes) -> Entry {
+    fn stamped(&self, kind: Kind, value: &[u8], filled_at: Millis, lifetimes: Lifetimes) -> Entry {
         let flight = &self.flight;
         Entry::new(&EntryParts {
             partition: flight.hash.partition(),
@@ -174,9 +175,9 @@ impl Lead {
             tenure: flight.token.tenure,
             generation: flight.token.generation,
             filled_at,
-            fresh_ms: lives.fresh_ms,
-            stale_ms: lives.stale_ms,
-            stale_if_error_ms: lives.stale_if_error_ms,
+            fresh_ms: lifetimes.fresh_ms,
+            stale_ms: lifetimes.stale_ms,
+            stale_if_error_ms: lifetimes.stale_if_error_ms,
         })
     }
 }
@@ -198,7 +199,7 @@ impl Drop for Lead {
         let error = LoadError::new(LoadErrorKind::Internal, "the load was abandoned");
         // No clock is available here. The entry is never stored, so the time affects only its reported age.
         let started = self.flight.started;
-        self.land_unstored(&Loaded::Failed(error), started, Fallback::None);
+        self.complete_unstored(&Loaded::Failed(error), started, Fallback::None);
     }
 }
 

@@ -16,8 +16,8 @@
 //! the load's task: query the origin, take a new view, lead.finish(loaded, &fill)
 //! ```
 //!
-//! The methods of [`Cache`] are split across submodules by topic (`store`, `invalidate`, `taps`, `arrivals`, `demand`,
-//! `explain`), so those files form an import cycle with this one.
+//! The methods of [`Cache`] are split across submodules by topic (`store`, `invalidate`, `subscriptions`, `incoming`,
+//! `demand`, `explain`), so those files form an import cycle with this one.
 //!
 //! Locking: each of the 256 shards has one lock for both entries and flights. It is held for one operation and never
 //! across an await. Under it, only the locks of the waiter counts, subscriptions, feeds, incoming transfers and
@@ -84,13 +84,13 @@ pub(crate) use self::scan::Scan;
 pub use self::stats::{AGES_MS, Ages, Counts, GroupStats, Stats};
 pub use self::taps::{PartitionSet, Walk};
 
-use self::arrivals::Arrivals;
+use self::arrivals::Incoming;
 use self::budget::Budget;
 use self::demand::Demand;
-use self::entries::{IndexHint, Lessons};
+use self::entries::{HitRates, IndexHint};
 use self::flight::Flight;
 use self::shard::Shard;
-use self::taps::Taps;
+use self::taps::Subscriptions;
 use self::waiters::Waiters;
 use crate::hash::{KeyHash, SHARDS};
 use crate::ids::GroupId;
@@ -109,25 +109,25 @@ struct Inner {
     budget: Budget,
     waiters: Arc<Waiters>,
     /// Feeds to other members, with the partitions that they cover.
-    taps: Taps,
+    subscriptions: Subscriptions,
     /// Expected transfers and copy streams.
-    arrivals: Arrivals,
+    incoming: Incoming,
     /// Workload samples.
     demand: Demand,
     /// Round-robin cursor for cross-shard eviction.
-    next_robbed: AtomicUsize,
+    next_eviction_shard: AtomicUsize,
     /// The groups with LRU eviction. The flag avoids the lock when there are none.
-    listed: RwLock<Vec<GroupId>>,
-    any_listed: AtomicBool,
+    lru_groups: RwLock<Vec<GroupId>>,
+    has_lru_groups: AtomicBool,
 }
 
 impl Cache {
     /// An empty cache.
     #[must_use]
     pub fn new(limits: Limits) -> Self {
-        let lessons = Arc::new(Lessons::default());
+        let hit_rates = Arc::new(HitRates::default());
         let shards = (0..SHARDS)
-            .map(|number| Mutex::new(Shard::new(number, Arc::clone(&lessons))))
+            .map(|number| Mutex::new(Shard::new(number, Arc::clone(&hit_rates))))
             .collect();
         let waiters = Waiters::new(&limits);
         Self {
@@ -136,12 +136,12 @@ impl Cache {
                 index_hints: Box::new(std::array::from_fn(|_| IndexHint::default())),
                 budget: Budget::new(limits.memory_bytes),
                 waiters: Arc::new(waiters),
-                taps: Taps::default(),
-                arrivals: Arrivals::default(),
+                subscriptions: Subscriptions::default(),
+                incoming: Incoming::default(),
                 demand: Demand::new(limits.memory_bytes),
-                next_robbed: AtomicUsize::new(0),
-                listed: RwLock::default(),
-                any_listed: AtomicBool::new(false),
+                next_eviction_shard: AtomicUsize::new(0),
+                lru_groups: RwLock::default(),
+                has_lru_groups: AtomicBool::new(false),
             }),
         }
     }
@@ -156,13 +156,14 @@ impl Cache {
         self.get_or_join_with(request, Retention::NONE)
     }
 
-    /// As [`get_or_join`](Self::get_or_join). A retained entry is [`Found::Fresh`] with a generation below the request's.
+    /// As [`get_or_join`](Self::get_or_join). A retained entry is [`Found::Fresh`] with a generation below the
+    /// request's.
     #[inline(always)]
     pub(crate) fn get_or_join_with(&self, request: &Request<'_>, retention: Retention) -> Found {
         let mut shard = self.shard(request.hash);
         let sampling = shard.stride.advance(request.now);
         let found = self.find(&mut shard, request, retention);
-        self.inner.demand.asked(request, &found, sampling);
+        self.inner.demand.record_lookup(request, &found, sampling);
         found
     }
 
@@ -178,7 +179,9 @@ impl Cache {
         debug_assert_eq!(request.role, Role::Owner);
         let mut shard = self.shard(request.hash);
         let entry = shard.fresh_value(request, probe.slot, max_bytes)?;
-        self.inner.taps.used(&entry, request.hash, request.now);
+        self.inner
+            .subscriptions
+            .record_access(&entry, request.hash, request.now);
         let sampling = shard.stride.advance(request.now);
         self.inner.demand.hit(request, &entry, sampling);
         Some(entry)
@@ -186,13 +189,15 @@ impl Cache {
 
     #[inline(always)]
     fn find(&self, shard: &mut Shard, request: &Request<'_>, retention: Retention) -> Found {
-        let fallback = match shard.look(request, retention, &self.inner.budget) {
+        let fallback = match shard.lookup(request, retention, &self.inner.budget) {
             Some((entry, Phase::Fresh)) => {
-                self.inner.taps.used(&entry, request.hash, request.now);
+                self.inner
+                    .subscriptions
+                    .record_access(&entry, request.hash, request.now);
                 return Found::Fresh(entry);
             }
             // The origin failed recently, so do not retry until `error_ttl` has passed.
-            Some((entry, _)) if entry.is_held(request.now) => {
+            Some((entry, _)) if entry.is_in_backoff(request.now) => {
                 return Found::Stale {
                     entry,
                     refresh: None,
@@ -218,7 +223,7 @@ impl Cache {
     /// As [`get`](Self::get), for a group that may have retained entries.
     pub(crate) fn get_with(&self, request: &Request<'_>, retention: Retention) -> Option<Entry> {
         let mut shard = self.shard(request.hash);
-        match shard.look(request, retention, &self.inner.budget) {
+        match shard.lookup(request, retention, &self.inner.budget) {
             Some((entry, Phase::Fresh)) => Some(entry),
             _ => None,
         }
@@ -296,7 +301,7 @@ impl Cache {
         assert_eq!(
             stats.bytes,
             self.inner.budget.used(),
-            "the budget is what the shards hold"
+            "budget usage equals the sum of the shards"
         );
         assert!(stats.bytes <= self.inner.budget.limit(), "over budget");
     }

@@ -24,15 +24,19 @@ impl Cache {
     /// Holds one shard lock briefly.
     pub fn shrink(&self) -> bool {
         /// Evictions per call, which take less than 0.1 ms.
-        const AT_ONCE: usize = 128;
+        const BATCH_ENTRIES: usize = 128;
         let budget = &self.inner.budget;
         if budget.fits(0) {
             return false;
         }
-        let index = self.inner.next_robbed.fetch_add(1, Ordering::Relaxed) % SHARDS;
+        let index = self
+            .inner
+            .next_eviction_shard
+            .fetch_add(1, Ordering::Relaxed)
+            % SHARDS;
         let mut shard = self.inner.shards[index].lock();
         let mut dropped = 0;
-        while dropped < AT_ONCE && !budget.fits(0) && shard.evict(budget) {
+        while dropped < BATCH_ENTRIES && !budget.fits(0) && shard.evict(budget) {
             dropped += 1;
         }
         !budget.fits(0)

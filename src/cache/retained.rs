@@ -1,7 +1,8 @@
 //! Lookups for groups that follow the database: retained entries, background revalidation, and loads from the primary.
 //!
 //! A gap in the change stream raises a group's generation, but may *retain* the entries of earlier generations. Such an
-//! entry can have missed an invalidation. It keeps its generation through moves and copies, so every node recognizes it.
+//! entry can have missed an invalidation. It keeps its generation through moves and copies, so every node recognizes
+//! it.
 
 // A cycle with the parent module: this file holds more methods of `Cache`.
 use super::Cache;
@@ -17,7 +18,8 @@ use crate::topology::view::{Stamps, View};
 pub(crate) struct Retention {
     /// The oldest generation that is kept.
     pub(crate) from: Generation,
-    /// Whether this lookup may return a retained entry. Otherwise it is a miss, and the entry stays until it is replaced.
+    /// Whether this lookup may return a retained entry. Otherwise it is a miss, and the entry stays until it is
+    /// replaced.
     pub(crate) serves_retained: bool,
 }
 
@@ -36,8 +38,8 @@ impl Retention {
         })
     }
 
-    /// Returns the stamps by which to judge `entry` if it is retained: of an earlier generation that is kept, within its
-    /// TTL, and not an error.
+    /// Returns the stamps by which to judge `entry` if it is retained: of an earlier generation that is kept, within
+    /// its TTL, and not an error.
     pub(crate) fn stamps_for(self, entry: &Entry, stamps: &Stamps, now: Millis) -> Option<Stamps> {
         let generation = entry.generation();
         (generation < stamps.generation && self.keeps(entry, now)).then_some(Stamps {
@@ -65,7 +67,7 @@ impl Cache {
         entry: &Entry,
     ) -> Option<Lead> {
         // A standby keeps what it loads for two seconds only, so a reload would cost it its copy.
-        if request.role != Role::Owner || entry.is_held(request.now) {
+        if request.role != Role::Owner || entry.is_in_backoff(request.now) {
             return None;
         }
         let mut shard = self.shard(request.hash);

@@ -1,14 +1,14 @@
 //! One shard: its entries, their accounting and its flights.
 //!
-//! Everything here runs under the shard lock. Every insertion and removal goes through `insert` or `forget`, which keep
-//! the byte and group totals consistent.
+//! Everything here runs under the shard lock. Every insertion and removal goes through `insert` or `account_removal`,
+//! which keep the byte and group totals consistent.
 
 use std::collections::HashMap;
 use std::sync::Arc;
 
 use super::budget::{Budget, charge};
 use super::demand::Stride;
-use super::entries::{Cursor, Entrance, Entries, Held, History, Lessons, Tour};
+use super::entries::{Cursor, Entries, ExportCursor, History, HitRates, Insertion, SlotValue};
 use super::entry::{Entry, Kind, Phase};
 use super::flight::Flights;
 use super::request::{Request, Role};
@@ -20,31 +20,31 @@ use crate::ids::{GroupId, Millis, Partition};
 /// A key with its group and its hash.
 pub(super) type Key<'a> = (GroupId, &'a [u8], KeyHash);
 
-impl Held for Entry {
+impl SlotValue for Entry {
     fn bytes(&self) -> usize {
         charge(self) as usize
     }
 
-    fn fetch(&self) {
-        self.fetch();
+    fn prefetch(&self) {
+        self.prefetch();
     }
 }
 
 /// The reason for a removal. Each has a counter.
 #[derive(Clone, Copy)]
-pub(super) enum Gone {
+pub(super) enum RemovalCause {
     Displaced,
     Evicted,
     Expired,
-    Voided,
+    Invalidated,
     Deleted,
 }
 
 /// The action that a lookup takes on a matching entry.
-enum Verdict {
+enum LookupAction {
     Serve(Phase),
     Pass,
-    Drop(Gone),
+    Drop(RemovalCause),
 }
 
 /// Aligned to two cache lines, so that neighbouring locks do not contend for one.
@@ -62,9 +62,9 @@ pub(super) struct Shard {
 }
 
 impl Shard {
-    pub(super) fn new(number: usize, lessons: Arc<Lessons>) -> Self {
+    pub(super) fn new(number: usize, hit_rates: Arc<HitRates>) -> Self {
         Self {
-            entries: Entries::new(number, lessons),
+            entries: Entries::new(number, hit_rates),
             flights: Flights::default(),
             bytes: 0,
             groups: HashMap::new(),
@@ -77,7 +77,7 @@ impl Shard {
     /// Returns the entry that may serve `request` and its phase, which is never `Dead`.
     ///
     /// Records an access. Removes the entry if it is permanently invalid or expired.
-    pub(super) fn look(
+    pub(super) fn lookup(
         &mut self,
         request: &Request<'_>,
         retention: Retention,
@@ -88,13 +88,13 @@ impl Shard {
         }
         self.now = request.now;
         let (group, key) = (request.group, request.key);
-        let is_it = |entry: &Entry| entry.is_for(group, key);
-        let entry = self.entries.get(request.hash, is_it)?;
-        match judge(entry, request, retention) {
-            Verdict::Serve(phase) => Some((entry.clone(), phase)),
-            Verdict::Pass => None,
-            Verdict::Drop(gone) => {
-                self.remove((group, key, request.hash), gone, budget);
+        let is_match = |entry: &Entry| entry.is_for(group, key);
+        let entry = self.entries.get(request.hash, is_match)?;
+        match classify(entry, request, retention) {
+            LookupAction::Serve(phase) => Some((entry.clone(), phase)),
+            LookupAction::Pass => None,
+            LookupAction::Drop(cause) => {
+                self.remove((group, key, request.hash), cause, budget);
                 None
             }
         }
@@ -140,12 +140,12 @@ impl Shard {
         &mut self,
         hash: KeyHash,
         entry: Entry,
-        entrance: Entrance,
+        insertion: Insertion,
         budget: &Budget,
     ) {
         while self.entries.is_full() && self.evict(budget) {}
-        if let Some(twin) = self.entries.take_twin(hash) {
-            self.forget(&twin, Gone::Displaced, budget);
+        if let Some(collision) = self.entries.take_collision(hash) {
+            self.account_removal(&collision, RemovalCause::Displaced, budget);
         }
         let bytes = charge(&entry);
         self.bytes += bytes;
@@ -157,51 +157,51 @@ impl Shard {
             group.copies += 1;
         }
         self.counts.stored += 1;
-        let ends_at = entry.ends_at();
-        self.entries.insert(hash, entry, ends_at, entrance);
+        let expires_at = entry.expires_at();
+        self.entries.insert(hash, entry, expires_at, insertion);
     }
 
     /// The admission check for an entry larger than a shard's share of the budget.
-    pub(super) fn is_welcome(&mut self, hash: KeyHash, bytes: u64) -> bool {
-        self.entries.is_welcome(hash, bytes as usize, self.now)
+    pub(super) fn admits(&mut self, hash: KeyHash, bytes: u64) -> bool {
+        self.entries.admits(hash, bytes as usize, self.now)
     }
 
     /// Removes the key's entry. Returns false if there is none.
     pub(super) fn remove(
         &mut self,
         (group, key, hash): Key<'_>,
-        gone: Gone,
+        cause: RemovalCause,
         budget: &Budget,
     ) -> bool {
         let removed = self.entries.remove(hash, |entry| entry.is_for(group, key));
-        self.drop_one(removed, gone, budget)
+        self.drop_one(removed, cause, budget)
     }
 
     /// Evicts one entry. Returns false if there is no candidate.
     pub(super) fn evict(&mut self, budget: &Budget) -> bool {
-        self.evict_for(Entrance::Loaded, budget)
+        self.evict_for(Insertion::Loaded, budget)
     }
 
     /// As [`evict`](Self::evict), for an insertion of the given kind.
-    pub(super) fn evict_for(&mut self, entrance: Entrance, budget: &Budget) -> bool {
-        let Some(entry) = self.entries.evict_for(entrance, self.now) else {
+    pub(super) fn evict_for(&mut self, insertion: Insertion, budget: &Budget) -> bool {
+        let Some(entry) = self.entries.evict_for(insertion, self.now) else {
             return false;
         };
-        let gone = match entry.ends_at() <= self.now {
-            true => Gone::Expired,
+        let cause = match entry.expires_at() <= self.now {
+            true => RemovalCause::Expired,
             false => {
                 let age_ms = self.now.since(entry.filled_at());
-                self.counts.evicted_ages.note(age_ms);
-                Gone::Evicted
+                self.counts.evicted_ages.record(age_ms);
+                RemovalCause::Evicted
             }
         };
-        self.forget(&entry, gone, budget);
+        self.account_removal(&entry, cause, budget);
         true
     }
 
-    fn drop_one(&mut self, entry: Option<Entry>, gone: Gone, budget: &Budget) -> bool {
+    fn drop_one(&mut self, entry: Option<Entry>, cause: RemovalCause, budget: &Budget) -> bool {
         if let Some(entry) = &entry {
-            self.forget(entry, gone, budget);
+            self.account_removal(entry, cause, budget);
         }
         entry.is_some()
     }
@@ -218,63 +218,65 @@ impl Shard {
         };
         entry.end_freshness(now);
         if entry.phase(now) == Phase::Dead {
-            return self.remove((group, key, hash), Gone::Deleted, budget);
+            return self.remove((group, key, hash), RemovalCause::Deleted, budget);
         }
-        let ends_at = entry.ends_at();
+        let expires_at = entry.expires_at();
         self.entries
-            .set_end(hash, |entry| entry.is_for(group, key), ends_at)
+            .set_expiry(hash, |entry| entry.is_for(group, key), expires_at)
     }
 
-    /// Examines up to `looks` slots and removes up to `entries` expired entries. Returns the number removed.
+    /// Examines up to `scan_budget` slots and removes up to `entries` expired entries. Returns the number removed.
     pub(super) fn sweep_some(
         &mut self,
         cursor: &mut Cursor,
-        (entries, mut looks): (usize, usize),
+        (entries, mut scan_budget): (usize, usize),
         now: Millis,
         budget: &Budget,
     ) -> usize {
-        if !self.entries.may_have_ended(now) {
+        if !self.entries.may_have_expired(now) {
             *cursor = Cursor::END;
             return 0;
         }
         let mut dropped = 0;
         while dropped < entries
-            && let Some(entry) = self.entries.take_ended(cursor, &mut looks, now)
+            && let Some(entry) = self.entries.take_expired(cursor, &mut scan_budget, now)
         {
-            self.forget(&entry, Gone::Expired, budget);
+            self.account_removal(&entry, RemovalCause::Expired, budget);
             dropped += 1;
         }
         if cursor.is_at_end() {
-            self.entries.note_first_end();
+            self.entries.update_earliest_expiry();
         }
         dropped
     }
 
-    /// Examines up to `max` entries and removes those that satisfy `is_void`. Returns their number and total charge.
-    pub(super) fn void_some(
+    /// Examines up to `max` entries and removes those that satisfy `is_obsolete`. Returns their number and total
+    /// charge.
+    pub(super) fn invalidate_batch(
         &mut self,
         cursor: &mut Cursor,
         mut max: usize,
-        is_void: impl Fn(&Entry) -> bool,
+        is_obsolete: impl Fn(&Entry) -> bool,
         budget: &Budget,
     ) -> (u64, u64) {
         let (before, mut entries) = (self.bytes, 0);
-        while let Some(entry) = self.entries.take_next(cursor, &mut max, &is_void) {
-            self.forget(&entry, Gone::Voided, budget);
+        while let Some(entry) = self.entries.take_next(cursor, &mut max, &is_obsolete) {
+            self.account_removal(&entry, RemovalCause::Invalidated, budget);
             entries += 1;
         }
         (entries, before - self.bytes)
     }
 
-    /// See [`Entries::show`].
-    pub(super) fn show(
+    /// See [`Entries::export_batch`].
+    pub(super) fn export_batch(
         &self,
-        tour: &mut Tour,
-        at_once: (usize, usize),
-        is_meant: impl Fn(Partition) -> bool,
-        look: impl FnMut(&Entry, History) -> bool,
+        export: &mut ExportCursor,
+        limits: (usize, usize),
+        is_selected: impl Fn(Partition) -> bool,
+        visit: impl FnMut(&Entry, History) -> bool,
     ) -> bool {
-        self.entries.show(tour, at_once, is_meant, look)
+        self.entries
+            .export_batch(export, limits, is_selected, visit)
     }
 
     /// The number of entries.
@@ -298,7 +300,7 @@ impl Shard {
     }
 
     /// Updates the accounting for a removed entry.
-    fn forget(&mut self, entry: &Entry, gone: Gone, budget: &Budget) {
+    fn account_removal(&mut self, entry: &Entry, cause: RemovalCause, budget: &Budget) {
         let bytes = charge(entry);
         self.bytes -= bytes;
         let group = self
@@ -315,12 +317,12 @@ impl Shard {
             self.groups.remove(&entry.group());
         }
         budget.release(bytes);
-        let count = match gone {
-            Gone::Displaced => &mut self.counts.displaced,
-            Gone::Evicted => &mut self.counts.evicted,
-            Gone::Expired => &mut self.counts.expired,
-            Gone::Voided => &mut self.counts.voided,
-            Gone::Deleted => &mut self.counts.deleted,
+        let count = match cause {
+            RemovalCause::Displaced => &mut self.counts.displaced,
+            RemovalCause::Evicted => &mut self.counts.evicted,
+            RemovalCause::Expired => &mut self.counts.expired,
+            RemovalCause::Invalidated => &mut self.counts.voided,
+            RemovalCause::Deleted => &mut self.counts.deleted,
         };
         *count += 1;
     }
@@ -350,27 +352,27 @@ impl Shard {
 
 /// Handles an entry that is invalid under the request's stamps.
 #[cold]
-fn judge_invalid(entry: &Entry, request: &Request<'_>, retention: Retention) -> Verdict {
+fn classify_invalid(entry: &Entry, request: &Request<'_>, retention: Retention) -> LookupAction {
     let retained = retention.stamps_for(entry, &request.stamps, request.now);
     let stamps = retained.unwrap_or(request.stamps);
     if retention.serves_retained && entry.is_valid(&stamps, request.role) {
-        Verdict::Serve(Phase::Fresh)
-    } else if entry.is_void(&stamps) {
-        Verdict::Drop(Gone::Voided)
+        LookupAction::Serve(Phase::Fresh)
+    } else if entry.is_obsolete(&stamps) {
+        LookupAction::Drop(RemovalCause::Invalidated)
     } else {
-        Verdict::Pass
+        LookupAction::Pass
     }
 }
 
-fn judge(entry: &Entry, request: &Request<'_>, retention: Retention) -> Verdict {
+fn classify(entry: &Entry, request: &Request<'_>, retention: Retention) -> LookupAction {
     if !entry.is_valid(&request.stamps, request.role) {
-        return judge_invalid(entry, request, retention);
+        return classify_invalid(entry, request, retention);
     }
     match entry.phase(request.now) {
-        Phase::Dead => Verdict::Drop(Gone::Expired),
+        Phase::Dead => LookupAction::Drop(RemovalCause::Expired),
         // A standby does not serve stale-while-revalidate, because the owner may still be up. It does serve a copy on
         // origin errors, as the owner would, because it receives every delete.
-        Phase::Stale if request.role == Role::Standby => Verdict::Serve(Phase::StaleOnError),
-        phase => Verdict::Serve(phase),
+        Phase::Stale if request.role == Role::Standby => LookupAction::Serve(Phase::StaleOnError),
+        phase => LookupAction::Serve(phase),
     }
 }

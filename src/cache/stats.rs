@@ -19,7 +19,7 @@ pub struct Ages {
 }
 
 impl Ages {
-    pub(super) fn note(&mut self, age_ms: u64) {
+    pub(super) fn record(&mut self, age_ms: u64) {
         self.counts[AGES_MS.partition_point(|bound| *bound < age_ms)] += 1;
         self.sum_ms += age_ms;
     }

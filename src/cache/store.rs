@@ -5,20 +5,20 @@ use std::sync::atomic::Ordering;
 
 use super::Cache;
 use super::budget::charge;
-use super::entries::{Entrance, History};
+use super::entries::{History, Insertion};
 use super::entry::{Entry, Kind, Phase};
 use super::flight::Flight;
 use super::freshness::Fill;
 use super::request::Role;
-use super::shard::{Gone, Shard};
+use super::shard::{RemovalCause, Shard};
 use crate::hash::{KeyHash, SHARDS};
 use crate::ids::GroupId;
 
 /// Evictions per shard before moving to the next, which spreads the cost of a large value over many shards.
-const ROBBED_AT_ONCE: usize = 8;
+const EVICTIONS_PER_SHARD: usize = 8;
 
 /// An entry is large if it exceeds 1/N of a shard's share of the budget.
-const LARGE_PART: u64 = 16;
+const LARGE_ENTRY_DIVISOR: u64 = 16;
 
 impl Cache {
     /// Stores a transferred or copied entry. Returns false if it does not fit, or if the existing entry has newer
@@ -28,19 +28,19 @@ impl Cache {
     /// does.
     pub fn put(&self, entry: &Entry) -> bool {
         let hash = KeyHash::of(entry.group(), entry.key());
-        self.note_order(entry);
-        let entrance = Entrance::Moved(History::default());
-        self.make_room(hash, entry, entrance);
-        self.put_under(&mut self.shard(hash), hash, entry, entrance)
+        self.assign_policy(entry);
+        let insertion = Insertion::Moved(History::default());
+        self.evict_for_large(hash, entry, insertion);
+        self.put_locked(&mut self.shard(hash), hash, entry, insertion)
     }
 
     /// [`put`](Self::put), under the lock of its shard.
-    pub(super) fn put_under(
+    pub(super) fn put_locked(
         &self,
         shard: &mut Shard,
         hash: KeyHash,
         entry: &Entry,
-        entrance: Entrance,
+        insertion: Insertion,
     ) -> bool {
         if let Some(old) = shard.peek((entry.group(), entry.key(), hash)) {
             let (tenure, generation) = (entry.tenure(), entry.generation());
@@ -49,49 +49,49 @@ impl Cache {
                 || (is_same_ownership && old.filled_at() > entry.filled_at());
             // The owner's entry takes precedence over a standby's own load. A copy's stamp is not a tenure, so it
             // cannot order the two.
-            let makes_room = entry.is_copy() && old.is_standby() && old.generation() <= generation;
-            if is_newer && !makes_room {
+            let overrides = entry.is_copy() && old.is_standby() && old.generation() <= generation;
+            if is_newer && !overrides {
                 return false;
             }
         }
-        self.store(shard, hash, entry, entrance)
+        self.store(shard, hash, entry, insertion)
     }
 
     /// Atomically closes a flight and stores its result if permitted. Returns whether it was stored.
-    pub(super) fn settle(&self, flight: &Arc<Flight>, entry: &Entry, at: &Fill) -> bool {
-        self.note_order(entry);
+    pub(super) fn store_result(&self, flight: &Arc<Flight>, entry: &Entry, at: &Fill) -> bool {
+        self.assign_policy(entry);
         let is_too_large = matches!(entry.kind(), Kind::Value)
             && entry.value().len() as u64 > at.freshness.max_value_bytes
-            || self.is_worth_less(flight.hash, entry);
+            || self.fails_admission(flight.hash, entry);
         if !is_too_large {
-            self.make_room(flight.hash, entry, Entrance::Loaded);
+            self.evict_for_large(flight.hash, entry, Insertion::Loaded);
         }
         let mut guard = self.shard(flight.hash);
         let shard = &mut *guard;
         let was_open = shard.flights.remove(flight);
-        if !was_open || flight.role == Role::LastResort || !flight.token.holds(&at.stamps) {
+        if !was_open || flight.role == Role::LastResort || !flight.token.is_valid(&at.stamps) {
             return false;
         }
         if let Some(old) = shard.peek((flight.group, &flight.key, flight.hash)) {
-            if outlasts(old, entry, flight, at) {
+            if takes_precedence(old, entry, flight, at) {
                 return false;
             }
             if let Kind::Error(kind) = entry.kind()
-                && (outlasts_failure(old, flight.role, at) || flight.retention.keeps(old, at.now))
+                && (survives_failure(old, flight.role, at) || flight.retention.keeps(old, at.now))
             {
                 if kind.is_remembered() {
-                    old.hold(at.now, at.freshness.error_ttl_ms);
+                    old.back_off(at.now, at.freshness.error_ttl_ms);
                 }
                 return false;
             }
         }
-        if is_too_large || entry.ends_at() <= at.now {
+        if is_too_large || entry.expires_at() <= at.now {
             shard.counts.rejected += u64::from(is_too_large);
             // The result supersedes the existing entry, although it is not stored.
-            self.empty_slot(shard, flight, entry);
+            self.remove_superseded(shard, flight, entry);
             return false;
         }
-        self.store(shard, flight.hash, entry, Entrance::Loaded)
+        self.store(shard, flight.hash, entry, Insertion::Loaded)
     }
 
     /// Ends a flight without storing anything.
@@ -100,24 +100,24 @@ impl Cache {
     }
 
     /// Removes the entry that an unstored result supersedes. An error supersedes nothing.
-    fn empty_slot(&self, shard: &mut Shard, flight: &Flight, entry: &Entry) {
-        let is_answer = !matches!(entry.kind(), Kind::Error(_));
-        if is_answer {
+    fn remove_superseded(&self, shard: &mut Shard, flight: &Flight, entry: &Entry) {
+        let is_success = !matches!(entry.kind(), Kind::Error(_));
+        if is_success {
             let key = (flight.group, &*flight.key, flight.hash);
-            shard.remove(key, Gone::Displaced, &self.inner.budget);
+            shard.remove(key, RemovalCause::Displaced, &self.inner.budget);
         }
     }
 
     /// Replaces the key's entry unconditionally. If the new entry does not fit, the outdated one is still removed.
-    fn store(&self, shard: &mut Shard, hash: KeyHash, entry: &Entry, entrance: Entrance) -> bool {
+    fn store(&self, shard: &mut Shard, hash: KeyHash, entry: &Entry, insertion: Insertion) -> bool {
         let budget = &self.inner.budget;
         let bytes = charge(entry);
         let key = (entry.group(), entry.key(), hash);
-        let is_again = shard.remove(key, Gone::Displaced, budget);
-        let entrance = match entry.is_listed() {
-            true => Entrance::Listed,
-            false if is_again && !entrance.has_history() => Entrance::Again,
-            false => entrance,
+        let is_replacement = shard.remove(key, RemovalCause::Displaced, budget);
+        let insertion = match entry.is_lru() {
+            true => Insertion::Lru,
+            false if is_replacement && !insertion.has_history() => Insertion::Replacement,
+            false => insertion,
         };
         if bytes > budget.limit() {
             shard.counts.rejected += 1;
@@ -125,14 +125,16 @@ impl Cache {
         }
         // Each iteration makes progress: it evicts an entry, or another thread has used the freed memory to store one.
         while !budget.try_reserve(bytes) {
-            if !shard.evict_for(entrance, budget) && !self.evict_elsewhere(bytes, entrance) {
+            if !shard.evict_for(insertion, budget)
+                && !self.evict_from_other_shards(bytes, insertion)
+            {
                 shard.counts.rejected += 1;
                 return false;
             }
         }
-        shard.insert(hash, entry.clone(), entrance, budget);
-        self.inner.taps.offer(entry, hash);
-        self.inner.demand.stored(hash, entry);
+        shard.insert(hash, entry.clone(), insertion, budget);
+        self.inner.subscriptions.offer(entry, hash);
+        self.inner.demand.record_insert(hash, entry);
         true
     }
 
@@ -141,39 +143,41 @@ impl Cache {
         let groups: Vec<GroupId> = groups.collect();
         let inner = &self.inner;
         inner
-            .any_listed
+            .has_lru_groups
             .store(!groups.is_empty(), Ordering::Relaxed);
-        *inner.listed.write() = groups;
+        *inner.lru_groups.write() = groups;
     }
 
     /// Sets a new entry's eviction policy, which affects its charge.
-    pub(super) fn note_order(&self, entry: &Entry) {
+    pub(super) fn assign_policy(&self, entry: &Entry) {
         let inner = &self.inner;
-        if inner.any_listed.load(Ordering::Relaxed) && inner.listed.read().contains(&entry.group())
+        if inner.has_lru_groups.load(Ordering::Relaxed)
+            && inner.lru_groups.read().contains(&entry.group())
         {
-            entry.list();
+            entry.set_lru();
         }
     }
 
     /// Whether an entry exceeds a shard's share of the budget and fails the admission check.
-    fn is_worth_less(&self, hash: KeyHash, entry: &Entry) -> bool {
+    fn fails_admission(&self, hash: KeyHash, entry: &Entry) -> bool {
         let (budget, bytes) = (&self.inner.budget, charge(entry));
         let is_huge = bytes > budget.limit() / SHARDS as u64 && bytes <= budget.limit();
-        if !is_huge || entry.is_listed() || budget.fits(bytes) {
+        if !is_huge || entry.is_lru() || budget.fits(bytes) {
             return false;
         }
         let mut shard = self.shard(hash);
         // A replacement for an existing entry is always admitted.
         let is_new = shard.peek((entry.group(), entry.key(), hash)).is_none();
-        is_new && !shard.is_welcome(hash, bytes)
+        is_new && !shard.admits(hash, bytes)
     }
 
     /// Evicts from all shards in turn for a large entry, before its shard is locked. Evicting under that lock would
     /// block readers and empty that shard first, including hot keys of other groups. Small entries evict within their
     /// own shard.
-    pub(super) fn make_room(&self, hash: KeyHash, entry: &Entry, entrance: Entrance) {
+    pub(super) fn evict_for_large(&self, hash: KeyHash, entry: &Entry, insertion: Insertion) {
         let (budget, bytes) = (&self.inner.budget, charge(entry));
-        if bytes <= budget.limit() / (SHARDS as u64 * LARGE_PART) || bytes > budget.limit() {
+        if bytes <= budget.limit() / (SHARDS as u64 * LARGE_ENTRY_DIVISOR) || bytes > budget.limit()
+        {
             return;
         }
         // The entry being replaced frees its own charge.
@@ -182,10 +186,14 @@ impl Cache {
         let missing = bytes.saturating_sub(old);
         let mut empty = 0;
         while !budget.fits(missing) && empty < SHARDS {
-            let index = self.inner.next_robbed.fetch_add(1, Ordering::Relaxed) % SHARDS;
+            let index = self
+                .inner
+                .next_eviction_shard
+                .fetch_add(1, Ordering::Relaxed)
+                % SHARDS;
             let mut shard = self.inner.shards[index].lock();
-            let mut drops_one = || !budget.fits(missing) && shard.evict_for(entrance, budget);
-            let has_dropped = (0..ROBBED_AT_ONCE).take_while(|_| drops_one()).count() > 0;
+            let mut drops_one = || !budget.fits(missing) && shard.evict_for(insertion, budget);
+            let has_dropped = (0..EVICTIONS_PER_SHARD).take_while(|_| drops_one()).count() > 0;
             empty = if has_dropped { 0 } else { empty + 1 };
         }
     }
@@ -194,19 +202,23 @@ impl Cache {
     ///
     /// The caller holds a shard lock, so this uses `try_lock` to avoid deadlock. Locked shards, including the caller's,
     /// are skipped.
-    fn evict_elsewhere(&self, bytes: u64, entrance: Entrance) -> bool {
+    fn evict_from_other_shards(&self, bytes: u64, insertion: Insertion) -> bool {
         let budget = &self.inner.budget;
         let mut has_dropped = false;
         for _ in 0..SHARDS {
-            let index = self.inner.next_robbed.fetch_add(1, Ordering::Relaxed) % SHARDS;
+            let index = self
+                .inner
+                .next_eviction_shard
+                .fetch_add(1, Ordering::Relaxed)
+                % SHARDS;
             let Some(mut other) = self.inner.shards[index].try_lock() else {
                 continue;
             };
-            for _ in 0..ROBBED_AT_ONCE {
+            for _ in 0..EVICTIONS_PER_SHARD {
                 if budget.fits(bytes) {
                     return true;
                 }
-                if !other.evict_for(entrance, budget) {
+                if !other.evict_for(insertion, budget) {
                     break;
                 }
                 has_dropped = true;
@@ -217,7 +229,7 @@ impl Cache {
 }
 
 /// Whether `old` takes precedence over the loaded entry `new`, because it is newer than the flight.
-fn outlasts(old: &Entry, new: &Entry, flight: &Flight, at: &Fill) -> bool {
+fn takes_precedence(old: &Entry, new: &Entry, flight: &Flight, at: &Fill) -> bool {
     let phase = old.phase(at.now);
     let is_newer = old.is_newer_than(flight.token.tenure, flight.token.generation);
     if phase == Phase::Dead {
@@ -228,8 +240,8 @@ fn outlasts(old: &Entry, new: &Entry, flight: &Flight, at: &Fill) -> bool {
         // A standby cannot serve an entry transferred ahead of a move. If that entry blocked the standby's results,
         // every request would reload. An error leaves it in place for use after the move.
         let is_sent_ahead = flight.role == Role::Standby && !old.is_standby();
-        let is_answer = !matches!(new.kind(), Kind::Error(_));
-        return is_newer && !(is_sent_ahead && is_answer);
+        let is_success = !matches!(new.kind(), Kind::Error(_));
+        return is_newer && !(is_sent_ahead && is_success);
     }
     // An invalid copy never takes precedence. A valid, fresh copy at a standby must have arrived during the load,
     // whatever its stamp, because the lookup would otherwise have hit.
@@ -242,7 +254,7 @@ fn outlasts(old: &Entry, new: &Entry, flight: &Flight, at: &Fill) -> bool {
 
 /// Whether `old` is kept after a failed reload: it can be served instead of the error, in this role or once this
 /// member's ownership is settled.
-fn outlasts_failure(old: &Entry, role: Role, at: &Fill) -> bool {
-    let answers_as = |role| old.is_valid(&at.stamps, role);
-    old.serves_on_error(at.now) && (answers_as(role) || answers_as(Role::Owner))
+fn survives_failure(old: &Entry, role: Role, at: &Fill) -> bool {
+    let is_valid_as = |role| old.is_valid(&at.stamps, role);
+    old.serves_on_error(at.now) && (is_valid_as(role) || is_valid_as(Role::Owner))
 }

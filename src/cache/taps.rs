@@ -8,18 +8,18 @@ use parking_lot::RwLock;
 use tokio::sync::watch;
 
 use super::Cache;
-use super::entries::Tour;
+use super::entries::ExportCursor;
 use super::entry::{Entry, Kind, Phase};
 use super::feed::{Feed, Receipt, Usage, Void};
 use crate::hash::{KeyHash, PARTITIONS, SHARDS};
 use crate::ids::{GroupId, Millis, NodeId, Partition};
 
 /// Entries exported per acquisition of a shard lock, which takes about 20 µs.
-const WALKED_AT_ONCE: usize = 128;
+const ENTRIES_PER_STEP: usize = 128;
 
 /// Slots scanned per acquisition of a shard lock. Skipping another partition's slot costs 1/20 as much as reading an
 /// entry.
-const PASSED_AT_ONCE: usize = 4_096;
+const SLOTS_PER_STEP: usize = 4_096;
 
 /// A batch ends once it has this many bytes, which limits the burst above `transfer.max_rate`.
 const BATCH_BYTES: u64 = 64 << 10;
@@ -68,16 +68,16 @@ impl FromIterator<Partition> for PartitionSet {
 
 /// The subscriptions of a cache.
 #[derive(Default)]
-pub(super) struct Taps {
+pub(super) struct Subscriptions {
     any: AtomicBool,
     /// Whether any subscriber is a standby.
     any_copied: AtomicBool,
-    taps: RwLock<Vec<Tap>>,
+    list: RwLock<Vec<Subscription>>,
     /// Signals every change of the subscriptions.
     changes: watch::Sender<()>,
 }
 
-struct Tap {
+struct Subscription {
     /// The receiving member.
     to: NodeId,
     partitions: PartitionSet,
@@ -86,43 +86,44 @@ struct Tap {
     feed: Feed,
 }
 
-impl Tap {
-    fn is_on(&self, group: GroupId, partition: Partition) -> bool {
-        let is_meant = |groups: &[GroupId]| groups.binary_search(&group).is_ok();
-        self.partitions.contains(partition) && self.groups.as_deref().is_none_or(is_meant)
+impl Subscription {
+    fn covers(&self, group: GroupId, partition: Partition) -> bool {
+        let is_selected = |groups: &[GroupId]| groups.binary_search(&group).is_ok();
+        self.partitions.contains(partition) && self.groups.as_deref().is_none_or(is_selected)
     }
 }
 
-impl Taps {
+impl Subscriptions {
     /// Publishes a newly stored entry.
     ///
     /// Copies are not forwarded. This member may still be transferring the partition while the new owner already sends
     /// it copies as the future standby. A forwarded copy would return to the owner, possibly after a delete of its key.
     pub(super) fn offer(&self, entry: &Entry, hash: KeyHash) {
-        if !self.any.load(Ordering::Acquire) || !may_leave(entry) || entry.is_copy() {
+        if !self.any.load(Ordering::Acquire) || !is_transferable(entry) || entry.is_copy() {
             return;
         }
-        for tap in self.taps.read().iter() {
-            if tap.is_on(entry.group(), hash.partition()) {
+        for subscription in self.list.read().iter() {
+            if subscription.covers(entry.group(), hash.partition()) {
                 // Best effort: the receiver loads a missing entry itself.
-                let _is_in = tap.feed.offer(entry);
+                let _is_queued = subscription.feed.offer(entry);
             }
         }
     }
 
     /// Reports a hit to standbys, rate-limited per entry.
     #[inline]
-    pub(super) fn used(&self, entry: &Entry, hash: KeyHash, now: Millis) {
-        if self.any_copied.load(Ordering::Relaxed) && entry.is_to_be_reported(now) {
-            self.report_used(entry, hash);
+    pub(super) fn record_access(&self, entry: &Entry, hash: KeyHash, now: Millis) {
+        if self.any_copied.load(Ordering::Relaxed) && entry.take_report_due(now) {
+            self.report_access(entry, hash);
         }
     }
 
     #[cold]
-    fn report_used(&self, entry: &Entry, hash: KeyHash) {
-        for tap in self.taps.read().iter() {
-            if tap.groups.is_some() && tap.is_on(entry.group(), hash.partition()) {
-                tap.feed.used(hash);
+    fn report_access(&self, entry: &Entry, hash: KeyHash) {
+        for subscription in self.list.read().iter() {
+            if subscription.groups.is_some() && subscription.covers(entry.group(), hash.partition())
+            {
+                subscription.feed.record_access(hash);
             }
         }
     }
@@ -132,32 +133,35 @@ impl Taps {
     ///
     /// The sender has already applied it. However, if the partition is moving back to the sender, the old value may be
     /// in transit, so the invalidation is echoed. Echoes are not echoed, which prevents a loop.
-    pub(super) fn void(
+    pub(super) fn publish_invalidation(
         &self,
-        void: impl Fn(bool) -> Void,
+        invalidation: impl Fn(bool) -> Void,
         (group, partition): (GroupId, Partition),
         from: Option<(NodeId, bool)>,
     ) -> Vec<Receipt> {
         if !self.any.load(Ordering::Acquire) {
             return Vec::new();
         }
-        let taps = self.taps.read();
-        let tapped = taps.iter().filter(|tap| tap.is_on(group, partition));
-        let heard = tapped.filter_map(|tap| match from {
-            Some((from, is_echo)) if from == tap.to => {
-                let moves_back = !is_echo && tap.groups.is_none();
-                moves_back.then(|| tap.feed.void(void(true)))
+        let subscriptions = self.list.read();
+        let matching = subscriptions
+            .iter()
+            .filter(|subscription| subscription.covers(group, partition));
+        let receipts = matching.filter_map(|subscription| match from {
+            Some((from, is_echo)) if from == subscription.to => {
+                let moves_back = !is_echo && subscription.groups.is_none();
+                moves_back.then(|| subscription.feed.publish_invalidation(invalidation(true)))
             }
-            _ => Some(tap.feed.void(void(false))),
+            _ => Some(subscription.feed.publish_invalidation(invalidation(false))),
         });
-        heard.collect()
+        receipts.collect()
     }
 }
 
-impl Taps {
-    fn note(&self, all: &[Tap]) {
-        all.iter().for_each(|tap| tap.feed.is_one_of(all.len()));
-        let any_copied = all.iter().any(|tap| tap.groups.is_some());
+impl Subscriptions {
+    fn update_summary(&self, all: &[Subscription]) {
+        all.iter()
+            .for_each(|subscription| subscription.feed.set_feed_count(all.len()));
+        let any_copied = all.iter().any(|subscription| subscription.groups.is_some());
         self.any_copied.store(any_copied, Ordering::Release);
         self.any.store(!all.is_empty(), Ordering::Release);
         self.changes.send_replace(());
@@ -165,7 +169,7 @@ impl Taps {
 }
 
 /// Whether the entry may be sent to another member. A standby's own loads and cached errors are local.
-fn may_leave(entry: &Entry) -> bool {
+fn is_transferable(entry: &Entry) -> bool {
     !entry.is_standby() && !matches!(entry.kind(), Kind::Error(_))
 }
 
@@ -175,7 +179,7 @@ fn may_leave(entry: &Entry) -> bool {
 pub struct Walk {
     partitions: PartitionSet,
     /// The cursor of each shard; `None` once it is finished.
-    tours: Vec<Option<Tour>>,
+    cursors: Vec<Option<ExportCursor>>,
     next: usize,
     left: usize,
     /// See [`Usage::is_spare`].
@@ -190,7 +194,7 @@ impl Walk {
     pub fn over(partitions: PartitionSet) -> Self {
         Self {
             partitions,
-            tours: vec![Some(Tour::default()); SHARDS],
+            cursors: vec![Some(ExportCursor::default()); SHARDS],
             next: 0,
             left: SHARDS,
             is_spare: false,
@@ -218,7 +222,7 @@ impl Cache {
     /// Subscribes member `to`'s `feed` to changes in these partitions. Export existing entries with
     /// [`walk`](Self::walk), which must start after this call.
     pub fn tap(&self, to: NodeId, partitions: PartitionSet, feed: Feed) {
-        self.set_tap(Tap {
+        self.subscribe(Subscription {
             to,
             partitions,
             groups: None,
@@ -236,7 +240,7 @@ impl Cache {
         feed: Feed,
     ) {
         groups.sort_unstable();
-        self.set_tap(Tap {
+        self.subscribe(Subscription {
             to,
             partitions,
             groups: Some(groups),
@@ -244,48 +248,48 @@ impl Cache {
         });
     }
 
-    fn set_tap(&self, tap: Tap) {
-        let mut all = self.inner.taps.taps.write();
-        all.retain(|other| !other.feed.is(&tap.feed));
-        all.push(tap);
-        self.inner.taps.note(&all);
+    fn subscribe(&self, subscription: Subscription) {
+        let mut all = self.inner.subscriptions.list.write();
+        all.retain(|other| !other.feed.is(&subscription.feed));
+        all.push(subscription);
+        self.inner.subscriptions.update_summary(&all);
     }
 
     /// Unsubscribes `feed`. A concurrent insertion or invalidation may still reach it.
     pub fn untap(&self, feed: &Feed) {
-        let taps = &self.inner.taps;
-        let mut all = taps.taps.write();
-        all.retain(|tap| !tap.feed.is(feed));
-        taps.note(&all);
+        let subscriptions = &self.inner.subscriptions;
+        let mut all = subscriptions.list.write();
+        all.retain(|subscription| !subscription.feed.is(feed));
+        subscriptions.update_summary(&all);
     }
 
     /// Returns a receiver that is notified whenever the subscriptions change.
     #[must_use]
     pub fn tap_changes(&self) -> watch::Receiver<()> {
-        self.inner.taps.changes.subscribe()
+        self.inner.subscriptions.changes.subscribe()
     }
 
     /// Records accesses reported by the owner. Returns the hashes that are not cached here.
     pub fn used(&self, hashes: &[KeyHash]) -> Vec<KeyHash> {
         let is_missing = |hash: &&KeyHash| {
-            self.inner.demand.used(**hash);
+            self.inner.demand.record_access(**hash);
             !self.shard(**hash).touch(**hash)
         };
         hashes.iter().filter(is_missing).copied().collect()
     }
 
-    /// Enqueues the entries with these hashes that satisfy `is_meant`, until `feed` is full.
+    /// Enqueues the entries with these hashes that satisfy `is_selected`, until `feed` is full.
     pub fn offer_again(
         &self,
         hashes: &[KeyHash],
         feed: &Feed,
         now: Millis,
-        is_meant: impl Fn(&Entry) -> bool,
+        is_selected: impl Fn(&Entry) -> bool,
     ) {
         for hash in hashes {
             let shard = self.shard(*hash);
             let entry = shard.peek_hash(*hash).filter(|entry| {
-                entry.phase(now) != Phase::Dead && may_leave(entry) && is_meant(entry)
+                entry.phase(now) != Phase::Dead && is_transferable(entry) && is_selected(entry)
             });
             if !entry.is_none_or(|entry| feed.has_room() && feed.offer(entry)) {
                 return;
@@ -302,17 +306,17 @@ impl Cache {
         walk: &mut Walk,
         feed: &Feed,
         now: Millis,
-        is_meant: impl Fn(&Entry) -> bool,
+        is_selected: impl Fn(&Entry) -> bool,
     ) -> u64 {
-        let (mut bytes, limit) = (0, walk.work + PASSED_AT_ONCE);
+        let (mut bytes, limit) = (0, walk.work + SLOTS_PER_STEP);
         while walk.work < limit && bytes < BATCH_BYTES && !walk.is_over() && feed.has_room() {
-            bytes += self.walk(walk, feed, now, &is_meant);
+            bytes += self.walk(walk, feed, now, &is_selected);
         }
         bytes
     }
 
-    /// Enqueues the walk's next unexpired entries that satisfy `is_meant`, each shard's frequently used entries first.
-    /// Returns the bytes of keys and values enqueued.
+    /// Enqueues the walk's next unexpired entries that satisfy `is_selected`, each shard's frequently used entries
+    /// first. Returns the bytes of keys and values enqueued.
     ///
     /// Holds one shard lock briefly. Does nothing while the feed is full.
     pub fn walk(
@@ -320,35 +324,36 @@ impl Cache {
         walk: &mut Walk,
         feed: &Feed,
         now: Millis,
-        is_meant: impl Fn(&Entry) -> bool,
+        is_selected: impl Fn(&Entry) -> bool,
     ) -> u64 {
         while walk.left > 0 && feed.has_room() {
             let index = walk.next;
             walk.next = (index + 1) % SHARDS;
-            let Some(mut tour) = walk.tours[index] else {
+            let Some(mut export) = walk.cursors[index] else {
                 continue;
             };
             let (mut bytes, is_spare) = (0, walk.is_spare);
             let shard = self.inner.shards[index].lock();
-            let (partitions, at_once) = (&walk.partitions, (PASSED_AT_ONCE, WALKED_AT_ONCE));
-            let is_there = |partition| partitions.contains(partition);
+            let (partitions, limits) = (&walk.partitions, (SLOTS_PER_STEP, ENTRIES_PER_STEP));
+            let is_included = |partition| partitions.contains(partition);
             // An export scans each slot twice. At least 1, so that every step counts towards a batch's limit.
-            walk.work += (2 * shard.len()).clamp(1, PASSED_AT_ONCE);
-            let is_over = shard.show(&mut tour, at_once, is_there, |entry, history| {
-                walk.work += PASSED_AT_ONCE / WALKED_AT_ONCE;
+            walk.work += (2 * shard.len()).clamp(1, SLOTS_PER_STEP);
+            let is_over = shard.export_batch(&mut export, limits, is_included, |entry, history| {
+                walk.work += SLOTS_PER_STEP / ENTRIES_PER_STEP;
                 let is_alive = entry.phase(now) != Phase::Dead;
-                if !(is_alive && may_leave(entry) && is_meant(entry)) {
+                if !(is_alive && is_transferable(entry) && is_selected(entry)) {
                     return true;
                 }
-                let is_in = feed.has_room() && feed.offer_used(entry, Usage { history, is_spare });
-                bytes += if is_in {
+                let is_queued =
+                    feed.has_room() && feed.offer_with_usage(entry, Usage { history, is_spare });
+                bytes += if is_queued {
                     entry.payload_bytes() as u64
                 } else {
                     0
                 };
-                is_in
+                is_queued
             });
-            walk.tours[index] = (!is_over).then_some(tour);
+            walk.cursors[index] = (!is_over).then_some(export);
             walk.left -= usize::from(is_over);
             return bytes;
         }

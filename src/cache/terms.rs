@@ -1,7 +1,8 @@
 //! Interned entry metadata: group, stamps, kind and stale windows.
 //!
-//! An entry holds an 8-byte pointer to its [`Terms`] instead of 26 bytes of fields. Each thread has its own interner,
-//! so insertions do not contend. Distinct values are few: they arise from resets, changed stale windows and new owners.
+//! An entry holds an 8-byte pointer to its [`SharedMetadata`] instead of 26 bytes of fields. Each thread has its own
+//! interner, so insertions do not contend. Distinct values are few: they arise from resets, changed stale windows and
+//! new owners.
 
 use std::cell::RefCell;
 use std::collections::HashSet;
@@ -14,12 +15,12 @@ use crate::ids::{Generation, GroupId, Tenure};
 use crate::overload::shares::NumberHasher;
 
 /// Minimum interner size at which unused values are purged. After a purge, the threshold is twice the remaining size.
-const KEPT_MIN: usize = 1_024;
+const MIN_PURGE_SIZE: usize = 1_024;
 
 /// Metadata common to many entries. Aligned to a cache line, to avoid false sharing with its reference count.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(align(64))]
-pub(super) struct Terms {
+pub(super) struct SharedMetadata {
     pub(super) group: GroupId,
     pub(super) generation: Generation,
     pub(super) tenure: Tenure,
@@ -27,12 +28,12 @@ pub(super) struct Terms {
     pub(super) stale_ms: u32,
     pub(super) stale_if_error_ms: u32,
     pub(super) kind: Kind,
-    pub(super) filler: Filler,
+    pub(super) source: FillSource,
 }
 
 /// Which member an entry comes from, and in what role.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Filler {
+pub(super) enum FillSource {
     /// This member as the owner, or the previous owner.
     Owner,
     /// This member, in place of the owner.
@@ -42,7 +43,7 @@ pub(super) enum Filler {
 }
 
 /// Includes the stale windows, because entries transferred from older releases can have many distinct ones.
-impl Hash for Terms {
+impl Hash for SharedMetadata {
     fn hash<H: Hasher>(&self, state: &mut H) {
         state.write_u64(self.stale_ms.into());
         state.write_u64(self.stale_if_error_ms.into());
@@ -54,34 +55,34 @@ impl Hash for Terms {
 
 /// One thread's interned values.
 #[derive(Default)]
-struct Known {
-    all: HashSet<Arc<Terms>, BuildHasherDefault<NumberHasher>>,
+struct Interner {
+    values: HashSet<Arc<SharedMetadata>, BuildHasherDefault<NumberHasher>>,
     /// The size at which unused values are purged.
-    full_at: usize,
+    purge_at: usize,
 }
 
 thread_local! {
-    static KNOWN: RefCell<Known> = RefCell::default();
+    static INTERNER: RefCell<Interner> = RefCell::default();
 }
 
-impl Terms {
+impl SharedMetadata {
     /// Returns this thread's interned copy.
-    pub(super) fn shared(&self) -> Arc<Self> {
-        KNOWN.with_borrow_mut(|known| known.shared(self))
+    pub(super) fn intern(&self) -> Arc<Self> {
+        INTERNER.with_borrow_mut(|interner| interner.intern(self))
     }
 }
 
-impl Known {
-    fn shared(&mut self, terms: &Terms) -> Arc<Terms> {
-        if let Some(known) = self.all.get(terms) {
-            return Arc::clone(known);
+impl Interner {
+    fn intern(&mut self, metadata: &SharedMetadata) -> Arc<SharedMetadata> {
+        if let Some(existing) = self.values.get(metadata) {
+            return Arc::clone(existing);
         }
-        if self.all.len() >= self.full_at {
-            self.all.retain(|terms| !terms.is_unique());
-            self.full_at = KEPT_MIN.max(2 * self.all.len());
+        if self.values.len() >= self.purge_at {
+            self.values.retain(|metadata| !metadata.is_unique());
+            self.purge_at = MIN_PURGE_SIZE.max(2 * self.values.len());
         }
-        let new = Arc::new(*terms);
-        self.all.insert(Arc::clone(&new));
+        let new = Arc::new(*metadata);
+        self.values.insert(Arc::clone(&new));
         new
     }
 }
@@ -90,39 +91,39 @@ impl Known {
 mod tests {
     use super::*;
 
-    fn terms(tenure: u64) -> Terms {
-        Terms {
+    fn metadata(tenure: u64) -> SharedMetadata {
+        SharedMetadata {
             group: GroupId(3),
             generation: Generation(2),
             tenure: Tenure(tenure),
             stale_ms: 50,
             stale_if_error_ms: 200,
             kind: Kind::Value,
-            filler: Filler::Owner,
+            source: FillSource::Owner,
         }
     }
 
     #[test]
     fn the_same_terms_are_kept_once_and_different_ones_apart() {
-        let mut known = Known::default();
-        let first = known.shared(&terms(1));
-        assert!(Arc::ptr_eq(&first, &known.shared(&terms(1))));
-        let other = Terms {
+        let mut interner = Interner::default();
+        let first = interner.intern(&metadata(1));
+        assert!(Arc::ptr_eq(&first, &interner.intern(&metadata(1))));
+        let other = SharedMetadata {
             kind: Kind::Negative,
-            ..terms(1)
+            ..metadata(1)
         };
-        assert_eq!(*known.shared(&other), other);
-        assert_eq!(known.all.len(), 2);
+        assert_eq!(*interner.intern(&other), other);
+        assert_eq!(interner.values.len(), 2);
     }
 
     #[test]
     fn terms_that_no_entry_has_are_forgotten_in_the_end() {
-        let mut known = Known::default();
-        let held = known.shared(&terms(0));
-        for tenure in 1..20 * KEPT_MIN as u64 {
-            known.shared(&terms(tenure));
-            assert!(known.all.len() <= KEPT_MIN);
+        let mut interner = Interner::default();
+        let held = interner.intern(&metadata(0));
+        for tenure in 1..20 * MIN_PURGE_SIZE as u64 {
+            interner.intern(&metadata(tenure));
+            assert!(interner.values.len() <= MIN_PURGE_SIZE);
         }
-        assert!(Arc::ptr_eq(&held, &known.shared(&terms(0))));
+        assert!(Arc::ptr_eq(&held, &interner.intern(&metadata(0))));
     }
 }

@@ -1,7 +1,7 @@
 //! Exact waiter counts and limits per group. Groups without waiters use no memory.
 
 use std::collections::BTreeMap;
-use std::collections::hash_map::{Entry as Place, HashMap};
+use std::collections::hash_map::{Entry as MapEntry, HashMap};
 
 use parking_lot::Mutex;
 
@@ -15,12 +15,12 @@ pub(super) struct Waiters {
     max_per_key: usize,
     max_per_group: usize,
     max: usize,
-    taken: Mutex<Taken>,
+    counts: Mutex<WaiterCounts>,
 }
 
 #[derive(Default)]
-struct Taken {
-    in_all: usize,
+struct WaiterCounts {
+    total: usize,
     by_group: HashMap<GroupId, usize>,
 }
 
@@ -30,7 +30,7 @@ impl Waiters {
             max_per_key: limits.max_waiters_per_key,
             max_per_group: limits.max_waiters_per_group,
             max: limits.max_waiters,
-            taken: Mutex::default(),
+            counts: Mutex::default(),
         }
     }
 
@@ -40,35 +40,35 @@ impl Waiters {
 
     /// Acquires a waiter slot for `group`.
     pub(super) fn enter(&self, group: GroupId) -> Result<(), Refused> {
-        let mut taken = self.taken.lock();
-        let count = taken.by_group.get(&group).copied().unwrap_or(0);
+        let mut counts = self.counts.lock();
+        let count = counts.by_group.get(&group).copied().unwrap_or(0);
         if count >= self.max_per_group {
             return Err(Refused::PerGroup);
         }
         // A dynamic threshold, so that busy groups leave slots for other groups.
-        if count >= self.max - taken.in_all {
+        if count >= self.max - counts.total {
             return Err(Refused::InAll);
         }
-        taken.by_group.insert(group, count + 1);
-        taken.in_all += 1;
+        counts.by_group.insert(group, count + 1);
+        counts.total += 1;
         Ok(())
     }
 
     /// Releases a waiter slot.
     pub(super) fn leave(&self, group: GroupId) {
-        let mut taken = self.taken.lock();
-        if let Place::Occupied(mut place) = taken.by_group.entry(group) {
-            *place.get_mut() -= 1;
-            if *place.get() == 0 {
-                place.remove();
+        let mut counts = self.counts.lock();
+        if let MapEntry::Occupied(mut entry) = counts.by_group.entry(group) {
+            *entry.get_mut() -= 1;
+            if *entry.get() == 0 {
+                entry.remove();
             }
-            taken.in_all -= 1;
+            counts.total -= 1;
         }
     }
 
     /// The counts of all groups that have waiters.
     pub(super) fn snapshot(&self) -> BTreeMap<GroupId, usize> {
-        self.taken
+        self.counts
             .lock()
             .by_group
             .iter()

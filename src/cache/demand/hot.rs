@@ -8,18 +8,18 @@ use crate::hash::KeyHash;
 use crate::overload::shares::NumberHasher;
 
 /// Keys tracked per group. A key with more than 1/N of the lookups is always tracked.
-const KEPT: usize = 128;
+const CAPACITY: usize = 128;
 
 /// The tracked keys and their counters.
 #[derive(Default)]
 pub(super) struct HotKeys {
-    places: HashMap<u64, usize, BuildHasherDefault<NumberHasher>>,
+    indexes: HashMap<u64, usize, BuildHasherDefault<NumberHasher>>,
     /// Parallel to `keys`. Stored separately to speed up the search for the minimum.
     counts: Vec<u32>,
-    keys: Vec<Hot>,
+    keys: Vec<TrackedKey>,
 }
 
-struct Hot {
+struct TrackedKey {
     hash: KeyHash,
     /// The count inherited from the replaced key, which bounds the overestimate.
     inherited: u32,
@@ -29,43 +29,43 @@ struct Hot {
 
 impl HotKeys {
     /// Counts a lookup.
-    pub(super) fn note(&mut self, hash: KeyHash, key: &[u8]) {
-        if let Some(place) = self.places.get(&hash.0) {
-            self.counts[*place] = self.counts[*place].saturating_add(1);
+    pub(super) fn record(&mut self, hash: KeyHash, key: &[u8]) {
+        if let Some(index) = self.indexes.get(&hash.0) {
+            self.counts[*index] = self.counts[*index].saturating_add(1);
             return;
         }
-        let least = self.counts.iter().copied().min().unwrap_or_default();
-        let is_full = self.keys.len() >= KEPT;
-        let taken = self.counts.iter().position(|count| *count == least);
-        let Some(place) = taken.filter(|_| is_full) else {
-            self.places.insert(hash.0, self.keys.len());
+        let min_count = self.counts.iter().copied().min().unwrap_or_default();
+        let is_full = self.keys.len() >= CAPACITY;
+        let taken = self.counts.iter().position(|count| *count == min_count);
+        let Some(index) = taken.filter(|_| is_full) else {
+            self.indexes.insert(hash.0, self.keys.len());
             self.counts.push(1);
-            return self.keys.push(Hot {
+            return self.keys.push(TrackedKey {
                 hash,
                 inherited: 0,
                 key: key.into(),
             });
         };
-        let hot = &mut self.keys[place];
-        self.places.remove(&hot.hash.0);
-        self.places.insert(hash.0, place);
-        self.counts[place] = least.saturating_add(1);
-        (hot.hash, hot.inherited) = (hash, least);
+        let hot = &mut self.keys[index];
+        self.indexes.remove(&hot.hash.0);
+        self.indexes.insert(hash.0, index);
+        self.counts[index] = min_count.saturating_add(1);
+        (hot.hash, hot.inherited) = (hash, min_count);
         hot.key.clear();
         hot.key.extend_from_slice(key);
     }
 
     /// Halves all counts and removes keys that reach zero.
     pub(super) fn halve(&mut self) {
-        let kept = self.counts.drain(..).zip(self.keys.drain(..));
-        let kept = kept.filter(|(count, _)| *count > 1);
-        let (counts, mut keys): (Vec<u32>, Vec<Hot>) =
-            kept.map(|(count, hot)| (count / 2, hot)).unzip();
+        let tracked = self.counts.drain(..).zip(self.keys.drain(..));
+        let tracked = tracked.filter(|(count, _)| *count > 1);
+        let (counts, mut keys): (Vec<u32>, Vec<TrackedKey>) =
+            tracked.map(|(count, hot)| (count / 2, hot)).unzip();
         for (count, hot) in counts.iter().zip(&mut keys) {
             hot.inherited = hot.inherited.div_ceil(2).min(*count);
         }
-        let places = keys.iter().enumerate();
-        self.places = places.map(|(place, hot)| (hot.hash.0, place)).collect();
+        let indexes = keys.iter().enumerate();
+        self.indexes = indexes.map(|(index, hot)| (hot.hash.0, index)).collect();
         (self.counts, self.keys) = (counts, keys);
     }
 
@@ -77,8 +77,8 @@ impl HotKeys {
 
     /// Returns the key with this hash, if it is tracked.
     pub(super) fn key(&self, hash: KeyHash) -> Option<&[u8]> {
-        let place = self.places.get(&hash.0)?;
-        Some(&self.keys[*place].key)
+        let index = self.indexes.get(&hash.0)?;
+        Some(&self.keys[*index].key)
     }
 }
 
@@ -90,27 +90,27 @@ mod tests {
     #[test]
     fn keys_that_are_asked_for_most_stay_however_many_others_come() {
         let mut hot = HotKeys::default();
-        let mut note = |key: &str| {
+        let mut record = |key: &str| {
             let hash = KeyHash::of(GroupId(1), key.as_bytes());
-            hot.note(hash, key.as_bytes());
+            hot.record(hash, key.as_bytes());
         };
         for round in 0..10_000 {
-            note("first");
+            record("first");
             if round % 2 == 0 {
-                note("second");
+                record("second");
             }
-            note(&format!("rare-{round}"));
+            record(&format!("rare-{round}"));
         }
         let mut found: Vec<_> = hot.counts().collect();
         found.sort_unstable_by(|a, b| b.cmp(a));
-        let named = |place: usize| (found[place].0, hot.key(found[place].1).unwrap());
+        let named = |index: usize| (found[index].0, hot.key(found[index].1).unwrap());
         assert_eq!(named(0), (10_000, &b"first"[..]));
         assert_eq!(named(1), (5_000, &b"second"[..]));
-        assert!(found[2].0 <= 1, "no count is more than there was");
-        assert_eq!(found.len(), KEPT);
+        assert!(found[2].0 <= 1, "counts are never overestimated");
+        assert_eq!(found.len(), CAPACITY);
         hot.halve();
         let first = KeyHash::of(GroupId(1), b"first");
-        hot.note(first, b"first");
+        hot.record(first, b"first");
         assert_eq!(hot.counts().max(), Some((5_001, first)));
         for _ in 0..20 {
             hot.halve();

@@ -12,7 +12,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::Mutex;
 
-use self::ghosts::{Ghosts, Small, Verdict, is_in};
+use self::ghosts::{MiniCache, MiniCaches, Outcome, is_sampled};
 use self::hot::HotKeys;
 use super::Cache;
 use super::entry::Entry;
@@ -23,14 +23,15 @@ use crate::ids::{GroupId, Millis};
 use crate::overload::shares::NumberHasher;
 
 /// Mean number of lookups per sample.
-const COUNTED_ONE_OF: u32 = 32;
+const MEAN_STRIDE: u32 = 32;
 
 /// A shard whose last stride took this long counts every lookup of the next one. At low rates a sample of one in 32 is
-/// too small for a hit ratio, and the lock is uncontended: about 32,000 lookups/s per node are counted this way at most.
+/// too small for a hit ratio, and the lock is uncontended: about 32,000 lookups/s per node are counted this way at
+/// most.
 const SLOW_STRIDE_MS: u64 = 250;
 
 /// Half-life of all counts, so that estimates reflect the last few minutes.
-const HALVED_EVERY_MS: u64 = 120_000;
+const HALF_LIFE_MS: u64 = 120_000;
 
 /// Enough halvings to reduce any count to zero.
 const HALVINGS_MAX: u64 = 40;
@@ -102,16 +103,16 @@ impl Stride {
             began: None,
             is_exact: false,
         };
-        stride.draw();
+        stride.choose_interval();
         stride
     }
 
-    fn draw(&mut self) {
+    fn choose_interval(&mut self) {
         // Marsaglia's xorshift; statistical quality is not important here.
         self.state ^= self.state << 13;
         self.state ^= self.state >> 17;
         self.state ^= self.state << 5;
-        self.left = 1 + self.state % (2 * COUNTED_ONE_OF - 1);
+        self.left = 1 + self.state % (2 * MEAN_STRIDE - 1);
     }
 
     /// Advances by one lookup and returns how it is counted.
@@ -124,10 +125,10 @@ impl Stride {
                 is_key_sampled: false,
             };
         }
-        let weight = if self.is_exact { 1 } else { COUNTED_ONE_OF };
+        let weight = if self.is_exact { 1 } else { MEAN_STRIDE };
         let began = self.began.replace(now);
         self.is_exact = began.is_some_and(|began| now.since(began) >= SLOW_STRIDE_MS);
-        self.draw();
+        self.choose_interval();
         Sampling {
             weight,
             is_key_sampled: true,
@@ -158,14 +159,14 @@ impl Cache {
 /// The samples of a cache.
 pub(super) struct Demand {
     /// A copy of the key sampling interval, readable without the lock.
-    one_of: AtomicU64,
+    sample_interval: AtomicU64,
     sample: Mutex<Sample>,
 }
 
 struct Sample {
-    ghosts: Ghosts,
+    ghosts: MiniCaches,
     /// Keyed by group ID.
-    groups: HashMap<u64, OfGroup, BuildHasherDefault<NumberHasher>>,
+    groups: HashMap<u64, GroupSample, BuildHasherDefault<NumberHasher>>,
     /// When the counts were last halved; `None` before the first lookup.
     halved_at: Option<Millis>,
     /// The decayed duration that the counts covered at `halved_at`.
@@ -173,11 +174,11 @@ struct Sample {
 }
 
 #[derive(Default)]
-struct OfGroup {
+struct GroupSample {
     calls: f64,
     counts: Counts,
     /// Counts per simulated size, including the current one.
-    small: [Counts; Small::ALL],
+    mini: [Counts; MiniCache::COUNT],
     hot: HotKeys,
 }
 
@@ -190,65 +191,68 @@ struct Counts {
 impl Demand {
     pub(super) fn new(memory_bytes: u64) -> Self {
         let sample = Sample {
-            ghosts: Ghosts::new(memory_bytes),
+            ghosts: MiniCaches::new(memory_bytes),
             groups: HashMap::default(),
             halved_at: None,
             span_ms: 0,
         };
         Self {
-            one_of: AtomicU64::new(sample.ghosts.one_of()),
+            sample_interval: AtomicU64::new(sample.ghosts.sample_interval()),
             sample: Mutex::new(sample),
         }
     }
 
     #[inline]
-    fn has(&self, hash: KeyHash) -> bool {
-        is_in(hash.0, self.one_of.load(Ordering::Relaxed))
+    fn is_key_in_sample(&self, hash: KeyHash) -> bool {
+        is_sampled(hash.0, self.sample_interval.load(Ordering::Relaxed))
     }
 
     fn change(&self, act: impl FnOnce(&mut Sample)) {
         let mut sample = self.sample.lock();
         act(&mut sample);
-        self.one_of.store(sample.ghosts.one_of(), Ordering::Relaxed);
+        self.sample_interval
+            .store(sample.ghosts.sample_interval(), Ordering::Relaxed);
     }
 
     /// Records a lookup and its result if it is sampled, which is rare.
     #[inline]
-    pub(super) fn asked(&self, request: &Request<'_>, found: &Found, sampling: Sampling) {
-        if (sampling.weight > 0 || self.has(request.hash)) && request.role == Role::Owner {
-            self.change(|sample| sample.asked(request, found, sampling));
+    pub(super) fn record_lookup(&self, request: &Request<'_>, found: &Found, sampling: Sampling) {
+        if (sampling.weight > 0 || self.is_key_in_sample(request.hash))
+            && request.role == Role::Owner
+        {
+            self.change(|sample| sample.record_lookup(request, found, sampling));
         }
     }
 
-    /// As [`asked`](Self::asked), for a lookup that has found `entry` fresh.
+    /// As [`record_lookup`](Self::asked), for a lookup that has found `entry` fresh.
     #[inline(always)]
     pub(super) fn hit(&self, request: &Request<'_>, entry: &Entry, sampling: Sampling) {
-        if sampling.weight > 0 || self.has(request.hash) {
-            self.asked(request, &Found::Fresh(entry.clone()), sampling);
+        if sampling.weight > 0 || self.is_key_in_sample(request.hash) {
+            self.record_lookup(request, &Found::Fresh(entry.clone()), sampling);
         }
     }
 
     /// Records that an entry was stored.
     #[inline]
-    pub(super) fn stored(&self, hash: KeyHash, entry: &Entry) {
-        if self.has(hash) {
-            self.change(|sample| sample.ghosts.stored(hash, entry));
+    pub(super) fn record_insert(&self, hash: KeyHash, entry: &Entry) {
+        if self.is_key_in_sample(hash) {
+            self.change(|sample| sample.ghosts.record_insert(hash, entry));
         }
     }
 
     /// Records an access reported by the key's owner.
     #[inline]
-    pub(super) fn used(&self, hash: KeyHash) {
-        if self.has(hash) {
-            self.sample.lock().ghosts.used(hash);
+    pub(super) fn record_access(&self, hash: KeyHash) {
+        if self.is_key_in_sample(hash) {
+            self.sample.lock().ghosts.record_access(hash);
         }
     }
 
     /// Records an invalidation. `at` is the time of an expire, or `None` for a delete.
     #[inline]
-    pub(super) fn taken_back(&self, hash: KeyHash, at: Option<Millis>) {
-        if self.has(hash) {
-            self.sample.lock().ghosts.taken_back(hash, at);
+    pub(super) fn record_invalidation(&self, hash: KeyHash, at: Option<Millis>) {
+        if self.is_key_in_sample(hash) {
+            self.sample.lock().ghosts.record_invalidation(hash, at);
         }
     }
 
@@ -299,7 +303,7 @@ impl Demand {
             Some(HotKey {
                 group: id_of(id),
                 key: key.into(),
-                calls_per_second: f64::from(count) * f64::from(COUNTED_ONE_OF) / seconds,
+                calls_per_second: f64::from(count) * f64::from(MEAN_STRIDE) / seconds,
             })
         });
         named.collect()
@@ -318,13 +322,13 @@ impl Demand {
         counts.sort_unstable_by(|a, b| b.cmp(a));
         HOTTEST.map(|top| {
             let sum: u32 = counts.iter().take(top).sum();
-            share(f64::from(sum) * f64::from(COUNTED_ONE_OF), calls)
+            share(f64::from(sum) * f64::from(MEAN_STRIDE), calls)
         })
     }
 }
 
 fn id_of(number: u64) -> GroupId {
-    GroupId(u32::try_from(number).expect("it was made of an id"))
+    GroupId(u32::try_from(number).expect("the number was converted from a group ID"))
 }
 
 /// `part / all`, clamped to 0..=1; 0 if `all` is 0.
@@ -337,7 +341,7 @@ fn share(part: f64, all: f64) -> f64 {
 }
 
 impl Sample {
-    fn asked(&mut self, request: &Request<'_>, found: &Found, sampling: Sampling) {
+    fn record_lookup(&mut self, request: &Request<'_>, found: &Found, sampling: Sampling) {
         let _seconds = self.age(request.now);
         let group = self.groups.entry(request.group.0.into()).or_default();
         if sampling.weight > 0 {
@@ -348,27 +352,31 @@ impl Sample {
                 Found::Wait { .. } | Found::Refused { .. } => (false, false),
             };
             group.calls += f64::from(sampling.weight);
-            group.counts.note(is_hit, loads, sampling.weight.into());
+            group.counts.record(is_hit, loads, sampling.weight.into());
         }
         if sampling.is_key_sampled {
-            group.hot.note(request.hash, request.key);
+            group.hot.record(request.hash, request.key);
         }
-        let weight = self.ghosts.one_of() as f64;
-        for (counts, verdict) in group.small.iter_mut().zip(self.ghosts.ask(request, found)) {
-            let is_hit = matches!(verdict, Verdict::Hit | Verdict::Refresh);
-            let loads = matches!(verdict, Verdict::Load | Verdict::Refresh);
-            counts.note(is_hit, loads, weight);
+        let weight = self.ghosts.sample_interval() as f64;
+        for (counts, outcome) in group
+            .mini
+            .iter_mut()
+            .zip(self.ghosts.simulate_lookup(request, found))
+        {
+            let is_hit = matches!(outcome, Outcome::Hit | Outcome::Refresh);
+            let loads = matches!(outcome, Outcome::Load | Outcome::Refresh);
+            counts.record(is_hit, loads, weight);
         }
     }
 
     /// Applies any pending halvings. Returns the duration that the counts cover, in seconds.
     fn age(&mut self, now: Millis) -> f64 {
         let halved_at = self.halved_at.get_or_insert(now);
-        if now.since(*halved_at) >= HALVED_EVERY_MS {
-            let halvings = (now.since(*halved_at) / HALVED_EVERY_MS).min(HALVINGS_MAX);
+        if now.since(*halved_at) >= HALF_LIFE_MS {
+            let halvings = (now.since(*halved_at) / HALF_LIFE_MS).min(HALVINGS_MAX);
             *halved_at = now;
             for _ in 0..halvings {
-                self.span_ms = (self.span_ms + HALVED_EVERY_MS) / 2;
+                self.span_ms = (self.span_ms + HALF_LIFE_MS) / 2;
             }
             self.groups.retain(|_, group| {
                 (0..halvings).for_each(|_| group.halve());
@@ -382,7 +390,7 @@ impl Sample {
 }
 
 impl Counts {
-    fn note(&mut self, is_hit: bool, loads: bool, weight: f64) {
+    fn record(&mut self, is_hit: bool, loads: bool, weight: f64) {
         self.hits += if is_hit { weight } else { 0.0 };
         self.loads += if loads { weight } else { 0.0 };
     }
@@ -393,28 +401,28 @@ impl Counts {
     }
 }
 
-impl OfGroup {
+impl GroupSample {
     fn halve(&mut self) {
         self.calls /= 2.0;
         self.counts.halve();
-        self.small.iter_mut().for_each(Counts::halve);
+        self.mini.iter_mut().for_each(Counts::halve);
         self.hot.halve();
     }
 
     /// Adds the simulated difference between sizes to the real cache's counts. Sampling bias affects all simulated
     /// sizes, so it cancels out (the SHARDS adjustment).
     fn estimate(&self, seconds: f64) -> Estimate {
-        let outcome = |small: &Counts| {
-            let present = &self.small[Small::PRESENT];
+        let outcome = |mini: &Counts| {
+            let present = &self.mini[MiniCache::CURRENT];
             AtSize {
-                hit_ratio: share(self.counts.hits + small.hits - present.hits, self.calls),
-                load_ratio: share(self.counts.loads + small.loads - present.loads, self.calls),
+                hit_ratio: share(self.counts.hits + mini.hits - present.hits, self.calls),
+                load_ratio: share(self.counts.loads + mini.loads - present.loads, self.calls),
             }
         };
         Estimate {
             calls_per_second: self.calls / seconds,
-            present: outcome(&self.small[Small::PRESENT]),
-            sizes: Small::OTHERS.map(|place| outcome(&self.small[place])),
+            present: outcome(&self.mini[MiniCache::CURRENT]),
+            sizes: MiniCache::OTHERS.map(|index| outcome(&self.mini[index])),
         }
     }
 }

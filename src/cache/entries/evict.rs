@@ -1,97 +1,97 @@
 //! Sampled eviction and admission: evicts the lowest-scoring candidate, or the window's oldest entry if it is no
 //! better.
 
-use super::heat::TURN;
-use super::{Entrance, Entries, Heat, Held, Mark, Segment, Slot, tag, tick};
+use super::heat::TICKS_PER_TURNOVER;
+use super::{AccessStats, Entries, Insertion, PolicyBits, Segment, Slot, SlotValue, tag, tick};
 use crate::hash::KeyHash;
 use crate::ids::Millis;
 
 /// Entries compared per eviction. Their 16-byte slots are contiguous.
-const SAMPLE: usize = 24;
+const SAMPLE_SIZE: usize = 24;
 
 /// Candidates retained from earlier samples. In a large shard, they are as effective as doubling the sample size.
-const SUSPECTS: usize = 5;
+const POOL_SIZE: usize = 5;
 
 /// One in this many hits and evictions updates the hit rates, which all CPUs share. Must be a power of two.
-const NOTED_OF: u32 = 4;
+const TRAINING_INTERVAL: u32 = 4;
 
 /// The admission window holds 1/N of the entries.
-const WINDOW_PART: usize = 128;
+const WINDOW_DIVISOR: usize = 128;
 
 /// To be admitted, an entry must beat the victim by this fraction of the mean score, so that noise causes no churn.
-const MARGIN: f32 = 0.05;
+const ADMISSION_MARGIN: f32 = 0.05;
 
 /// Number of entries in the moving average of scores.
-const MEAN_OF: f32 = 1_024.0;
+const MEAN_WINDOW: f32 = 1_024.0;
 
 /// The fraction of its score that an entry loses across one age class, so that ties evict the older entry.
-const AGE_COUNTS: f32 = 0.5;
+const AGE_PENALTY: f32 = 0.5;
 
 /// A rejected entry advances the logical clock by 1/N as much as a replacement, so a scan barely ages resident entries.
-const REFUSED_PART: u32 = 8;
+const UNITS_PER_REPLACEMENT: u32 = 8;
 
 /// Whether an event with these random bits updates the hit rates.
 #[inline]
-pub(super) fn is_noted(random: u32) -> bool {
-    random >> 16 & (NOTED_OF - 1) == 0
+pub(super) fn is_training_sample(random: u32) -> bool {
+    random >> 16 & (TRAINING_INTERVAL - 1) == 0
 }
 
 #[derive(Clone, Copy, Debug)]
-struct Suspect {
-    worth: f32,
+struct EvictionCandidate {
+    score: f32,
     slot: u32,
     tag: u32,
 }
 
-const NOBODY: Suspect = Suspect {
-    worth: f32::INFINITY,
+const NO_CANDIDATE: EvictionCandidate = EvictionCandidate {
+    score: f32::INFINITY,
     slot: u32::MAX,
     tag: 0,
 };
 
 /// The lowest-scoring candidates, in ascending order.
-pub(super) struct Suspects([Suspect; SUSPECTS + 1]);
+pub(super) struct CandidatePool([EvictionCandidate; POOL_SIZE + 1]);
 
-impl Default for Suspects {
+impl Default for CandidatePool {
     fn default() -> Self {
-        Self([NOBODY; SUSPECTS + 1])
+        Self([NO_CANDIDATE; POOL_SIZE + 1])
     }
 }
 
-impl Suspects {
+impl CandidatePool {
     #[inline]
-    fn note(&mut self, suspect: Suspect) {
-        if suspect.worth >= self.0[SUSPECTS].worth {
+    fn offer(&mut self, candidate: EvictionCandidate) {
+        if candidate.score >= self.0[POOL_SIZE].score {
             return;
         }
-        let mut place = SUSPECTS + 1;
-        while place > 0 && suspect.worth < self.0[place - 1].worth {
-            place -= 1;
-            if place < SUSPECTS {
-                self.0[place + 1] = self.0[place];
+        let mut position = POOL_SIZE + 1;
+        while position > 0 && candidate.score < self.0[position - 1].score {
+            position -= 1;
+            if position < POOL_SIZE {
+                self.0[position + 1] = self.0[position];
             }
         }
-        if let Some(worse) = self.0.get_mut(place) {
-            *worse = suspect;
+        if let Some(worse) = self.0.get_mut(position) {
+            *worse = candidate;
         }
     }
 }
 
-impl<V: Held> Entries<V> {
+impl<V: SlotValue> Entries<V> {
     /// Evicts the lowest-scoring candidate and records a ghost entry for it. Entries expired at `now` score zero.
     /// Returns `None` if there is no candidate.
     pub(in super::super) fn evict(&mut self, now: Millis) -> Option<V> {
-        self.evict_for(Entrance::Loaded, now)
+        self.evict_for(Insertion::Loaded, now)
     }
 
     /// Evicts for an insertion of the given kind. Transferred entries with a history do not advance the logical clock:
     /// they aged on the sender, and resident entries would appear older than they are.
-    pub(in super::super) fn evict_for(&mut self, entrance: Entrance, now: Millis) -> Option<V> {
-        let (gone, parts) = self.take_worst(now)?;
-        if !entrance.has_history() {
-            self.pass(parts);
+    pub(in super::super) fn evict_for(&mut self, insertion: Insertion, now: Millis) -> Option<V> {
+        let (removed, units) = self.take_worst(now)?;
+        if !insertion.has_history() {
+            self.advance_clock(units);
         }
-        Some(gone)
+        Some(removed)
     }
 
     /// Removes the victim. Also returns the clock increment that applies if it is evicted for a load.
@@ -99,27 +99,27 @@ impl<V: Held> Entries<V> {
         self.ghosts.fit(self.slots.len());
         let worst = self.worst(now);
         let in_order = |tag, segment| self.find_in(tag, segment);
-        let listed = self.listed.oldest();
-        let listed = listed.and_then(|tag| in_order(tag, Segment::Listed));
-        let worst = match listed.map(|slot| (self.worth(slot), slot)) {
-            Some(listed) if worst.is_none_or(|worst| listed.0 <= worst.0) => Some(listed),
+        let lru = self.lru.oldest();
+        let lru = lru.and_then(|tag| in_order(tag, Segment::Lru));
+        let worst = match lru.map(|slot| (self.score(slot), slot)) {
+            Some(lru) if worst.is_none_or(|worst| lru.0 <= worst.0) => Some(lru),
             _ => worst,
         };
-        let newcomer = match worst {
+        let window_victim = match worst {
             Some(_) if self.window.len() < self.window_max() => None,
             _ => {
                 let oldest = self.window.oldest();
                 oldest.and_then(|tag| in_order(tag, Segment::Window))
             }
         };
-        if let Some(newcomer) = newcomer {
-            let worth = self.worth(newcomer) - MARGIN * self.mean_worth;
-            if worst.is_none_or(|worst| worth <= worst.0) {
-                return Some((self.take(newcomer), 1));
+        if let Some(window_victim) = window_victim {
+            let score = self.score(window_victim) - ADMISSION_MARGIN * self.mean_score;
+            if worst.is_none_or(|worst| score <= worst.0) {
+                return Some((self.take(window_victim), 1));
             }
-            self.settle(newcomer);
+            self.admit(window_victim);
         }
-        worst.map(|(_, slot)| (self.take(slot), REFUSED_PART))
+        worst.map(|(_, slot)| (self.take(slot), UNITS_PER_REPLACEMENT))
     }
 
     /// Whether an entry of `bytes` bytes outscores the eviction candidate. Call this before evicting, and only for
@@ -127,26 +127,21 @@ impl<V: Held> Entries<V> {
     ///
     /// A rejected entry is remembered, and is admitted by its fourth miss in quick succession. Learned hit rates alone
     /// could reject it forever: resident entries do not age while nothing is evicted.
-    pub(in super::super) fn is_welcome(
-        &mut self,
-        hash: KeyHash,
-        bytes: usize,
-        now: Millis,
-    ) -> bool {
+    pub(in super::super) fn admits(&mut self, hash: KeyHash, bytes: usize, now: Millis) -> bool {
         self.ghosts.fit(self.slots.len());
         let tag = tag(hash);
-        let random = self.draw();
-        let heat = match self.ghosts.take(tag) {
-            Some(ghost) => ghost.used(self.now, random),
-            None => Heat::new(self.now),
+        let random = self.next_random();
+        let stats = match self.ghosts.take(tag) {
+            Some(ghost) => ghost.after_access(self.now, random),
+            None => AccessStats::new(self.now),
         };
-        self.ghosts.add(tag, heat, self.now);
-        let worth = self.worth_of(Mark::new(heat, bytes, Segment::Main));
-        heat.is_recently_frequent() || self.worst(now).is_none_or(|worst| worth > worst.0)
+        self.ghosts.add(tag, stats, self.now);
+        let score = self.score_of(PolicyBits::new(stats, bytes, Segment::Main));
+        stats.is_recently_frequent() || self.worst(now).is_none_or(|worst| score > worst.0)
     }
 
     pub(super) fn window_max(&self) -> usize {
-        1 + self.slots.len() / WINDOW_PART
+        1 + self.slots.len() / WINDOW_DIVISOR
     }
 
     /// Returns the lowest score and its slot among a new sample and the candidate pool, and refills the pool.
@@ -154,91 +149,96 @@ impl<V: Held> Entries<V> {
         let now = tick(now);
         let all = self.slots.len();
         // Choose an aligned block, so that entries are sampled equally often.
-        let blocks = all.div_ceil(SAMPLE) as u64;
-        let block = ((u64::from(self.draw()) * blocks) >> u32::BITS) as usize;
-        let from = (block * SAMPLE).min(all.saturating_sub(SAMPLE));
-        let to = (from + SAMPLE).min(all);
-        let is_noted = is_noted(self.draw());
-        let mut found = Suspects::default();
-        let (mut worths, mut looked) = (0.0, 0.0);
-        let ends = &self.ends[from..to];
-        for ((number, slot), ends) in (from..).zip(&self.slots[from..to]).zip(ends) {
-            let mark = slot.mark;
-            if mark.segment() != Segment::Main {
+        let blocks = all.div_ceil(SAMPLE_SIZE) as u64;
+        let block = ((u64::from(self.next_random()) * blocks) >> u32::BITS) as usize;
+        let from = (block * SAMPLE_SIZE).min(all.saturating_sub(SAMPLE_SIZE));
+        let to = (from + SAMPLE_SIZE).min(all);
+        let is_training_sample = is_training_sample(self.next_random());
+        let mut found = CandidatePool::default();
+        let (mut score_sum, mut sampled) = (0.0, 0.0);
+        let expiry = &self.expiry[from..to];
+        for ((number, slot), expiry) in (from..).zip(&self.slots[from..to]).zip(expiry) {
+            let policy = slot.policy;
+            if policy.segment() != Segment::Main {
                 continue;
             }
-            let worth = self.worth_of(mark);
-            worths += worth;
-            found.note(Suspect {
-                worth: if *ends <= now { 0.0 } else { worth },
+            let score = self.score_of(policy);
+            score_sum += score;
+            found.offer(EvictionCandidate {
+                score: if *expiry <= now { 0.0 } else { score },
                 slot: number as u32,
                 tag: slot.tag,
             });
-            looked += 1.0;
-            if is_noted {
-                self.lessons.note_seen(mark.heat().state(self.now), 1);
+            sampled += 1.0;
+            if is_training_sample {
+                self.hit_rates
+                    .record_observations(policy.stats().class(self.now), 1);
             }
         }
-        self.mean_worth += (worths - looked * self.mean_worth) / MEAN_OF;
-        if is_noted {
-            self.note_ghosts(to - from);
+        self.mean_score += (score_sum - sampled * self.mean_score) / MEAN_WINDOW;
+        if is_training_sample {
+            self.observe_ghosts(to - from);
         }
-        for before in self.suspects.0 {
+        for before in self.candidates.0 {
             let slot = before.slot as usize;
-            let is_there =
-                |slot: &Slot<V>| slot.tag == before.tag && slot.mark.segment() == Segment::Main;
-            if !(from..to).contains(&slot) && self.slots.get(slot).is_some_and(is_there) {
-                let mut suspect = self.suspect(slot);
-                if self.ends[slot] <= now {
-                    suspect.worth = 0.0;
+            let is_resident =
+                |slot: &Slot<V>| slot.tag == before.tag && slot.policy.segment() == Segment::Main;
+            if !(from..to).contains(&slot) && self.slots.get(slot).is_some_and(is_resident) {
+                let mut candidate = self.candidate(slot);
+                if self.expiry[slot] <= now {
+                    candidate.score = 0.0;
                 }
-                found.note(suspect);
+                found.offer(candidate);
             }
         }
-        self.suspects = found;
-        let worst = self.suspects.0[0];
+        self.candidates = found;
+        let worst = self.candidates.0[0];
         worst
-            .worth
+            .score
             .is_finite()
-            .then_some((worst.worth, worst.slot as usize))
+            .then_some((worst.score, worst.slot as usize))
     }
 
     /// Counts ghost entries as observations, weighted by the sample size, so that the policy learns from wrong
     /// rejections.
-    fn note_ghosts(&self, size: usize) {
-        let (ghosts, sets) = self.ghosts.some(self.random);
+    fn observe_ghosts(&self, size: usize) {
+        let (ghosts, sets) = self.ghosts.sample(self.random);
         let each = (sets * size).div_ceil(self.slots.len().max(1)) as u32;
-        ghosts.for_each(|ghost| self.lessons.note_seen(ghost.state(self.now), each));
+        ghosts.for_each(|ghost| {
+            self.hit_rates
+                .record_observations(ghost.class(self.now), each)
+        });
     }
 
     #[inline]
-    fn suspect(&self, slot: usize) -> Suspect {
-        Suspect {
-            worth: self.worth(slot),
+    fn candidate(&self, slot: usize) -> EvictionCandidate {
+        EvictionCandidate {
+            score: self.score(slot),
             slot: slot as u32,
             tag: self.slots[slot].tag,
         }
     }
 
     #[inline]
-    fn worth(&self, slot: usize) -> f32 {
-        self.worth_of(self.slots[slot].mark)
+    fn score(&self, slot: usize) -> f32 {
+        self.score_of(self.slots[slot].policy)
     }
 
     #[inline]
-    fn worth_of(&self, mark: Mark) -> f32 {
-        let heat = mark.heat();
-        let age = heat.age(self.now) + 1;
+    fn score_of(&self, policy: PolicyBits) -> f32 {
+        let stats = policy.stats();
+        let age = stats.age(self.now) + 1;
         // The position of `age` between two powers of two, from 0 to 1.
         let in_doubling = ((age << (31 - age.ilog2())) & 0x7fff_ffff) as f32 / (1u32 << 31) as f32;
-        self.lessons.worth(heat.state(self.now), mark.size()) * (1.0 - AGE_COUNTS * in_doubling)
+        self.hit_rates.score(stats.class(self.now), policy.size())
+            * (1.0 - AGE_PENALTY * in_doubling)
     }
 
-    /// Advances the logical clock. One replacement equals [`REFUSED_PART`] units.
-    fn pass(&mut self, parts: u32) {
-        let all = (self.slots.len() as u32).max(16) * REFUSED_PART;
-        self.part += TURN * parts;
-        self.now = self.now.wrapping_add(self.part / all);
-        self.part %= all;
+    /// Advances the logical clock. One replacement equals [`UNITS_PER_REPLACEMENT`] units.
+    fn advance_clock(&mut self, units: u32) {
+        let all = (self.slots.len() as u32).max(16) * UNITS_PER_REPLACEMENT;
+        self.tick_remainder += TICKS_PER_TURNOVER * units;
+        self.now = self.now.wrapping_add(self.tick_remainder / all);
+        self.tick_remainder %= all;
     }
 }

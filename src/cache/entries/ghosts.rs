@@ -1,6 +1,6 @@
 //! Ghost entries: access statistics of removed keys. Each takes four bytes, and there are two per resident entry.
 
-use super::heat::{Heat, Tick};
+use super::heat::{AccessStats, Tick};
 
 /// Slots per set. A set fills half a cache line.
 const WAYS: usize = 8;
@@ -9,7 +9,7 @@ const WAYS: usize = 8;
 const PER_ENTRY: usize = 2;
 
 /// Fingerprint width. About 1 in 250 lookups is a false positive, which the key's own accesses soon correct.
-const NAME_BITS: u32 = 11;
+const FINGERPRINT_BITS: u32 = 11;
 
 /// Low bits of the last access time that are dropped to fit the fingerprint.
 const TICK_BITS: u32 = 3;
@@ -22,15 +22,15 @@ pub(super) struct Ghosts {
 }
 
 /// Packs the fingerprint and the statistics, without their [`TICK_BITS`].
-fn pack(tag: u32, heat: Heat) -> u32 {
-    let bits = heat.to_bits();
+fn pack(tag: u32, stats: AccessStats) -> u32 {
+    let bits = stats.to_bits();
     let counts = bits & 0x7ff;
-    (tag << (u32::BITS - NAME_BITS)) | (bits >> (11 + TICK_BITS)) << 11 | counts
+    (tag << (u32::BITS - FINGERPRINT_BITS)) | (bits >> (11 + TICK_BITS)) << 11 | counts
 }
 
-fn unpack(ghost: u32) -> Heat {
-    let last = (ghost & ((1 << (u32::BITS - NAME_BITS)) - 1)) >> 11;
-    Heat::from_bits(last << (11 + TICK_BITS) | ghost & 0x7ff)
+fn unpack(ghost: u32) -> AccessStats {
+    let last = (ghost & ((1 << (u32::BITS - FINGERPRINT_BITS)) - 1)) >> 11;
+    AccessStats::from_bits(last << (11 + TICK_BITS) | ghost & 0x7ff)
 }
 
 impl Ghosts {
@@ -44,7 +44,7 @@ impl Ghosts {
     }
 
     /// Adds a ghost, replacing the least recently used one in its set.
-    pub(super) fn add(&mut self, tag: u32, heat: Heat, now: Tick) {
+    pub(super) fn add(&mut self, tag: u32, stats: AccessStats, now: Tick) {
         let age = |ghost: u32| match ghost {
             0 => u32::MAX,
             ghost => unpack(ghost).age(now),
@@ -52,22 +52,24 @@ impl Ghosts {
         let set = self.set_of(tag);
         let set = self.sets.get_mut(set).into_iter().flatten();
         if let Some(oldest) = set.max_by_key(|ghost| age(**ghost)) {
-            *oldest = pack(tag, heat);
+            *oldest = pack(tag, stats);
         }
     }
 
     /// Removes the tag's ghost and returns its statistics.
-    pub(super) fn take(&mut self, tag: u32) -> Option<Heat> {
-        let name = tag << (u32::BITS - NAME_BITS);
+    pub(super) fn take(&mut self, tag: u32) -> Option<AccessStats> {
+        let fingerprint = tag << (u32::BITS - FINGERPRINT_BITS);
         let set = self.set_of(tag);
         let mut set = self.sets.get_mut(set)?.iter_mut();
-        let is_it =
-            |ghost: &&mut u32| **ghost != 0 && (**ghost ^ name) >> (u32::BITS - NAME_BITS) == 0;
-        set.find(is_it).map(|ghost| unpack(std::mem::take(ghost)))
+        let is_match = |ghost: &&mut u32| {
+            **ghost != 0 && (**ghost ^ fingerprint) >> (u32::BITS - FINGERPRINT_BITS) == 0
+        };
+        set.find(is_match)
+            .map(|ghost| unpack(std::mem::take(ghost)))
     }
 
     /// Returns the ghosts of a random set, and the number of sets.
-    pub(super) fn some(&self, random: u32) -> (impl Iterator<Item = Heat> + '_, usize) {
+    pub(super) fn sample(&self, random: u32) -> (impl Iterator<Item = AccessStats> + '_, usize) {
         let set = ((u64::from(random) * self.sets.len() as u64) >> u32::BITS) as usize;
         let ghosts = self.sets.get(set).into_iter().flatten();
         (

@@ -4,65 +4,65 @@
 pub(super) type Tick = u32;
 
 /// Ticks per turnover, in which as many entries are replaced as the shard holds.
-pub(super) const TURN: u32 = 32;
+pub(super) const TICKS_PER_TURNOVER: u32 = 32;
 
 const LAST_BITS: u32 = 13;
-const OFTEN_BITS: u32 = 6;
-const LATELY_BITS: u32 = 5;
+const FREQUENCY_BITS: u32 = 6;
+const RECENT_BITS: u32 = 5;
 
-/// Width of a packed [`Heat`].
-pub(super) const HEAT_BITS: u32 = LAST_BITS + OFTEN_BITS + LATELY_BITS;
+/// Width of a packed [`AccessStats`].
+pub(super) const STATS_BITS: u32 = LAST_BITS + FREQUENCY_BITS + RECENT_BITS;
 
 /// Right shifts that convert an age to a counter's decay. The long-term frequency loses 1/8 of a doubling per 64 ticks,
 /// for a half-life of 16 turnovers. The recent frequency has a half-life of one turnover.
-const OFTEN_FADES: u32 = 6;
-const LATELY_FADES: u32 = 2;
+const FREQUENCY_DECAY_SHIFT: u32 = 6;
+const RECENT_DECAY_SHIFT: u32 = 2;
 
 /// `8 · log2(4)`: the threshold for a frequently used entry.
-const OFTEN_HIGH: u8 = 16;
+const FREQUENT: u8 = 16;
 
 /// `8 · log2(8)`: the threshold for a very frequently used entry.
-const OFTEN_HIGHER: u8 = 24;
+const VERY_FREQUENT: u8 = 24;
 
 /// About `8 · log2(3)`. Four uses in a row always reach it, although a ghost's last use is rounded down.
 const RECENTLY_FREQUENT: u8 = 13;
 
 /// `8 · log2(1 + 2^(−x/8))` in 32nds: the increment of a logarithmic counter, indexed by its absolute value.
-const ONE_MORE: [u16; 40] = [
+const INCREMENTS: [u16; 40] = [
     256, 240, 225, 211, 198, 185, 172, 161, 150, 139, 130, 120, 112, 104, 96, 89, 82, 76, 70, 65,
     60, 55, 51, 47, 44, 40, 37, 34, 31, 29, 26, 24, 22, 21, 19, 17, 16, 15, 13, 12,
 ];
 
 /// Ages are bucketed by powers of 2, and frequencies by powers of √2.
-const AGES: u32 = LAST_BITS + 1;
-const OFTENS: u32 = 16;
-const LATELIES: u32 = 8;
+const AGE_BUCKETS: u32 = LAST_BITS + 1;
+const FREQUENCY_BUCKETS: u32 = 16;
+const RECENT_BUCKETS: u32 = 8;
 
 /// Number of access classes.
-pub(super) const STATES: usize = (AGES * OFTENS * LATELIES) as usize;
+pub(super) const CLASSES: usize = (AGE_BUCKETS * FREQUENCY_BUCKETS * RECENT_BUCKETS) as usize;
 
-/// A combination of age and frequency buckets, below [`STATES`].
+/// A combination of age and frequency buckets, below [`CLASSES`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct State(pub(super) u16);
+pub(super) struct AccessClass(pub(super) u16);
 
-impl State {
+impl AccessClass {
     /// The prior hit rate, which assumes that past accesses predict future ones.
-    pub(super) fn first_guess(self) -> f32 {
-        let (age, often) = (self.0 / 128, self.0 / 8 % 16);
+    pub(super) fn prior(self) -> f32 {
+        let (age, frequency) = (self.0 / 128, self.0 / 8 % 16);
         let turns = f32::from(age.saturating_sub(7));
-        0.05 * (0.5 * (f32::from(often) - turns)).exp2()
+        0.05 * (0.5 * (f32::from(frequency) - turns)).exp2()
     }
 }
 
-/// An entry's access statistics in transferable form: a packed `Heat` with the age of the last access instead of its
-/// time, and a presence bit above it. The default, 0, means unknown.
+/// An entry's access statistics in transferable form: a packed `AccessStats` with the age of the last access instead of
+/// its time, and a presence bit above it. The default, 0, means unknown.
 ///
 /// Members of different versions exchange this value, so a new layout needs a new presence bit.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct History(pub u32);
 
 /// The presence bit.
-const KNOWN: u32 = 1 << HEAT_BITS;
+const KNOWN: u32 = 1 << STATS_BITS;
 
 impl History {
     /// Whether it contains statistics.
@@ -74,20 +74,20 @@ impl History {
 
 /// The frequencies are stored as `8 · log2(count)` and decay over time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Heat {
+pub(super) struct AccessStats {
     last: u16,
     /// 0 until the second access.
-    often: u8,
-    lately: u8,
+    frequency: u8,
+    recent: u8,
 }
 
-impl Heat {
+impl AccessStats {
     /// Statistics after the first access.
     pub(super) fn new(now: Tick) -> Self {
         Self {
             last: stamp(now),
-            often: 0,
-            lately: 0,
+            frequency: 0,
+            recent: 0,
         }
     }
 
@@ -98,10 +98,10 @@ impl Heat {
     }
 
     /// Decodes transferred statistics. Returns `None` if the history is unknown.
-    pub(super) fn told(history: History, now: Tick) -> Option<Self> {
-        let heat = Self::from_bits(history.0);
-        let last = stamp(now.wrapping_sub(heat.last.into()));
-        history.is_known().then_some(Self { last, ..heat })
+    pub(super) fn from_history(history: History, now: Tick) -> Option<Self> {
+        let stats = Self::from_bits(history.0);
+        let last = stamp(now.wrapping_sub(stats.last.into()));
+        history.is_known().then_some(Self { last, ..stats })
     }
 
     /// Ticks since the last access. Wraps after 256 turnovers.
@@ -112,61 +112,64 @@ impl Heat {
 
     /// Whether the decayed access count is at least 4.
     #[inline]
-    pub(super) fn is_high(self) -> bool {
-        self.often >= OFTEN_HIGH
+    pub(super) fn is_frequent(self) -> bool {
+        self.frequency >= FREQUENT
     }
 
     /// Whether the decayed access count is at least 8.
     #[inline]
-    pub(super) fn is_higher(self) -> bool {
-        self.often >= OFTEN_HIGHER
+    pub(super) fn is_very_frequent(self) -> bool {
+        self.frequency >= VERY_FREQUENT
     }
 
-    /// Whether it had about three recent uses when it was last used. The count halves with each [`TURN`].
+    /// Whether it had about three recent uses when it was last used. The count halves with each [`TICKS_PER_TURNOVER`].
     pub(super) fn is_recently_frequent(self) -> bool {
-        self.lately >= RECENTLY_FREQUENT
+        self.recent >= RECENTLY_FREQUENT
     }
 
     /// Returns the statistics after one more access. `random` is used for stochastic rounding.
     #[inline]
-    pub(super) fn used(self, now: Tick, random: u32) -> Self {
+    pub(super) fn after_access(self, now: Tick, random: u32) -> Self {
         let age = self.age(now);
-        let often = one_more(self.often, age >> OFTEN_FADES, random);
-        let lately = one_more(self.lately, age >> LATELY_FADES, random >> 5);
+        let frequency = increment(self.frequency, age >> FREQUENCY_DECAY_SHIFT, random);
+        let recent = increment(self.recent, age >> RECENT_DECAY_SHIFT, random >> 5);
         Self {
             last: stamp(now),
-            often: often.clamp(1, (1 << OFTEN_BITS) - 1) as u8,
-            lately: lately.min((1 << LATELY_BITS) - 1) as u8,
+            frequency: frequency.clamp(1, (1 << FREQUENCY_BITS) - 1) as u8,
+            recent: recent.min((1 << RECENT_BITS) - 1) as u8,
         }
     }
 
     #[inline]
-    pub(super) fn state(self, now: Tick) -> State {
+    pub(super) fn class(self, now: Tick) -> AccessClass {
         let age = self.age(now);
-        let often = match self.often {
+        let frequency = match self.frequency {
             0 => 0,
-            often => (1 + u32::from(often) / 4).min(OFTENS - 1),
+            frequency => (1 + u32::from(frequency) / 4).min(FREQUENCY_BUCKETS - 1),
         };
         // Buckets from 0.25 to 3 accesses, by powers of √2.
-        let lately = (u32::from(self.lately) + 16).saturating_sub(age >> LATELY_FADES) / 4;
-        let ages = (age + 1).ilog2().min(AGES - 1);
-        State(((ages * OFTENS + often) * LATELIES + lately.min(LATELIES - 1)) as u16)
+        let recent = (u32::from(self.recent) + 16).saturating_sub(age >> RECENT_DECAY_SHIFT) / 4;
+        let ages = (age + 1).ilog2().min(AGE_BUCKETS - 1);
+        AccessClass(
+            ((ages * FREQUENCY_BUCKETS + frequency) * RECENT_BUCKETS
+                + recent.min(RECENT_BUCKETS - 1)) as u16,
+        )
     }
 
-    /// Packs the statistics into [`HEAT_BITS`] bits.
+    /// Packs the statistics into [`STATS_BITS`] bits.
     #[inline]
     pub(super) fn to_bits(self) -> u32 {
-        (u32::from(self.last) << OFTEN_BITS | u32::from(self.often)) << LATELY_BITS
-            | u32::from(self.lately)
+        (u32::from(self.last) << FREQUENCY_BITS | u32::from(self.frequency)) << RECENT_BITS
+            | u32::from(self.recent)
     }
 
     /// The inverse of [`to_bits`](Self::to_bits). Higher bits are ignored.
     #[inline]
     pub(super) fn from_bits(bits: u32) -> Self {
         Self {
-            last: stamp(bits >> (OFTEN_BITS + LATELY_BITS)),
-            often: (bits >> LATELY_BITS & ((1 << OFTEN_BITS) - 1)) as u8,
-            lately: (bits & ((1 << LATELY_BITS) - 1)) as u8,
+            last: stamp(bits >> (FREQUENCY_BITS + RECENT_BITS)),
+            frequency: (bits >> RECENT_BITS & ((1 << FREQUENCY_BITS) - 1)) as u8,
+            recent: (bits & ((1 << RECENT_BITS) - 1)) as u8,
         }
     }
 }
@@ -176,11 +179,13 @@ fn stamp(tick: Tick) -> u16 {
 }
 
 /// Adds one access to a logarithmic counter: `8 · log2(1 + 2^(x/8))`, where `x` is its decayed value.
-fn one_more(count: u8, faded: u32, random: u32) -> u32 {
-    let left = i32::from(count) - faded as i32;
+fn increment(count: u8, decay: u32, random: u32) -> u32 {
+    let left = i32::from(count) - decay as i32;
     let distance = left.unsigned_abs() as usize;
-    let more = ONE_MORE.get(distance).map_or(0, |more| u32::from(*more));
-    left.max(0) as u32 + (more + random % 32) / 32
+    let delta = INCREMENTS
+        .get(distance)
+        .map_or(0, |delta| u32::from(*delta));
+    left.max(0) as u32 + (delta + random % 32) / 32
 }
 
 #[cfg(test)]
@@ -189,15 +194,20 @@ mod tests {
 
     #[test]
     fn a_history_is_as_old_by_any_clock_and_its_bits_stay_what_they_are() {
-        let heat = (0..9).fold(Heat::new(70), |heat, _| heat.used(70, 0));
-        let history = heat.history(100);
-        assert_eq!(history, History(0x0100_f318), "others know this layout");
+        let stats = (0..9).fold(AccessStats::new(70), |stats, _| stats.after_access(70, 0));
+        let history = stats.history(100);
+        assert_eq!(
+            history,
+            History(0x0100_f318),
+            "the layout is part of the wire format"
+        );
         for now in [0, 5_000, u32::MAX] {
-            let told = Heat::told(history, now).expect("it says something");
-            assert_eq!(told.age(now), 30);
-            assert_eq!(told.state(now), heat.state(100));
+            let transferred =
+                AccessStats::from_history(history, now).expect("the history is known");
+            assert_eq!(transferred.age(now), 30);
+            assert_eq!(transferred.class(now), stats.class(100));
         }
-        assert_eq!(Heat::told(History::default(), 5), None);
-        assert!(Heat::new(0).history(0).is_known());
+        assert_eq!(AccessStats::from_history(History::default(), 5), None);
+        assert!(AccessStats::new(0).history(0).is_known());
     }
 }

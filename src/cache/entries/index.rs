@@ -5,13 +5,13 @@
 
 use std::sync::atomic::{AtomicPtr, AtomicU32, Ordering::Relaxed};
 
-use crate::cache::ahead::fetch;
+use crate::cache::ahead::prefetch;
 
 /// Cells per bucket.
 const WAYS: usize = 16;
 
 /// Insertions use the first bucket up to this occupancy, so nearly 90% of entries are in their first bucket.
-const EASY: usize = 11;
+const FIRST_BUCKET_THRESHOLD: usize = 11;
 
 /// Tag bits stored with the slot number. About 1 in 1,000 other tags matches them and costs a slot read.
 const HINT_BITS: u32 = 10;
@@ -47,10 +47,10 @@ pub(in crate::cache) struct IndexHint {
 impl IndexHint {
     /// Prefetches the tag's first bucket.
     #[inline]
-    pub(super) fn fetch(&self, tag: u32) {
+    pub(super) fn prefetch(&self, tag: u32) {
         let (factor, len) = (self.factor.load(Relaxed), self.len.load(Relaxed));
         let bucket = bucket_of(tag, factor, len.into());
-        fetch(self.buckets.load(Relaxed).wrapping_add(bucket));
+        prefetch(self.buckets.load(Relaxed).wrapping_add(bucket));
     }
 }
 
@@ -58,7 +58,7 @@ fn bucket_of(tag: u32, factor: u32, buckets: u64) -> usize {
     ((u64::from(tag.wrapping_mul(factor)) * buckets) >> u32::BITS) as usize
 }
 
-fn place(tag: u32, slot: usize) -> u32 {
+fn pack(tag: u32, slot: usize) -> u32 {
     (slot as u32 + 1) << HINT_BITS | tag & ((1 << HINT_BITS) - 1)
 }
 
@@ -85,23 +85,27 @@ impl Index {
         if self.buckets.is_empty() {
             return None;
         }
-        let hint = place(tag, 0) & ((1 << HINT_BITS) - 1);
+        let hint = pack(tag, 0) & ((1 << HINT_BITS) - 1);
         let [first, second] = self.buckets_of(tag);
         let both = [Some(first), (second != first).then_some(second)];
         for bucket in both.into_iter().flatten() {
             let bucket = &self.buckets[bucket];
             // Written so that the compiler vectorizes all 16 comparisons.
-            let is_alike = |place: u32| place & ((1 << HINT_BITS) - 1) == hint;
+            let matches_hint = |cell: u32| cell & ((1 << HINT_BITS) - 1) == hint;
             let marks = std::array::from_fn::<u32, WAYS, _>(|way| {
-                if is_alike(bucket[way]) { 1 << way } else { 0 }
-            });
-            let mut alike = marks.into_iter().fold(0, |all, mark| all | mark);
-            while alike != 0 {
-                let place = bucket[alike.trailing_zeros() as usize];
-                if place != 0 && has_tag((place >> HINT_BITS) as usize - 1) {
-                    return Some((place >> HINT_BITS) as usize - 1);
+                if matches_hint(bucket[way]) {
+                    1 << way
+                } else {
+                    0
                 }
-                alike &= alike - 1;
+            });
+            let mut matches = marks.into_iter().fold(0, |all, mark| all | mark);
+            while matches != 0 {
+                let cell = bucket[matches.trailing_zeros() as usize];
+                if cell != 0 && has_tag((cell >> HINT_BITS) as usize - 1) {
+                    return Some((cell >> HINT_BITS) as usize - 1);
+                }
+                matches &= matches - 1;
             }
         }
         None
@@ -112,27 +116,26 @@ impl Index {
         if self.buckets.is_empty() {
             return false;
         }
-        let used = |bucket: &[u32; WAYS]| bucket.iter().filter(|place| **place != 0).count();
+        let used = |bucket: &[u32; WAYS]| bucket.iter().filter(|cell| **cell != 0).count();
         let [first, second] = self.buckets_of(tag);
         let in_first = used(&self.buckets[first]);
-        let is_first = in_first <= EASY || in_first <= used(&self.buckets[second]);
+        let is_first =
+            in_first <= FIRST_BUCKET_THRESHOLD || in_first <= used(&self.buckets[second]);
         let bucket = &mut self.buckets[if is_first { first } else { second }];
-        let free = bucket.iter_mut().find(|place| **place == 0);
-        free.map(|free| *free = place(tag, slot)).is_some()
+        let free = bucket.iter_mut().find(|cell| **cell == 0);
+        free.map(|free| *free = pack(tag, slot)).is_some()
     }
 
     /// Remaps `tag` from `slot` to `to`, or removes it if `to` is `None`.
-    pub(super) fn change(&mut self, tag: u32, slot: usize, to: Option<usize>) {
-        let old = place(tag, slot);
+    pub(super) fn remap(&mut self, tag: u32, slot: usize, to: Option<usize>) {
+        let old = pack(tag, slot);
         let both = self.buckets_of(tag);
         let found = both.into_iter().find_map(|bucket| {
-            let way = self.buckets[bucket]
-                .iter()
-                .position(|place| *place == old)?;
+            let way = self.buckets[bucket].iter().position(|cell| *cell == old)?;
             Some((bucket, way))
         });
         let (bucket, way) = found.expect("each slot is in the index");
-        self.buckets[bucket][way] = to.map_or(0, |to| place(tag, to));
+        self.buckets[bucket][way] = to.map_or(0, |to| pack(tag, to));
     }
 
     /// Rebuilds the table for these tags with 12.5% headroom.

@@ -8,14 +8,14 @@
 
 use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
 
-use super::heat::{STATES, State};
+use super::heat::{AccessClass, CLASSES};
 
 /// A class's counters are halved at this many observations. Common classes, such as that of new entries, therefore
 /// adapt quickly, while rare ones keep their history.
-const SEEN_MAX: u32 = 1 << 17;
+const MAX_OBSERVATIONS: u32 = 1 << 17;
 
 /// The weight of the prior, in observations.
-const DOUBT: f32 = 4.0;
+const PRIOR_WEIGHT: f32 = 4.0;
 
 /// Scores are divided by the entry size to this power. 0 optimizes the byte hit ratio, and 1 the object hit ratio.
 const SIZE_POWER: f32 = 0.5;
@@ -24,74 +24,75 @@ const SIZE_POWER: f32 = 0.5;
 pub(super) const SIZES: usize = 64;
 
 #[derive(Default)]
-struct Lesson {
+struct ClassCounters {
     hits: AtomicU32,
-    seen: AtomicU32,
-    first_guess: f32,
+    observations: AtomicU32,
+    prior: f32,
     /// Bits of an `f32`.
     rate: AtomicU32,
 }
 
 /// The hit rates of one cache (28 KiB).
-pub(crate) struct Lessons {
-    of_states: Box<[Lesson]>,
+pub(crate) struct HitRates {
+    by_class: Box<[ClassCounters]>,
     by_size: [f32; SIZES],
 }
 
-impl Default for Lessons {
+impl Default for HitRates {
     fn default() -> Self {
-        let lesson = |state: usize| {
-            let first_guess = State(state as u16).first_guess();
-            Lesson {
-                first_guess,
-                rate: AtomicU32::new(first_guess.to_bits()),
-                ..Lesson::default()
+        let counters = |class: usize| {
+            let prior = AccessClass(class as u16).prior();
+            ClassCounters {
+                prior,
+                rate: AtomicU32::new(prior.to_bits()),
+                ..ClassCounters::default()
             }
         };
         Self {
-            of_states: (0..STATES).map(lesson).collect(),
+            by_class: (0..CLASSES).map(counters).collect(),
             by_size: std::array::from_fn(|size| (-SIZE_POWER * size as f32 / 2.0).exp2()),
         }
     }
 }
 
-impl Lessons {
+impl HitRates {
     /// Returns the class's hit rate, weighted by size class.
     #[inline]
-    pub(super) fn worth(&self, state: State, size: u32) -> f32 {
-        let rate = f32::from_bits(self.of_states[usize::from(state.0)].rate.load(Relaxed));
+    pub(super) fn score(&self, class: AccessClass, size: u32) -> f32 {
+        let rate = f32::from_bits(self.by_class[usize::from(class.0)].rate.load(Relaxed));
         rate * self.by_size[size as usize % SIZES]
     }
 
     /// Records a hit in the class.
     #[inline]
-    pub(super) fn note_hit(&self, state: State) {
-        let lesson = &self.of_states[usize::from(state.0)];
-        add(&lesson.hits, 1);
-        lesson.conclude();
+    pub(super) fn record_hit(&self, class: AccessClass) {
+        let counters = &self.by_class[usize::from(class.0)];
+        add(&counters.hits, 1);
+        counters.update_rate();
     }
 
     /// Records `times` observations of the class.
-    pub(super) fn note_seen(&self, state: State, times: u32) {
-        let lesson = &self.of_states[usize::from(state.0)];
-        if add(&lesson.seen, times) >= SEEN_MAX {
-            halve(&lesson.seen);
-            halve(&lesson.hits);
+    pub(super) fn record_observations(&self, class: AccessClass, times: u32) {
+        let counters = &self.by_class[usize::from(class.0)];
+        if add(&counters.observations, times) >= MAX_OBSERVATIONS {
+            halve(&counters.observations);
+            halve(&counters.hits);
         }
-        lesson.conclude();
+        counters.update_rate();
     }
 }
 
-impl Lesson {
-    fn conclude(&self) {
-        let [hits, seen] = [&self.hits, &self.seen].map(|count| count.load(Relaxed) as f32);
-        let rate = (hits + DOUBT * self.first_guess) / (seen + DOUBT);
+impl ClassCounters {
+    fn update_rate(&self) {
+        let [hits, observations] =
+            [&self.hits, &self.observations].map(|count| count.load(Relaxed) as f32);
+        let rate = (hits + PRIOR_WEIGHT * self.prior) / (observations + PRIOR_WEIGHT);
         self.rate.store(rate.to_bits(), Relaxed);
     }
 }
 
-fn add(count: &AtomicU32, more: u32) -> u32 {
-    let sum = count.load(Relaxed).saturating_add(more);
+fn add(count: &AtomicU32, delta: u32) -> u32 {
+    let sum = count.load(Relaxed).saturating_add(delta);
     count.store(sum, Relaxed);
     sum
 }

@@ -1,6 +1,6 @@
 //! Packed eviction metadata of a slot: access statistics, size class and segment.
 
-use super::heat::{HEAT_BITS, Heat};
+use super::heat::{AccessStats, STATS_BITS};
 use super::lessons::SIZES;
 
 /// The part of the eviction policy that manages an entry.
@@ -11,31 +11,31 @@ pub(super) enum Segment {
     /// In the admission window.
     Window,
     /// In the LRU list.
-    Listed,
+    Lru,
 }
 
 /// An entry's access statistics, size class and segment in 32 bits.
 #[derive(Clone, Copy)]
-pub(super) struct Mark(u32);
+pub(super) struct PolicyBits(u32);
 
-impl Mark {
-    pub(super) fn new(heat: Heat, bytes: usize, segment: Segment) -> Self {
+impl PolicyBits {
+    pub(super) fn new(stats: AccessStats, bytes: usize, segment: Segment) -> Self {
         let bytes = bytes.max(2);
         let doublings = bytes.ilog2();
         let half = (bytes >> (doublings - 1) & 1) as u32;
         let size = (2 * doublings + half).min(SIZES as u32 - 1);
-        Self((heat.to_bits() << 6 | size) << 2 | segment as u32)
+        Self((stats.to_bits() << 6 | size) << 2 | segment as u32)
     }
 
     #[inline]
-    pub(super) fn heat(self) -> Heat {
-        Heat::from_bits(self.0 >> (u32::BITS - HEAT_BITS))
+    pub(super) fn stats(self) -> AccessStats {
+        AccessStats::from_bits(self.0 >> (u32::BITS - STATS_BITS))
     }
 
     #[inline]
-    pub(super) fn set_heat(&mut self, heat: Heat) {
-        let others = self.0 & ((1 << (u32::BITS - HEAT_BITS)) - 1);
-        self.0 = heat.to_bits() << (u32::BITS - HEAT_BITS) | others;
+    pub(super) fn set_stats(&mut self, stats: AccessStats) {
+        let others = self.0 & ((1 << (u32::BITS - STATS_BITS)) - 1);
+        self.0 = stats.to_bits() << (u32::BITS - STATS_BITS) | others;
     }
 
     /// The size class, about `2 · log2(bytes)`.
@@ -49,7 +49,7 @@ impl Mark {
         match self.0 & 3 {
             0 => Segment::Main,
             1 => Segment::Window,
-            _ => Segment::Listed,
+            _ => Segment::Lru,
         }
     }
 

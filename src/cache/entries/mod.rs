@@ -5,7 +5,7 @@
 //!                                 └─▶ no: ghost entry ◀─────── evicted ──────┘
 //! ```
 //! A hit in the main segment only updates a few bits in the slot. An entry's score is the learned hit rate of its
-//! access class ([`Lessons`]). Groups can use an LRU list instead, which admits every entry. Its oldest entry is
+//! access class ([`HitRates`]). Groups can use an LRU list instead, which admits every entry. Its oldest entry is
 //! evicted when it scores no higher than the main segment's candidate.
 //!
 //! The overhead is 36 bytes per entry: 16 for the slot and 4 for the expiry time (both with up to 12.5% spare
@@ -31,19 +31,19 @@ use std::sync::Arc;
 use crate::hash::KeyHash;
 use crate::ids::Millis;
 
-use self::evict::Suspects;
+use self::evict::CandidatePool;
 use self::ghosts::Ghosts;
 pub use self::heat::History;
-use self::heat::{Heat, Tick};
+use self::heat::{AccessStats, Tick};
 pub(super) use self::index::IndexHint;
 use self::index::{Index, SLOTS_MAX};
-pub(super) use self::lessons::Lessons;
-use self::mark::{Mark, Segment};
-use self::order::Order;
-pub(super) use self::tour::Tour;
+pub(super) use self::lessons::HitRates;
+use self::mark::{PolicyBits, Segment};
+use self::order::LruList;
+pub(super) use self::tour::ExportCursor;
 
 /// Maximum number of entries with the same tag. Ten million entries yield a few hundred pairs and no triples.
-const TWINS_MAX: u32 = 8;
+const MAX_TAG_COLLISIONS: u32 = 8;
 
 /// Expiry times have a resolution of 256 ms, so removal can be that much late.
 const TICK_SHIFT: u32 = 8;
@@ -54,34 +54,34 @@ fn tick(now: Millis) -> u32 {
 }
 
 /// Converts an expiry time to ticks, rounding up.
-fn end_tick(ends_at: Millis) -> u32 {
-    u32::try_from(ends_at.0.div_ceil(1 << TICK_SHIFT)).unwrap_or(u32::MAX)
+fn expiry_tick(expires_at: Millis) -> u32 {
+    u32::try_from(expires_at.0.div_ceil(1 << TICK_SHIFT)).unwrap_or(u32::MAX)
 }
 
 /// A value that the table can store.
-pub(super) trait Held {
+pub(super) trait SlotValue {
     /// Bytes freed by its removal.
     fn bytes(&self) -> usize;
 
     /// Prefetches any out-of-line data that a lookup reads.
-    fn fetch(&self) {}
+    fn prefetch(&self) {}
 }
 
 /// The kind of an insertion, which determines the initial segment and statistics.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Entrance {
+pub(super) enum Insertion {
     /// Loaded on a miss. Starts in the admission window.
     Loaded,
     /// Replaces an entry with the same key and inherits its statistics.
-    Again,
+    Replacement,
     /// Transferred from another member with this history. An unknown history counts as two accesses, because the sender
     /// had retained the entry.
     Moved(History),
     /// Belongs to a group with LRU eviction.
-    Listed,
+    Lru,
 }
 
-impl Entrance {
+impl Insertion {
     /// Whether the entry was transferred with its access history.
     #[must_use]
     pub(super) fn has_history(self) -> bool {
@@ -110,10 +110,10 @@ impl Cursor {
 }
 
 struct Slot<V> {
-    held: V,
+    value: V,
     /// The upper half of the hash. Not unique.
     tag: u32,
-    mark: Mark,
+    policy: PolicyBits,
 }
 
 /// The entries of one shard.
@@ -121,41 +121,41 @@ pub(super) struct Entries<V> {
     /// Kept dense with `swap_remove`.
     slots: Vec<Slot<V>>,
     /// Expiry ticks, parallel to `slots`. Stored separately, so that a sweep reads nothing else.
-    ends: Vec<u32>,
+    expiry: Vec<u32>,
     index: Index,
     ghosts: Ghosts,
-    window: Order,
-    listed: Order,
-    suspects: Suspects,
+    window: LruList,
+    lru: LruList,
+    candidates: CandidatePool,
     /// Moving average over recently sampled entries.
-    mean_worth: f32,
-    lessons: Arc<Lessons>,
+    mean_score: f32,
+    hit_rates: Arc<HitRates>,
     now: Tick,
     /// Fractional progress toward the next tick.
-    part: u32,
+    tick_remainder: u32,
     random: u32,
     /// A lower bound on all expiry ticks.
-    first_end: u32,
+    earliest_expiry: u32,
 }
 
-impl<V: Held> Entries<V> {
+impl<V: SlotValue> Entries<V> {
     /// Creates an empty table. The shard `number` seeds its sampling.
     #[must_use]
-    pub(super) fn new(number: usize, lessons: Arc<Lessons>) -> Self {
+    pub(super) fn new(number: usize, hit_rates: Arc<HitRates>) -> Self {
         Self {
             slots: Vec::new(),
-            ends: Vec::new(),
+            expiry: Vec::new(),
             index: Index::default(),
             ghosts: Ghosts::default(),
-            window: Order::new(),
-            listed: Order::new(),
-            suspects: Suspects::default(),
-            mean_worth: 0.0,
-            lessons,
+            window: LruList::new(),
+            lru: LruList::new(),
+            candidates: CandidatePool::default(),
+            mean_score: 0.0,
+            hit_rates,
             now: 0,
-            part: 0,
+            tick_remainder: 0,
             random: number as u32,
-            first_end: u32::MAX,
+            earliest_expiry: u32::MAX,
         }
     }
 
@@ -172,7 +172,7 @@ impl<V: Held> Entries<V> {
 
     #[cfg(test)]
     pub(super) fn all(&self) -> impl Iterator<Item = &V> {
-        self.slots.iter().map(|slot| &slot.held)
+        self.slots.iter().map(|slot| &slot.value)
     }
 
     /// Whether the slot limit is reached, so that an insertion requires an eviction regardless of free memory.
@@ -181,12 +181,12 @@ impl<V: Held> Entries<V> {
         self.slots.len() >= SLOTS_MAX
     }
 
-    /// Returns the entry with this hash that satisfies `is_it`, and records an access.
+    /// Returns the entry with this hash that satisfies `is_match`, and records an access.
     #[inline]
-    pub(super) fn get(&mut self, hash: KeyHash, is_it: impl Fn(&V) -> bool) -> Option<&V> {
-        let slot = self.find(tag(hash), |slot| is_it(&slot.held))?;
-        self.note_use(slot);
-        Some(&self.slots[slot].held)
+    pub(super) fn get(&mut self, hash: KeyHash, is_match: impl Fn(&V) -> bool) -> Option<&V> {
+        let slot = self.find(tag(hash), |slot| is_match(&slot.value))?;
+        self.record_access(slot);
+        Some(&self.slots[slot].value)
     }
 
     /// As [`get`](Self::get), but it tries the slot `hint` before the index.
@@ -195,35 +195,35 @@ impl<V: Held> Entries<V> {
         &mut self,
         hash: KeyHash,
         hint: usize,
-        is_it: impl Fn(&V) -> bool,
+        is_match: impl Fn(&V) -> bool,
     ) -> Option<&V> {
         let slot = match self.slots.get(hint) {
-            Some(slot) if slot.tag == tag(hash) && is_it(&slot.held) => hint,
-            _ => self.find(tag(hash), |slot| is_it(&slot.held))?,
+            Some(slot) if slot.tag == tag(hash) && is_match(&slot.value) => hint,
+            _ => self.find(tag(hash), |slot| is_match(&slot.value))?,
         };
-        self.note_use(slot);
-        Some(&self.slots[slot].held)
+        self.record_access(slot);
+        Some(&self.slots[slot].value)
     }
 
     /// As [`get`](Self::get), without recording an access.
     #[must_use]
-    pub(super) fn peek(&self, hash: KeyHash, is_it: impl Fn(&V) -> bool) -> Option<&V> {
-        let slot = self.find(tag(hash), |slot| is_it(&slot.held))?;
-        Some(&self.slots[slot].held)
+    pub(super) fn peek(&self, hash: KeyHash, is_match: impl Fn(&V) -> bool) -> Option<&V> {
+        let slot = self.find(tag(hash), |slot| is_match(&slot.value))?;
+        Some(&self.slots[slot].value)
     }
 
     /// Whether the entry with this hash has been used about four times or more. Does not count as a use.
     pub(super) fn is_frequently_used(&self, hash: KeyHash) -> bool {
         let slot = self.find(tag(hash), |_| true);
-        slot.is_some_and(|slot| self.slots[slot].mark.heat().is_high())
+        slot.is_some_and(|slot| self.slots[slot].policy.stats().is_frequent())
     }
 
     /// Removes one entry with this tag if the collision limit is reached, which takes adversarial keys.
-    pub(super) fn take_twin(&mut self, hash: KeyHash) -> Option<V> {
+    pub(super) fn take_collision(&mut self, hash: KeyHash) -> Option<V> {
         let seen = Cell::new(0);
         let slot = self.find(tag(hash), |_| {
             seen.set(seen.get() + 1);
-            seen.get() == TWINS_MAX
+            seen.get() == MAX_TAG_COLLISIONS
         })?;
         Some(self.take(slot))
     }
@@ -231,26 +231,32 @@ impl<V: Held> Entries<V> {
     /// Inserts an entry whose key is not present.
     ///
     /// The caller is responsible for eviction. Panics if the table [is full](Self::is_full).
-    pub(super) fn insert(&mut self, hash: KeyHash, held: V, ends_at: Millis, entrance: Entrance) {
-        let ends = end_tick(ends_at);
+    pub(super) fn insert(
+        &mut self,
+        hash: KeyHash,
+        value: V,
+        expires_at: Millis,
+        insertion: Insertion,
+    ) {
+        let expiry = expiry_tick(expires_at);
         let tag = tag(hash);
-        assert!(!self.is_full(), "there is a free number");
-        let heat = self.heat_of_new(tag, entrance);
-        let segment = match entrance {
+        assert!(!self.is_full(), "the slot limit is not reached");
+        let stats = self.initial_stats(tag, insertion);
+        let segment = match insertion {
             // The lists are keyed by tag, so a colliding entry goes to the main segment.
-            Entrance::Loaded if self.window.add(tag) => Segment::Window,
-            Entrance::Listed if self.listed.add(tag) => Segment::Listed,
+            Insertion::Loaded if self.window.add(tag) => Segment::Window,
+            Insertion::Lru if self.lru.add(tag) => Segment::Lru,
             _ => Segment::Main,
         };
-        let mark = Mark::new(heat, held.bytes(), segment);
-        self.first_end = self.first_end.min(ends);
-        self.push(Slot { held, tag, mark }, ends);
+        let policy = PolicyBits::new(stats, value.bytes(), segment);
+        self.earliest_expiry = self.earliest_expiry.min(expiry);
+        self.push(Slot { value, tag, policy }, expiry);
         // Without memory pressure, every entry that leaves the window is admitted.
         while self.window.len() > self.window_max()
             && let Some(oldest) = self.window.oldest()
         {
             let slot = self.find_in(oldest, Segment::Window);
-            self.settle(slot.expect("what has a place has a slot"));
+            self.admit(slot.expect("every tag in the window has a slot"));
         }
     }
 
@@ -258,76 +264,78 @@ impl<V: Held> Entries<V> {
     pub(super) fn replace(
         &mut self,
         hash: KeyHash,
-        is_it: impl Fn(&V) -> bool,
-        (held, ends_at): (V, Millis),
+        is_match: impl Fn(&V) -> bool,
+        (value, expires_at): (V, Millis),
     ) -> Option<V> {
-        let number = self.find(tag(hash), |slot| is_it(&slot.held))?;
-        let ends = end_tick(ends_at);
-        self.first_end = self.first_end.min(ends);
-        self.ends[number] = ends;
+        let number = self.find(tag(hash), |slot| is_match(&slot.value))?;
+        let expiry = expiry_tick(expires_at);
+        self.earliest_expiry = self.earliest_expiry.min(expiry);
+        self.expiry[number] = expiry;
         let slot = &mut self.slots[number];
-        slot.mark = Mark::new(slot.mark.heat(), held.bytes(), slot.mark.segment());
-        Some(std::mem::replace(&mut slot.held, held))
+        slot.policy = PolicyBits::new(slot.policy.stats(), value.bytes(), slot.policy.segment());
+        Some(std::mem::replace(&mut slot.value, value))
     }
 
     /// Updates an entry's expiry time. Returns false if there is no match.
-    pub(super) fn set_end(
+    pub(super) fn set_expiry(
         &mut self,
         hash: KeyHash,
-        is_it: impl Fn(&V) -> bool,
-        ends_at: Millis,
+        is_match: impl Fn(&V) -> bool,
+        expires_at: Millis,
     ) -> bool {
-        let ends = end_tick(ends_at);
-        self.first_end = self.first_end.min(ends);
-        let slot = self.find(tag(hash), |slot| is_it(&slot.held));
-        slot.map(|slot| self.ends[slot] = ends).is_some()
+        let expiry = expiry_tick(expires_at);
+        self.earliest_expiry = self.earliest_expiry.min(expiry);
+        let slot = self.find(tag(hash), |slot| is_match(&slot.value));
+        slot.map(|slot| self.expiry[slot] = expiry).is_some()
     }
 
     /// Removes an entry and keeps its statistics as a ghost.
-    pub(super) fn remove(&mut self, hash: KeyHash, is_it: impl Fn(&V) -> bool) -> Option<V> {
-        let slot = self.find(tag(hash), |slot| is_it(&slot.held))?;
+    pub(super) fn remove(&mut self, hash: KeyHash, is_match: impl Fn(&V) -> bool) -> Option<V> {
+        let slot = self.find(tag(hash), |slot| is_match(&slot.value))?;
         Some(self.take(slot))
     }
 
-    /// Advances to the next entry that satisfies `is_meant` and removes it. Examines at most `looks` entries, and
-    /// subtracts the number examined.
+    /// Advances to the next entry that satisfies `is_selected` and removes it. Examines at most `scan_budget` entries,
+    /// and subtracts the number examined.
     pub(super) fn take_next(
         &mut self,
         cursor: &mut Cursor,
-        looks: &mut usize,
-        is_meant: impl Fn(&V) -> bool,
+        scan_budget: &mut usize,
+        is_selected: impl Fn(&V) -> bool,
     ) -> Option<V> {
         let to = cursor.0.min(self.slots.len());
-        let from = to.saturating_sub(*looks);
+        let from = to.saturating_sub(*scan_budget);
         let found = self.slots[from..to]
             .iter()
-            .rposition(|slot| is_meant(&slot.held));
-        self.taken(cursor, looks, (from, to), found)
+            .rposition(|slot| is_selected(&slot.value));
+        self.advance_and_take(cursor, scan_budget, (from, to), found)
     }
 
     /// Whether any entry may have expired by `now`.
     #[must_use]
-    pub(super) fn may_have_ended(&self, now: Millis) -> bool {
-        self.first_end <= tick(now)
+    pub(super) fn may_have_expired(&self, now: Millis) -> bool {
+        self.earliest_expiry <= tick(now)
     }
 
     /// Recomputes the earliest expiry after a complete sweep.
-    pub(super) fn note_first_end(&mut self) {
-        self.first_end = self.ends.iter().copied().min().unwrap_or(u32::MAX);
+    pub(super) fn update_earliest_expiry(&mut self) {
+        self.earliest_expiry = self.expiry.iter().copied().min().unwrap_or(u32::MAX);
     }
 
     /// As [`take_next`](Self::take_next), for entries expired at `now`. Reads four bytes per entry.
-    pub(super) fn take_ended(
+    pub(super) fn take_expired(
         &mut self,
         cursor: &mut Cursor,
-        looks: &mut usize,
+        scan_budget: &mut usize,
         now: Millis,
     ) -> Option<V> {
         let now = tick(now);
         let to = cursor.0.min(self.slots.len());
-        let from = to.saturating_sub(*looks);
-        let found = self.ends[from..to].iter().rposition(|ends| *ends <= now);
-        self.taken(cursor, looks, (from, to), found)
+        let from = to.saturating_sub(*scan_budget);
+        let found = self.expiry[from..to]
+            .iter()
+            .rposition(|expiry| *expiry <= now);
+        self.advance_and_take(cursor, scan_budget, (from, to), found)
     }
 
     /// Memory overhead, excluding the entries' own allocations.
@@ -335,87 +343,89 @@ impl<V: Held> Entries<V> {
     #[must_use]
     pub(super) fn bytes(&self) -> usize {
         self.slots.capacity() * size_of::<Slot<V>>()
-            + self.ends.capacity() * size_of::<u32>()
+            + self.expiry.capacity() * size_of::<u32>()
             + self.index.bytes()
             + self.ghosts.bytes()
             + self.window.bytes()
-            + self.listed.bytes()
+            + self.lru.bytes()
     }
 
-    fn taken(
+    fn advance_and_take(
         &mut self,
         cursor: &mut Cursor,
-        looks: &mut usize,
+        scan_budget: &mut usize,
         (from, to): (usize, usize),
         found: Option<usize>,
     ) -> Option<V> {
         cursor.0 = from + found.unwrap_or(0);
-        *looks -= to - cursor.0;
+        *scan_budget -= to - cursor.0;
         found.map(|_| self.take(cursor.0))
     }
 
     #[inline]
-    fn find(&self, tag: u32, is_it: impl Fn(&Slot<V>) -> bool) -> Option<usize> {
+    fn find(&self, tag: u32, is_match: impl Fn(&Slot<V>) -> bool) -> Option<usize> {
         self.index.find(tag, |slot| {
             let slot = &self.slots[slot];
-            slot.tag == tag && is_it(slot)
+            slot.tag == tag && is_match(slot)
         })
     }
 
     /// Finds a tag in the window or the LRU segment, where tags are unique.
     fn find_in(&self, tag: u32, segment: Segment) -> Option<usize> {
-        self.find(tag, |slot| slot.mark.segment() == segment)
+        self.find(tag, |slot| slot.policy.segment() == segment)
     }
 
     #[inline]
-    fn note_use(&mut self, slot: usize) {
-        let random = self.draw();
+    fn record_access(&mut self, slot: usize) {
+        let random = self.next_random();
         let (now, slot) = (self.now, &mut self.slots[slot]);
-        let heat = slot.mark.heat();
-        if evict::is_noted(random) {
-            self.lessons.note_hit(heat.state(now));
+        let stats = slot.policy.stats();
+        if evict::is_training_sample(random) {
+            self.hit_rates.record_hit(stats.class(now));
         }
-        slot.mark.set_heat(heat.used(now, random));
-        match slot.mark.segment() {
+        slot.policy.set_stats(stats.after_access(now, random));
+        match slot.policy.segment() {
             Segment::Main => {}
-            Segment::Window => self.window.used(slot.tag),
-            Segment::Listed => self.listed.used(slot.tag),
+            Segment::Window => self.window.touch(slot.tag),
+            Segment::Lru => self.lru.touch(slot.tag),
         }
     }
 
     /// Derives a new entry's statistics from its ghost and the kind of insertion.
-    fn heat_of_new(&mut self, tag: u32, entrance: Entrance) -> Heat {
-        let random = self.draw();
+    fn initial_stats(&mut self, tag: u32, insertion: Insertion) -> AccessStats {
+        let random = self.next_random();
         let ghost = self.ghosts.take(tag);
-        if entrance == Entrance::Again {
-            return ghost.unwrap_or(Heat::new(self.now));
+        if insertion == Insertion::Replacement {
+            return ghost.unwrap_or(AccessStats::new(self.now));
         }
         if let Some(ghost) = ghost
-            && evict::is_noted(random)
-            && !entrance.has_history()
+            && evict::is_training_sample(random)
+            && !insertion.has_history()
         {
             // It would have been a hit.
-            self.lessons.note_hit(ghost.state(self.now));
+            self.hit_rates.record_hit(ghost.class(self.now));
         }
-        let before = match entrance {
-            Entrance::Moved(history) => match Heat::told(history, self.now) {
-                Some(heat) => return heat,
-                None => ghost.or(Some(Heat::new(self.now))),
+        let before = match insertion {
+            Insertion::Moved(history) => match AccessStats::from_history(history, self.now) {
+                Some(stats) => return stats,
+                None => ghost.or(Some(AccessStats::new(self.now))),
             },
             _ => ghost,
         };
-        before.map_or(Heat::new(self.now), |heat| heat.used(self.now, random))
+        before.map_or(AccessStats::new(self.now), |stats| {
+            stats.after_access(self.now, random)
+        })
     }
 
-    fn push(&mut self, slot: Slot<V>, ends: u32) {
+    fn push(&mut self, slot: Slot<V>, expiry: u32) {
         let (tag, number) = (slot.tag, self.slots.len());
         if number == self.slots.capacity() {
             // Grow by 12.5% instead of doubling, to limit unused capacity.
             self.slots.reserve_exact(number / 8 + 4);
-            self.ends.reserve_exact(number / 8 + 4);
+            self.expiry.reserve_exact(number / 8 + 4);
         }
         self.slots.push(slot);
-        self.ends.push(ends);
+        self.expiry.push(expiry);
         if !self.index.add(tag, number) {
             self.index.rebuild(self.slots.iter().map(|slot| slot.tag));
         }
@@ -424,42 +434,42 @@ impl<V: Held> Entries<V> {
     /// Removes the entry in a slot, and moves the last entry there.
     fn take(&mut self, number: usize) -> V {
         let slot = self.slots.swap_remove(number);
-        self.ends.swap_remove(number);
-        self.index.change(slot.tag, number, None);
+        self.expiry.swap_remove(number);
+        self.index.remap(slot.tag, number, None);
         if let Some(moved) = self.slots.get(number) {
-            self.index.change(moved.tag, self.slots.len(), Some(number));
+            self.index.remap(moved.tag, self.slots.len(), Some(number));
         }
-        match slot.mark.segment() {
+        match slot.policy.segment() {
             Segment::Main => {}
             Segment::Window => self.window.remove(slot.tag),
-            Segment::Listed => self.listed.remove(slot.tag),
+            Segment::Lru => self.lru.remove(slot.tag),
         }
-        self.ghosts.add(slot.tag, slot.mark.heat(), self.now);
+        self.ghosts.add(slot.tag, slot.policy.stats(), self.now);
         if self.slots.len() < self.slots.capacity() / 4 {
             self.shrink();
         }
-        slot.held
+        slot.value
     }
 
     /// Releases capacity after a mass removal.
     fn shrink(&mut self) {
-        let room = self.slots.len() + self.slots.len() / 8;
-        self.slots.shrink_to(room);
-        self.ends.shrink_to(room);
+        let capacity = self.slots.len() + self.slots.len() / 8;
+        self.slots.shrink_to(capacity);
+        self.expiry.shrink_to(capacity);
         self.ghosts.fit(self.slots.len());
         self.index.rebuild(self.slots.iter().map(|slot| slot.tag));
     }
 
     /// Moves an entry from the window to the main segment.
-    fn settle(&mut self, slot: usize) {
+    fn admit(&mut self, slot: usize) {
         let slot = &mut self.slots[slot];
-        slot.mark.set_segment(Segment::Main);
+        slot.policy.set_segment(Segment::Main);
         self.window.remove(slot.tag);
     }
 
     /// A linear congruential generator, which is sufficient for sampling.
     #[inline]
-    fn draw(&mut self) -> u32 {
+    fn next_random(&mut self) -> u32 {
         self.random = self
             .random
             .wrapping_mul(747_796_405)

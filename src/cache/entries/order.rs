@@ -4,9 +4,9 @@
 
 /// Tags, most recently used first. Uses only hashlru's `new`, `resize`, `insert`, `get`, `pop`, `lru`, `clear`, `len`
 /// and `capacity`.
-pub(super) struct Order(hashlru::Cache<u32, ()>);
+pub(super) struct LruList(hashlru::Cache<u32, ()>);
 
-impl Order {
+impl LruList {
     pub(super) fn new() -> Self {
         Self(hashlru::Cache::new(0))
     }
@@ -20,7 +20,7 @@ impl Order {
         self.0.insert(tag, ()).is_none()
     }
 
-    pub(super) fn used(&mut self, tag: u32) {
+    pub(super) fn touch(&mut self, tag: u32) {
         // A small shard's window has one entry, and the lookup would hash the tag for nothing.
         if self.0.len() > 1 {
             self.0.get(&tag);
@@ -51,7 +51,7 @@ impl Order {
 }
 
 /// hashlru does not implement `Drop` and would leak the nodes. Its two sentinels (48 bytes) leak regardless.
-impl Drop for Order {
+impl Drop for LruList {
     fn drop(&mut self) {
         self.0.clear();
     }

@@ -2,22 +2,22 @@
 
 use std::ops::ControlFlow;
 
-use super::{Cursor, Entries, Held};
+use super::{Cursor, Entries, SlotValue};
 
-impl<V: Held> Entries<V> {
-    /// Advances until `renewed` breaks. Each value that it returns replaces the entry, which is appended to `old`.
-    pub(in crate::cache) fn renew(
+impl<V: SlotValue> Entries<V> {
+    /// Advances until `replacement` breaks. Each value that it returns replaces the entry, which is appended to `old`.
+    pub(in crate::cache) fn replace_each(
         &mut self,
         cursor: &mut Cursor,
-        mut renewed: impl FnMut(&V) -> ControlFlow<(), Option<V>>,
+        mut replacement: impl FnMut(&V) -> ControlFlow<(), Option<V>>,
         old: &mut Vec<V>,
     ) {
         cursor.0 = cursor.0.min(self.slots.len());
         while let Some(next) = cursor.0.checked_sub(1)
-            && let ControlFlow::Continue(held) = renewed(&self.slots[next].held)
+            && let ControlFlow::Continue(value) = replacement(&self.slots[next].value)
         {
             let slot = &mut self.slots[next];
-            old.extend(held.map(|held| std::mem::replace(&mut slot.held, held)));
+            old.extend(value.map(|value| std::mem::replace(&mut slot.value, value)));
             cursor.0 = next;
         }
     }

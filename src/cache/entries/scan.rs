@@ -1,9 +1,9 @@
 //! Reading entries in slot order, without counting a use.
 
 // A cycle with the parent module: this file holds more methods of `Entries`.
-use super::{Cursor, Entries, Held};
+use super::{Cursor, Entries, SlotValue};
 
-impl<V: Held> Entries<V> {
+impl<V: SlotValue> Entries<V> {
     /// Returns up to `max` entries and advances the cursor past them.
     ///
     /// A scan returns every entry that exists throughout. A removal can make it return one twice.
@@ -14,12 +14,12 @@ impl<V: Held> Entries<V> {
     ) -> impl Iterator<Item = &V> {
         let end = cursor.0.min(self.slots.len());
         cursor.0 = end.saturating_sub(max);
-        self.slots[cursor.0..end].iter().map(|slot| &slot.held)
+        self.slots[cursor.0..end].iter().map(|slot| &slot.value)
     }
 
     /// Returns up to `max` consecutive entries from a random slot, wrapping around.
     pub(in crate::cache) fn window(&self, random: usize, max: usize) -> impl Iterator<Item = &V> {
         let (before, after) = self.slots.split_at(random % self.slots.len().max(1));
-        after.iter().chain(before).take(max).map(|slot| &slot.held)
+        after.iter().chain(before).take(max).map(|slot| &slot.value)
     }
 }

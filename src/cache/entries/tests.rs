@@ -4,7 +4,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::index::SLOTS_MAX;
-use super::{Cursor, Entrance, Entries, Heat, Held, History, Lessons, Segment, Tour};
+use super::{
+    AccessStats, Cursor, Entries, ExportCursor, History, HitRates, Insertion, Segment, SlotValue,
+};
 use crate::hash::KeyHash;
 use crate::ids::Millis;
 
@@ -18,7 +20,7 @@ impl Value {
     }
 }
 
-impl Held for Value {
+impl SlotValue for Value {
     fn bytes(&self) -> usize {
         100
     }
@@ -27,7 +29,7 @@ impl Held for Value {
 fn store() -> Entries<Value> {
     // The index draws its hash factors at random, and its size depends on them.
     fastrand::seed(1);
-    Entries::new(7, Arc::new(Lessons::default()))
+    Entries::new(7, Arc::new(HitRates::default()))
 }
 
 /// The hash of a key in shard 7.
@@ -36,18 +38,18 @@ fn hash(key: u64) -> KeyHash {
 }
 
 impl Entries<Value> {
-    fn load(&mut self, key: u64, entrance: Entrance) {
-        self.insert(hash(key), Value(key), FOR_EVER, entrance);
+    fn load(&mut self, key: u64, insertion: Insertion) {
+        self.insert(hash(key), Value(key), NEVER, insertion);
     }
 
-    /// Reads through a cache of `room` entries. Returns true on a hit.
-    fn ask(&mut self, key: u64, room: usize) -> bool {
+    /// Reads through a cache of `capacity` entries. Returns true on a hit.
+    fn read(&mut self, key: u64, capacity: usize) -> bool {
         let is_hit = self.get(hash(key), is(key)).is_some();
         if !is_hit {
-            while self.len() >= room {
-                self.evict(Millis(0)).expect("there is one");
+            while self.len() >= capacity {
+                self.evict(Millis(0)).expect("the table is not empty");
             }
-            self.load(key, Entrance::Loaded);
+            self.load(key, Insertion::Loaded);
         }
         is_hit
     }
@@ -56,20 +58,25 @@ impl Entries<Value> {
     fn check(&self) {
         let count = |segment| {
             let slots = self.slots.iter();
-            slots.filter(|slot| slot.mark.segment() == segment).count()
+            slots
+                .filter(|slot| slot.policy.segment() == segment)
+                .count()
         };
-        assert_eq!(self.ends.len(), self.slots.len());
+        assert_eq!(self.expiry.len(), self.slots.len());
         assert_eq!(self.window.len(), count(Segment::Window));
-        assert_eq!(self.listed.len(), count(Segment::Listed));
+        assert_eq!(self.lru.len(), count(Segment::Lru));
         for (number, slot) in self.slots.iter().enumerate() {
-            let held = slot.held;
-            assert_eq!(self.find(slot.tag, |slot| slot.held == held), Some(number));
-            assert_eq!(self.peek(held.hash(), is(held.0)), Some(&held));
+            let value = slot.value;
+            assert_eq!(
+                self.find(slot.tag, |slot| slot.value == value),
+                Some(number)
+            );
+            assert_eq!(self.peek(value.hash(), is(value.0)), Some(&value));
         }
     }
 }
 
-const FOR_EVER: Millis = Millis(u64::MAX);
+const NEVER: Millis = Millis(u64::MAX);
 
 /// Converts an expiry tick to a time.
 fn at(tick: u32) -> Millis {
@@ -94,7 +101,7 @@ fn it_holds_what_a_map_holds() {
         let (mut store, mut model, mut random) = (store(), BTreeMap::new(), seed);
         for step in 0..20_000u32 {
             let key = next(&mut random) % 900;
-            let gone = match next(&mut random) % 16 {
+            let removed = match next(&mut random) % 16 {
                 0..=5 => {
                     assert_eq!(
                         store.get(hash(key), is(key)).is_some(),
@@ -103,35 +110,41 @@ fn it_holds_what_a_map_holds() {
                     None
                 }
                 6..=11 if !model.contains_key(&hash(key)) => {
-                    let ends = step + next(&mut random) as u32 % 5_000;
-                    let told = History(next(&mut random) as u32);
-                    let entrances = [Entrance::Loaded, Entrance::Moved(told), Entrance::Listed];
-                    let entrance = entrances[next(&mut random) as usize % 3];
-                    store.insert(hash(key), Value(key), at(ends), entrance);
-                    model.insert(hash(key), ends);
+                    let expiry = step + next(&mut random) as u32 % 5_000;
+                    let transferred = History(next(&mut random) as u32);
+                    let entrances = [
+                        Insertion::Loaded,
+                        Insertion::Moved(transferred),
+                        Insertion::Lru,
+                    ];
+                    let insertion = entrances[next(&mut random) as usize % 3];
+                    store.insert(hash(key), Value(key), at(expiry), insertion);
+                    model.insert(hash(key), expiry);
                     None
                 }
                 12 => store.remove(hash(key), is(key)),
                 13 => store.evict(Millis(0)),
                 14 => {
-                    let gone = store.take_ended(&mut Cursor::default(), &mut 1_000, at(step));
-                    let has_ended = |value: Value| model[&value.hash()] <= step;
-                    assert!(gone.map_or(model.values().all(|ends| *ends > step), has_ended));
-                    gone
+                    let removed = store.take_expired(&mut Cursor::default(), &mut 1_000, at(step));
+                    let has_expired = |value: Value| model[&value.hash()] <= step;
+                    assert!(
+                        removed.map_or(model.values().all(|expiry| *expiry > step), has_expired)
+                    );
+                    removed
                 }
                 _ if step % 1_000 == 0 => {
                     // Mass removal.
                     let mut cursor = Cursor::default();
-                    while let Some(gone) = store.take_next(&mut cursor, &mut 1_000, |_| true) {
-                        assert!(model.remove(&gone.hash()).is_some());
+                    while let Some(removed) = store.take_next(&mut cursor, &mut 1_000, |_| true) {
+                        assert!(model.remove(&removed.hash()).is_some());
                     }
                     None
                 }
                 _ => None,
             };
-            if let Some(gone) = gone {
+            if let Some(removed) = removed {
                 assert!(
-                    model.remove(&gone.hash()).is_some(),
+                    model.remove(&removed.hash()).is_some(),
                     "seed {seed}, step {step}"
                 );
             }
@@ -140,8 +153,8 @@ fn it_holds_what_a_map_holds() {
                 store.check();
             }
         }
-        while let Some(gone) = store.evict(Millis(0)) {
-            assert!(model.remove(&gone.hash()).is_some());
+        while let Some(removed) = store.evict(Millis(0)) {
+            assert!(model.remove(&removed.hash()).is_some());
         }
         assert!(model.is_empty() && store.is_empty());
     }
@@ -150,14 +163,14 @@ fn it_holds_what_a_map_holds() {
 #[test]
 fn a_walk_that_pauses_sees_all_that_stay_and_first_what_is_used_most() {
     let (mut store, mut random) = (store(), 3);
-    (0..1_000).for_each(|key| store.load(key, Entrance::Loaded));
+    (0..1_000).for_each(|key| store.load(key, Insertion::Loaded));
     for key in (0..100).cycle().take(500) {
         store.get(hash(key), is(key));
     }
-    let (mut tour, mut seen, mut is_over) = (Tour::default(), Vec::new(), false);
-    while !is_over {
-        is_over = store.show(
-            &mut tour,
+    let (mut export, mut seen, mut is_finished) = (ExportCursor::default(), Vec::new(), false);
+    while !is_finished {
+        is_finished = store.export_batch(
+            &mut export,
             (50, 10),
             |_| true,
             |value, _| {
@@ -167,9 +180,9 @@ fn a_walk_that_pauses_sees_all_that_stay_and_first_what_is_used_most() {
         );
         // Keys below 500 are never removed.
         for new in 0..5 {
-            let gone = 500 + next(&mut random) % 500;
-            store.remove(hash(gone), is(gone));
-            store.load(10_000 + seen.len() as u64 * 5 + new, Entrance::Loaded);
+            let removed = 500 + next(&mut random) % 500;
+            store.remove(hash(removed), is(removed));
+            store.load(10_000 + seen.len() as u64 * 5 + new, Insertion::Loaded);
         }
     }
     assert!((0..500).all(|key| seen.contains(&key)));
@@ -179,24 +192,24 @@ fn a_walk_that_pauses_sees_all_that_stay_and_first_what_is_used_most() {
 #[test]
 fn what_comes_with_its_history_is_no_hit_of_what_was_here() {
     let mut store = store();
-    (0..500).for_each(|key| store.load(key, Entrance::Loaded));
+    (0..500).for_each(|key| store.load(key, Insertion::Loaded));
     // The first eviction allocates the ghost table.
     store.evict(Millis(0));
-    let heat = Heat::new(store.now);
-    let rate = |store: &Entries<Value>| store.lessons.worth(heat.state(store.now), 0).to_bits();
-    let again = |store: &mut Entries<Value>, entrance| {
+    let stats = AccessStats::new(store.now);
+    let rate = |store: &Entries<Value>| store.hit_rates.score(stats.class(store.now), 0).to_bits();
+    let again = |store: &mut Entries<Value>, insertion| {
         let before = rate(store);
         for key in (0..500)
             .filter(|key| store.remove(hash(*key), is(*key)).is_some())
             .collect::<Vec<_>>()
         {
-            store.load(key, entrance);
+            store.load(key, insertion);
         }
         before != rate(store)
     };
-    let told = heat.history(store.now);
-    assert!(!again(&mut store, Entrance::Moved(told)));
-    assert!(again(&mut store, Entrance::Loaded));
+    let transferred = stats.history(store.now);
+    assert!(!again(&mut store, Insertion::Moved(transferred)));
+    assert!(again(&mut store, Insertion::Loaded));
 }
 
 #[test]
@@ -204,15 +217,15 @@ fn keys_that_share_half_of_their_hashes_live_beside_each_other() {
     let mut store = store();
     let same = hash(1);
     for key in 0..8 {
-        assert_eq!(store.take_twin(same), None);
-        store.insert(same, Value(key), FOR_EVER, Entrance::Loaded);
+        assert_eq!(store.take_collision(same), None);
+        store.insert(same, Value(key), NEVER, Insertion::Loaded);
     }
     assert!((0..8).all(|key| store.get(same, is(key)).is_some()));
     assert!(
-        store.take_twin(same).is_some(),
+        store.take_collision(same).is_some(),
         "one more would be too many"
     );
-    assert_eq!(store.take_twin(same), None);
+    assert_eq!(store.take_collision(same), None);
     let left = std::iter::from_fn(|| store.evict(Millis(0))).count();
     assert_eq!(left, 7);
 }
@@ -220,17 +233,17 @@ fn keys_that_share_half_of_their_hashes_live_beside_each_other() {
 #[test]
 fn what_has_ended_goes_first() {
     let mut store = store();
-    (0..20).for_each(|key| store.load(key, Entrance::Moved(History::default())));
+    (0..20).for_each(|key| store.load(key, Insertion::Moved(History::default())));
     store.insert(
         hash(50),
         Value(50),
         at(9),
-        Entrance::Moved(History::default()),
+        Insertion::Moved(History::default()),
     );
     for _ in 0..10 {
         store.get(hash(50), is(50));
     }
-    assert!(store.may_have_ended(at(9)) && !store.may_have_ended(at(8)));
+    assert!(store.may_have_expired(at(9)) && !store.may_have_expired(at(8)));
     assert_eq!(store.evict(at(9)), Some(Value(50)));
 }
 
@@ -240,10 +253,10 @@ fn what_is_used_outlives_a_scan() {
     let mut store = store();
     let mut lost = 0;
     for round in 0..100u64 {
-        lost += (0..200).filter(|key| !store.ask(*key, ROOM)).count();
-        (0..100).for_each(|key| assert!(!store.ask(1_000 + round * 100 + key, ROOM)));
+        lost += (0..200).filter(|key| !store.read(*key, ROOM)).count();
+        (0..100).for_each(|key| assert!(!store.read(1_000 + round * 100 + key, ROOM)));
     }
-    (0..10_000).for_each(|key| assert!(!store.ask(100_000 + key, ROOM)));
+    (0..10_000).for_each(|key| assert!(!store.read(100_000 + key, ROOM)));
     let left = (0..200)
         .filter(|key| store.peek(hash(*key), is(*key)).is_some())
         .count();
@@ -256,7 +269,7 @@ fn what_is_used_outlives_a_scan() {
 fn a_loop_longer_than_the_cache_is_hit_for_the_most_part() {
     let mut store = store();
     let hits = (0..50_000)
-        .filter(|step| store.ask(step % 500, 400))
+        .filter(|step| store.read(step % 500, 400))
         .count();
     assert!(hits > 30_000, "{hits} of 40,000 that are possible");
 }
@@ -264,21 +277,21 @@ fn a_loop_longer_than_the_cache_is_hit_for_the_most_part() {
 #[test]
 fn listed_entries_go_in_the_order_of_their_use() {
     let mut store = store();
-    (0..100).for_each(|key| store.load(key, Entrance::Listed));
+    (0..100).for_each(|key| store.load(key, Insertion::Lru));
     (0..50).for_each(|key| assert!(store.get(hash(key), is(key)).is_some()));
-    let gone: Vec<KeyHash> = (0..100)
+    let removed: Vec<KeyHash> = (0..100)
         .map_while(|_| store.evict(Millis(0)))
         .map(|value| value.hash())
         .collect();
     let expected: Vec<KeyHash> = (50..100).chain(0..50).map(hash).collect();
-    assert_eq!(gone, expected);
+    assert_eq!(removed, expected);
 }
 
 #[test]
 fn it_takes_at_most_forty_bytes_per_entry_at_any_size() {
     let mut store = store();
     for key in 0..60_000u64 {
-        store.load(key, Entrance::Loaded);
+        store.load(key, Insertion::Loaded);
         if key % 1_009 == 1_008 {
             // Resizes the ghost table.
             store.evict(Millis(0));

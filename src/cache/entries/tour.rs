@@ -1,39 +1,39 @@
 //! Exports entries for a transfer, frequently used ones first.
 
-use super::{Cursor, Entries, Held, History};
+use super::{Cursor, Entries, History, SlotValue};
 use crate::ids::Partition;
 
 /// The position of a two-pass export.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(in crate::cache) struct Tour {
+pub(in crate::cache) struct ExportCursor {
     cursor: Cursor,
     /// Whether the pass over frequently used entries is complete.
-    is_second: bool,
+    is_second_pass: bool,
 }
 
-impl<V: Held> Entries<V> {
-    /// Passes entries of the partitions that satisfy `is_meant` to `look`, until it returns false. Visits at most
+impl<V: SlotValue> Entries<V> {
+    /// Passes entries of the partitions that satisfy `is_selected` to `visit`, until it returns false. Visits at most
     /// `entries` entries in `slots` slots. Returns whether the export is complete.
     ///
     /// The table may change between calls. Every entry that exists throughout is visited at least once, unless it gains
     /// four or more accesses between the two passes.
-    pub(in crate::cache) fn show(
+    pub(in crate::cache) fn export_batch(
         &self,
-        tour: &mut Tour,
+        export: &mut ExportCursor,
         (slots, entries): (usize, usize),
-        is_meant: impl Fn(Partition) -> bool,
-        mut look: impl FnMut(&V, History) -> bool,
+        is_selected: impl Fn(Partition) -> bool,
+        mut visit: impl FnMut(&V, History) -> bool,
     ) -> bool {
-        let mut shown = 0;
+        let mut visited = 0;
         for _ in 0..slots {
-            let next = tour.cursor.0.min(self.slots.len());
+            let next = export.cursor.0.min(self.slots.len());
             let Some(next) = next.checked_sub(1) else {
-                let is_over = tour.is_second;
-                *tour = Tour {
-                    is_second: true,
-                    ..Tour::default()
+                let is_finished = export.is_second_pass;
+                *export = ExportCursor {
+                    is_second_pass: true,
+                    ..ExportCursor::default()
                 };
-                if is_over {
+                if is_finished {
                     return true;
                 }
                 continue;
@@ -41,18 +41,18 @@ impl<V: Held> Entries<V> {
             let slot = &self.slots[next];
             // The first bits of a hash are its partition.
             let partition = Partition((slot.tag >> 20) as u16);
-            let heat = slot.mark.heat();
-            let is_due = match tour.is_second {
-                true => !heat.is_higher(),
-                false => heat.is_high(),
+            let stats = slot.policy.stats();
+            let is_due = match export.is_second_pass {
+                true => !stats.is_very_frequent(),
+                false => stats.is_frequent(),
             };
-            if is_due && is_meant(partition) {
-                if shown == entries || !look(&slot.held, heat.history(self.now)) {
+            if is_due && is_selected(partition) {
+                if visited == entries || !visit(&slot.value, stats.history(self.now)) {
                     return false;
                 }
-                shown += 1;
+                visited += 1;
             }
-            tour.cursor.0 = next;
+            export.cursor.0 = next;
         }
         false
     }

@@ -7,7 +7,7 @@ const SMALL_KEYS: u32 = 16_000;
 
 /// Reads a key, loading `bytes` bytes on a miss. Returns whether it was a hit.
 fn read(bench: &Bench, key: &str, bytes: usize) -> bool {
-    let Found::Lead { lead, .. } = bench.ask(key) else {
+    let Found::Lead { lead, .. } = bench.lookup(key) else {
         return true;
     };
     lead.finish(Loaded::Value(&vec![7; bytes]), &bench.fill());

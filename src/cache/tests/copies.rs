@@ -77,7 +77,10 @@ fn a_standby_serves_copies_of_its_time_and_no_others() {
     let entry = bench.get("a").unwrap();
     assert_eq!((entry.value(), entry.age_ms(bench.now)), (&b"1"[..], 300));
     bench.stamps.copies = Some(Tenure(13));
-    assert!(bench.get("a").is_none(), "it stands by anew");
+    assert!(
+        bench.get("a").is_none(),
+        "the standby assignment has changed"
+    );
     bench.stamps.copies = None;
     assert!(bench.get("a").is_none(), "it has no copies by its view");
     bench.role = Role::Owner;
@@ -92,7 +95,7 @@ fn a_copy_past_its_time_is_not_served_and_keeps_nothing_out() {
     bench.later(1);
     assert!(bench.load_value("a", "2").stored);
     assert_eq!(bench.get("a").unwrap().value(), b"2");
-    assert!(bench.copy("a", "3", STAMP, 0), "the owner's word is better");
+    assert!(bench.copy("a", "3", STAMP, 0), "a copy takes precedence");
     assert_eq!(bench.get("a").unwrap().value(), b"3");
     bench.assert_settled();
 }
@@ -108,7 +111,7 @@ fn who_inherits_serves_copies_and_expects_no_more_of_them() {
         .expect_no_more_copies(|_, stamp, _| stamp == STAMP);
     assert_eq!(bench.get("a").unwrap().value(), b"1");
     bench.delete("a");
-    assert!(!bench.copy("a", "1", STAMP, 0), "what is late is not kept");
+    assert!(!bench.copy("a", "1", STAMP, 0), "a late copy is rejected");
     assert!(bench.get("a").is_none());
 }
 
@@ -132,13 +135,18 @@ fn what_is_taken_back_by_the_owner_is_taken_back_here() {
     assert!(bench.copy("a", "1", STAMP, 0));
     let owner = Bench::new();
     let feed = owner.tap_group("a");
-    let voided = owner.cache.delete(GROUP, b"a", hash("a"));
-    assert_eq!(voided.receipts.len(), 1);
+    let deleted = owner.cache.delete(GROUP, b"a", hash("a"));
+    assert_eq!(deleted.receipts.len(), 1);
     for item in feed.take(9).items {
-        let Item::Void(void) = item else {
+        let Item::Void(invalidation) = item else {
             panic!("{item:?}");
         };
-        assert!(bench.cache.apply_void(&void, OTHER, bench.now).is_empty());
+        assert!(
+            bench
+                .cache
+                .apply_void(&invalidation, OTHER, bench.now)
+                .is_empty()
+        );
     }
     assert!(bench.get("a").is_none());
 }
@@ -179,13 +187,13 @@ fn use_is_reported_once_in_a_while_and_keeps_a_copy_as_long_as_its_original() {
     assert!(feed.take(9).used.is_empty());
     for _ in 0..10 {
         owner.get("a").unwrap();
-        assert!(matches!(owner.ask("a"), Found::Fresh(_)));
+        assert!(matches!(owner.lookup("a"), Found::Fresh(_)));
     }
     assert_eq!(feed.take(9).used, [hash("a")]);
-    assert!(matches!(owner.ask("a"), Found::Fresh(_)));
+    assert!(matches!(owner.lookup("a"), Found::Fresh(_)));
     assert!(feed.take(9).used.is_empty(), "it was reported a moment ago");
     owner.later(REPORTED_EVERY_MS);
-    assert!(matches!(owner.ask("a"), Found::Fresh(_)));
+    assert!(matches!(owner.lookup("a"), Found::Fresh(_)));
     assert_eq!(feed.take(9).used, [hash("a")]);
 
     let bench = standby();
@@ -256,17 +264,28 @@ fn what_is_still_on_its_way_of_an_owner_that_was_started_again_is_not_kept() {
 fn a_member_that_reports_a_delete_hears_nothing_of_it_again() {
     let bench = Bench::new();
     let feed = bench.tap_group("a");
-    let void = Void {
+    let invalidation = Void {
         group: GROUP,
         key: b"a"[..].into(),
         hash: hash("a"),
         verb: Verb::Delete,
         is_echo: false,
     };
-    assert!(bench.cache.apply_void(&void, OTHER, bench.now).is_empty());
+    assert!(
+        bench
+            .cache
+            .apply_void(&invalidation, OTHER, bench.now)
+            .is_empty()
+    );
     assert!(feed.take(9).items.is_empty());
     let another = NodeId(OTHER.0 + 1);
-    assert_eq!(bench.cache.apply_void(&void, another, bench.now).len(), 1);
+    assert_eq!(
+        bench
+            .cache
+            .apply_void(&invalidation, another, bench.now)
+            .len(),
+        1
+    );
 }
 
 #[test]
@@ -327,12 +346,12 @@ fn a_failed_load_of_a_standby_leaves_its_copy_which_answers_in_its_place() {
         let mut bench = standby();
         bench.expect_copies("a", STAMP);
         assert!(bench.copy("a", "1", STAMP, age));
-        let Found::Lead { lead, fallback, .. } = bench.ask("a") else {
+        let Found::Lead { lead, fallback, .. } = bench.lookup("a") else {
             panic!("nothing is served while it is loaded");
         };
         assert_eq!(fallback.unwrap().value(), b"1");
         assert!(!lead.finish(failed(UNAVAILABLE), &bench.fill()).stored);
-        let Found::Stale { entry, refresh } = bench.ask("a") else {
+        let Found::Stale { entry, refresh } = bench.lookup("a") else {
             panic!("the origin failed a moment ago");
         };
         assert!(entry.value() == b"1" && refresh.is_none());
@@ -340,9 +359,12 @@ fn a_failed_load_of_a_standby_leaves_its_copy_which_answers_in_its_place() {
         assert!(!bench.load("a", failed(UNAVAILABLE)).stored);
         // After promotion, the copy and its backoff still apply.
         bench.inherits(STAMP);
-        assert!(matches!(bench.ask("a"), Found::Stale { refresh: None, .. }));
+        assert!(matches!(
+            bench.lookup("a"),
+            Found::Stale { refresh: None, .. }
+        ));
         bench.later(u64::from(RULES.error_ttl_ms));
-        let Found::Lead { fallback, .. } = bench.ask("a") else {
+        let Found::Lead { fallback, .. } = bench.lookup("a") else {
             panic!("the origin may have recovered");
         };
         assert_eq!(fallback.unwrap().value(), b"1");

@@ -4,13 +4,13 @@ use super::*;
 
 /// Cycles through more keys than fit, deleting each immediately if `is_deleted`. Returns the estimated hit ratio at the
 /// largest size, where all keys would fit.
-fn in_turn(is_deleted: bool) -> f64 {
+fn cyclic_hit_ratio(is_deleted: bool) -> f64 {
     let mut bench = Bench::limited(1 << 20, 100, 100);
     bench.rules.ttl_ms = 600_000;
     let keys: Vec<String> = (0..10_000).map(|number| format!("key-{number}")).collect();
     for key in keys.iter().cycle().take(40_000) {
         bench.later(1);
-        if let Found::Lead { lead, .. } = bench.ask(key) {
+        if let Found::Lead { lead, .. } = bench.lookup(key) {
             lead.finish(Loaded::Value(b"value"), &bench.fill());
         }
         if is_deleted {
@@ -23,8 +23,8 @@ fn in_turn(is_deleted: bool) -> f64 {
 
 #[test]
 fn a_key_that_was_taken_back_is_a_miss_with_any_memory() {
-    assert!(in_turn(false) > 0.6, "all but the first look-ups of each");
-    assert!(in_turn(true) < 0.01);
+    assert!(cyclic_hit_ratio(false) > 0.6, "only the first lookups miss");
+    assert!(cyclic_hit_ratio(true) < 0.01);
 }
 
 #[test]
@@ -37,7 +37,7 @@ fn a_large_value_leaves_the_estimates_of_others_alone() {
         bench.later(1);
         bench.load(&format!("large-{number}"), Loaded::Value(&large));
         for other in 0..50 {
-            let found = bench.ask(&format!("small-{other}"));
+            let found = bench.lookup(&format!("small-{other}"));
             if let Found::Lead { lead, .. } = found {
                 lead.finish(Loaded::Value(b"value"), &bench.fill());
             }
@@ -53,7 +53,7 @@ fn what_nobody_asks_for_any_more_is_forgotten() {
     let mut bench = Bench::new();
     bench.load_value("once", "value");
     for _ in 0..200 {
-        assert!(matches!(bench.ask("once"), Found::Fresh(_)));
+        assert!(matches!(bench.lookup("once"), Found::Fresh(_)));
     }
     assert_eq!(bench.cache.estimates(bench.now).len(), 1);
     assert_eq!(&*bench.cache.hottest(bench.now, None, 10)[0].key, b"once");

@@ -48,7 +48,7 @@ fn phases_follow_one_another_at_their_exact_moments() {
         assert_eq!(entry.phase(Millis(now)), phase, "at {now}");
         assert_eq!(entry.ttl_left_ms(Millis(now)), left, "at {now}");
     }
-    assert_eq!(entry.ends_at(), Millis(1_300));
+    assert_eq!(entry.expires_at(), Millis(1_300));
 }
 
 #[test]
@@ -56,10 +56,10 @@ fn ending_freshness_moves_the_windows_forward_and_never_back() {
     let entry = Entry::new(&parts(b"k", b"v"));
     entry.end_freshness(Millis(1_010));
     assert_eq!(entry.phase(Millis(1_010)), Phase::Stale);
-    assert_eq!(entry.ends_at(), Millis(1_210));
+    assert_eq!(entry.expires_at(), Millis(1_210));
     entry.end_freshness(Millis(1_100));
     assert_eq!(
-        entry.ends_at(),
+        entry.expires_at(),
         Millis(1_210),
         "a second expire gives no new window"
     );
@@ -72,7 +72,7 @@ fn lifetimes_together_stay_within_32_bits() {
         stale_ms: u32::MAX,
         ..parts(b"k", b"v")
     });
-    assert_eq!(entry.ends_at(), Millis(1_000 + u64::from(u32::MAX)));
+    assert_eq!(entry.expires_at(), Millis(1_000 + u64::from(u32::MAX)));
 }
 
 #[test]

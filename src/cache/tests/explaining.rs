@@ -23,11 +23,11 @@ fn a_peek_counts_nothing_and_opens_no_flight() {
 fn a_peek_keeps_no_entry_from_being_evicted() {
     // Four times as many keys as fit. The first 100 are read throughout.
     let keys: Vec<String> = (0..4_000).map(|number| number.to_string()).collect();
-    let left = |looks: fn(&Bench, &str)| {
+    let left = |access: fn(&Bench, &str)| {
         let bench = Bench::limited(200 << 10, 10, 10);
         for key in &keys {
             bench.load_value(key, "a value of some length");
-            keys[..100].iter().for_each(|key| looks(&bench, key));
+            keys[..100].iter().for_each(|key| access(&bench, key));
         }
         let left = keys[..100].iter().filter(|key| bench.peek(key).is_some());
         left.count()
@@ -55,7 +55,7 @@ fn what_has_ended_or_is_void_is_still_shown() {
         Worth::Void
     );
     assert!(bench.get("k").is_none());
-    assert!(bench.peek("k").is_none(), "the look-up dropped it");
+    assert!(bench.peek("k").is_none(), "the lookup removed it");
 }
 
 #[test]
@@ -81,10 +81,10 @@ fn an_entry_of_another_role_or_a_newer_view_is_unused() {
         ..STAMPS
     };
     assert_eq!(entry.worth(&newer, Some(Role::Standby)), Worth::Void);
-    let heir = Stamps {
+    let next_owner = Stamps {
         inherits: Some(STAMPS.tenure),
         copies: None,
         ..newer
     };
-    assert_eq!(entry.worth(&heir, Some(Role::Standby)), Worth::Valid);
+    assert_eq!(entry.worth(&next_owner, Some(Role::Standby)), Worth::Valid);
 }

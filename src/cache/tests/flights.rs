@@ -26,7 +26,7 @@ fn the_first_caller_leads_and_the_others_wait_for_the_same_bytes() {
 fn whoever_comes_after_the_landing_finds_the_entry_and_starts_no_second_load() {
     let bench = Bench::new();
     bench.load_value("k", "v");
-    assert!(matches!(bench.ask("k"), Found::Fresh(_)));
+    assert!(matches!(bench.lookup("k"), Found::Fresh(_)));
     bench.assert_settled();
 }
 
@@ -81,7 +81,7 @@ fn an_aborted_refresh_leaves_the_stale_value_and_the_next_caller_refreshes() {
         let Found::Stale {
             entry,
             refresh: Some(refresh),
-        } = bench.ask("k")
+        } = bench.lookup("k")
         else {
             panic!()
         };
@@ -104,11 +104,11 @@ async fn a_waiters_deadline_ends_his_wait_and_not_the_load() {
     assert_eq!(
         (stats.flights, stats.waiters),
         (1, 0),
-        "the load hangs, nobody waits"
+        "the load continues without waiters"
     );
-    let patient = bench.join("k");
+    let later_waiter = bench.join("k");
     assert!(lead.finish(Loaded::Value(b"v"), &bench.fill()).stored);
-    assert_eq!(value(&patient.outcome().await), "v");
+    assert_eq!(value(&later_waiter.outcome().await), "v");
     bench.assert_settled();
 }
 
@@ -141,7 +141,7 @@ fn waiters_per_key_are_bounded_exactly() {
     let (lead, first) = bench.lead("k");
     let others = [bench.join("k"), bench.join("k")];
     assert!(matches!(
-        bench.ask("k"),
+        bench.lookup("k"),
         Found::Refused {
             reason: Refused::PerKey,
             ..
@@ -151,7 +151,7 @@ fn waiters_per_key_are_bounded_exactly() {
     drop(first);
     let last = bench.join("k");
     assert!(matches!(
-        bench.ask("k"),
+        bench.lookup("k"),
         Found::Refused {
             reason: Refused::PerKey,
             ..
@@ -169,7 +169,7 @@ fn waiters_per_group_are_bounded_exactly_and_a_refused_caller_opens_no_flight() 
     for key in ["a", "b", "c"] {
         assert!(
             matches!(
-                bench.ask(key),
+                bench.lookup(key),
                 Found::Refused {
                     reason: Refused::PerGroup,
                     ..
@@ -206,7 +206,7 @@ fn groups_that_many_wait_for_leave_places_for_another() {
         bench.cache.get_or_join(&request)
     };
     // 16 slots in total: 8 for the first group, then half of the remainder for each further group.
-    for (group, places) in [(1, 8), (2, 4), (3, 2), (4, 1)] {
+    for (group, slots) in [(1, 8), (2, 4), (3, 2), (4, 1)] {
         let mut waits = Vec::new();
         let refused = loop {
             match in_group(group, "a") {
@@ -219,7 +219,7 @@ fn groups_that_many_wait_for_leave_places_for_another() {
         } else {
             Refused::InAll
         };
-        assert_eq!((waits.len(), refused), (places, bound), "group {group}");
+        assert_eq!((waits.len(), refused), (slots, bound), "group {group}");
         std::mem::forget(waits);
     }
     assert!(matches!(in_group(5, "a"), Found::Lead { .. }));
@@ -234,7 +234,7 @@ fn a_refused_caller_gets_the_value_that_may_be_served_on_errors() {
     let Found::Refused {
         fallback: Some(entry),
         ..
-    } = bench.ask("k")
+    } = bench.lookup("k")
     else {
         panic!()
     };

@@ -4,16 +4,16 @@ use super::*;
 
 /// Asserts that `key` is stale. Returns its entry and whether a refresh was offered.
 fn stale(bench: &Bench, key: &str) -> (Entry, bool) {
-    match bench.ask(key) {
+    match bench.lookup(key) {
         Found::Stale { entry, refresh } => (entry, refresh.is_some()),
         other => panic!("{key} should be stale, not {other:?}"),
     }
 }
 
 fn fallback(bench: &Bench, key: &str) -> (Lead, Option<Entry>) {
-    match bench.ask(key) {
+    match bench.lookup(key) {
         Found::Lead { lead, fallback, .. } => (lead, fallback),
-        other => panic!("{key} should be led, not {other:?}"),
+        other => panic!("expected Lead for {key}, got {other:?}"),
     }
 }
 
@@ -22,13 +22,10 @@ fn a_value_is_fresh_then_stale_then_a_miss_with_a_fallback_then_gone() {
     let mut bench = Bench::new();
     bench.load_value("k", "v");
     bench.later(999);
-    assert!(matches!(bench.ask("k"), Found::Fresh(_)));
+    assert!(matches!(bench.lookup("k"), Found::Fresh(_)));
     bench.later(1);
     assert!(stale(&bench, "k").1);
-    assert!(
-        bench.get("k").is_none(),
-        "a look-up without a refresh sees only what is fresh"
-    );
+    assert!(bench.get("k").is_none(), "`get` returns only fresh entries");
     bench.later(500);
     assert_eq!(fallback(&bench, "k").1.unwrap().value(), b"v");
     bench.later(4_499);
@@ -49,7 +46,7 @@ fn a_stale_value_has_exactly_one_refresher() {
     let Found::Stale {
         refresh: Some(refresh),
         ..
-    } = bench.ask("k")
+    } = bench.lookup("k")
     else {
         panic!()
     };
@@ -57,7 +54,7 @@ fn a_stale_value_has_exactly_one_refresher() {
         let Found::Stale {
             entry,
             refresh: None,
-        } = bench.ask("k")
+        } = bench.lookup("k")
         else {
             panic!()
         };
@@ -76,7 +73,7 @@ fn once_the_stale_window_closes_callers_join_the_running_refresh() {
     let Found::Stale {
         refresh: Some(refresh),
         ..
-    } = bench.ask("k")
+    } = bench.lookup("k")
     else {
         panic!()
     };
@@ -84,7 +81,7 @@ fn once_the_stale_window_closes_callers_join_the_running_refresh() {
     let Found::Wait {
         wait,
         fallback: Some(_),
-    } = bench.ask("k")
+    } = bench.lookup("k")
     else {
         panic!()
     };
@@ -101,18 +98,15 @@ fn a_failed_refresh_keeps_the_stale_value_and_spares_the_origin_for_error_ttl() 
     let Found::Stale {
         refresh: Some(refresh),
         ..
-    } = bench.ask("k")
+    } = bench.lookup("k")
     else {
         panic!()
     };
     assert!(!refresh.finish(failed(UNAVAILABLE), &bench.fill()).stored);
     bench.later(199);
-    assert!(
-        !stale(&bench, "k").1,
-        "the origin is not asked within error_ttl"
-    );
+    assert!(!stale(&bench, "k").1, "no refresh within error_ttl");
     bench.later(1);
-    assert!(stale(&bench, "k").1, "and is asked again after it");
+    assert!(stale(&bench, "k").1, "refreshed after error_ttl");
     bench.assert_settled();
 }
 
@@ -146,7 +140,7 @@ fn overload_does_not_keep_the_origin_from_being_asked() {
     let Found::Stale {
         refresh: Some(refresh),
         ..
-    } = bench.ask("k")
+    } = bench.lookup("k")
     else {
         panic!()
     };
@@ -159,7 +153,7 @@ fn a_failure_without_a_value_is_remembered_for_error_ttl() {
     let mut bench = Bench::new();
     assert!(bench.load("k", failed(UNAVAILABLE)).stored);
     bench.later(199);
-    let Found::Fresh(entry) = bench.ask("k") else {
+    let Found::Fresh(entry) = bench.lookup("k") else {
         panic!()
     };
     let error = entry.error().unwrap();
@@ -197,13 +191,13 @@ fn absence_is_believed_for_negative_ttl_and_replaces_a_stale_value() {
     let Found::Stale {
         refresh: Some(refresh),
         ..
-    } = bench.ask("k")
+    } = bench.lookup("k")
     else {
         panic!()
     };
     assert!(refresh.finish(Loaded::Absent, &bench.fill()).stored);
     bench.later(299);
-    let Found::Fresh(entry) = bench.ask("k") else {
+    let Found::Fresh(entry) = bench.lookup("k") else {
         panic!()
     };
     assert_eq!((entry.kind(), entry.value()), (Kind::Negative, &b""[..]));
@@ -233,7 +227,7 @@ fn an_answer_that_is_not_stored_still_ends_the_older_one() {
         let Found::Stale {
             refresh: Some(refresh),
             ..
-        } = bench.ask("k")
+        } = bench.lookup("k")
         else {
             panic!("{case}")
         };

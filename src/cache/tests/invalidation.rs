@@ -5,7 +5,7 @@ use super::*;
 /// Runs `meanwhile` during a load of `k`. Asserts that existing waiters receive the result, that it is not stored, and
 /// that later callers start a new load.
 #[track_caller]
-fn voids_the_load_in_the_air(meanwhile: impl FnOnce(&mut Bench)) {
+fn assert_invalidates_pending_load(meanwhile: impl FnOnce(&mut Bench)) {
     let mut bench = Bench::new();
     let (lead, before) = bench.lead("k");
     meanwhile(&mut bench);
@@ -25,21 +25,21 @@ fn voids_the_load_in_the_air(meanwhile: impl FnOnce(&mut Bench)) {
 
 #[test]
 fn a_load_during_a_delete_is_not_stored() {
-    voids_the_load_in_the_air(|bench| {
+    assert_invalidates_pending_load(|bench| {
         bench.delete("k");
     });
 }
 
 #[test]
 fn a_load_during_an_expire_is_not_stored() {
-    voids_the_load_in_the_air(|bench| {
+    assert_invalidates_pending_load(|bench| {
         bench.expire("k");
     });
 }
 
 #[test]
 fn a_load_during_a_reset_is_not_stored() {
-    voids_the_load_in_the_air(|bench| {
+    assert_invalidates_pending_load(|bench| {
         bench.stamps.generation.0 += 1;
         bench
             .cache
@@ -49,7 +49,7 @@ fn a_load_during_a_reset_is_not_stored() {
 
 #[test]
 fn a_load_during_a_change_of_ownership_is_not_stored() {
-    voids_the_load_in_the_air(|bench| {
+    assert_invalidates_pending_load(|bench| {
         bench.stamps.tenure.0 += 1;
         let lost = hash("k").partition();
         assert_eq!(
@@ -61,8 +61,8 @@ fn a_load_during_a_change_of_ownership_is_not_stored() {
 
 #[test]
 fn stamps_alone_keep_later_callers_out_of_an_older_flight() {
-    voids_the_load_in_the_air(|bench| bench.stamps.tenure.0 += 1);
-    voids_the_load_in_the_air(|bench| bench.stamps.generation.0 += 1);
+    assert_invalidates_pending_load(|bench| bench.stamps.tenure.0 += 1);
+    assert_invalidates_pending_load(|bench| bench.stamps.generation.0 += 1);
 }
 
 #[test]
@@ -105,7 +105,7 @@ fn an_expired_entry_is_stale_from_now_and_its_windows_begin_now() {
     let Found::Stale {
         entry,
         refresh: Some(refresh),
-    } = bench.ask("k")
+    } = bench.lookup("k")
     else {
         panic!()
     };
@@ -114,12 +114,12 @@ fn an_expired_entry_is_stale_from_now_and_its_windows_begin_now() {
     bench.later(500);
     let Found::Lead {
         fallback: Some(_), ..
-    } = bench.ask("k")
+    } = bench.lookup("k")
     else {
         panic!()
     };
     bench.later(4_500);
-    let Found::Lead { fallback: None, .. } = bench.ask("k") else {
+    let Found::Lead { fallback: None, .. } = bench.lookup("k") else {
         panic!()
     };
     bench.assert_settled();
@@ -146,7 +146,7 @@ fn entries_of_an_earlier_ownership_are_void_when_it_comes_back() {
     assert_eq!(
         bench.cache.stats().counts.voided,
         1,
-        "and its memory is given back"
+        "the entry's memory is released"
     );
 }
 
@@ -226,7 +226,7 @@ fn a_reset_gives_back_the_memory_of_its_group_only() {
 
 #[test]
 fn a_newer_entry_keeps_an_inherited_load_out_only_while_it_lives() {
-    for (later_ms, is_stored) in [(1_999, false), (2_000, true)] {
+    for (elapsed_ms, is_stored) in [(1_999, false), (2_000, true)] {
         let mut bench = Bench::new();
         bench.rules.ttl_ms = 60_000;
         let (lead, _wait) = bench.lead("k");
@@ -234,7 +234,7 @@ fn a_newer_entry_keeps_an_inherited_load_out_only_while_it_lives() {
         bench.stamps.tenure.0 += 1;
         bench.role = Role::Standby;
         bench.load_value("k", "newer");
-        bench.later(later_ms);
+        bench.later(elapsed_ms);
         assert_eq!(
             lead.finish(Loaded::Value(b"v"), &bench.fill()).stored,
             is_stored
@@ -244,7 +244,7 @@ fn a_newer_entry_keeps_an_inherited_load_out_only_while_it_lives() {
 
 #[test]
 fn a_load_while_all_is_cleared_is_not_stored_and_nothing_is_left() {
-    voids_the_load_in_the_air(|bench| {
+    assert_invalidates_pending_load(|bench| {
         bench.load_value("other", "v");
         assert_eq!(bench.cache.clear().entries, 1);
         assert_eq!(bench.cache.stats().entries, 0);

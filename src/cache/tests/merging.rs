@@ -38,7 +38,7 @@ impl Load {
     }
 }
 
-fn is_movers(partition: Partition) -> bool {
+fn is_moved(partition: Partition) -> bool {
     partition.0 % 2 == 1
 }
 
@@ -68,38 +68,38 @@ fn a_member_keeps_what_is_worth_most_of_its_own_and_of_what_another_hands_over()
     const NEXT: Tenure = Tenure(20);
     let zipf = Zipf::new(KEYS, 0.99).expect("there are keys");
     let mut load = Load(Xoshiro256PlusPlus::seed_from_u64(1), zipf);
-    let (giver, taker, alone) = (member(), member(), member());
-    load.hits(WARM_UP, |partition| match is_movers(partition) {
-        true => giver.under(STAMPS.tenure),
-        false => taker.under(STAMPS.tenure),
+    let (sender, receiver, alone) = (member(), member(), member());
+    load.hits(WARM_UP, |partition| match is_moved(partition) {
+        true => sender.under(STAMPS.tenure),
+        false => receiver.under(STAMPS.tenure),
     });
     load.hits(WARM_UP, |_| alone.under(STAMPS.tenure));
 
     let all = || (0..=u16::MAX).take(crate::hash::PARTITIONS).map(Partition);
-    let moved = || all().filter(|partition| is_movers(*partition));
-    taker.cache.expect(moved(), (NEXT, STREAM), |_| true);
+    let moved = || all().filter(|partition| is_moved(*partition));
+    receiver.cache.expect(moved(), (NEXT, STREAM), |_| true);
     let (feed, mut walk) = (Feed::new(), Walk::over(moved().collect()));
     while !walk.is_over() {
-        giver.cache.walk(&mut walk, &feed, giver.now, |_| true);
+        sender.cache.walk(&mut walk, &feed, sender.now, |_| true);
         for item in feed.take(usize::MAX).items {
             let Item::Entry(entry, usage) = item else {
-                panic!("nothing was taken back");
+                panic!("unexpected invalidation");
             };
             let parts = EntryParts {
                 tenure: NEXT,
                 ..entry.parts()
             };
             assert!(
-                taker
+                receiver
                     .cache
-                    .import(&parts, (STREAM, usage.history), taker.now)
+                    .import(&parts, (STREAM, usage.history), receiver.now)
             );
         }
     }
 
-    let merged = load.hits(20_000, |partition| match is_movers(partition) {
-        true => taker.under(NEXT),
-        false => taker.under(STAMPS.tenure),
+    let merged = load.hits(20_000, |partition| match is_moved(partition) {
+        true => receiver.under(NEXT),
+        false => receiver.under(STAMPS.tenure),
     });
     let always = load.hits(20_000, |_| alone.under(STAMPS.tenure));
     assert!(merged > always - 1.0, "{merged} % in place of {always} %");

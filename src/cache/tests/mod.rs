@@ -101,7 +101,7 @@ impl Bench {
         }
     }
 
-    fn ask(&self, key: &str) -> Found {
+    fn lookup(&self, key: &str) -> Found {
         self.cache.get_or_join(&self.request(key))
     }
 
@@ -111,17 +111,17 @@ impl Bench {
 
     /// Asserts a miss that opens a flight.
     fn lead(&self, key: &str) -> (Lead, Wait) {
-        match self.ask(key) {
+        match self.lookup(key) {
             Found::Lead { lead, wait, .. } => (lead, wait),
-            other => panic!("{key} should be led, not {other:?}"),
+            other => panic!("expected Lead for {key}, got {other:?}"),
         }
     }
 
     /// Asserts a miss that joins a flight.
     fn join(&self, key: &str) -> Wait {
-        match self.ask(key) {
+        match self.lookup(key) {
             Found::Wait { wait, .. } => wait,
-            other => panic!("{key} should be waited for, not {other:?}"),
+            other => panic!("expected Wait for {key}, got {other:?}"),
         }
     }
 

@@ -11,8 +11,8 @@ const SMALL_BUDGET: u64 = 6_000;
 
 #[derive(Clone, Debug)]
 enum Step {
-    Ask { key: u8, role: Role },
-    Finish { which: usize, loaded: Answer },
+    Lookup { key: u8, role: Role },
+    Finish { which: usize, loaded: Reply },
     Abandon { which: usize },
     Leave { which: usize },
     Delete { key: u8 },
@@ -24,7 +24,7 @@ enum Step {
 }
 
 #[derive(Clone, Debug)]
-enum Answer {
+enum Reply {
     Value(usize),
     Absent,
     Failed(LoadErrorKind),
@@ -33,17 +33,17 @@ enum Answer {
 fn step() -> impl Strategy<Value = Step> {
     let role =
         prop_oneof![6 => Just(Role::Owner), 2 => Just(Role::Standby), 1 => Just(Role::LastResort)];
-    let answer = prop_oneof![
-        6 => (4usize..300).prop_map(Answer::Value),
-        1 => (300usize..8_000).prop_map(Answer::Value),
-        1 => Just(Answer::Absent),
-        2 => Just(Answer::Failed(UNAVAILABLE)),
-        1 => Just(Answer::Failed(LoadErrorKind::Overloaded)),
+    let reply = prop_oneof![
+        6 => (4usize..300).prop_map(Reply::Value),
+        1 => (300usize..8_000).prop_map(Reply::Value),
+        1 => Just(Reply::Absent),
+        2 => Just(Reply::Failed(UNAVAILABLE)),
+        1 => Just(Reply::Failed(LoadErrorKind::Overloaded)),
     ];
     let which = 0usize..8;
     prop_oneof![
-        30 => (0..KEYS, role).prop_map(|(key, role)| Step::Ask { key, role }),
-        24 => (which.clone(), answer).prop_map(|(which, loaded)| Step::Finish { which, loaded }),
+        30 => (0..KEYS, role).prop_map(|(key, role)| Step::Lookup { key, role }),
+        24 => (which.clone(), reply).prop_map(|(which, loaded)| Step::Finish { which, loaded }),
         2 => which.clone().prop_map(|which| Step::Abandon { which }),
         4 => which.prop_map(|which| Step::Leave { which }),
         4 => (0..KEYS).prop_map(|key| Step::Delete { key }),
@@ -66,7 +66,7 @@ struct Known {
     fresh_until: u64,
     stale_ms: u64,
     on_error_ms: u64,
-    held_until: u64,
+    retry_at: u64,
 }
 
 impl Known {
@@ -83,7 +83,7 @@ impl Known {
     }
 }
 
-struct Air {
+struct Load {
     number: u32,
     key: u8,
     role: Role,
@@ -99,7 +99,7 @@ struct World {
     is_exact: bool,
     generations: [Generation; 2],
     known: BTreeMap<u8, Known>,
-    air: Vec<Air>,
+    loads: Vec<Load>,
     waits: Vec<(u32, Wait)>,
     flights: u32,
     values: u32,
@@ -122,7 +122,7 @@ impl World {
             is_exact,
             generations: [Generation(1); 2],
             known: BTreeMap::new(),
-            air: Vec::new(),
+            loads: Vec::new(),
             waits: Vec::new(),
             flights: 0,
             values: 0,
@@ -160,17 +160,17 @@ impl World {
     /// The open flight that a caller joins; one that it must not join is closed.
     fn joined(&mut self, key: u8, role: Role) -> Option<u32> {
         let at = self
-            .air
+            .loads
             .iter()
             .position(|f| f.is_open && f.key == key && f.role == role)?;
-        let token = self.air[at].token;
-        let age = self.bench.now.since(self.air[at].started);
+        let token = self.loads[at].token;
+        let age = self.bench.now.since(self.loads[at].started);
         let is_in_time = role == Role::Owner || age <= STANDBY_MS;
-        self.air[at].is_open = is_in_time && self.is_valid(key, token.tenure, token.generation);
-        self.air[at].is_open.then_some(self.air[at].number)
+        self.loads[at].is_open = is_in_time && self.is_valid(key, token.tenure, token.generation);
+        self.loads[at].is_open.then_some(self.loads[at].number)
     }
 
-    fn ask(&mut self, key: u8, role: Role) {
+    fn lookup(&mut self, key: u8, role: Role) {
         let name = [key];
         let request = Request {
             group: group_of(key),
@@ -207,42 +207,42 @@ impl World {
                 .map(|(known, phase)| (known.value.clone(), known.kind, *phase)),
             "what is served for {key} as {role:?}"
         );
-        let is_held = expected
+        let backoff = expected
             .as_ref()
-            .is_some_and(|(known, _)| self.now() < known.held_until);
+            .is_some_and(|(known, _)| self.now() < known.retry_at);
         let phase = expected.map(|(_, phase)| phase);
         match (found, phase) {
             (Found::Fresh(_), Some(Phase::Fresh)) => {}
-            (Found::Stale { refresh: None, .. }, Some(_)) if is_held => {}
-            (Found::Stale { refresh, .. }, Some(Phase::Stale)) if !is_held => {
+            (Found::Stale { refresh: None, .. }, Some(_)) if backoff => {}
+            (Found::Stale { refresh, .. }, Some(Phase::Stale)) if !backoff => {
                 assert_eq!(
                     refresh.is_none(),
                     self.joined(key, role).is_some(),
                     "one refresher"
                 );
                 if let Some(lead) = refresh {
-                    self.take_off(key, lead);
+                    self.start(key, lead);
                 }
             }
-            (Found::Lead { lead, wait, .. }, None | Some(Phase::StaleOnError)) if !is_held => {
+            (Found::Lead { lead, wait, .. }, None | Some(Phase::StaleOnError)) if !backoff => {
                 assert_eq!(self.joined(key, role), None, "a second load of {key}");
-                let number = self.take_off(key, lead);
+                let number = self.start(key, lead);
                 self.waits.push((number, wait));
             }
-            (Found::Wait { wait, .. }, None | Some(Phase::StaleOnError)) if !is_held => {
+            (Found::Wait { wait, .. }, None | Some(Phase::StaleOnError)) if !backoff => {
                 let number = self
                     .joined(key, role)
                     .expect("there is no flight to wait for");
                 self.waits.push((number, wait));
             }
-            (found, phase) => panic!("{found:?} in phase {phase:?}, held: {is_held}"),
+            (found, phase) => panic!("{found:?} in phase {phase:?}, held: {backoff}"),
         }
     }
 
-    fn take_off(&mut self, key: u8, lead: Lead) -> u32 {
+    fn start(&mut self, key: u8, lead: Lead) -> u32 {
         self.flights += 1;
         let (role, token, started) = (lead.role(), lead.token(), lead.started());
-        self.air.push(Air {
+        self.loads.push(Load {
             number: self.flights,
             key,
             role,
@@ -254,51 +254,51 @@ impl World {
         self.flights
     }
 
-    fn finish(&mut self, which: usize, answer: &Answer) {
-        if self.air.is_empty() {
+    fn finish(&mut self, which: usize, reply: &Reply) {
+        if self.loads.is_empty() {
             return;
         }
-        let air = self.air.swap_remove(which % self.air.len());
+        let load = self.loads.swap_remove(which % self.loads.len());
         self.values += 1;
         let mut bytes = self.values.to_le_bytes().to_vec();
-        let (kind, loaded) = match answer {
-            Answer::Value(size) => {
+        let (kind, loaded) = match reply {
+            Reply::Value(size) => {
                 bytes.resize(*size, 0);
                 (Kind::Value, Loaded::Value(&bytes))
             }
-            Answer::Absent => {
+            Reply::Absent => {
                 bytes.clear();
                 (Kind::Negative, Loaded::Absent)
             }
-            Answer::Failed(error) => {
+            Reply::Failed(error) => {
                 bytes = b"it failed".to_vec();
                 (Kind::Error(*error), failed(*error))
             }
         };
         let fill = Fill {
-            stamps: self.stamps(air.key),
-            load_started: air.started,
+            stamps: self.stamps(load.key),
+            load_started: load.started,
             ..self.bench.fill()
         };
         let value = bytes.clone();
-        let outcome = air.lead.finish(loaded, &fill);
+        let outcome = load.lead.finish(loaded, &fill);
         assert_eq!(
             (outcome.entry.kind(), outcome.entry.value()),
             (kind, &value[..])
         );
-        self.deliver(air.number, &outcome);
+        self.deliver(load.number, &outcome);
         if !self.is_exact && outcome.stored {
             // Whatever the model would have kept in its place was evicted.
-            self.known.remove(&air.key);
+            self.known.remove(&load.key);
         }
-        let flight = (air.key, air.role, air.token, air.started);
-        let is_kept = air.is_open && self.keep(flight, kind, value);
+        let flight = (load.key, load.role, load.token, load.started);
+        let stored = load.is_open && self.keep(flight, kind, value);
         if self.is_exact {
-            assert_eq!(outcome.stored, is_kept, "stored {kind:?} of {}", air.key);
+            assert_eq!(outcome.stored, stored, "stored {kind:?} of {}", load.key);
         } else {
-            assert!(is_kept || !outcome.stored, "stored {kind:?} of {}", air.key);
-            if is_kept && !outcome.stored {
-                self.known.remove(&air.key);
+            assert!(stored || !outcome.stored, "stored {kind:?} of {}", load.key);
+            if stored && !outcome.stored {
+                self.known.remove(&load.key);
             }
         }
     }
@@ -325,7 +325,7 @@ impl World {
             let is_better = old.is_some_and(|(k, _)| k.kind == Kind::Value);
             if is_better && error.is_remembered() {
                 let known = self.known.get_mut(&key).expect("it is servable");
-                known.held_until = now + u64::from(rules.error_ttl_ms);
+                known.retry_at = now + u64::from(rules.error_ttl_ms);
             }
             if is_better {
                 return false;
@@ -358,7 +358,7 @@ impl World {
                 fresh_until: now + lives,
                 stale_ms: u64::from(has_windows) * u64::from(rules.stale_ms),
                 on_error_ms: u64::from(has_windows) * u64::from(rules.stale_if_error_ms),
-                held_until: 0,
+                retry_at: 0,
             },
         );
         true
@@ -366,22 +366,22 @@ impl World {
 
     /// Checks that the flight's waiters receive its outcome, and keeps the other waiters.
     fn deliver(&mut self, number: u32, outcome: &LoadOutcome) {
-        let (landed, waiting) = std::mem::take(&mut self.waits)
+        let (done, waiting) = std::mem::take(&mut self.waits)
             .into_iter()
             .partition(|(of, _)| *of == number);
         self.waits = waiting;
-        let landed: Vec<(u32, Wait)> = landed;
-        for (_, wait) in landed {
-            let got = outcome_now(wait).expect("the flight has landed");
+        let done: Vec<(u32, Wait)> = done;
+        for (_, wait) in done {
+            let got = outcome_now(wait).expect("the flight is complete");
             assert!(got.entry.is_same(&outcome.entry) && got.stored == outcome.stored);
         }
     }
 
     fn abandon(&mut self, which: usize) {
-        if self.air.is_empty() {
+        if self.loads.is_empty() {
             return;
         }
-        let Air { number, lead, .. } = self.air.swap_remove(which % self.air.len());
+        let Load { number, lead, .. } = self.loads.swap_remove(which % self.loads.len());
         drop(lead);
         while let Some(at) = self.waits.iter().position(|(of, _)| *of == number) {
             let outcome = outcome_now(self.waits.swap_remove(at).1).expect("it was abandoned");
@@ -389,16 +389,16 @@ impl World {
         }
     }
 
-    fn close(&mut self, gone: impl Fn(&Air) -> bool) {
-        self.air
+    fn close(&mut self, pred: impl Fn(&Load) -> bool) {
+        self.loads
             .iter_mut()
-            .filter(|air| gone(air))
-            .for_each(|air| air.is_open = false);
+            .filter(|load| pred(load))
+            .for_each(|load| load.is_open = false);
     }
 
     fn expire(&mut self, key: u8) {
         let now = self.now();
-        self.close(|air| air.key == key);
+        self.close(|load| load.key == key);
         self.bench
             .cache
             .expire(group_of(key), &[key], hash_of(key), self.bench.now);
@@ -413,7 +413,7 @@ impl World {
         self.bench
             .cache
             .reset(&[(GroupId(group), generation)].into());
-        self.close(|air| group_of(air.key) == GroupId(group));
+        self.close(|load| group_of(load.key) == GroupId(group));
         self.known.retain(|&key, _| group_of(key) != GroupId(group));
         let left = self
             .bench
@@ -437,7 +437,7 @@ impl World {
 
     fn step(&mut self, step: &Step) {
         match *step {
-            Step::Ask { key, role } => self.ask(key, role),
+            Step::Lookup { key, role } => self.lookup(key, role),
             Step::Finish { which, ref loaded } => self.finish(which, loaded),
             Step::Abandon { which } => self.abandon(which),
             Step::Leave { which } if !self.waits.is_empty() => {
@@ -446,7 +446,7 @@ impl World {
             Step::Leave { .. } => {}
             Step::Delete { key } => {
                 self.bench.cache.delete(group_of(key), &[key], hash_of(key));
-                self.close(|air| air.key == key);
+                self.close(|load| load.key == key);
                 self.known.remove(&key);
             }
             Step::Expire { key } => self.expire(key),
@@ -467,15 +467,15 @@ impl World {
         let stats = self.bench.cache.stats();
         let sum = |of: fn(&GroupStats) -> u64| stats.groups.values().map(of).sum::<u64>();
         assert_eq!(stats.bytes, sum(|group| group.bytes));
-        let open = self.air.iter().filter(|air| air.is_open).count();
-        let air = (self.waits.len() as u64, open as u64);
-        assert_eq!((stats.waiters, stats.flights), air);
+        let open = self.loads.iter().filter(|load| load.is_open).count();
+        let load = (self.waits.len() as u64, open as u64);
+        assert_eq!((stats.waiters, stats.flights), load);
         assert!(stats.entries <= u64::from(KEYS), "one entry per key");
     }
 
     fn run(mut self, steps: &[Step]) {
         steps.iter().for_each(|step| self.step(step));
-        self.air.clear();
+        self.loads.clear();
         self.waits.clear();
         self.bench.assert_settled();
     }

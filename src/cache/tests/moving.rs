@@ -50,7 +50,7 @@ fn reported(feed: &Feed) -> Vec<String> {
         Item::Entry(entry, _) => {
             format!("{}={}", text(entry.key()), text(entry.value()))
         }
-        Item::Void(void) => format!("{:?} {}", void.verb, text(&void.key)),
+        Item::Void(invalidation) => format!("{:?} {}", invalidation.verb, text(&invalidation.key)),
         Item::Keep(partitions, stamp) => format!("keep {partitions:?} {stamp}"),
     };
     feed.take(usize::MAX).items.iter().map(short).collect()
@@ -151,11 +151,11 @@ fn a_walk_passes_over_other_partitions() {
     let feed = Feed::new();
     let mut walk = Walk::over((0..4_096).map(Partition).filter(|at| third(*at)).collect());
     while !walk.is_over() {
-        let is_there = |entry: &Entry| {
+        let is_present = |entry: &Entry| {
             assert!(third(entry.partition()));
             true
         };
-        bench.cache.walk(&mut walk, &feed, bench.now, is_there);
+        bench.cache.walk(&mut walk, &feed, bench.now, is_present);
     }
     let expected = (0..10_000).filter(|n| third(hash(&format!("key{n}")).partition()));
     assert_eq!(reported(&feed).len(), expected.count());
@@ -206,12 +206,12 @@ fn what_is_sent_counts_from_the_activation_on_with_its_age() {
     assert!(!bench.import("a", "unexpected", 0));
     bench.expect("a");
     assert!(bench.import("a", "1", 400));
-    assert!(bench.get("a").is_none(), "void before");
+    assert!(bench.get("a").is_none(), "invalid before activation");
     bench.own_next();
     assert_eq!(bench.get("a").unwrap().value(), b"1");
     assert_eq!(bench.get("a").unwrap().age_ms(bench.now), 400);
     bench.later(600);
-    assert!(bench.get("a").is_none(), "its freshness goes on, not anew");
+    assert!(bench.get("a").is_none(), "the TTL does not restart");
     assert!(!bench.import("a", "ended", 1_000));
 }
 
@@ -220,17 +220,22 @@ fn the_owner_is_heard_and_nothing_older_comes_back_for_what_was_taken_back_here(
     let mut bench = Bench::new();
     bench.expect("a");
     bench.import("a", "1", 0);
-    let void = Void {
+    let invalidation = Void {
         group: GROUP,
         key: b"a"[..].into(),
         hash: hash("a"),
         verb: Verb::Delete,
         is_echo: false,
     };
-    assert!(bench.cache.apply_void(&void, OTHER, bench.now).is_empty());
+    assert!(
+        bench
+            .cache
+            .apply_void(&invalidation, OTHER, bench.now)
+            .is_empty()
+    );
     bench.own_next();
     assert!(bench.get("a").is_none());
-    assert!(bench.import("a", "2", 0), "the owner has loaded it anew");
+    assert!(bench.import("a", "2", 0), "the owner has reloaded it");
     assert!(bench.cache.is_expected(hash("a"), NEXT));
     bench.delete("a");
     assert!(!bench.cache.is_expected(hash("a"), NEXT));
@@ -255,25 +260,25 @@ fn a_member_that_is_given_a_key_back_hears_an_echo_of_its_delete() {
         bench.cache.walk(&mut walk, &feed, bench.now, |_| true);
     }
     // The entry in transit to the peer was received from it before this invalidation.
-    let heard = |is_echo| Void {
+    let delete = |is_echo| Void {
         group: GROUP,
         key: b"a"[..].into(),
         hash: hash("a"),
         verb: Verb::Delete,
         is_echo,
     };
-    let receipts = |is_echo| bench.cache.apply_void(&heard(is_echo), OTHER, bench.now);
+    let receipts = |is_echo| bench.cache.apply_void(&delete(is_echo), OTHER, bench.now);
     assert_eq!(receipts(false).len(), 1);
-    assert_eq!(receipts(true).len(), 0, "an echo has none");
+    assert_eq!(receipts(true).len(), 0, "an echo is not echoed");
     let copied = bench
         .cache
-        .apply_copied_void(&heard(false), OTHER, bench.now);
-    assert!(copied.is_empty(), "a copy came from where it went");
+        .apply_copied_void(&delete(false), OTHER, bench.now);
+    assert!(copied.is_empty(), "copy invalidations are not echoed");
     let items = feed.take(usize::MAX).items;
     let [Item::Entry(..), Item::Void(echo)] = &items[..] else {
         panic!("{items:?}");
     };
-    assert_eq!(*echo, heard(true));
+    assert_eq!(*echo, delete(true));
 }
 
 #[test]
@@ -294,8 +299,8 @@ fn a_partition_of_which_too_much_is_taken_back_is_closed() {
     let bench = Bench::new();
     bench.expect("a");
     let partition = hash("a").partition();
-    let of_it = |n: &u64| hash(&n.to_string()).partition() == partition;
-    let keys = (0..).filter(of_it).take(ARRIVAL_VOIDS_MAX + 1);
+    let is_in_partition = |n: &u64| hash(&n.to_string()).partition() == partition;
+    let keys = (0..).filter(is_in_partition).take(ARRIVAL_VOIDS_MAX + 1);
     for n in keys {
         bench.delete(&n.to_string());
     }
@@ -312,16 +317,12 @@ fn what_was_sent_ahead_keeps_no_answer_of_a_standby_out_and_outlasts_its_failure
     bench.role = Role::Standby;
     assert!(bench.get("a").is_none());
     assert!(!bench.load("a", failed(UNAVAILABLE)).stored);
-    let mut heir = bench.request("a");
-    (heir.role, heir.stamps.tenure) = (Role::Owner, NEXT);
-    assert_eq!(bench.cache.get(&heir).unwrap().value(), b"sent ahead");
+    let mut next_owner = bench.request("a");
+    (next_owner.role, next_owner.stamps.tenure) = (Role::Owner, NEXT);
+    assert_eq!(bench.cache.get(&next_owner).unwrap().value(), b"sent ahead");
     assert!(bench.load_value("a", "loaded").stored);
-    assert_eq!(
-        bench.get("a").unwrap().value(),
-        b"loaded",
-        "not loaded anew"
-    );
-    assert!(bench.cache.get(&heir).is_none());
+    assert_eq!(bench.get("a").unwrap().value(), b"loaded", "not reloaded");
+    assert!(bench.cache.get(&next_owner).is_none());
     bench.assert_settled();
 }
 
@@ -335,10 +336,10 @@ fn a_later_stream_takes_the_place_of_an_earlier_one_and_forgets_nothing() {
     let partitions = ["a", "b"].map(|key| hash(key).partition());
     bench.cache.expect(partitions, (NEXT, later), |_| true);
     bench.delete("a");
-    assert!(!bench.import("a", "of a giver that was started again", 0));
+    assert!(!bench.import("a", "from a superseded stream", 0));
     assert!(
         !bench.cache.is_expected(hash("a"), NEXT),
-        "it was taken back here"
+        "it was invalidated locally"
     );
     bench.cache.expect_no_more(|_, _, stream| stream == STREAM);
     assert!(

@@ -27,7 +27,7 @@ fn a_standbys_answer_lives_two_seconds_from_the_loads_start() {
         .stored
     );
     bench.later(1_299);
-    assert!(matches!(bench.ask("k"), Found::Fresh(_)));
+    assert!(matches!(bench.lookup("k"), Found::Fresh(_)));
     bench.later(1);
     let (_lead, wait) = bench.lead("k");
     drop(wait);

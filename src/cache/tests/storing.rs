@@ -42,7 +42,7 @@ fn entries_that_are_moved_closer_together_stay_what_they_are() {
     let peek = |key: &String| {
         let shard = bench.cache.shard(hash(key));
         let entry = shard.peek((GROUP, key.as_bytes(), hash(key)));
-        entry.expect("it is there").clone()
+        entry.expect("the key is cached").clone()
     };
     let (before, large) = (keys.iter().map(peek), peek(&"large".into()));
     let before: Vec<Entry> = before.collect();
@@ -60,7 +60,7 @@ fn entries_that_are_moved_closer_together_stay_what_they_are() {
         assert_eq!(after.phase(bench.now), before.phase(bench.now));
     }
     let stays = peek(&"large".into()).is_same(&large);
-    assert!(stays, "it shares its pages with nobody");
+    assert!(stays, "large allocations are not moved");
     bench.assert_settled();
 }
 
@@ -72,7 +72,7 @@ fn room_is_made_in_other_shards_when_the_own_one_is_empty() {
     }
     // Admission takes several misses, because the value displaces most other entries.
     let is_stored = |_: &i32| bench.load("big", Loaded::Value(&value_of(150_000))).stored;
-    let loads = (1..).find(is_stored).expect("it is stored some day");
+    let loads = (1..).find(is_stored).expect("it is eventually admitted");
     assert!((2..40).contains(&loads), "{loads}");
     bench.assert_settled();
 }
@@ -227,9 +227,9 @@ fn a_group_whose_values_go_in_the_order_of_their_use_keeps_what_is_new() {
         bench.load_value(&format!("{n}"), "v");
         assert!(bench.get(&format!("{n}")).is_some());
     }
-    let is_there = |n: &i32| bench.get(&format!("{n}")).is_some();
+    let is_present = |n: &i32| bench.get(&format!("{n}")).is_some();
     let stored = bench.cache.stats().entries as i32;
-    let newest = (20_000 - stored / 2..20_000).filter(is_there).count();
+    let newest = (20_000 - stored / 2..20_000).filter(is_present).count();
     assert!(
         newest as i32 > stored / 2 - stored / 20,
         "{newest} of {stored}"

@@ -17,7 +17,7 @@ fn each_key_is_loaded_by_one_thread() {
             scope.spawn(|| {
                 start.wait();
                 for (i, loads) in loads.iter().enumerate() {
-                    match bench.ask(&format!("{i}")) {
+                    match bench.lookup(&format!("{i}")) {
                         Found::Lead { lead, .. } => {
                             loads.fetch_add(1, Ordering::Relaxed);
                             lead.finish(Loaded::Value(b"v"), &bench.fill());
@@ -46,7 +46,7 @@ fn threads_that_fill_evict_and_delete_keep_the_books_and_the_budget() {
                     let key = format!("{}", random.u32(..2_000));
                     let large = random.u32(..200) == 0;
                     let value = vec![0; if large { 20_000 } else { random.usize(..200) }];
-                    match bench.ask(&key) {
+                    match bench.lookup(&key) {
                         Found::Lead { lead, .. } => {
                             lead.finish(Loaded::Value(&value), &bench.fill());
                         }
