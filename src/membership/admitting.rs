@@ -22,12 +22,12 @@ pub enum Admission {
 
 /// Decides how to handle `command`. Only the leader rejects it, because a follower's state may be outdated.
 #[must_use]
-pub fn admit(state: &State, command: &Command, leads: bool) -> Admission {
+pub fn admit(state: &State, command: &Command, is_leader: bool) -> Admission {
     if is_known(state, command) {
         return Admission::Known;
     }
     let command = command.clone().for_version(state.version());
-    match leads.then(|| state.clone().apply(&command)) {
+    match is_leader.then(|| state.clone().apply(&command)) {
         Some(Err(refusal)) => Admission::Refused(refusal),
         Some(Ok(_)) | None => Admission::Propose(command),
     }
@@ -70,9 +70,9 @@ pub fn member_of(command: &Command) -> Option<NodeId> {
 ///
 /// # Errors
 /// This node is a member of another cluster, `own`.
-pub fn is_meant(own: ClusterId, meant: Option<ClusterId>) -> Result<(), Reason> {
-    match meant {
-        Some(meant) if meant != own => Err(format!("this node belongs to cluster {own}")),
+pub fn is_meant(own: ClusterId, target: Option<ClusterId>) -> Result<(), Reason> {
+    match target {
+        Some(target) if target != own => Err(format!("this node belongs to cluster {own}")),
         _ => Ok(()),
     }
 }
@@ -112,7 +112,7 @@ mod tests {
             version: 0,
             ..named("c")
         });
-        for (command, leads, expected) in [
+        for (command, is_leader, expected) in [
             (&join, true, "propose"),
             (&leave, true, "propose"),
             (&resume(2), true, "propose"),
@@ -125,12 +125,12 @@ mod tests {
             // A follower's state may be outdated.
             (&taken, false, "propose"),
         ] {
-            let admission = match admit(&state, command, leads) {
+            let admission = match admit(&state, command, is_leader) {
                 Admission::Known => "known",
                 Admission::Refused(_) => "refused",
                 Admission::Propose(_) => "propose",
             };
-            assert_eq!(admission, expected, "{command:?} {leads}");
+            assert_eq!(admission, expected, "{command:?} {is_leader}");
         }
     }
 

@@ -40,15 +40,15 @@ pub enum Next {
 pub struct Announcing {
     node: NodeId,
     own: Joiner,
-    last: Last,
+    last: LastStep,
 }
 
 /// The most recent step.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Last {
+enum LastStep {
     Paused,
-    LookedForPeers,
-    AskedFate,
+    DiscoveredPeers,
+    QueriedSeeds,
     Announced,
     WasRefused,
     /// The announcement is done, and the member waited.
@@ -61,7 +61,7 @@ impl Announcing {
     /// Starts announcing member `node` with the description `own`.
     #[must_use]
     pub fn new(node: NodeId, own: Joiner) -> Self {
-        let last = Last::Paused;
+        let last = LastStep::Paused;
         Self { node, own, last }
     }
 
@@ -84,24 +84,26 @@ impl Announcing {
     /// Returns the next step, given the applied state and the known leader.
     pub fn next(&mut self, state: &State, leads: Leads) -> Next {
         let (next, last) = match self.last {
-            Last::Paused if leads == Leads::Nobody => (Next::LookForPeers, Last::LookedForPeers),
-            Last::LookedForPeers => (Next::AskFate, Last::AskedFate),
-            Last::Paused | Last::AskedFate if self.is_done(state) => {
-                (Next::Wait(FATE_EVERY_MS), Last::Waited)
+            LastStep::Paused if leads == Leads::Nobody => {
+                (Next::LookForPeers, LastStep::DiscoveredPeers)
             }
-            Last::Paused | Last::AskedFate if leads == Leads::Itself => {
-                (Next::CommitHere, Last::Announced)
+            LastStep::DiscoveredPeers => (Next::AskFate, LastStep::QueriedSeeds),
+            LastStep::Paused | LastStep::QueriedSeeds if self.is_done(state) => {
+                (Next::Wait(FATE_EVERY_MS), LastStep::Waited)
             }
-            Last::Paused | Last::AskedFate => (Next::AskOthers, Last::Announced),
-            Last::Announced => (Next::Pause, Last::Paused),
-            Last::WasRefused => (Next::AskFate, Last::Announced),
-            Last::Waited if leads == Leads::Nobody || self.is_overtaken(state) => {
-                (Next::AskFate, Last::Rechecked)
+            LastStep::Paused | LastStep::QueriedSeeds if leads == Leads::Itself => {
+                (Next::CommitHere, LastStep::Announced)
             }
-            Last::Waited | Last::Rechecked if !self.votes_as_known(state) => {
-                (Next::Pause, Last::Paused)
+            LastStep::Paused | LastStep::QueriedSeeds => (Next::AskOthers, LastStep::Announced),
+            LastStep::Announced => (Next::Pause, LastStep::Paused),
+            LastStep::WasRefused => (Next::AskFate, LastStep::Announced),
+            LastStep::Waited if leads == Leads::Nobody || self.has_later_incarnation(state) => {
+                (Next::AskFate, LastStep::Rechecked)
             }
-            Last::Waited | Last::Rechecked => (Next::Wait(FATE_EVERY_MS), Last::Waited),
+            LastStep::Waited | LastStep::Rechecked if !self.is_voting_preference_current(state) => {
+                (Next::Pause, LastStep::Paused)
+            }
+            LastStep::Waited | LastStep::Rechecked => (Next::Wait(FATE_EVERY_MS), LastStep::Waited),
         };
         self.last = last;
         next
@@ -109,16 +111,16 @@ impl Announcing {
 
     /// Records that the command was rejected.
     pub fn refused(&mut self) {
-        self.last = Last::WasRefused;
+        self.last = LastStep::WasRefused;
     }
 
     /// Whether the state contains the complete announcement.
     fn is_done(&self, state: &State) -> bool {
-        self.is_known(state) && self.votes_as_known(state)
+        self.is_known(state) && self.is_voting_preference_current(state)
     }
 
     /// Whether the state has this incarnation's `votes_last`, or cannot store it yet.
-    fn votes_as_known(&self, state: &State) -> bool {
+    fn is_voting_preference_current(&self, state: &State) -> bool {
         let known = state.member(self.node);
         let is_other = |known: &MemberRecord| {
             known.incarnation == self.own.incarnation && known.votes_last != self.own.votes_last
@@ -135,7 +137,7 @@ impl Announcing {
 
     /// Whether the state has a later incarnation. This process then has an outdated copy of the Raft log, and peers
     /// reject its messages.
-    fn is_overtaken(&self, state: &State) -> bool {
+    fn has_later_incarnation(&self, state: &State) -> bool {
         let known = state.member(self.node);
         known.is_some_and(|known| known.incarnation > self.own.incarnation)
     }
@@ -263,9 +265,9 @@ mod tests {
         state.set_version(3);
         assert_eq!(announcing.next(&state, Leads::Another), Next::Pause);
         assert_eq!(announcing.next(&state, Leads::Another), Next::AskOthers);
-        let said = announcing.command(&state);
-        assert!(matches!(said, Command::SetVoting(_)), "{said:?}");
-        state.apply(&said).unwrap();
+        let command = announcing.command(&state);
+        assert!(matches!(command, Command::SetVoting(_)), "{command:?}");
+        state.apply(&command).unwrap();
         assert_eq!(announcing.next(&state, Leads::Another), Next::Pause);
         assert_eq!(announcing.next(&state, Leads::Another), WAIT);
     }

@@ -40,16 +40,16 @@ pub enum Step {
 
 /// Plans one collection pass over the node directories, using the leader's state.
 #[must_use]
-pub fn look(state: &State, lying: &[Lying]) -> Vec<Step> {
-    let is_members = |directory: &str| state.members().any(|member| *member.name == *directory);
+pub fn look(state: &State, directories: &[Lying]) -> Vec<Step> {
+    let is_in_use = |directory: &str| state.members().any(|member| *member.name == *directory);
     let mut steps = Vec::new();
     let mut marked = Vec::new();
     for Lying {
         directory,
         marked: since,
-    } in lying
+    } in directories
     {
-        match (is_members(directory), since) {
+        match (is_in_use(directory), since) {
             (true, Some(_)) => steps.push(Step::Unmark(directory.clone())),
             (true, None) => {}
             (false, None) => steps.push(Step::Mark(directory.clone())),
@@ -85,7 +85,7 @@ mod tests {
 
     const HOUR: Duration = Duration::from_hours(1);
 
-    fn lying(directory: &str, marked: Option<u32>) -> Lying {
+    fn node_dir(directory: &str, marked: Option<u32>) -> Lying {
         Lying {
             directory: directory.to_owned(),
             marked: marked.map(|hours| HOUR * hours),
@@ -96,14 +96,14 @@ mod tests {
     fn what_a_member_has_is_never_touched_and_the_youngest_stay() {
         let state = cluster(2);
         let mut all = vec![
-            lying("node-1", None),
-            lying("node-2", Some(99)),
+            node_dir("node-1", None),
+            node_dir("node-2", Some(99)),
             // A member's quarantined directory counts as orphaned.
-            lying("node-1~1", None),
-            lying("new", None),
+            node_dir("node-1~1", None),
+            node_dir("new", None),
         ];
         for hours in 0..20 {
-            all.push(lying(&format!("gone-{hours:02}"), Some(20 + hours)));
+            all.push(node_dir(&format!("gone-{hours:02}"), Some(20 + hours)));
         }
         let steps = look(&state, &all);
         let checked = ["gone-19", "gone-18", "gone-17", "gone-16"];
@@ -116,12 +116,12 @@ mod tests {
         assert_eq!(steps, expected);
         // Of nine orphans, only the oldest is checked, and only after a day.
         let nine: Vec<_> = (0..9)
-            .map(|n| lying(&format!("gone-{n}"), Some(30 - n)))
+            .map(|n| node_dir(&format!("gone-{n}"), Some(30 - n)))
             .collect();
         assert_eq!(look(&state, &nine), [Step::Check("gone-0".into())]);
         assert_eq!(look(&state, &nine[1..]), []);
         let young: Vec<_> = (0..9)
-            .map(|n| lying(&format!("gone-{n}"), Some(n)))
+            .map(|n| node_dir(&format!("gone-{n}"), Some(n)))
             .collect();
         assert_eq!(look(&state, &young), []);
     }

@@ -102,23 +102,23 @@ impl Outliving {
 pub fn is_relieved<'a>(
     known: &State,
     own: NodeId,
-    shown: impl IntoIterator<Item = &'a State>,
+    reported: impl IntoIterator<Item = &'a State>,
 ) -> bool {
-    let mut shown = shown.into_iter();
-    shown.any(|shown| goes_on_without(shown, known, own))
+    let mut reported = reported.into_iter();
+    reported.any(|reported| is_unneeded(reported, known, own))
 }
 
-/// Whether the state `shown` no longer needs member `own`. That is the case if the cluster was superseded, or if the
-/// member owns no partitions and is down, was removed, or `shown` is newer than `known`.
-fn goes_on_without(shown: &State, known: &State, own: NodeId) -> bool {
+/// Whether the state `reported` no longer needs member `own`. That is the case if the cluster was superseded, or if the
+/// member owns no partitions and is down, was removed, or `reported` is newer than `known`.
+fn is_unneeded(reported: &State, known: &State, own: NodeId) -> bool {
     let old = known.cluster();
-    if shown.cluster() != old {
-        return shown.supersedes().contains(&old);
+    if reported.cluster() != old {
+        return reported.supersedes().contains(&old);
     }
-    let record = shown.member(own);
+    let record = reported.member(own);
     let is_down = record.is_none_or(|record| record.status == MemberStatus::Down);
-    let is_known = is_down && shown.epoch() >= known.epoch() || shown.epoch() > known.epoch();
-    is_known && shown.table().owned_by(own) == 0
+    let is_known = is_down && reported.epoch() >= known.epoch() || reported.epoch() > known.epoch();
+    is_known && reported.table().owned_by(own) == 0
 }
 
 #[cfg(test)]
@@ -145,10 +145,10 @@ mod tests {
             })
         };
         let successor = recovered(vec![known.cluster()]);
-        let stranger = recovered(Vec::new());
-        for (what, shown, known, is_expected) in [
+        let unrelated = recovered(Vec::new());
+        for (what, reported, known, is_expected) in [
             // The absence of responses never permits an exit.
-            ("no answer", vec![], &known, false),
+            ("no response", vec![], &known, false),
             ("it is up, and owns", vec![&known], &known, false),
             ("a newer one in which it owns", vec![&other], &known, false),
             ("it is down", vec![&known, &down], &known, true),
@@ -160,15 +160,15 @@ mod tests {
                 false,
             ),
             ("its cluster was recovered", vec![&successor], &known, true),
-            ("another cluster", vec![&stranger], &known, false),
+            ("another cluster", vec![&unrelated], &known, false),
         ] {
-            assert_eq!(is_relieved(known, own, shown), is_expected, "{what}");
+            assert_eq!(is_relieved(known, own, reported), is_expected, "{what}");
         }
     }
 
     #[test]
     fn a_failed_log_is_opened_again_once_others_had_time_to_take_over() {
-        let outliving = Outliving::new(Millis(5));
+        let degraded = Outliving::new(Millis(5));
         for (now, is_relieved, next) in [
             (5, false, Next::Waits),
             (60_004, false, Next::Waits),
@@ -176,7 +176,7 @@ mod tests {
             (60_005, false, Next::Probes),
             (90_000, true, Next::Stops),
         ] {
-            assert_eq!(outliving.next(Millis(now), is_relieved), next, "{now}");
+            assert_eq!(degraded.next(Millis(now), is_relieved), next, "{now}");
         }
     }
 

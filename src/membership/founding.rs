@@ -68,10 +68,10 @@ pub fn may_found(own: &Candidate<'_>, seeds: &[SeedStatus]) -> Result<(), Reason
 }
 
 /// Whether a node keeps the Raft log in which it bootstrapped `cluster`, given that the data directory belongs to
-/// `latched`. Otherwise another node won the race, and the log can be discarded because no peer has seen it.
+/// `directory_cluster`. Otherwise another node won the race, and the log can be discarded because no peer has seen it.
 #[must_use]
-pub fn keeps(cluster: ClusterId, latched: ClusterId) -> bool {
-    cluster == latched
+pub fn keeps(cluster: ClusterId, directory_cluster: ClusterId) -> bool {
+    cluster == directory_cluster
 }
 
 #[cfg(test)]
@@ -110,11 +110,11 @@ mod tests {
 
     #[test]
     fn a_founder_shares_its_directory_with_most_seeds_or_is_named_as_one() {
-        let founder = Candidate {
+        let bootstrapper = Candidate {
             is_founder: true,
             ..candidate()
         };
-        let stranger = Candidate {
+        let outsider = Candidate {
             is_seed: false,
             ..candidate()
         };
@@ -138,7 +138,7 @@ mod tests {
             ..candidate()
         };
         for (own, seeds, refused) in [
-            (&founder, vec![], None),
+            (&bootstrapper, vec![], None),
             (&alone, vec![], None),
             (&candidate(), vec![shares("b")], None),
             (&candidate(), vec![], Some("1 of 3 seeds are known")),
@@ -154,7 +154,7 @@ mod tests {
             ),
             (&waits, vec![shares("b")], Some("2 of 4 seeds are known")),
             (
-                &stranger,
+                &outsider,
                 vec![shares("b"), shares("c")],
                 Some("this node is not a seed"),
             ),

@@ -20,11 +20,15 @@ pub enum Beginning {
 
 /// Returns the next step, given the data directory's cluster and the statuses of the seeds that responded.
 ///
-/// If the seeds belong to different clusters, the caller selects one first and passes it as `latched`. Without it, the
-/// cluster of the first seed that has one is joined. Seeds with another cluster name do not respond.
+/// If the seeds belong to different clusters, the caller selects one first and passes it as `directory_cluster`.
+/// Without it, the cluster of the first seed that has one is joined. Seeds with another cluster name do not respond.
 #[must_use]
-pub fn begin(latched: Option<ClusterId>, seeds: &[SeedStatus], own: &Candidate<'_>) -> Beginning {
-    let known = latched.or_else(|| seeds.iter().find_map(|seed| seed.cluster));
+pub fn begin(
+    directory_cluster: Option<ClusterId>,
+    seeds: &[SeedStatus],
+    own: &Candidate<'_>,
+) -> Beginning {
+    let known = directory_cluster.or_else(|| seeds.iter().find_map(|seed| seed.cluster));
     match known {
         Some(cluster) => Beginning::Enter(cluster),
         None => match may_found(own, seeds) {
@@ -34,16 +38,17 @@ pub fn begin(latched: Option<ClusterId>, seeds: &[SeedStatus], own: &Candidate<'
     }
 }
 
-/// Checks that a node that joined `cluster` may create its Raft log in a data directory that belongs to `latched`.
+/// Checks that a node that joined `cluster` may create its Raft log in a data directory that belongs to
+/// `directory_cluster`.
 ///
 /// # Errors
 /// The directory belongs to another cluster. That ends the node's control plane.
-pub fn may_begin_in(cluster: ClusterId, latched: ClusterId) -> Result<(), Reason> {
-    if latched == cluster {
+pub fn may_begin_in(cluster: ClusterId, directory_cluster: ClusterId) -> Result<(), Reason> {
+    if directory_cluster == cluster {
         return Ok(());
     }
     Err(format!(
-        "the data directory belongs to cluster {latched}, but the seeds belong to cluster {cluster}"
+        "the data directory belongs to cluster {directory_cluster}, but the seeds belong to cluster {cluster}"
     ))
 }
 
@@ -59,7 +64,7 @@ mod tests {
             cluster: Some(cluster),
             ..seed("b")
         };
-        let founder = Candidate {
+        let bootstrapper = Candidate {
             name: "a",
             root: 5,
             is_founder: true,
@@ -70,19 +75,24 @@ mod tests {
         };
         let refused = Candidate {
             is_founder: false,
-            ..founder.clone()
+            ..bootstrapper.clone()
         };
-        for (latched, seeds, own, begins) in [
-            (None, vec![], &founder, Beginning::Found),
-            (None, vec![seed("b")], &founder, Beginning::Found),
-            (Some(one), vec![], &founder, Beginning::Enter(one)),
+        for (directory_cluster, seeds, own, begins) in [
+            (None, vec![], &bootstrapper, Beginning::Found),
+            (None, vec![seed("b")], &bootstrapper, Beginning::Found),
+            (Some(one), vec![], &bootstrapper, Beginning::Enter(one)),
             (
                 Some(one),
                 vec![member_of(two)],
-                &founder,
+                &bootstrapper,
                 Beginning::Enter(one),
             ),
-            (None, vec![member_of(two)], &founder, Beginning::Enter(two)),
+            (
+                None,
+                vec![member_of(two)],
+                &bootstrapper,
+                Beginning::Enter(two),
+            ),
             // A node resolves such a split before it calls `begin`.
             (
                 None,
@@ -91,7 +101,11 @@ mod tests {
                 Beginning::Enter(three),
             ),
         ] {
-            assert_eq!(begin(latched, &seeds, own), begins, "{latched:?} {seeds:?}");
+            assert_eq!(
+                begin(directory_cluster, &seeds, own),
+                begins,
+                "{directory_cluster:?} {seeds:?}"
+            );
         }
         assert!(matches!(begin(None, &[], &refused), Beginning::Wait(_)));
     }

@@ -30,7 +30,7 @@ const LEADERLESS_MAX_MS: u64 = 3_000;
 
 /// Time reserved for settling the handoff after entries are transferred, in milliseconds; capped at half the timeout.
 /// Settling takes a few commits, which all members must apply.
-const AGREE_MAX_MS: u64 = 5_000;
+const MAX_SETTLE_MS: u64 = 5_000;
 
 /// How long a leaving change reader waits for a spare with a copy of its slot, in milliseconds.
 pub(crate) const READER_HANDOVER_MS: u64 = 5_000;
@@ -98,10 +98,10 @@ pub struct Leaving {
     incarnation: Incarnation,
     began: Millis,
     /// When a leader was last known.
-    led_at: Millis,
+    leader_seen_at: Millis,
     /// The first epoch in which the member owned nothing. Only this epoch must settle, because new ones can keep
     /// arriving.
-    relieved: Option<Epoch>,
+    drained_at: Option<Epoch>,
 }
 
 impl Leaving {
@@ -112,8 +112,8 @@ impl Leaving {
             own,
             incarnation,
             began: now,
-            led_at: now,
-            relieved: None,
+            leader_seen_at: now,
+            drained_at: None,
         }
     }
 
@@ -130,60 +130,60 @@ impl Leaving {
     /// The next step.
     pub fn next(&mut self, now: Millis, seen: &Seen<'_>) -> Next {
         let state = seen.state;
-        let has_vote_to_give = may_give_vote(state, self.own);
-        let ring = self.ring(seen);
+        let can_transfer_vote = may_give_vote(state, self.own);
+        let handoff = self.handoff(seen);
         if seen.leads != Leads::Nobody {
-            self.led_at = now;
+            self.leader_seen_at = now;
         }
         // Announce a permanent leave even while paused, because other leaving members rely on it.
-        let is_of_use = match ring {
-            Ring::Obstructed(Obstacle::NobodyElse) => has_vote_to_give,
-            Ring::Obstructed(_) => leaves_for_good(state, self.own),
-            Ring::Gives | Ring::IsRelieved => true,
+        let should_announce = match handoff {
+            Handoff::Blocked(Obstacle::NobodyElse) => can_transfer_vote,
+            Handoff::Blocked(_) => leaves_permanently(state, self.own),
+            Handoff::InProgress | Handoff::Complete => true,
         };
-        if !is_announced(state, self.own) && is_of_use {
+        if !is_announced(state, self.own) && should_announce {
             // A long time without a leader suggests that others are stopping too. Give up, unless that would lose a
             // vote.
             return match seen.leads {
                 Leads::Itself => Next::CommitHere,
-                Leads::Nobody if !has_vote_to_give && self.is_leaderless(now) => {
+                Leads::Nobody if !can_transfer_vote && self.is_leaderless(now) => {
                     Next::GiveUp(Obstacle::Leaderless)
                 }
                 Leads::Another | Leads::Nobody => Next::AskOthers,
             };
         }
-        match ring {
-            Ring::Gives if has_vote_to_give || !self.is_leaderless(now) => Next::Wait,
-            Ring::Gives => Next::GiveUp(Obstacle::Leaderless),
-            _ if has_vote_to_give
+        match handoff {
+            Handoff::InProgress if can_transfer_vote || !self.is_leaderless(now) => Next::Wait,
+            Handoff::InProgress => Next::GiveUp(Obstacle::Leaderless),
+            _ if can_transfer_vote
                 && seen.leads == Leads::Itself
-                && stays_another(state, self.own) =>
+                && is_another_voter_up(state, self.own) =>
             {
                 Next::HandOver
             }
-            _ if has_vote_to_give => Next::Wait,
+            _ if can_transfer_vote => Next::Wait,
             _ if self.is_handing_stream_over(now, state) => Next::Wait,
-            Ring::Obstructed(obstacle) => Next::GiveUp(obstacle),
-            Ring::IsRelieved => Next::HasLeft,
+            Handoff::Blocked(obstacle) => Next::GiveUp(obstacle),
+            Handoff::Complete => Next::HasLeft,
         }
     }
 
     /// Returns the progress of the partition handoff.
-    fn ring(&mut self, seen: &Seen<'_>) -> Ring {
+    fn handoff(&mut self, seen: &Seen<'_>) -> Handoff {
         let state = seen.state;
         let owned = state.table().owned_by(self.own);
-        let is_relieved = is_announced(state, self.own) && owned == 0;
-        self.relieved = is_relieved.then(|| self.relieved.unwrap_or(state.epoch()));
-        if self.relieved.is_some_and(|epoch| seen.settled >= epoch) {
-            return Ring::IsRelieved;
+        let is_drained = is_announced(state, self.own) && owned == 0;
+        self.drained_at = is_drained.then(|| self.drained_at.unwrap_or(state.epoch()));
+        if self.drained_at.is_some_and(|epoch| seen.settled >= epoch) {
+            return Handoff::Complete;
         }
         if !is_another_up(state, self.own) {
-            return Ring::Obstructed(Obstacle::NobodyElse);
+            return Handoff::Blocked(Obstacle::NobodyElse);
         }
-        if state.is_paused() && owned > 0 && !is_giving(state, self.own) {
-            return Ring::Obstructed(Obstacle::Paused(owned));
+        if state.is_paused() && owned > 0 && !has_outgoing_move(state, self.own) {
+            return Handoff::Blocked(Obstacle::Paused(owned));
         }
-        Ring::Gives
+        Handoff::InProgress
     }
 
     /// Whether the member is still the change reader, and another can soon succeed it.
@@ -197,17 +197,17 @@ impl Leaving {
 
     /// Whether the wait for a leader has timed out.
     fn is_leaderless(&self, now: Millis) -> bool {
-        now.since(self.led_at) > LEADERLESS_MAX_MS
+        now.since(self.leader_seen_at) > LEADERLESS_MAX_MS
     }
 }
 
 /// The progress of a member's partition handoff.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Ring {
-    Gives,
+enum Handoff {
+    InProgress,
     /// The member owns no partitions, and that is settled.
-    IsRelieved,
-    Obstructed(Obstacle),
+    Complete,
+    Blocked(Obstacle),
 }
 
 /// Whether member `own` is leaving, down or removed.
@@ -217,20 +217,20 @@ fn is_announced(state: &State, own: NodeId) -> bool {
 }
 
 /// Whether member `own` has `leave_on_term`.
-fn leaves_for_good(state: &State, own: NodeId) -> bool {
+fn leaves_permanently(state: &State, own: NodeId) -> bool {
     state
         .member(own)
         .is_some_and(|member| member.leaves_on_term)
 }
 
 /// Whether a voter other than `own` is up.
-fn stays_another(state: &State, own: NodeId) -> bool {
+fn is_another_voter_up(state: &State, own: NodeId) -> bool {
     let mut voters = state.quorum().voters.iter();
     voters.any(|voter| *voter != own && state.is_up(*voter))
 }
 
 /// Whether a partition is moving from member `own`. Moves in progress continue while rebalancing is paused.
-fn is_giving(state: &State, own: NodeId) -> bool {
+fn has_outgoing_move(state: &State, own: NodeId) -> bool {
     let mut table = state.table().iter();
     table.any(|(_, at)| at.owner == Some(own) && at.move_to.is_some())
 }
@@ -244,7 +244,7 @@ fn is_another_up(state: &State, own: NodeId) -> bool {
 #[derive(Clone, Debug)]
 pub struct Stopping {
     began: Millis,
-    patience_ms: u64,
+    timeout_ms: u64,
     has_reported: bool,
 }
 
@@ -267,20 +267,20 @@ impl Stopping {
     /// Starts the shutdown at `now`. Returns `None` if there is nothing to wait for: the node is not a member, its
     /// control plane has stopped, or the timeout is zero.
     #[must_use]
-    pub fn begin(now: Millis, patience_ms: u64, is_member: bool, has_ended: bool) -> Option<Self> {
-        let leaves = is_member && !has_ended && patience_ms > 0;
+    pub fn begin(now: Millis, timeout_ms: u64, is_member: bool, has_ended: bool) -> Option<Self> {
+        let leaves = is_member && !has_ended && timeout_ms > 0;
         leaves.then_some(Self {
             began: now,
-            patience_ms,
+            timeout_ms,
             has_reported: false,
         })
     }
 
     /// Returns the next step. Transfers may use all but the last few seconds of the timeout.
     pub fn next(&mut self, now: Millis, stage: Stage) -> StopNext {
-        let reserved = AGREE_MAX_MS.min(self.patience_ms / 2);
-        let sends_until = self.began.plus(self.patience_ms - reserved);
-        let until = self.began.plus(self.patience_ms);
+        let reserved = MAX_SETTLE_MS.min(self.timeout_ms / 2);
+        let sends_until = self.began.plus(self.timeout_ms - reserved);
+        let until = self.began.plus(self.timeout_ms);
         match stage {
             Stage::HasLeft => StopNext::HasLeft,
             Stage::GaveUp => StopNext::GaveUp,

@@ -11,7 +11,7 @@ use crate::ids::ClusterId;
 use crate::topology::commands::refusal::Refusal;
 
 /// Maximum number of seeds listed in a message.
-const NAMED_MAX: usize = 8;
+const MAX_LISTED: usize = 8;
 
 /// The category of an obstacle, used as a metric label.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -137,24 +137,24 @@ impl Obstacle {
         Self { kind, why }
     }
 
-    /// The node may not bootstrap a cluster because of `why`. Of the `asked` seeds, `answered` responded.
+    /// The node may not bootstrap a cluster because of `why`. Of the `queried` seeds, `responded` responded.
     #[must_use]
-    pub fn before_founding(why: Reason, asked: &[String], answered: usize) -> Self {
-        if asked.is_empty() || answered > 0 {
+    pub fn before_founding(why: Reason, queried: &[String], responded: usize) -> Self {
+        if queried.is_empty() || responded > 0 {
             return Self::new(Kind::NotFounded, why);
         }
-        let seeds = listed(asked);
+        let seeds = listed(queried);
         Self::new(
             Kind::SilentSeeds,
             format!("{why}; no response from {seeds}"),
         )
     }
 
-    /// A request to join `cluster` was neither accepted nor rejected. Of the `asked` seeds, `answered` responded.
+    /// A request to join `cluster` was neither accepted nor rejected. Of the `queried` seeds, `responded` responded.
     #[must_use]
-    pub fn before_entering(cluster: ClusterId, asked: &[String], answered: usize) -> Self {
-        let seeds = listed(asked);
-        match answered {
+    pub fn before_entering(cluster: ClusterId, queried: &[String], responded: usize) -> Self {
+        let seeds = listed(queried);
+        match responded {
             0 => Self::new(
                 Kind::SilentSeeds,
                 format!(
@@ -174,9 +174,9 @@ impl Obstacle {
         Self::new(Kind::OtherName, why.to_string())
     }
 
-    /// The join was accepted, but the member's Raft log does not show it as up. `place` is its Raft address.
+    /// The join was accepted, but the member's Raft log does not show it as up. `address` is its Raft address.
     #[must_use]
-    pub fn of_silent_log(place: &str, knows_leader: bool) -> Self {
+    pub fn of_silent_log(address: &str, knows_leader: bool) -> Self {
         match knows_leader {
             true => Self::new(
                 Kind::NoLeader,
@@ -185,7 +185,7 @@ impl Obstacle {
             false => Self::new(
                 Kind::NoRoute,
                 format!(
-                    "no contact with a leader: the other members must be able to reach {place}"
+                    "no contact with a leader: the other members must be able to reach {address}"
                 ),
             ),
         }
@@ -208,12 +208,12 @@ impl Obstacle {
 /// Formats a list of seeds, truncating a long one.
 #[must_use]
 pub fn listed(seeds: &[String]) -> String {
-    let named = seeds.iter().take(NAMED_MAX);
+    let named = seeds.iter().take(MAX_LISTED);
     let mut text = named.map(String::as_str).collect::<Vec<_>>().join(", ");
     match seeds.len() {
         0 => text.push_str("(no seed has an address)"),
-        more if more > NAMED_MAX => {
-            text.push_str(&format!(" and {} more", more - NAMED_MAX));
+        more if more > MAX_LISTED => {
+            text.push_str(&format!(" and {} more", more - MAX_LISTED));
         }
         _ => {}
     }
@@ -273,15 +273,15 @@ mod tests {
         let seeds: Vec<String> = (1..=10).map(|seed| format!("n{seed}:8001")).collect();
         let one = &seeds[..1];
         let (no, yes) = (0, 1);
-        let before = |asked, answered| {
-            let obstacle = Obstacle::before_founding("alone".into(), asked, answered);
+        let before = |queried, responded| {
+            let obstacle = Obstacle::before_founding("alone".into(), queried, responded);
             (obstacle.kind, obstacle.why)
         };
         assert_eq!(before(&[], no), (Kind::NotFounded, "alone".into()));
         assert_eq!(before(one, yes), (Kind::NotFounded, "alone".into()));
         let silent = "alone; no response from n1:8001".into();
         assert_eq!(before(one, no), (Kind::SilentSeeds, silent));
-        let entering = |answered| Obstacle::before_entering(ClusterId(1), &seeds, answered);
+        let entering = |responded| Obstacle::before_entering(ClusterId(1), &seeds, responded);
         assert_eq!(entering(yes).kind, Kind::NoLeader);
         let silent = entering(no);
         assert_eq!(silent.kind, Kind::SilentSeeds);

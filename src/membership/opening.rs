@@ -135,26 +135,26 @@ mod tests {
             log.latched = ClusterId(2);
             log.name = Some("b".into());
         });
-        for (found, does, reason) in [
+        for (found, expected, reason) in [
             (Found::Nothing, "begin", ""),
             (
-                Found::Corrupt("a wrong sum".into()),
-                "set aside",
-                "a wrong sum",
+                Found::Corrupt("bad checksum".into()),
+                "quarantine",
+                "bad checksum",
             ),
             // After a downgrade the log is still intact.
             (Found::Unusable(newer.into()), "refuse", newer),
             (Found::Unusable("no space".into()), "refuse", "no space"),
-            (mine, "ask", ""),
-            (young, "ask", ""),
-            (unnamed, "ask", ""),
+            (mine, "query", ""),
+            (young, "query", ""),
+            (unnamed, "query", ""),
             (
                 renamed,
                 "refuse",
                 "contains a Raft log of cluster \"west\", but cluster.name is \"east\"",
             ),
-            (foreign, "set aside", "belongs to another cluster"),
-            (both, "set aside", "belongs to another cluster"),
+            (foreign, "quarantine", "belongs to another cluster"),
+            (both, "quarantine", "belongs to another cluster"),
             (
                 swapped,
                 "refuse",
@@ -162,13 +162,13 @@ mod tests {
             ),
         ] {
             let text = format!("{found:?}");
-            let (does_it, why) = match open(found, &node, Path::new("/data/nodes/a")) {
+            let (action, why) = match open(found, &node, Path::new("/data/nodes/a")) {
                 Opening::Begin => ("begin", String::new()),
-                Opening::SetAside(why) => ("set aside", why),
+                Opening::SetAside(why) => ("quarantine", why),
                 Opening::Refuse(obstacle) => ("refuse", obstacle.why),
-                Opening::AskFate(()) => ("ask", String::new()),
+                Opening::AskFate(()) => ("query", String::new()),
             };
-            assert_eq!(does_it, does, "{text}");
+            assert_eq!(action, expected, "{text}");
             assert!(why.contains(reason), "{text}: {why}");
         }
     }

@@ -160,12 +160,12 @@ pub fn stale<'a>(
     let mut witnesses = witnesses
         .iter()
         .filter(|witness| witness.cluster == cluster);
-    let why = agreed.or_else(|| witnesses.find_map(|witness| against(own, witness)));
+    let why = agreed.or_else(|| witnesses.find_map(|witness| find_rollback(own, witness)));
     why.map(|why| Fate::Stale { node, why })
 }
 
 /// Checks `own` against the report of one member of the same cluster.
-fn against(own: &OwnLog, witness: &Witness) -> Option<Staleness> {
+fn find_rollback(own: &OwnLog, witness: &Witness) -> Option<Staleness> {
     let start = witness.incarnation;
     if witness.node == own.node {
         return (start >= own.incarnation).then_some(Staleness::Runs(start));
@@ -251,9 +251,9 @@ mod tests {
         ] {
             let witness = promised(change);
             assert!(is_stale(&own, witness.clone()), "{witness:?}");
-            let mut stranger = witness;
-            stranger.cluster = ClusterId(1);
-            assert!(!is_stale(&own, stranger));
+            let mut outsider = witness;
+            outsider.cluster = ClusterId(1);
+            assert!(!is_stale(&own, outsider));
         }
         let voted = OwnLog {
             has_voted: true,

@@ -15,19 +15,19 @@ pub fn hold(state: &State, own: NodeId) -> Option<&'static str> {
     }
     let quorum = state.quorum();
     // If all voters are up, a leaving voter is replaced first, or the others keep the quorum.
-    let is_another_missed = quorum
+    let is_another_voter_down = quorum
         .voters
         .iter()
         .any(|&id| id != own && !state.is_up(id));
     let is_needed = quorum.is_voter(own) && !quorum.is_quorum(|id| id != own && state.is_up(id));
-    if is_another_missed && is_needed {
+    if is_another_voter_down && is_needed {
         return Some("another voter is not up, and stopping this one would lose the quorum");
     }
     // The target of a move needs no protection, because the owner still has the entries. In a deployment, new tasks
     // would also exhaust ECS's protection limit, which is the desired task count.
     let mut table = state.table().iter();
-    let gives = table.any(|(_, it)| it.owner == Some(own) && it.move_to.is_some());
-    gives.then_some("partitions are being moved from this node")
+    let has_outgoing_move = table.any(|(_, it)| it.owner == Some(own) && it.move_to.is_some());
+    has_outgoing_move.then_some("partitions are being moved from this node")
 }
 
 /// Returns the rank of `own` among the voters (0 for a learner), so that they do not all become stoppable at once.
@@ -68,7 +68,7 @@ mod tests {
     #[test]
     fn a_voter_stays_while_another_is_missed() {
         let four = || voting(cluster(4), &[1, 2, 3]);
-        for (state, own, stays) in [
+        for (state, own, is_protected) in [
             (four(), N1, false),
             (down(four(), 2), N1, true),
             (down(four(), 2), NodeId(4), false),
@@ -78,7 +78,11 @@ mod tests {
             (voting(cluster(2), &[1, 2]), N1, false),
             (four(), NodeId(9), false),
         ] {
-            assert_eq!(hold(&state, own).is_some(), stays, "{own}: {state:?}");
+            assert_eq!(
+                hold(&state, own).is_some(),
+                is_protected,
+                "{own}: {state:?}"
+            );
         }
     }
 

@@ -193,10 +193,7 @@ mod tests {
         let is = |state: &State, own| is_up(state, node, own);
         assert!(!is_up(&State::unknown(ClusterId(1)), node, first));
         assert!(is(&state, first));
-        assert!(
-            !is(&state, second),
-            "what it was before it started again does not count"
-        );
+        assert!(!is(&state, second), "an earlier incarnation does not count");
         let again = Resume {
             id: node,
             node: Joiner {

@@ -53,15 +53,15 @@ mod tests {
             node: NodeId(2),
             ..seed("b")
         };
-        let (mut stranger, mut itself, mut mute) = (peer.clone(), peer.clone(), peer.clone());
-        stranger.cluster = Some(ClusterId(8));
+        let (mut outsider, mut itself, mut portless) = (peer.clone(), peer.clone(), peer.clone());
+        outsider.cluster = Some(ClusterId(8));
         itself.node = own;
-        mute.raft_port = 0;
+        portless.raft_port = 0;
         for (status, is_peer) in [
             (peer, true),
-            (stranger, false),
+            (outsider, false),
             (itself, false),
-            (mute, false),
+            (portless, false),
             (seed("b"), false),
         ] {
             assert_eq!(status.is_peer_of(cluster, own), is_peer, "{status:?}");

@@ -14,7 +14,7 @@ use crate::topology::state::State;
 const RETENTION_MS: u64 = 30_000;
 
 /// Maximum number of clusters listed in a message.
-const NAMED_MAX: usize = 8;
+const MAX_LISTED: usize = 8;
 
 /// The membership that a seed reports.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -73,7 +73,7 @@ pub(crate) struct Split {
 impl fmt::Display for Split {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("the seeds belong to different clusters: ")?;
-        for (index, (cluster, seeds)) in self.seeds.iter().take(NAMED_MAX).enumerate() {
+        for (index, (cluster, seeds)) in self.seeds.iter().take(MAX_LISTED).enumerate() {
             let separator = if index == 0 { "" } else { " and " };
             let holders = match (self.own == Some(*cluster), seeds.is_empty()) {
                 (true, true) => "this process".to_owned(),
@@ -82,8 +82,8 @@ impl fmt::Display for Split {
             };
             write!(f, "{separator}{cluster} ({holders})")?;
         }
-        if self.seeds.len() > NAMED_MAX {
-            write!(f, " and {} more", self.seeds.len() - NAMED_MAX)?;
+        if self.seeds.len() > MAX_LISTED {
+            write!(f, " and {} more", self.seeds.len() - MAX_LISTED)?;
         }
         Ok(())
     }

@@ -133,16 +133,16 @@ mod tests {
                 first: named("x"),
             })
         };
-        let (successor, stranger) = (recovered(vec![ClusterId(4), old]), recovered(Vec::new()));
+        let (successor, outsider) = (recovered(vec![ClusterId(4), old]), recovered(Vec::new()));
         let new = successor.cluster();
         let superseded = Some(Fate::Superseded { old, new });
         let why = Staleness::Agreed(Incarnation(2));
         let later = Some(Fate::Stale { node, why });
         for (what, states, found) in [
-            ("no seed answers", vec![], None),
+            ("no seed responds", vec![], None),
             ("it is a member", vec![&known], None),
-            ("another cluster", vec![&stranger], None),
-            ("a later start of the same member", vec![&restarted], later),
+            ("another cluster", vec![&outsider], None),
+            ("a later incarnation", vec![&restarted], later),
             (
                 "removed after that",
                 vec![&restarted, &removed],

@@ -56,20 +56,20 @@ impl<V> Entry<V> {
     /// Copies the key and the response's inline bytes.
     pub(super) fn new(
         key: &Key<'_>,
-        loan: Loan<'_, V>,
+        response: Loan<'_, V>,
         filled_at: Millis,
         lease: Arc<Lease>,
     ) -> Self {
         let header = Header {
             group: key.group,
             key_len: u32::try_from(key.key.len()).expect("keys are at most MAX_KEY_BYTES"),
-            external_bytes: loan.bytes,
+            external_bytes: response.bytes,
             filled_at,
-            fresh_until: filled_at.plus(loan.ttl_ms),
+            fresh_until: filled_at.plus(response.ttl_ms),
             lease,
-            value: loan.value,
+            value: response.value,
         };
-        let bytes = [key.key, loan.inline].concat();
+        let bytes = [key.key, response.inline].concat();
         Self(ThinArc::from_header_and_slice(header, &bytes))
     }
 

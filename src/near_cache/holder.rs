@@ -72,15 +72,15 @@ impl Holder {
         &mut self,
         fill: Fill,
         key: &Key<'_>,
-        loan: Option<Loan<'_, V>>,
+        response: Option<Loan<'_, V>>,
         store: &Store<V>,
     ) -> bool {
         if self.fills.get(&key.hash) != Some(&fill.number) {
             return false;
         }
         self.fills.remove(&key.hash);
-        let Some(loan) =
-            loan.filter(|loan| loan.bytes + loan.inline.len() <= store.max_value_bytes())
+        let Some(response) = response
+            .filter(|response| response.bytes + response.inline.len() <= store.max_value_bytes())
         else {
             return false;
         };
@@ -89,9 +89,9 @@ impl Holder {
             .leases
             .entry(key.group)
             .or_insert_with(|| Lease::new(grant.map_or(Millis(0), |grant| grant.until(key.group))));
-        let fresh_until = fill.sent_at.plus(loan.ttl_ms);
+        let fresh_until = fill.sent_at.plus(response.ttl_ms);
         self.needed_until = self.needed_until.max(fresh_until);
-        let entry = Entry::new(key, loan, fill.sent_at, Arc::clone(lease));
+        let entry = Entry::new(key, response, fill.sent_at, Arc::clone(lease));
         store.insert(key.hash, entry);
         true
     }

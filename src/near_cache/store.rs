@@ -185,7 +185,7 @@ impl<V> Store<V> {
         let table = self.shard(key.hash).table.read();
         match table.get(self.tag(key.hash)) {
             Some(slot) => serve_valid(slot, key, now, serve).map_or(Found::Wanted, Found::Hit),
-            None if table.bytes() < self.shard_bytes / 2 || self.note_miss(key.hash) => {
+            None if table.bytes() < self.shard_bytes / 2 || self.record_miss(key.hash) => {
                 Found::Wanted
             }
             None if is_randomly_admitted(key.hash, now) => Found::Wanted,
@@ -229,7 +229,7 @@ impl<V> Store<V> {
         else {
             return false;
         };
-        self.note_miss(hash);
+        self.record_miss(hash);
         hits >= HOT_HITS
     }
 
@@ -244,7 +244,7 @@ impl<V> Store<V> {
     }
 
     /// Remembers a missed key, and returns whether it was remembered already.
-    fn note_miss(&self, hash: KeyHash) -> bool {
+    fn record_miss(&self, hash: KeyHash) -> bool {
         let fingerprint = (hash.0 >> 48) as u16 | 1;
         let cell = &self.misses[scaled(hash.0, self.misses.len())];
         cell.swap(fingerprint, Ordering::Relaxed) == fingerprint

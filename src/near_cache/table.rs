@@ -92,10 +92,10 @@ impl<V> Table<V> {
     /// Evicts until the entry fits into `max_bytes`, and stores it. It inherits the hits of an entry that it replaces.
     pub(super) fn insert(&mut self, tag: u32, entry: Entry<V>, max_bytes: u64) {
         let hits = AtomicU8::new(self.remove(tag).unwrap_or(0));
-        let Some(room) = max_bytes.checked_sub(entry.bytes()) else {
+        let Some(remaining_budget) = max_bytes.checked_sub(entry.bytes()) else {
             return;
         };
-        while self.bytes > room {
+        while self.bytes > remaining_budget {
             self.advance_clock();
         }
         if (self.len + 1) * 4 > self.slots.len() * 3 {
@@ -185,13 +185,13 @@ mod tests {
             key: b"key",
             hash: KeyHash(0),
         };
-        let loan = Loan {
+        let response = Loan {
             value,
             inline: &[],
             bytes,
             ttl_ms: 1,
         };
-        Entry::new(&key, loan, Millis(0), Lease::new(Millis(1)))
+        Entry::new(&key, response, Millis(0), Lease::new(Millis(1)))
     }
 
     fn value(table: &Table<u32>, tag: u32) -> Option<u32> {

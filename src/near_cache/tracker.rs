@@ -17,7 +17,7 @@ pub(super) const OUTSTANDING_MAX: usize = 16_384;
 const UNSENT_BATCH: usize = 1_024;
 
 /// The capacity for outstanding recalls that is kept after a burst. It is outside the tracking budget.
-const OUTSTANDING_KEPT: usize = 64;
+const RETAINED_CAPACITY: usize = 64;
 
 type Hasher = BuildHasherDefault<NumberHasher>;
 
@@ -190,7 +190,7 @@ impl Tracker {
                 self.recalled.remove(&hash);
             }
         }
-        if self.outstanding.is_empty() && self.outstanding.capacity() > OUTSTANDING_KEPT {
+        if self.outstanding.is_empty() && self.outstanding.capacity() > RETAINED_CAPACITY {
             (self.outstanding, self.recalled) = Default::default();
         }
     }

@@ -38,7 +38,7 @@ pub(crate) struct Bounds {
 }
 
 /// Each group must leave 1/N of the queue capacity to others, so that a slow table cannot starve them.
-const GROUP_LEAVES: usize = 4;
+const RESERVED_DIVISOR: usize = 4;
 
 /// A queued item.
 #[derive(Debug)]
@@ -110,8 +110,8 @@ impl<T> Queues<T> {
         until: Millis,
         now: Millis,
     ) -> Entered<T> {
-        let has_room = self.running(queue) < self.calls(queue.1);
-        if !has_room && self.is_full(queue) {
+        let has_free_slot = self.running(queue) < self.calls(queue.1);
+        if !has_free_slot && self.is_full(queue) {
             return Entered::Full(item);
         }
         let state = self.queues.entry(queue).or_default();
@@ -121,7 +121,7 @@ impl<T> Queues<T> {
             since: now,
         });
         self.misses += usize::from(queue.1 == Class::Miss);
-        if has_room {
+        if has_free_slot {
             state.running += 1;
             Entered::Work
         } else if !std::mem::replace(&mut state.is_watched, true) {
@@ -138,13 +138,13 @@ impl<T> Queues<T> {
     /// order, so it switches to LIFO, because the newest callers are the most likely to still be waiting (adaptive
     /// LIFO: Maurer, "Fail at Scale", ACM Queue 13(8), 2015).
     ///
-    /// With `worth`, the highest-ranked items go first. This is for an origin that cannot serve every load.
+    /// With `priority`, the highest-ranked items go first. This is for an origin that cannot serve every load.
     pub(crate) fn take(
         &mut self,
         queue: QueueId,
         max: usize,
         now: Millis,
-        worth: Option<&dyn Fn(&T) -> usize>,
+        priority: Option<&dyn Fn(&T) -> usize>,
     ) -> Option<Vec<Queued<T>>> {
         let state = self.queues.get_mut(&queue)?;
         let Some(oldest) = state.waiting.front() else {
@@ -154,14 +154,14 @@ impl<T> Queues<T> {
         };
         let is_late = now.since(oldest.since) * 2 >= as_millis(self.bounds.timeout);
         let count = max.min(state.waiting.len());
-        if let Some(worth) = worth.filter(|_| count < state.waiting.len()) {
+        if let Some(priority) = priority.filter(|_| count < state.waiting.len()) {
             let all = state.waiting.make_contiguous();
-            all.sort_by_cached_key(|queued| std::cmp::Reverse(worth(&queued.item)));
+            all.sort_by_cached_key(|queued| std::cmp::Reverse(priority(&queued.item)));
             let taken: Vec<_> = state.waiting.drain(..count).collect();
             // Restore the arrival order of the remaining items.
             let rest = state.waiting.make_contiguous();
             rest.sort_by_key(|queued| queued.since);
-            self.left(queue, taken.len());
+            self.record_dequeued(queue, taken.len());
             return Some(taken);
         }
         let taken: Vec<_> = if is_late {
@@ -169,7 +169,7 @@ impl<T> Queues<T> {
         } else {
             state.waiting.drain(..count).collect()
         };
-        self.left(queue, taken.len());
+        self.record_dequeued(queue, taken.len());
         Some(taken)
     }
 
@@ -188,7 +188,7 @@ impl<T> Queues<T> {
             state.is_watched = false;
             self.drop_idle(queue);
         }
-        self.left(queue, overdue.len());
+        self.record_dequeued(queue, overdue.len());
         (overdue, next)
     }
 
@@ -199,7 +199,7 @@ impl<T> Queues<T> {
         };
         state.running -= 1;
         let waiting = Vec::from(std::mem::take(&mut state.waiting));
-        self.left(queue, waiting.len());
+        self.record_dequeued(queue, waiting.len());
         waiting
     }
 
@@ -225,7 +225,7 @@ impl<T> Queues<T> {
         match class {
             Class::Miss => {
                 let max = self.bounds.misses;
-                let share = max - max / GROUP_LEAVES;
+                let share = max - max / RESERVED_DIVISOR;
                 self.misses >= max || self.waiting(queue) >= share
             }
             Class::Refresh => {
@@ -237,7 +237,7 @@ impl<T> Queues<T> {
         }
     }
 
-    fn left(&mut self, queue: QueueId, items: usize) {
+    fn record_dequeued(&mut self, queue: QueueId, items: usize) {
         if queue.1 == Class::Miss {
             self.misses -= items;
         }

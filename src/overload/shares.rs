@@ -104,7 +104,7 @@ pub struct Gate {
 
 /// A permit from a [`Gate`]. Released on drop.
 #[derive(Debug)]
-#[must_use = "dropping it gives the place back"]
+#[must_use = "dropping it releases the permit"]
 pub struct Place {
     gate: Gate,
     group: GroupId,
@@ -158,7 +158,7 @@ impl Drop for Place {
 
 /// A batch of one group's permits. Released under one lock on drop.
 #[derive(Debug)]
-#[must_use = "dropping it gives the places back"]
+#[must_use = "dropping it releases the permits"]
 pub(crate) struct Places<'a> {
     gate: &'a Gate,
     group: GroupId,
@@ -290,8 +290,8 @@ mod tests {
         let mut first = gate.enter_up_to(GroupId(1), 5).unwrap();
         let mut second = gate.enter_up_to(GroupId(2), 2).unwrap();
         let mut released = None;
-        while let Some(place) = first.split_one() {
-            place.release_with(&mut released);
+        while let Some(permit) = first.split_one() {
+            permit.release_with(&mut released);
         }
         assert_eq!(gate.taken(), 5);
         second.split_one().unwrap().release_with(&mut released);
@@ -306,9 +306,9 @@ mod tests {
             in_all: 1,
             per_group: 1,
         });
-        let place = gate.enter(GroupId(1)).unwrap();
+        let permit = gate.enter(GroupId(1)).unwrap();
         assert_eq!(gate.enter(GroupId(2)).unwrap_err(), Full::InAll);
-        drop(place);
+        drop(permit);
         assert!(gate.shares.lock().by_group.is_empty());
         drop(gate.enter(GroupId(2)).unwrap());
     }

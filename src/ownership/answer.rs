@@ -29,12 +29,12 @@ pub enum Detail {
     Isolated,
 }
 
-/// Returns the role in which to serve a request for role `asked`, given the member's `own` role in its view. Returns
-/// `None` if it must not serve the request.
+/// Returns the role in which to serve a request for role `requested`, given the member's `own` role in its view.
+/// Returns `None` if it must not serve the request.
 #[must_use]
 #[inline]
-pub fn may_answer(asked: Role, own: ViewRole) -> Option<Role> {
-    match (asked, own) {
+pub fn may_answer(requested: Role, own: ViewRole) -> Option<Role> {
+    match (requested, own) {
         // A caller that is failing over may address the current owner as a standby.
         (Role::Owner | Role::Standby, ViewRole::Owner) => Some(Role::Owner),
         (Role::Standby, ViewRole::Standby) => Some(Role::Standby),
@@ -71,10 +71,10 @@ mod tests {
             (Standby, [Some(Owner), Some(Standby), None]),
             (LastResort, [Some(LastResort); 3]),
         ];
-        for (asked, expected) in table {
+        for (requested, expected) in table {
             let roles = [ViewRole::Owner, ViewRole::Standby, ViewRole::Neither];
-            let found = roles.map(|own| may_answer(asked, own));
-            assert_eq!(found, expected, "{asked:?}");
+            let found = roles.map(|own| may_answer(requested, own));
+            assert_eq!(found, expected, "{requested:?}");
         }
     }
 

@@ -28,18 +28,18 @@ const OVERHEAD_BYTES: usize = 256;
 
 /// The memory budget for loans, shared by all pipelines of a process through clones. The default is zero.
 #[derive(Clone, Debug, Default)]
-pub struct Room(Arc<Taken>);
+pub struct Room(Arc<Budget>);
 
 #[derive(Debug, Default)]
-struct Taken {
+struct Budget {
     max: u64,
     bytes: AtomicU64,
 }
 
 /// The memory reserved for one value. Released on drop.
 #[derive(Debug)]
-struct Place {
-    room: Room,
+struct Reservation {
+    budget: Room,
     bytes: u64,
 }
 
@@ -48,7 +48,7 @@ impl Room {
     #[must_use]
     pub fn new(max: u64) -> Self {
         let bytes = AtomicU64::new(0);
-        Self(Arc::new(Taken { max, bytes }))
+        Self(Arc::new(Budget { max, bytes }))
     }
 
     /// Returns the bytes in use.
@@ -57,21 +57,23 @@ impl Room {
         self.0.bytes.load(Ordering::Relaxed)
     }
 
-    fn take(&self, bytes: usize) -> Option<Place> {
+    fn reserve(&self, bytes: usize) -> Option<Reservation> {
         let more = bytes as u64;
-        let fits = |taken: u64| (taken + more <= self.0.max).then_some(taken + more);
-        let taken = &self.0.bytes;
-        taken
-            .try_update(Ordering::Relaxed, Ordering::Relaxed, fits)
+        let fits = |used: u64| (used + more <= self.0.max).then_some(used + more);
+        let used = &self.0.bytes;
+        used.try_update(Ordering::Relaxed, Ordering::Relaxed, fits)
             .ok()?;
-        let room = self.clone();
-        Some(Place { room, bytes: more })
+        let budget = self.clone();
+        Some(Reservation {
+            budget,
+            bytes: more,
+        })
     }
 }
 
-impl Drop for Place {
+impl Drop for Reservation {
     fn drop(&mut self) {
-        self.room.0.bytes.fetch_sub(self.bytes, Ordering::Relaxed);
+        self.budget.0.bytes.fetch_sub(self.bytes, Ordering::Relaxed);
     }
 }
 
@@ -103,7 +105,7 @@ pub struct Question {
     /// When the request was sent, which is the start of the loan.
     pub asked_at: Millis,
     /// The number of invalidations at that time.
-    returns: u64,
+    invalidations: u64,
 }
 
 /// A granted loan.
@@ -118,44 +120,44 @@ pub struct Lent<V> {
 }
 
 #[derive(Debug)]
-struct Kept<V> {
+struct CachedValue<V> {
     group: GroupId,
     key: Box<[u8]>,
     value: V,
     until: Millis,
-    _place: Place,
+    _reservation: Reservation,
 }
 
 /// A frontend's loans from one node. `V` is the response type.
 #[derive(Debug)]
 pub struct Borrowed<V> {
-    values: HashMap<KeyHash, Kept<V>, BuildHasherDefault<NumberHasher>>,
-    calls: Calls,
-    returns: u64,
-    room: Room,
+    values: HashMap<KeyHash, CachedValue<V>, BuildHasherDefault<NumberHasher>>,
+    calls: HotKeyDetector,
+    invalidations: u64,
+    budget: Room,
 }
 
 impl<V> Borrowed<V> {
     /// Creates an empty set. Request counts reset every `window_ms`, which should equal the loan term.
     #[must_use]
-    pub fn new(window_ms: u64, room: Room) -> Self {
+    pub fn new(window_ms: u64, budget: Room) -> Self {
         Self {
             values: HashMap::default(),
-            calls: Calls::new(window_ms),
-            returns: 0,
-            room,
+            calls: HotKeyDetector::new(window_ms),
+            invalidations: 0,
+            budget,
         }
     }
 
     /// Looks up a key, and counts a miss for hot key detection.
-    pub fn look(&mut self, asked: &Key<'_>, now: Millis) -> Look<&V> {
-        if let Some(kept) = self.values.get(&asked.hash)
-            && (kept.group, &*kept.key) == (asked.group, asked.key)
-            && now < kept.until
+    pub fn look(&mut self, requested: &Key<'_>, now: Millis) -> Look<&V> {
+        if let Some(cached) = self.values.get(&requested.hash)
+            && (cached.group, &*cached.key) == (requested.group, requested.key)
+            && now < cached.until
         {
-            return Look::Borrowed(&kept.value);
+            return Look::Borrowed(&cached.value);
         }
-        match self.calls.is_hot(asked.hash, now) {
+        match self.calls.is_hot(requested.hash, now) {
             true => Look::Hot,
             false => Look::Cold,
         }
@@ -166,34 +168,35 @@ impl<V> Borrowed<V> {
     pub fn ask(&self, now: Millis) -> Question {
         Question {
             asked_at: now,
-            returns: self.returns,
+            invalidations: self.invalidations,
         }
     }
 
     /// Stores a granted loan if it fits the budget. Discards it after any invalidation since the request, which may
     /// have been for this key.
-    pub fn keep(&mut self, question: Question, asked: &Key<'_>, lent: Lent<V>) {
-        if question.returns != self.returns {
+    pub fn keep(&mut self, request: Question, requested: &Key<'_>, lent: Lent<V>) {
+        if request.invalidations != self.invalidations {
             return;
         }
         // Expired loans are reclaimed lazily, on the next insertion.
-        self.values.retain(|_, kept| kept.until > question.asked_at);
-        let bytes = OVERHEAD_BYTES + asked.key.len() + lent.bytes;
-        if let Some(place) = self.room.take(bytes) {
-            let kept = Kept {
-                group: asked.group,
-                key: asked.key.into(),
+        self.values
+            .retain(|_, cached| cached.until > request.asked_at);
+        let bytes = OVERHEAD_BYTES + requested.key.len() + lent.bytes;
+        if let Some(reservation) = self.budget.reserve(bytes) {
+            let cached = CachedValue {
+                group: requested.group,
+                key: requested.key.into(),
                 value: lent.value,
-                until: question.asked_at.plus(lent.term_ms),
-                _place: place,
+                until: request.asked_at.plus(lent.term_ms),
+                _reservation: reservation,
             };
-            self.values.insert(asked.hash, kept);
+            self.values.insert(requested.hash, cached);
         }
     }
 
     /// Invalidates one key, or all keys if `hash` is `None`.
     pub fn give_back(&mut self, hash: Option<KeyHash>) {
-        self.returns += 1;
+        self.invalidations += 1;
         match hash {
             Some(hash) => drop(self.values.remove(&hash)),
             None => self.values.clear(),
@@ -203,7 +206,7 @@ impl<V> Borrowed<V> {
 
 /// Detects hot keys in fixed memory, with one Boyer-Moore majority vote per cell.
 #[derive(Debug)]
-struct Calls {
+struct HotKeyDetector {
     window_ms: u64,
     ends_at: Millis,
     cells: Vec<Cell>,
@@ -215,7 +218,7 @@ struct Cell {
     calls: u32,
 }
 
-impl Calls {
+impl HotKeyDetector {
     fn new(window_ms: u64) -> Self {
         Self {
             window_ms,
@@ -292,8 +295,8 @@ mod tests {
     #[test]
     fn a_value_is_there_until_its_time_is_over_as_counted_from_the_question() {
         let (mut borrowed, tom) = (borrowed(), key(b"Tom"));
-        let question = borrowed.ask(Millis(1_000));
-        borrowed.keep(question, &tom, lent(7));
+        let request = borrowed.ask(Millis(1_000));
+        borrowed.keep(request, &tom, lent(7));
         assert_eq!(borrowed.look(&tom, Millis(1_499)), Look::Borrowed(&7));
         assert_eq!(borrowed.look(&tom, Millis(1_500)), Look::Cold);
         let other = Key { key: b"Ada", ..tom };
@@ -307,17 +310,17 @@ mod tests {
     #[test]
     fn what_is_recalled_goes_and_what_was_on_its_way_does_not_stay() {
         let (mut borrowed, tom, ada) = (borrowed(), key(b"Tom"), key(b"Ada"));
-        let question = borrowed.ask(Millis(0));
-        borrowed.keep(question, &tom, lent(7));
-        borrowed.keep(question, &ada, lent(8));
+        let request = borrowed.ask(Millis(0));
+        borrowed.keep(request, &tom, lent(7));
+        borrowed.keep(request, &ada, lent(8));
         borrowed.give_back(Some(tom.hash));
         assert_eq!(borrowed.look(&tom, Millis(1)), Look::Cold);
         assert_eq!(borrowed.look(&ada, Millis(1)), Look::Borrowed(&8));
-        borrowed.keep(question, &tom, lent(7));
+        borrowed.keep(request, &tom, lent(7));
         assert_eq!(borrowed.look(&tom, Millis(1)), Look::Cold);
         borrowed.give_back(None);
         assert_eq!(borrowed.look(&ada, Millis(1)), Look::Cold);
-        assert_eq!(borrowed.room.bytes(), 0);
+        assert_eq!(borrowed.budget.bytes(), 0);
     }
 
     #[test]
@@ -331,8 +334,8 @@ mod tests {
     fn there_is_no_more_than_there_is_room_for_and_what_is_over_makes_some() {
         let mut borrowed = borrowed();
         let mut keep = |at: u64, name: &[u8]| {
-            let question = borrowed.ask(Millis(at));
-            borrowed.keep(question, &key(name), lent(at));
+            let request = borrowed.ask(Millis(at));
+            borrowed.keep(request, &key(name), lent(at));
             borrowed.look(&key(name), Millis(at)) == Look::Borrowed(&at)
         };
         assert!(keep(0, b"a") && keep(0, b"b"));
@@ -342,7 +345,7 @@ mod tests {
 
     #[test]
     fn a_key_with_a_part_of_all_calls_is_hot_and_one_among_equals_is_not() {
-        let mut calls = Calls::new(500);
+        let mut calls = HotKeyDetector::new(500);
         let (mut hot, mut others) = (0, 0);
         for call in 0_u64..20_000 {
             // 2% of the requests are for one key, and the rest are spread over 10,000 keys.
@@ -359,8 +362,8 @@ mod tests {
         assert!(hot >= 10, "{hot}");
         assert_eq!(others, 0);
         // Infrequent requests do not accumulate across windows.
-        let mut calls = Calls::new(500);
-        let mut seldom = (0..1_000).map(|call| calls.is_hot(KeyHash(1), Millis(call * 100)));
-        assert!(!seldom.any(|is_hot| is_hot));
+        let mut calls = HotKeyDetector::new(500);
+        let mut infrequent = (0..1_000).map(|call| calls.is_hot(KeyHash(1), Millis(call * 100)));
+        assert!(!infrequent.any(|is_hot| is_hot));
     }
 }

@@ -26,7 +26,7 @@ use crate::ids::{Generation, GroupId, Partition, Tenure};
 pub const FENCED_KEYS_MAX: usize = 65_536;
 
 /// Maximum number of retained query results. Older fences use the oldest retained result.
-const ANSWERS_MAX: usize = 64;
+const MAX_RESULTS: usize = 64;
 
 /// A position in the primary's WAL.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -86,11 +86,11 @@ pub struct Fences {
     /// The global fence.
     floor: u64,
     /// The number of the last position query.
-    asked: u64,
+    last_query: u64,
     /// The highest query number that a fence requires.
-    wanted: u64,
+    required_query: u64,
     /// Query numbers and their resulting LSNs, in ascending order.
-    answers: VecDeque<(u64, u64)>,
+    results: VecDeque<(u64, u64)>,
     timeline: u32,
 }
 
@@ -105,9 +105,9 @@ impl Fences {
             partitions: HashMap::new(),
             groups: HashMap::new(),
             floor: 0,
-            asked: 0,
-            wanted: 0,
-            answers: VecDeque::new(),
+            last_query: 0,
+            required_query: 0,
+            results: VecDeque::new(),
             timeline: 0,
         }
     }
@@ -132,7 +132,7 @@ impl Fences {
     /// Fences a partition if `tenure` is new, and returns its fence. Call this for every owned partition before
     /// [`ask`](Self::ask), so that the result also covers partitions without a load so far.
     pub fn acts(&mut self, partition: Partition, tenure: Tenure) -> u64 {
-        let next = self.asked + 1;
+        let next = self.last_query + 1;
         let fence = self.partitions.entry(partition).or_insert((tenure, next));
         if fence.0 != tenure {
             *fence = (tenure, next);
@@ -143,7 +143,7 @@ impl Fences {
     /// Returns the requirement for an owner's load that starts now.
     pub fn need(&mut self, loaded: &Loaded) -> Need {
         let of_partition = self.acts(loaded.hash.partition(), loaded.tenure);
-        let next = self.asked + 1;
+        let next = self.last_query + 1;
         let of_group = self
             .groups
             .entry(loaded.group)
@@ -153,10 +153,10 @@ impl Fences {
         }
         let of_key = self.keys.get(&loaded.hash).copied().unwrap_or(0);
         let fence = of_partition.max(of_group.1).max(of_key).max(self.floor);
-        self.wanted = self.wanted.max(fence);
+        self.required_query = self.required_query.max(fence);
         // The results are sorted, so the first match has the lowest sufficient LSN.
-        let answer = self.answers.iter().find(|(number, _)| *number >= fence);
-        match answer {
+        let result = self.results.iter().find(|(number, _)| *number >= fence);
+        match result {
             Some((_, lsn)) => Need::Replayed(Position {
                 timeline: self.timeline,
                 lsn: *lsn,
@@ -168,13 +168,13 @@ impl Fences {
     /// Whether a fence requires a new position query.
     #[must_use]
     pub fn has_question(&self) -> bool {
-        self.wanted > self.asked
+        self.required_query > self.last_query
     }
 
     /// Returns the next query number. Call this before querying the primary's WAL position.
     pub fn ask(&mut self) -> u64 {
-        self.asked += 1;
-        self.asked
+        self.last_query += 1;
+        self.last_query
     }
 
     /// Records a query result: the primary's WAL position at or after the start of the query.
@@ -183,26 +183,26 @@ impl Fences {
     pub fn answered(&mut self, number: u64, position: Position) {
         if position.timeline < self.timeline {
             // Schedule a retry.
-            self.wanted = self.wanted.max(self.asked + 1);
+            self.required_query = self.required_query.max(self.last_query + 1);
             return;
         }
         if position.timeline > self.timeline {
             self.timeline = position.timeline;
-            self.answers.clear();
+            self.results.clear();
             // Positions on the earlier timeline are no longer valid.
             self.floor = self.floor.max(number);
         }
-        if self.answers.back().is_none_or(|(last, _)| *last < number) {
-            self.answers.push_back((number, position.lsn));
+        if self.results.back().is_none_or(|(last, _)| *last < number) {
+            self.results.push_back((number, position.lsn));
         }
-        if self.answers.len() > ANSWERS_MAX {
-            self.answers.pop_front();
+        if self.results.len() > MAX_RESULTS {
+            self.results.pop_front();
         }
     }
 
     /// Records a failed query and schedules a retry.
     pub fn unanswered(&mut self) {
-        self.wanted = self.wanted.max(self.asked + 1);
+        self.required_query = self.required_query.max(self.last_query + 1);
     }
 
     /// Returns the number of per-key fences.
@@ -213,8 +213,8 @@ impl Fences {
 
     /// Schedules the next query and returns its number.
     fn next(&mut self) -> u64 {
-        let next = self.asked + 1;
-        self.wanted = self.wanted.max(next);
+        let next = self.last_query + 1;
+        self.required_query = self.required_query.max(next);
         next
     }
 }
@@ -263,7 +263,7 @@ mod tests {
         assert_eq!(
             fences.need(&one),
             Need::Primary,
-            "asked for before the delete"
+            "the query started before the delete"
         );
         assert_eq!(fences.need(&other), Need::Replayed(at(1, 100)));
         settle(&mut fences, at(1, 300));
@@ -340,10 +340,10 @@ mod tests {
             fences.key(KeyHash(7));
             settle(&mut fences, at(1, lsn));
         }
-        assert_eq!(fences.answers.len(), ANSWERS_MAX);
+        assert_eq!(fences.results.len(), MAX_RESULTS);
         assert_eq!(
             fences.need(&one),
-            Need::Replayed(at(1, 200 - ANSWERS_MAX as u64))
+            Need::Replayed(at(1, 200 - MAX_RESULTS as u64))
         );
     }
 }

@@ -29,12 +29,14 @@ pub const LOAN_MAX_MS: u64 = 500;
 /// Maximum number of loans that a member tracks. Further loans are not granted.
 pub const LOANS_MAX: usize = 16_384;
 
-/// Returns the term to grant for a request of `asked_ms`, or 0 for no loan. `duty` is the member's duty as the key's
-/// owner.
+/// Returns the term to grant for a request of `requested_ms`, or 0 for no loan. `duty` is the member's duty as the
+/// key's owner.
 #[must_use]
-pub fn term_ms(asked_ms: u64, duty: Duty, lease: LeaseState, now: Millis) -> u64 {
+pub fn term_ms(requested_ms: u64, duty: Duty, lease: LeaseState, now: Millis) -> u64 {
     match duty {
-        Duty::Acts => asked_ms.min(LOAN_MAX_MS).min(lease.until.since(now) / 2),
+        Duty::Acts => requested_ms
+            .min(LOAN_MAX_MS)
+            .min(lease.until.since(now) / 2),
         // Another member may acknowledge deletes of the key.
         Duty::TakesOver | Duty::Arrives | Duty::Isolated => 0,
     }
@@ -86,9 +88,9 @@ impl<B: Clone + PartialEq> Loans<B> {
         }
         // Extend the holder's existing loan, so that one recall ends it. Of two simultaneous recalls, the holder would
         // miss the first and drop all its values.
-        let mut known = self.keys.get_mut(&loan.hash).into_iter().flatten();
-        if let Some(known) = known.find(|known| known.to == loan.to) {
-            known.over_at = known.over_at.max(loan.over_at);
+        let mut existing = self.keys.get_mut(&loan.hash).into_iter().flatten();
+        if let Some(existing) = existing.find(|existing| existing.to == loan.to) {
+            existing.over_at = existing.over_at.max(loan.over_at);
             return true;
         }
         if self.count >= LOANS_MAX {

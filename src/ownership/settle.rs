@@ -74,14 +74,14 @@ pub fn acts_by(standing: &Standing, group: Option<&Group>) -> Route {
 /// Returns the next step after the drop.
 ///
 /// - `duty`: the owner's duty for the route from [`acts_by`].
-/// - `others_have_it`: other members or near caches must apply the delete.
+/// - `has_other_holders`: other members or near caches must apply the delete.
 /// - `is_latest`: the view used for the drop is still current.
 #[must_use]
-pub fn after_drop(duty: Duty, others_have_it: bool, is_latest: bool) -> AfterDrop {
+pub fn after_drop(duty: Duty, has_other_holders: bool, is_latest: bool) -> AfterDrop {
     match duty {
         // With a view that is not the latest, the drop may have come after the partition was sent to its
         // new owner.
-        Duty::Acts if is_latest && !others_have_it => AfterDrop::Acknowledge,
+        Duty::Acts if is_latest && !has_other_holders => AfterDrop::Acknowledge,
         Duty::Acts => AfterDrop::WaitForReceipts(ARRIVAL_PATIENCE),
         Duty::Arrives | Duty::TakesOver => AfterDrop::WaitToAct(ARRIVAL_PATIENCE),
         // The member may have started a moment ago, or its cluster may have lost its leader.
@@ -89,17 +89,17 @@ pub fn after_drop(duty: Duty, others_have_it: bool, is_latest: bool) -> AfterDro
     }
 }
 
-/// Returns the next step after waiting for receipts. `is_done` is the current result of [`is_done`], and `is_over`
-/// means that the timeout has expired.
+/// Returns the next step after waiting for receipts. `is_done` is the current result of [`is_done`], and
+/// `has_timed_out` means that the timeout has expired.
 ///
 /// If a feed has ended, its move has completed, was cancelled or is about to be. Each case ends in a commit, so a retry
 /// can succeed.
 #[must_use]
-pub fn after_receipts(heard: Heard, is_done: bool, is_over: bool) -> AfterWait {
-    match heard {
+pub fn after_receipts(status: Heard, is_done: bool, has_timed_out: bool) -> AfterWait {
+    match status {
         Heard::Applied if is_done => AfterWait::Acknowledge,
         Heard::Applied => AfterWait::Again,
-        Heard::Waits | Heard::Ended(_) if is_over => AfterWait::GiveUp(Unsettled::Unheard),
+        Heard::Waits | Heard::Ended(_) if has_timed_out => AfterWait::GiveUp(Unsettled::Unheard),
         Heard::Waits | Heard::Ended(_) => AfterWait::Again,
     }
 }
@@ -190,15 +190,15 @@ mod tests {
             (Duty::Isolated, false, true, isolated),
             (Duty::Isolated, true, false, isolated),
         ];
-        for (duty, others_have_it, is_latest, expected) in table {
-            let found = after_drop(duty, others_have_it, is_latest);
-            assert_eq!(found, expected, "{duty:?} {others_have_it} {is_latest}");
+        for (duty, has_other_holders, is_latest, expected) in table {
+            let found = after_drop(duty, has_other_holders, is_latest);
+            assert_eq!(found, expected, "{duty:?} {has_other_holders} {is_latest}");
         }
     }
 
     #[test]
     fn a_wait_ends_with_an_acknowledgement_only_if_all_have_heard_and_the_conditions_still_hold() {
-        let unheard = AfterWait::GiveUp(Unsettled::Unheard);
+        let unacknowledged = AfterWait::GiveUp(Unsettled::Unheard);
         let ended = Heard::Ended(End::Broken);
         // The receipt status, whether the conditions hold, whether the wait timed out, and the next step.
         let table = [
@@ -206,12 +206,12 @@ mod tests {
             (Heard::Applied, true, true, AfterWait::Acknowledge),
             (Heard::Applied, false, false, AfterWait::Again),
             (ended, true, false, AfterWait::Again),
-            (ended, true, true, unheard),
-            (Heard::Waits, true, true, unheard),
+            (ended, true, true, unacknowledged),
+            (Heard::Waits, true, true, unacknowledged),
         ];
-        for (heard, is_done, is_over, expected) in table {
-            let found = after_receipts(heard, is_done, is_over);
-            assert_eq!(found, expected, "{heard:?} {is_done} {is_over}");
+        for (status, is_done, has_timed_out, expected) in table {
+            let found = after_receipts(status, is_done, has_timed_out);
+            assert_eq!(found, expected, "{status:?} {is_done} {has_timed_out}");
         }
     }
 

@@ -27,11 +27,14 @@ pub fn moves_out(view: &View, me: NodeId) -> BTreeMap<(NodeId, Tenure), BTreeSet
 /// The owners that send entries to member `me`, by the tenure of the move.
 #[must_use]
 pub fn moves_in(view: &View, me: NodeId) -> BTreeMap<Tenure, BTreeSet<NodeId>> {
-    let mut givers: BTreeMap<Tenure, BTreeSet<NodeId>> = BTreeMap::new();
+    let mut senders: BTreeMap<Tenure, BTreeSet<NodeId>> = BTreeMap::new();
     for moving in view.moving().iter().filter(|moving| moving.to == me) {
-        givers.entry(moving.tenure).or_default().insert(moving.from);
+        senders
+            .entry(moving.tenure)
+            .or_default()
+            .insert(moving.from);
     }
-    givers
+    senders
 }
 
 /// Whether a partition still moves from `from` to `to` for `tenure`.
@@ -52,11 +55,11 @@ pub fn has_moved(view: &View, to: NodeId, tenure: Tenure, partition: Partition) 
 #[must_use]
 pub fn expects(view: &View, me: NodeId, partition: Partition, tenure: Tenure) -> bool {
     let moving = view.moving_of(partition);
-    let comes = moving.is_some_and(|moving| moving.to == me);
+    let is_incoming = moving.is_some_and(|moving| moving.to == me);
     let route = view.route_of(partition);
-    let has_come =
+    let has_arrived =
         view.is_owner(me, partition) && (route.tenure == tenure || route.inherits == Some(tenure));
-    comes || has_come || view.epoch().0 < tenure.0
+    is_incoming || has_arrived || view.epoch().0 < tenure.0
 }
 
 /// Whether `me` should keep accepting copies of `partition` with `stamp`: it is the standby, or the view predates the
@@ -131,8 +134,8 @@ pub fn may_give(
     let is_same = entry.generation() == generation;
     // An entry that is due for a refresh would still be due at the new owner.
     let is_fresh = entry.phase(now) == Phase::Fresh;
-    let is_answer = !entry.is_standby() && entry.error().is_none();
-    is_ours && is_same && is_fresh && is_answer
+    let is_transferable = !entry.is_standby() && entry.error().is_none();
+    is_ours && is_same && is_fresh && is_transferable
 }
 
 /// Whether `me` may start accepting a transfer of `partition` for `tenure`.
@@ -254,8 +257,10 @@ mod tests {
     fn a_standby_that_was_not_heard_is_unheard_for_all_that_it_should_have() {
         let stamps = |stamp| CopyStamps::from([(Partition(1), Tenure(stamp))]);
         // The broken stream's stamp, the current stamp, whether the stream may restart, and the reported epoch.
-        for (broken, now, anew, since) in [(5, 5, false, 5), (5, 6, true, 6), (5, 4, false, 5)] {
-            assert_eq!(may_begin_anew(Tenure(broken), &stamps(now)), anew);
+        for (broken, now, may_restart, since) in
+            [(5, 5, false, 5), (5, 6, true, 6), (5, 4, false, 5)]
+        {
+            assert_eq!(may_begin_anew(Tenure(broken), &stamps(now)), may_restart);
             let found = unheard(OTHER, Tenure(broken), &stamps(now));
             assert_eq!((found.standby, found.since), (OTHER, Epoch(since)));
         }

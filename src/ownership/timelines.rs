@@ -122,8 +122,8 @@ impl Tracker {
             });
             own.abandoned = database.abandoned;
         }
-        let is_news = |id: &i64| previous != newest && self.serving.is_some_and(|own| own != *id);
-        let elsewhere = newest.filter(is_news).map(Change::ReplacedElsewhere);
+        let is_new = |id: &i64| previous != newest && self.serving.is_some_and(|own| own != *id);
+        let elsewhere = newest.filter(is_new).map(Change::ReplacedElsewhere);
         self.check_primary().or(elsewhere)
     }
 

@@ -143,15 +143,15 @@ impl Bootstrap {
 
     /// Votes or counts the votes, after the initial `members` have met.
     fn elect(&self, members: &[Initial<'_>], is_stable: bool) -> Action {
-        let founder = members.iter().min_by_key(|member| member.name);
+        let bootstrapper = members.iter().min_by_key(|member| member.name);
         let is_seed = members.iter().any(|it| it.process == self.report.process);
-        let Some(founder) = founder.filter(|_| is_seed) else {
+        let Some(bootstrapper) = bootstrapper.filter(|_| is_seed) else {
             return wait(
                 "this node is not a seed, so it waits for the seeds to create the cluster",
             );
         };
-        if self.may_vote_for(founder.name, members) {
-            return Action::Vote(founder.name.to_owned());
+        if self.may_vote_for(bootstrapper.name, members) {
+            return Action::Vote(bootstrapper.name.to_owned());
         }
         let is_known = |name: &str| members.iter().any(|member| member.name == name);
         for Initial {
@@ -165,32 +165,32 @@ impl Bootstrap {
                 ));
             }
         }
-        if let Some(member) = members.iter().find(|it| it.vote != Some(founder.name)) {
+        if let Some(member) = members.iter().find(|it| it.vote != Some(bootstrapper.name)) {
             return wait(format!(
                 "waiting for seed {} to reach all seeds and vote for {}",
-                member.seed, founder.name
+                member.seed, bootstrapper.name
             ));
         }
-        if founder.process == self.report.process && is_stable {
+        if bootstrapper.process == self.report.process && is_stable {
             return Action::Create;
         }
         wait(format!(
             "waiting for seed {} to create the cluster",
-            founder.seed
+            bootstrapper.seed
         ))
     }
 
     /// Whether this node casts its first vote, or moves it from a node that can no longer create a cluster.
     ///
     /// Votes move only to lower names, so a node that has voted for a lower name than its own never gets all votes.
-    fn may_vote_for(&self, founder: &str, members: &[Initial<'_>]) -> bool {
+    fn may_vote_for(&self, bootstrapper: &str, members: &[Initial<'_>]) -> bool {
         let Some(current) = self.report.vote.as_deref() else {
             return true;
         };
         let has_withdrawn = |member: &Initial<'_>| {
             member.name == current && member.vote.is_some_and(|vote| vote < current)
         };
-        founder < current && (current == self.name || members.iter().any(has_withdrawn))
+        bootstrapper < current && (current == self.name || members.iter().any(has_withdrawn))
     }
 }
 

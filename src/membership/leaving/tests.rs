@@ -28,7 +28,7 @@ fn announced(count: u64) -> State {
 }
 
 /// As [`announced`], after the last member has lost all its partitions.
-fn relieved(count: u64) -> State {
+fn drained(count: u64) -> State {
     let mut state = announced(count);
     let plan = state.plan_fail_over(NodeId(count)).unwrap();
     state.apply(&plan).unwrap();
@@ -43,10 +43,10 @@ fn paused(mut state: State) -> State {
 #[test]
 fn a_member_has_left_once_others_own_all_and_every_member_knows() {
     use Leads::{Another, Itself, Nobody};
-    let (up, announced, relieved) = (cluster(3), announced(3), relieved(3));
+    let (up, announced, drained) = (cluster(3), announced(3), drained(3));
     let old = Epoch(0);
     for (what, state, settled, leads, next) in [
-        ("itself leads", &up, old, Itself, Next::CommitHere),
+        ("it is the leader", &up, old, Itself, Next::CommitHere),
         ("another leads", &up, old, Another, Next::AskOthers),
         (
             "others may know the leader",
@@ -56,30 +56,24 @@ fn a_member_has_left_once_others_own_all_and_every_member_knows() {
             Next::AskOthers,
         ),
         (
-            "it owns",
+            "it still owns partitions",
             &announced,
             announced.epoch(),
             Another,
             Next::Wait,
         ),
         (
-            "some do not know",
-            &relieved,
+            "not settled",
+            &drained,
             announced.epoch(),
             Another,
             Next::Wait,
         ),
+        ("settled", &drained, drained.epoch(), Another, Next::HasLeft),
         (
-            "all know",
-            &relieved,
-            relieved.epoch(),
-            Another,
-            Next::HasLeft,
-        ),
-        (
-            "all know, nobody leads",
-            &relieved,
-            relieved.epoch(),
+            "settled, no leader",
+            &drained,
+            drained.epoch(),
             Nobody,
             Next::HasLeft,
         ),
@@ -126,8 +120,8 @@ fn a_voter_that_leaves_for_good_waits_until_another_has_its_vote() {
     let with = |count, voters, leaving: &[u64]| {
         let mut state = tasks(count, voters);
         leaves(&mut state, 1);
-        let relieved = state.plan_fail_over(NodeId(1)).unwrap();
-        state.apply(&relieved).unwrap();
+        let drained = state.plan_fail_over(NodeId(1)).unwrap();
+        state.apply(&drained).unwrap();
         leaving.iter().for_each(|id| leaves(&mut state, *id));
         state
     };
@@ -142,14 +136,9 @@ fn a_voter_that_leaves_for_good_waits_until_another_has_its_vote() {
             Itself,
             Next::HandOver,
         ),
+        ("without a leader", with(4, 3, &[]), Nobody, Next::Wait),
         (
-            "also while nobody leads",
-            with(4, 3, &[]),
-            Nobody,
-            Next::Wait,
-        ),
-        (
-            "its heir has to vote first",
+            "its successor must be promoted first",
             with(2, 1, &[]),
             Itself,
             Next::Wait,
@@ -173,12 +162,17 @@ fn a_voter_that_leaves_for_good_waits_until_another_has_its_vote() {
             Next::Wait,
         ),
         (
-            "nobody can vote for it",
+            "no replacement voter",
             with(3, 3, &[]),
             Another,
             Next::HasLeft,
         ),
-        ("nobody stays", with(3, 3, &[2, 3]), Another, Next::HasLeft),
+        (
+            "all members leave",
+            with(3, 3, &[2, 3]),
+            Another,
+            Next::HasLeft,
+        ),
         (
             "it has no vote any more",
             with(4, 0, &[]),
@@ -198,9 +192,9 @@ fn a_voter_that_leaves_for_good_waits_until_another_has_its_vote() {
 #[test]
 fn a_paused_ring_holds_partitions_and_no_votes() {
     // Other leaving members rely on the announcement, even if the vote cannot be transferred.
-    let none_else = paused(tasks(3, 3));
+    let no_learner = paused(tasks(3, 3));
     let mut leaving = Leaving::new(NodeId(1), Incarnation(2), Millis(0));
-    let next = leaving.next(Millis(0), &seen(&none_else, Epoch(0), Leads::Another));
+    let next = leaving.next(Millis(0), &seen(&no_learner, Epoch(0), Leads::Another));
     assert_eq!(next, Next::AskOthers);
     let mut state = paused(tasks(4, 3));
     let owned = state.table().owned_by(NodeId(1));
@@ -251,13 +245,13 @@ fn a_member_gives_up_where_nothing_can_move() {
         assert_eq!(next, Next::GiveUp(obstacle), "{what}");
     }
     // A pause blocks neither moves in progress nor a member without partitions.
-    let gives = {
+    let moving = {
         let mut state = announced(3);
         let moves = state.plan_moves(64).unwrap();
         state.apply(&moves).unwrap();
         paused(state)
     };
-    for state in [gives, paused(relieved(3))] {
+    for state in [moving, paused(drained(3))] {
         let next = leaving().next(Millis(0), &seen(&state, Epoch(0), Leads::Another));
         assert_eq!(next, Next::Wait);
     }
@@ -281,7 +275,7 @@ fn a_member_waits_three_seconds_for_a_leader() {
 
 #[test]
 fn later_epochs_are_not_waited_for() {
-    let mut state = relieved(3);
+    let mut state = drained(3);
     let mut leaving = leaving();
     let first = state.epoch();
     let next = leaving.next(Millis(0), &seen(&state, Epoch(0), Leads::Another));
@@ -294,17 +288,17 @@ fn later_epochs_are_not_waited_for() {
 
 #[test]
 fn a_process_waits_only_for_a_member_whose_control_plane_works() {
-    for (patience, is_member, has_ended, waits) in [
+    for (timeout, is_member, has_ended, waits) in [
         (90_000, true, false, true),
         (90_000, false, false, false),
         (90_000, true, true, false),
         (0, true, false, false),
     ] {
-        let stopping = Stopping::begin(Millis(5), patience, is_member, has_ended);
+        let stopping = Stopping::begin(Millis(5), timeout, is_member, has_ended);
         assert_eq!(
             stopping.is_some(),
             waits,
-            "{patience} {is_member} {has_ended}"
+            "{timeout} {is_member} {has_ended}"
         );
     }
 }
@@ -312,9 +306,9 @@ fn a_process_waits_only_for_a_member_whose_control_plane_works() {
 #[test]
 fn a_process_reserves_time_for_the_agreement() {
     use StopNext::{StopsSoon, TimeIsUp, Wait};
-    for (patience, sends_until) in [(90_000, 85_000), (10_000, 5_000), (4_000, 2_000), (1, 1)] {
-        let (sends_until, until) = (Millis(7 + sends_until), Millis(7 + patience));
-        let mut stopping = Stopping::begin(Millis(7), patience, true, false).unwrap();
+    for (timeout, sends_until) in [(90_000, 85_000), (10_000, 5_000), (4_000, 2_000), (1, 1)] {
+        let (sends_until, until) = (Millis(7 + sends_until), Millis(7 + timeout));
+        let mut stopping = Stopping::begin(Millis(7), timeout, true, false).unwrap();
         let last = match until > sends_until {
             true => Wait(until),
             false => TimeIsUp,
@@ -328,7 +322,7 @@ fn a_process_reserves_time_for_the_agreement() {
             assert_eq!(
                 stopping.next(now, Stage::Leaves),
                 next,
-                "{patience} at {now:?}"
+                "{timeout} at {now:?}"
             );
         }
     }

@@ -138,7 +138,7 @@ fn a_concurrent_read_never_sees_a_recalled_entry_under_the_next_grant() {
             holder.apply(update, &store);
             let fill = holder.begin_fill(hash(1), leased_at(next));
             with_key(1, |key| {
-                holder.finish_fill(fill, key, loan(next, 0), &store)
+                holder.finish_fill(fill, key, response(next, 0), &store)
             });
             version.store(next, SeqCst);
         }

@@ -37,7 +37,7 @@ fn with_key<T>(id: u64, operation: impl FnOnce(&Key<'_>) -> T) -> T {
     })
 }
 
-fn loan(value: u64, bytes: usize) -> Option<Loan<'static, u64>> {
+fn response(value: u64, bytes: usize) -> Option<Loan<'static, u64>> {
     Some(Loan {
         value,
         inline: &[],
@@ -100,16 +100,16 @@ impl Link {
         fill
     }
 
-    fn finish_fill(&mut self, fill: Fill, id: u64, loan: Option<Loan<'_, u64>>) -> bool {
+    fn finish_fill(&mut self, fill: Fill, id: u64, response: Option<Loan<'_, u64>>) -> bool {
         with_key(id, |key| {
-            self.holder.finish_fill(fill, key, loan, &self.store)
+            self.holder.finish_fill(fill, key, response, &self.store)
         })
     }
 
     /// Stores a value of `bytes` that equals its key.
     fn fill(&mut self, id: u64, bytes: usize) -> bool {
         let fill = self.begin_fill(id);
-        self.finish_fill(fill, id, loan(id, bytes))
+        self.finish_fill(fill, id, response(id, bytes))
     }
 
     fn get(&self, id: u64) -> Found<u64> {
@@ -213,9 +213,9 @@ fn a_recall_cancels_only_earlier_fills_of_its_key() {
     link.recall(1);
     link.deliver();
     let later = link.begin_fill(1);
-    assert!(!link.finish_fill(earlier, 1, loan(10, 0)));
-    assert!(link.finish_fill(later, 1, loan(11, 0)));
-    assert!(link.finish_fill(other, 2, loan(20, 0)));
+    assert!(!link.finish_fill(earlier, 1, response(10, 0)));
+    assert!(link.finish_fill(later, 1, response(11, 0)));
+    assert!(link.finish_fill(other, 2, response(20, 0)));
     assert_eq!((link.get(1), link.get(2)), (Found::Hit(11), Found::Hit(20)));
 }
 
@@ -226,7 +226,7 @@ fn abandoned_fills_are_limited() {
     for id in 1..=holder::FILLS_MAX as u64 {
         link.holder.begin_fill(hash(id), START);
     }
-    assert!(!link.finish_fill(first, 0, loan(0, 0)));
+    assert!(!link.finish_fill(first, 0, response(0, 0)));
     assert!(link.fill(0, 0));
 }
 
@@ -251,7 +251,7 @@ fn no_grant_revives_what_a_reset_a_gap_or_a_new_stream_ended() {
         let pending = link.begin_fill(2);
         end(&mut link);
         link.renew();
-        assert!(!link.finish_fill(pending, 2, loan(2, 0)), "case {case}");
+        assert!(!link.finish_fill(pending, 2, response(2, 0)), "case {case}");
         assert!(link.fill(4, 0) && link.has(4), "case {case}");
         assert!(!link.has(1) && !link.has(3), "case {case}");
     }
@@ -266,7 +266,7 @@ fn a_stream_keeps_only_its_own_entries_alive() {
     assert!(with_key(2, |key| other.finish_fill(
         fill,
         key,
-        loan(2, 0),
+        response(2, 0),
         &link.store
     )));
     link.renew();

@@ -10,10 +10,10 @@ const NAMES: [&[u8]; 3] = [b"Tom", b"Ada", b"Joe"];
 const FRONTENDS: usize = 3;
 
 /// The injected delay in recording a loan. Other loans of the key would mask a shorter one.
-const TOO_LATE_MS: u64 = 50;
+const RECORD_DELAY_MS: u64 = 50;
 
-fn key(place: usize) -> Key<'static> {
-    let key = NAMES[place];
+fn key(index: usize) -> Key<'static> {
+    let key = NAMES[index];
     let hash = KeyHash::of(GROUP, key);
     Key {
         group: GROUP,
@@ -25,7 +25,7 @@ fn key(place: usize) -> Key<'static> {
 /// A message between the owner and a frontend.
 enum Message {
     /// A loan request for a key.
-    Ask(usize, Question),
+    Request(usize, Question),
     /// A grant: the key, the request, the version and the term.
     Lent(usize, Question, u64, u64),
     Recall(u64, KeyHash),
@@ -44,25 +44,25 @@ struct Frontend {
     /// Clock slowdown, in parts per thousand.
     slow: u64,
     /// Messages are dropped until this time.
-    cut_until: u64,
+    partitioned_until: u64,
 }
 
 /// A protocol violation that the simulation must detect.
 #[derive(Clone, Copy, PartialEq)]
-enum Slip {
+enum InjectedBug {
     None,
     /// The value is looked up before the loan is recorded.
-    NotedLate,
+    RecordedLate,
     /// The frontend starts the loan at the response instead of the request.
-    AskedLate,
+    StartedLate,
     /// A delete does not wait for its recalls.
-    Alone,
+    NoWait,
 }
 
 struct World {
     now: u64,
     random: fastrand::Rng,
-    slip: Slip,
+    bug: InjectedBug,
     loans: Loans<usize>,
     versions: [u64; NAMES.len()],
     /// The oldest version of each key that a read may return.
@@ -73,11 +73,11 @@ struct World {
     messages: Vec<(u64, usize, Message)>,
     /// Loans that will be recorded late, with the time to record them.
     late: Vec<(u64, Loan<usize>)>,
-    kept: u64,
+    hits: u64,
 }
 
 impl World {
-    fn new(seed: u64, slip: Slip) -> Self {
+    fn new(seed: u64, bug: InjectedBug) -> Self {
         let mut random = fastrand::Rng::with_seed(seed);
         let frontends = (0..FRONTENDS).map(|_| Frontend {
             borrowed: Borrowed::new(LOAN_MAX_MS, Room::new(1 << 20)),
@@ -85,13 +85,13 @@ impl World {
             sent: 0,
             returned: 0,
             slow: random.u64(0..=10),
-            cut_until: 0,
+            partitioned_until: 0,
         });
         let frontends = frontends.collect();
         Self {
             now: 0,
             random,
-            slip,
+            bug,
             loans: Loans::default(),
             versions: [0; NAMES.len()],
             floors: [0; NAMES.len()],
@@ -99,7 +99,7 @@ impl World {
             deletes: Vec::new(),
             messages: Vec::new(),
             late: Vec::new(),
-            kept: 0,
+            hits: 0,
         }
     }
 
@@ -118,35 +118,35 @@ impl World {
             0 => self.random.u64(0..200),
             _ => self.random.u64(0..5),
         };
-        if self.frontends[frontend].cut_until <= self.now {
+        if self.frontends[frontend].partitioned_until <= self.now {
             self.messages.push((self.now + after, frontend, message));
         }
     }
 
-    fn read(&mut self, frontend: usize, place: usize) -> Result<(), String> {
+    fn read(&mut self, frontend: usize, index: usize) -> Result<(), String> {
         let now = self.time_of(frontend);
         let borrowed = &mut self.frontends[frontend].borrowed;
-        match borrowed.look(&key(place), now) {
+        match borrowed.look(&key(index), now) {
             Look::Borrowed(version) => {
-                let (version, floor) = (*version, self.floors[place]);
-                self.kept += 1;
+                let (version, floor) = (*version, self.floors[index]);
+                self.hits += 1;
                 if version < floor {
                     return Err(format!("{version} after {floor} at {} ms", self.now));
                 }
             }
             Look::Hot => {
-                let question = borrowed.ask(now);
-                self.send(frontend, Message::Ask(place, question));
+                let request = borrowed.ask(now);
+                self.send(frontend, Message::Request(index, request));
             }
             Look::Cold => {}
         }
         Ok(())
     }
 
-    fn delete(&mut self, place: usize) {
-        self.versions[place] += 1;
+    fn delete(&mut self, index: usize) {
+        self.versions[index] += 1;
         let now = self.own_time();
-        let loans = self.loans.of(key(place).hash, now);
+        let loans = self.loans.of(key(index).hash, now);
         let mut waits_for = Vec::new();
         for loan in loans {
             let frontend = &mut self.frontends[loan.to];
@@ -155,45 +155,45 @@ impl World {
             waits_for.push((loan.to, number, loan.over_at));
             self.send(loan.to, Message::Recall(number, loan.hash));
         }
-        if self.slip == Slip::Alone {
+        if self.bug == InjectedBug::NoWait {
             waits_for.clear();
         }
-        let version = self.versions[place];
-        self.deletes.push((place, version, waits_for));
+        let version = self.versions[index];
+        self.deletes.push((index, version, waits_for));
     }
 
     /// Acknowledges deletes whose recalls are all confirmed or expired.
     fn acknowledge(&mut self) {
         let now = self.own_time();
         let (frontends, floors) = (&self.frontends, &mut self.floors);
-        self.deletes.retain(|(place, version, waits_for)| {
+        self.deletes.retain(|(index, version, waits_for)| {
             let mut waits_for = waits_for.iter();
             let waits = waits_for.any(|(frontend, number, over_at)| {
                 frontends[*frontend].returned < *number && now < *over_at
             });
             if !waits {
-                floors[*place] = floors[*place].max(*version);
+                floors[*index] = floors[*index].max(*version);
             }
             waits
         });
     }
 
-    fn come(&mut self, frontend: usize, message: Message) {
+    fn deliver(&mut self, frontend: usize, message: Message) {
         match message {
-            Message::Ask(place, question) => self.lend(frontend, place, question),
-            Message::Lent(place, question, version, term_ms) => {
+            Message::Request(index, request) => self.lend(frontend, index, request),
+            Message::Lent(index, request, version, term_ms) => {
                 let now = self.time_of(frontend);
                 let borrowed = &mut self.frontends[frontend].borrowed;
-                let question = match self.slip {
-                    Slip::AskedLate => borrowed.ask(now),
-                    _ => question,
+                let request = match self.bug {
+                    InjectedBug::StartedLate => borrowed.ask(now),
+                    _ => request,
                 };
                 let lent = Lent {
                     value: version,
                     bytes: 8,
                     term_ms,
                 };
-                borrowed.keep(question, &key(place), lent);
+                borrowed.keep(request, &key(index), lent);
             }
             Message::Recall(number, hash) => {
                 let frontend_at = &mut self.frontends[frontend];
@@ -208,39 +208,39 @@ impl World {
         }
     }
 
-    fn lend(&mut self, frontend: usize, place: usize, question: Question) {
+    fn lend(&mut self, frontend: usize, index: usize, request: Question) {
         let now = self.own_time();
         let loan = Loan {
-            hash: key(place).hash,
+            hash: key(index).hash,
             to: frontend,
             over_at: over_at(now, LOAN_MAX_MS),
         };
-        match self.slip {
-            Slip::NotedLate => self.late.push((self.now + TOO_LATE_MS, loan)),
+        match self.bug {
+            InjectedBug::RecordedLate => self.late.push((self.now + RECORD_DELAY_MS, loan)),
             _ => assert!(self.loans.note(loan, now)),
         }
-        let version = self.versions[place];
+        let version = self.versions[index];
         self.send(
             frontend,
-            Message::Lent(place, question, version, LOAN_MAX_MS),
+            Message::Lent(index, request, version, LOAN_MAX_MS),
         );
     }
 
-    fn pass(&mut self) {
+    fn tick(&mut self) {
         let now = self.now;
         let messages = std::mem::take(&mut self.messages).into_iter();
         let (due, later): (Vec<_>, Vec<_>) = messages.partition(|(at, ..)| *at <= now);
         self.messages = later;
         for (_, frontend, message) in due {
-            if self.frontends[frontend].cut_until <= now {
-                self.come(frontend, message);
+            if self.frontends[frontend].partitioned_until <= now {
+                self.deliver(frontend, message);
             }
         }
         let own_time = self.own_time();
         let late = std::mem::take(&mut self.late).into_iter();
-        let (noted, late): (Vec<_>, Vec<_>) = late.partition(|(at, _)| *at <= now);
+        let (recorded, late): (Vec<_>, Vec<_>) = late.partition(|(at, _)| *at <= now);
         self.late = late;
-        for (_, loan) in noted {
+        for (_, loan) in recorded {
             assert!(self.loans.note(loan, own_time));
         }
         self.acknowledge();
@@ -253,43 +253,46 @@ impl World {
         let end = self.now + 5_000;
         while self.now < end {
             for frontend in 0..FRONTENDS {
-                let place = self.random.usize(..NAMES.len());
-                self.read(frontend, place)?;
+                let index = self.random.usize(..NAMES.len());
+                self.read(frontend, index)?;
             }
             if self.random.u8(..100) == 0 {
-                let place = self.random.usize(..NAMES.len());
-                self.delete(place);
+                let index = self.random.usize(..NAMES.len());
+                self.delete(index);
             }
             if self.random.u16(..1_000) == 0 {
                 let frontend = self.random.usize(..FRONTENDS);
-                self.frontends[frontend].cut_until = self.now + self.random.u64(0..1_000);
+                self.frontends[frontend].partitioned_until = self.now + self.random.u64(0..1_000);
             }
-            self.pass();
+            self.tick();
         }
-        Ok(self.kept)
+        Ok(self.hits)
     }
 }
 
 /// The number of simulation seeds.
-const HISTORIES: u64 = 40;
+const SEEDS: u64 = 40;
 
 #[test]
 fn nobody_is_told_an_older_value_than_was_acknowledged_to_be_gone() {
-    for seed in 0..HISTORIES {
-        let kept = World::new(seed, Slip::None).run();
-        let kept = kept.unwrap_or_else(|told| panic!("seed {seed}: {told}"));
-        assert!(kept > 1_000, "seed {seed}: only {kept} reads of loans");
+    for seed in 0..SEEDS {
+        let hits = World::new(seed, InjectedBug::None).run();
+        let hits = hits.unwrap_or_else(|violation| panic!("seed {seed}: {violation}"));
+        assert!(hits > 1_000, "seed {seed}: only {hits} reads of loans");
     }
 }
 
 #[test]
 fn each_mistake_that_the_rules_are_there_for_is_found() {
-    for (name, slip) in [
-        ("a loan that is noted late", Slip::NotedLate),
-        ("a question that begins with its answer", Slip::AskedLate),
-        ("a delete that waits for nobody", Slip::Alone),
+    for (name, bug) in [
+        ("a loan that is recorded late", InjectedBug::RecordedLate),
+        (
+            "a loan that starts at the response",
+            InjectedBug::StartedLate,
+        ),
+        ("a delete that does not wait", InjectedBug::NoWait),
     ] {
-        let is_found = (0..HISTORIES).any(|seed| World::new(seed, slip).run().is_err());
+        let is_found = (0..SEEDS).any(|seed| World::new(seed, bug).run().is_err());
         assert!(is_found, "{name} is not found");
     }
 }
@@ -300,7 +303,7 @@ fn a_member_lends_while_it_acts_and_for_half_of_its_lease_at_most() {
         until: Millis(until),
         settled: Epoch(0),
     };
-    for (asked_ms, duty, until, term) in [
+    for (requested_ms, duty, until, term) in [
         (300, Duty::Acts, 5_000, 300),
         (9_000, Duty::Acts, 5_000, LOAN_MAX_MS),
         (300, Duty::Acts, 1_400, 200),
@@ -309,8 +312,8 @@ fn a_member_lends_while_it_acts_and_for_half_of_its_lease_at_most() {
         (300, Duty::Arrives, 5_000, 0),
         (300, Duty::Isolated, 5_000, 0),
     ] {
-        let found = term_ms(asked_ms, duty, lease(until), Millis(1_000));
-        assert_eq!(found, term, "{asked_ms} {duty:?} {until}");
+        let found = term_ms(requested_ms, duty, lease(until), Millis(1_000));
+        assert_eq!(found, term, "{requested_ms} {duty:?} {until}");
     }
 }
 
@@ -333,7 +336,7 @@ fn loans_stay_noted_until_they_are_over_and_no_more_are_made_than_are_kept_in_mi
     assert!(loans.of(KeyHash(7), Millis(500)).is_empty());
     assert!(
         loans.note(loan(7, 'b', 1_000), Millis(500)),
-        "they are over"
+        "the earlier loans have expired"
     );
     assert_eq!(loans.all(Millis(500)).len(), 1);
 }
