@@ -224,7 +224,7 @@ impl Demand {
         }
     }
 
-    /// As [`record_lookup`](Self::asked), for a lookup that has found `entry` fresh.
+    /// As [`record_lookup`](Self::record_lookup), for a lookup that has found `entry` fresh.
     #[inline(always)]
     pub(super) fn hit(&self, request: &Request<'_>, entry: &Entry, sampling: Sampling) {
         if sampling.weight > 0 || self.is_key_in_sample(request.hash) {
