@@ -184,7 +184,7 @@ pub struct Walk {
     left: usize,
     /// See [`Usage::is_spare`].
     is_spare: bool,
-    /// Work done so far, in slots scanned. An inspected entry counts as `PASSED_AT_ONCE / WALKED_AT_ONCE` slots.
+    /// Work done so far, in slots scanned. An inspected entry counts as `SLOTS_PER_STEP / ENTRIES_PER_STEP` slots.
     work: usize,
 }
 
